@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compares layer 2 with the base layer, also on CometBFT if that is installed.
+# Prints layer 2's ratios with their bars. All of them take an hour; `--rows` selects some.
 # `--help` lists the options. Run it on an idle machine.
 
 set -euo pipefail

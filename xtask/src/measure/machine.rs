@@ -71,6 +71,19 @@ pub(super) fn memory_mib(pid: u32, key: &str) -> Result<f64, String> {
     kib.map(|kib| kib / 1024.0).ok_or(format!("process {pid} has exited"))
 }
 
+/// Returns the processor time that a process has used so far, in user and kernel mode.
+pub(super) fn processor_time(pid: u32) -> Result<Duration, String> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    parse_processor_time(&stat).ok_or(format!("process {pid} has exited"))
+}
+
+/// The process's name may hold spaces and parentheses. A clock tick has 10 ms.
+fn parse_processor_time(stat: &str) -> Option<Duration> {
+    let ticks = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(2);
+    let ticks: Option<u64> = ticks.map(|it| it.parse::<u64>().ok()).sum();
+    Some(Duration::from_millis(10 * ticks?))
+}
+
 /// Returns the total size of the files below a directory.
 pub(super) fn dir_bytes(dir: &Path) -> f64 {
     let size = |entry: fs::DirEntry| match entry.metadata() {
@@ -119,6 +132,13 @@ mod tests {
         assert_eq!(file_system_of(mounts, Path::new("/tmp/y")), Some("tmpfs"));
         assert_eq!(file_system_of(mounts, Path::new("/tmp/x/y")), Some("xfs"));
         assert_eq!(file_system_of(mounts, Path::new("/tmpy")), Some("ext4"));
+    }
+
+    #[test]
+    fn the_processor_time_of_a_process_excludes_that_of_its_children() {
+        let stat = "7 (a) b) S 1 7 7 0 -1 4194304 90 0 0 0 120 30 500 600 20 0 4";
+        assert_eq!(parse_processor_time(stat), Some(Duration::from_millis(1_500)));
+        assert_eq!(parse_processor_time(""), None);
     }
 
     #[test]

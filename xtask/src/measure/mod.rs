@@ -11,7 +11,10 @@
 //! | [`runner`] | holds the state of one run, and writes the record |
 //! | [`system`] | starts and stops processes |
 //! | [`peers`] | starts and loads CometBFT, etcd and a server that does nothing |
+//! | [`sequencers`] | watches, kills and restarts the sequencers of layer 2 |
+//! | [`relay`] | delays a link |
 //! | [`load`] | runs a load generator |
+//! | [`writers`] | writes until an event, and times each request |
 //! | [`table`], [`chart`] | print the results |
 //! | [`machine`] | reads the processor's name, the disk's speed and the use of resources |
 
@@ -20,10 +23,13 @@ mod load;
 mod machine;
 mod options;
 mod peers;
+mod relay;
 mod runner;
 mod scenarios;
+mod sequencers;
 mod system;
 mod table;
+mod writers;
 
 use options::{COMMON, Flag, Options};
 use runner::Runner;

@@ -157,6 +157,11 @@ impl Runner {
         }
     }
 
+    /// Counts requests that failed outside [`Self::sample`]. They make the run invalid too.
+    pub(super) fn count_failures(&mut self, count: u64) {
+        self.failed_requests += count;
+    }
+
     /// Warms up, and then takes a [`Self::sample`].
     pub(super) fn measure(&mut self, load: &Load) -> Result<Sample, String> {
         self.warm_up(load)?;

@@ -7,6 +7,7 @@ mod faults;
 mod growth;
 mod latency;
 mod layer2;
+mod layer2_restarts;
 mod profile;
 mod programs;
 mod proofs;
@@ -27,7 +28,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 12] = [
+pub(super) const SCENARIOS: [Scenario; 13] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
@@ -36,6 +37,7 @@ pub(super) const SCENARIOS: [Scenario; 12] = [
     engines::SCENARIO,
     programs::SCENARIO,
     layer2::SCENARIO,
+    layer2_restarts::SCENARIO,
     endurance::SCENARIO,
     proofs::SCENARIO,
     latency::SCENARIO,

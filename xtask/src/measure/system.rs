@@ -32,6 +32,8 @@ pub(super) struct System {
     pub(super) pids: Vec<u32>,
     /// The `HOST:PORT` of each replica's operations listener. Only Quorate has them.
     pub(super) operations: Vec<String>,
+    /// The gateway's `HOST:PORT` and the process id of each sequencer of layer 2.
+    pub(super) sequencers: Vec<(String, u32)>,
     children: Vec<Child>,
 }
 
@@ -40,9 +42,14 @@ impl System {
     pub(super) fn new(dir: &Path) -> Result<Self, String> {
         remove_dir(dir)?;
         fs::create_dir_all(dir).map_err(path_error(dir))?;
+        Ok(Self::at(dir))
+    }
+
+    /// Returns a system without processes, in a directory that exists.
+    pub(super) fn at(dir: &Path) -> Self {
         let mut system = Self::default();
         system.dir = dir.to_owned();
-        Ok(system)
+        system
     }
 
     /// Runs `quorate dev` with further `arguments`, and waits until the cluster is ready.
@@ -52,7 +59,20 @@ impl System {
         port: u16,
         arguments: &[&str],
     ) -> Result<Self, String> {
-        let mut system = Self::new(dir)?;
+        Self::new(dir)?;
+        Self::resume_cluster(quorate, dir, port, arguments)
+    }
+
+    /// Like [`Self::start_cluster`], but keeps the cluster that has run in the directory.
+    pub(super) fn resume_cluster(
+        quorate: &Path,
+        dir: &Path,
+        port: u16,
+        arguments: &[&str],
+    ) -> Result<Self, String> {
+        // The earlier run's output must not count as this one's.
+        let _ = fs::remove_file(dir.join("quorate.log"));
+        let mut system = Self::at(dir);
         let mut command = Command::new(quorate);
         command.args(["dev", "--output", "json", "--no-restart", "--port", &port.to_string()]);
         command.arg("--dir").arg(system.cluster_dir()).args(arguments);
@@ -68,6 +88,8 @@ impl System {
         system.nodes = items("gateways").filter_map(address).collect();
         system.operations = items("operations").filter_map(address).collect();
         system.pids = items("replicas").filter_map(pid).collect();
+        let sequencer = |sequencer: &Value| address(&sequencer["gateway"]).zip(pid(sequencer));
+        system.sequencers = items("sequencers").filter_map(sequencer).collect();
         Ok(system)
     }
 
@@ -81,10 +103,11 @@ impl System {
         Load::new(&self.nodes, Request::put(payload), connections)
     }
 
-    /// Starts a process, and returns the path of the file that receives its output.
+    /// Starts a process, and returns the path of the file to which its output is appended.
     pub(super) fn spawn(&mut self, name: &str, command: &mut Command) -> Result<PathBuf, String> {
         let log = self.dir.join(format!("{name}.log"));
-        let stdout = fs::File::create(&log).map_err(path_error(&log))?;
+        let stdout = fs::File::options().create(true).append(true).open(&log);
+        let stdout = stdout.map_err(path_error(&log))?;
         let stderr = stdout.try_clone().map_err(path_error(&log))?;
         let child = command.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn();
         let child = child.map_err(|error| format!("cannot start {name}: {error}"))?;
@@ -105,12 +128,24 @@ impl System {
         let error = format!("the system did not start; see the logs in {}", self.dir.display());
         outcome.flatten().ok_or(error)
     }
+
+    /// Waits until all processes have exited by themselves.
+    pub(super) fn wait_until_exited(&mut self) -> Result<(), String> {
+        let exited = poll(|| self.children.iter_mut().all(has_exited).then_some(()));
+        exited
+            .ok_or_else(|| format!("a process still runs; see the logs in {}", self.dir.display()))
+    }
+
+    /// Forgets the processes that have exited.
+    pub(super) fn reap(&mut self) {
+        self.children.retain_mut(|child| !has_exited(child));
+    }
 }
 
 impl Drop for System {
     /// Sends SIGTERM to all processes, and kills those that still run after the timeout.
     fn drop(&mut self) {
-        self.children.retain_mut(|child| !has_exited(child));
+        self.reap();
         for child in &self.children {
             let _ = Command::new("kill").args(["-TERM", &child.id().to_string()]).status();
         }
