@@ -1,7 +1,8 @@
 //! Assembles a sequencer of layer 2 from its configuration, runs it, and stops it.
 //!
 //! The sequencer itself (`quorate_rollup::node`) does no I/O. One thread feeds it, and never waits
-//! for a disk, a peer or its program. HTTP, TLS and decoding run on the runtime's threads.
+//! for a disk, a peer or its program. HTTP, TLS, decoding and the checks of clients'
+//! signatures run on the runtime's threads.
 //!
 //! | module | job |
 //! |---|---|
@@ -103,8 +104,9 @@ impl Running {
             ..config.gateway_config.clone()
         };
         gateway_config.check().map_err(|error| RunError::new("config-value", error))?;
+        let signatures = executor.signatures().clone();
         let (events, driver, host) = start_driver(&config, executor, seal.clone(), fatal)?;
-        links::start(&config, &link_key, link_port, &events)?;
+        links::start(&config, &link_key, link_port, &events, signatures.clone())?;
         let front = Front::new(FrontParts {
             events: events.clone(),
             name: config.sequencers[usize::from(config.me)].name.clone(),
@@ -113,6 +115,7 @@ impl Running {
             disk_use: DiskUse::of(config.data.clone()),
             policy: config.policy,
             seal,
+            signatures,
         });
         let gateway = SequencerGateway::new(&gateway_config, front.clone())
             .map_err(|error| RunError::new("config-value", error))?;

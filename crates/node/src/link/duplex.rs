@@ -69,6 +69,7 @@ pub(crate) struct Duplex<In, Out> {
     /// The link is not read while this budget of undelivered bytes is used up.
     budget: Arc<Semaphore>,
     deliver: Box<dyn Fn(LinkEvent<In, Out>) + Send + Sync>,
+    prepare: Arc<dyn Fn(&In) + Send + Sync>,
 }
 
 /// Passes the connections that a sequencer dials to the task that serves them.
@@ -98,7 +99,12 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
         deliver: impl Fn(LinkEvent<In, Out>) + Send + Sync + 'static,
     ) -> Self {
         let budget = Arc::new(Semaphore::new(MESSAGE_BYTES_MAX));
-        Self { peer, queue_bytes, budget, deliver: Box::new(deliver) }
+        Self { peer, queue_bytes, budget, deliver: Box::new(deliver), prepare: Arc::new(|_| {}) }
+    }
+
+    /// Calls `prepare` for each message before it is delivered, on the thread that decodes it.
+    pub(crate) fn preparing(self, prepare: impl Fn(&In) + Send + Sync + 'static) -> Self {
+        Self { prepare: Arc::new(prepare), ..self }
     }
 
     /// Keeps a connection to `address` open until the process ends.
@@ -193,7 +199,9 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
             }
             let charge = self.charge(length).await?;
             let bytes = read_exactly(&mut reader, length).await?;
-            let message = convert(length, move || In::from_wire(&bytes, length)).await?;
+            let prepare = Arc::clone(&self.prepare);
+            let decode = move || In::from_wire(&bytes, length).inspect(|message| prepare(message));
+            let message = convert(length, decode).await?;
             (self.deliver)(LinkEvent::Message(message.map_err(invalid)?, charge));
         }
     }

@@ -19,6 +19,7 @@ use quorate_proof::Policy;
 use quorate_rollup::{
     record::RequestId,
     sequencer::{RequestStatus, Role, SequencerStatus, unconfirmed},
+    signatures::ClientSignatures,
 };
 use quorate_types::{Refusal, Request, Wire as _};
 use serde_json::json;
@@ -48,6 +49,8 @@ pub(super) struct FrontParts {
     /// The store of the service's program, if it is one.
     pub(super) versions: Option<ProgramVersions>,
     pub(super) disk_use: DiskUse,
+    /// Shares its verdicts with the sequencer's executor.
+    pub(super) signatures: ClientSignatures,
 }
 
 impl Deref for Front {
@@ -150,6 +153,8 @@ impl SequencerOperations for Front {
 
 impl Sequencer for Front {
     async fn send(&self, request: Request, settled: bool) -> Result<SequencerResponse, Refusal> {
+        // The sequencer's thread then finds the verdict, and answers a wrong signature itself.
+        self.signatures.verify(&request);
         let retry = settled.then(|| request.clone());
         let mut answer = self.events.submit(request).await?;
         let mut headers = Vec::new();

@@ -13,6 +13,7 @@ use quorate_client::{Client, Endpoint, Options, Url};
 use quorate_config::{LinkPeer, ReplicaSource, SequencerConfig};
 use quorate_crypto::SecretKey;
 use quorate_proof::Policy;
+use quorate_rollup::{port::PeerMessage, signatures::ClientSignatures};
 use quorate_system::locked;
 use quorate_types::{Committee, ReplicaId};
 use std::{
@@ -35,6 +36,7 @@ pub(super) fn start(
     key: &SecretKey,
     listener: TcpListener,
     events: &Events,
+    signatures: ClientSignatures,
 ) -> Result<(), RunError> {
     let (policy, LinkPeer { address, key: peer_key }) = (&config.policy, config.peer.clone());
     let identity =
@@ -43,6 +45,13 @@ pub(super) fn start(
     let (other, peer_events) = (u8::from(config.me == 0), events.clone());
     let deliver = move |event| peer_events.push(Event::Peer(event));
     let peer = Duplex::new(format!("s{other}"), PEER_QUEUE_BYTES, deliver);
+    // The sequencer's thread then finds the verdicts on the clients' signatures.
+    let peer = peer.preparing(move |message| {
+        if let PeerMessage::Piece(piece) = message {
+            ClientSignatures::signed_requests(&piece.records)
+                .for_each(|it| _ = signatures.verify(&it));
+        }
+    });
     if config.me < other {
         peer.accept().listen(listener, identity.peer_acceptor(other, peer_key).map_err(unusable)?);
     } else {
