@@ -337,6 +337,18 @@ stage_session() {
     executed "$(count_passed "$LOGS/session-passed.log")" "tests of drivers, 3 shops, and hosts"
 }
 
+# Sets up layer 2 as six organisations do, with two kinds of service at the same time.
+stage_organisations() {
+    local quorate=$BUILT/debug/quorate jobs=() job failed=0
+    .ci/six-organisations "$quorate" 4400 pbft kv &
+    jobs+=($!)
+    .ci/six-organisations "$quorate" 4410 pbft program &
+    jobs+=($!)
+    for job in "${jobs[@]}"; do wait "$job" || failed=1; done
+    [ $failed -eq 0 ]
+    executed ${#jobs[@]} "chains set up by six organisations"
+}
+
 COMETBFT=$LOGS/comet/cometbft
 
 PATH=$PATH:/usr/local/go/bin
@@ -354,6 +366,8 @@ stage_comet() {
     build_cometbft
     QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
         cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
+    QUORATE_COMETBFT=$COMETBFT .ci/six-organisations "$BUILT/debug/examples/counter" 4420 \
+        cometbft counter
     executed "$(count_passed "$LOGS/comet-passed.log")" "tests with CometBFT"
 }
 

@@ -1,11 +1,16 @@
-//! `quorate dev --layer2` with real processes, including kills at critical moments.
+//! Layer 2 with real processes, including kills at critical moments.
 
 mod clients;
+mod deploy;
 mod faults;
 mod forced;
+mod large;
+mod lost_disk;
+mod members;
 mod mounts;
 mod operations;
 mod program;
+mod released;
 
 use crate::{
     binary::User,
@@ -33,10 +38,10 @@ use std::{
 fn free_ports() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let process = u16::try_from(std::process::id() % 4).unwrap();
-    // Concurrent tests try different ranges.
-    let first = 31_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 10 * 10;
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let bases = (process..process + 4).map(|block| first + block % 4 * 400);
+    // Each test gets the next of 40 ranges, because a killed cluster's ports look free.
+    let sequence = (0..40).map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
+    let bases = sequence.map(|it| 31_000 + (process + it / 10) % 4 * 400 + it % 10 * 10);
     let mut free = bases.filter(|base| {
         (0..4).flat_map(|step| (0..6).map(move |i| base + 100 * step + i)).all(is_free)
     });

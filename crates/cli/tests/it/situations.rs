@@ -29,7 +29,11 @@ mod stored;
 mod table;
 mod thresholds;
 
-pub(crate) use layout::{move_ports, write_policy};
+pub(crate) use clients::{get, put};
+pub(crate) use layout::{edit, join, merge, move_ports, write_policy};
+pub(crate) use modes::Kind;
+pub(crate) use process::{Process, command_in};
+pub(crate) use route::{Outcome, Route, Servers, header, keyed};
 
 use modes::MODES;
 use serde_json::json;

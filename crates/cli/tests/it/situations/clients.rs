@@ -119,10 +119,10 @@ impl Clients {
 }
 
 /// Returns a write to a key that has no history.
-pub(super) fn put(key: &str, body: Vec<u8>) -> Call {
+pub(crate) fn put(key: &str, body: Vec<u8>) -> Call {
     Call { method: "PUT".into(), body: body.into(), ..get(key) }
 }
 
-pub(super) fn get(key: &str) -> Call {
+pub(crate) fn get(key: &str) -> Call {
     Call::get(format!("/kv/{key}"), "?")
 }

@@ -21,21 +21,50 @@ const SMALL_DISK: &str = "size=48M";
 pub(super) fn create(site: &mut Site) {
     let (mode, port) = (site.mode, site.options.port.to_string());
     let (replicas, engine) = (mode.replicas().to_string(), mode.engine.expect("an engine"));
-    let mut init = vec!["init", "--dir", ".", "--port", &port, "--replicas", &replicas];
-    init.extend(["--engine", engine]);
+    let mut options = vec!["--engine", engine];
     let line = mode.has_program().then(|| write_program(site));
-    init.extend(line.iter().flat_map(|line| ["--run", line, "--files", "app"]));
-    site.quorate(&init);
-
+    options.extend(line.iter().flat_map(|line| ["--run", line, "--files", "app"]));
     let mut settings = thresholds::replica_settings(site);
-    if mode.tier == Tier::Layer2 {
-        settings.insert("layer2".into(), SEQUENCERS.map(|it| create_key(site, it)).to_vec().into());
+    if site.has_member_sequencers() {
+        join(|arguments| drop(site.quorate(arguments)), site.options.port, &options);
+    } else {
+        let init = ["init", "--dir", ".", "--port", &port, "--replicas", &replicas];
+        site.quorate(&[&init[..], &options].concat());
+        if mode.tier == Tier::Layer2 {
+            let keys = SEQUENCERS.map(|name| create_key(site, name));
+            settings.insert("layer2".into(), keys.to_vec().into());
+        }
     }
     for replica in 0..mode.replicas() {
         edit(&site.path(format!("r{replica}/quorate.toml")), |it| merge(it, settings.clone()));
     }
     write_policy(&site.path(""), mode.replicas());
+    for name in SEQUENCERS.into_iter().filter(|_| site.has_member_sequencers()) {
+        edit(&site.path(name).join("quorate.toml"), |config| {
+            merge(config, settings.clone());
+            merge(config, thresholds::sequencer_settings(site).parse().unwrap());
+        });
+        fs::copy(site.path("policy.txt"), site.path(name).join("policy.txt")).unwrap();
+    }
     adopt(site);
+}
+
+/// Creates the folders `r0` to `r3`, `s0` and `s1` as six organisations do, with these options of
+/// `init`. Their gateways have consecutive ports.
+pub(crate) fn join(quorate: impl Fn(&[&str]), port: u16, options: &[&str]) {
+    let folders = ["r0", "r1", "r2", "r3", SEQUENCERS[0], SEQUENCERS[1]];
+    for (port, folder) in (port..).zip(folders) {
+        let (name, port) = (format!("{folder}.example/{folder}"), port.to_string());
+        let mut new = vec!["member", "new", "--name", &name, "--host", "127.0.0.1"];
+        new.extend(["--port", &port, "--dir", folder]);
+        new.extend(SEQUENCERS.contains(&folder).then_some("--sequencer"));
+        quorate(&new);
+    }
+    let members = folders.map(|folder| format!("--member={folder}/member.toml"));
+    let members = members.each_ref().map(String::as_str);
+    for folder in folders {
+        quorate(&[&["init", "--dir", folder], &members[..], options].concat());
+    }
 }
 
 /// Rewrites the policy of a cluster that has never run, after one of its settings was changed.
@@ -54,7 +83,9 @@ pub(super) fn adopt(site: &mut Site) {
     for replica in 0..replicas {
         let (name, config) = (format!("r{replica}"), format!("r{replica}/quorate.toml"));
         edit(&site.path(&config), |config| {
-            move_ports(config, replica, port);
+            if !site.has_member_sequencers() {
+                move_ports(config, replica, port);
+            }
             merge(config, thresholds::newer_replica_settings(site));
         });
         let arguments = ["start", "--with-parent", "--config", &config];
@@ -64,9 +95,13 @@ pub(super) fn adopt(site: &mut Site) {
     for (member, name) in
         (0..).zip(SEQUENCERS).filter(|_| site.mode.tier == Tier::Layer2).collect::<Vec<_>>()
     {
-        write_sequencer(site, member);
-        let config = format!("{name}/sequencer.toml");
-        let arguments = ["sequencer", "--with-parent", "--config", &config];
+        let (command, config) = if site.has_member_sequencers() {
+            ("start", format!("{name}/quorate.toml"))
+        } else {
+            write_sequencer(site, member);
+            ("sequencer", format!("{name}/sequencer.toml"))
+        };
+        let arguments = [command, "--with-parent", "--config", &config];
         let process = Process::new(name, Kind::Sequencer, port + replicas + member, &arguments);
         add(site, process.with_data(&format!("{name}/data")));
     }
@@ -87,6 +122,11 @@ pub(super) fn add(site: &mut Site, process: Process) {
 pub(super) fn write_program(site: &Site) -> String {
     fs::create_dir(site.path("app")).unwrap();
     fs::write(site.path("app/kv.py"), include_str!("kv.py")).unwrap();
+    run_line(site)
+}
+
+/// Returns the command line that starts the program.
+pub(super) fn run_line(site: &Site) -> String {
     // A stored cluster must also run on other machines.
     let python = python().filter(|_| !site.options.is_older_chain);
     format!("exec {} kv.py {{port}}", python.as_deref().unwrap_or("python3"))
@@ -108,6 +148,9 @@ fn write_sequencer(site: &Site, member: u16) {
         (port..port + replicas).map(|it| format!("http://127.0.0.1:{it}")).collect();
     let service = match site.mode.has_program() {
         true => "service = 'program'\nprogram_of = '../r0/quorate.toml'",
+        false if site.mode.has_cometbft() && !site.runs_older_release() => {
+            "service = 'kv'\nengine = 'cometbft'"
+        }
         false => "service = 'kv'",
     };
     let text = format!(
@@ -137,13 +180,15 @@ pub(crate) fn move_ports(config: &mut Table, replica: u16, port: u16) {
     config.insert("aliases".into(), aliases.into());
 }
 
-fn edit(path: &Path, change: impl FnOnce(&mut Table)) {
+/// Changes a TOML file.
+pub(crate) fn edit(path: &Path, change: impl FnOnce(&mut Table)) {
     let mut table: Table = fs::read_to_string(path).unwrap().parse().unwrap();
     change(&mut table);
     fs::write(path, table.to_string()).unwrap();
 }
 
-fn merge(into: &mut Table, from: Table) {
+/// Adds settings to a table, and to the tables in it.
+pub(crate) fn merge(into: &mut Table, from: Table) {
     for (name, value) in from {
         match (into.get_mut(&name), value) {
             (Some(Value::Table(into)), Value::Table(from)) => merge(into, from),

@@ -6,7 +6,7 @@ use quorate_types::FaultModel;
 use std::process::Command;
 
 /// All modes.
-pub(super) static MODES: [Mode; 18] = [
+pub(super) static MODES: [Mode; 19] = [
     ordered("pbft-kv", "pbft", Service::Kv),
     ordered("pbft-program", "pbft", Service::Program),
     ordered("dqpbft-kv", "dqpbft", Service::Kv),
@@ -24,6 +24,7 @@ pub(super) static MODES: [Mode; 18] = [
     layer2("layer2-pbft-kv", "pbft", Service::Kv),
     layer2("layer2-pbft-program", "pbft", Service::Program),
     layer2("layer2-cometbft-kv", "cometbft", Service::Kv),
+    layer2("layer2-cometbft-program", "cometbft", Service::Program),
     Mode { name: "session", tier: Tier::Session, engine: None, service: Service::Program },
 ];
 
@@ -57,7 +58,7 @@ pub(super) enum Service {
 
 /// A kind of process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Replica,
     /// As a victim, this means the leader.
     Sequencer,
@@ -67,6 +68,8 @@ pub(super) enum Kind {
     Sidecar,
     ClientSide,
     Instance,
+    /// The instance of the sequencer that leads.
+    LeaderInstance,
     Counter,
     CometBft,
 }
@@ -103,13 +106,7 @@ impl Mode {
 
     /// Returns the reason why this mode never prunes its log, if any.
     pub(super) fn never_prunes(&self) -> Option<&'static str> {
-        match self.tier {
-            Tier::Session => Some("the session tier has no log to catch up from"),
-            Tier::Layer2 if self.has_program() => {
-                Some("a program on layer 2 has no checkpoints, so its log is never pruned")
-            }
-            _ => None,
-        }
+        (self.tier == Tier::Session).then_some("the session tier has no log to catch up from")
     }
 
     /// Returns the kinds of processes in this mode. Those that Quorate starts itself come first.
@@ -118,6 +115,7 @@ impl Mode {
             (Kind::Counter, self.has_counters()),
             (Kind::CometBft, self.has_cometbft()),
             (Kind::Instance, self.has_program()),
+            (Kind::LeaderInstance, self.has_program() && self.tier == Tier::Layer2),
         ];
         let started_by_operators: &[Kind] = match self.tier {
             Tier::Ordered => &[Kind::Replica],
@@ -162,7 +160,7 @@ impl Kind {
     /// For a kind that Quorate starts itself, returns an argument that identifies its process.
     pub(super) fn child_argument(self) -> Option<&'static str> {
         match self {
-            Self::Instance => Some("kv.py"),
+            Self::Instance | Self::LeaderInstance => Some("kv.py"),
             Self::Counter => Some("counter"),
             Self::CometBft => Some("--home"),
             _ => None,

@@ -16,15 +16,15 @@ static COMETBFT: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| quorate_node::cometbft::find(None).ok());
 
 /// A process that can be restarted any number of times.
-pub(super) struct Process {
-    pub(super) name: String,
-    pub(super) kind: Kind,
+pub(crate) struct Process {
+    pub(crate) name: String,
+    pub(crate) kind: Kind,
     /// The port on which it accepts requests.
-    pub(super) port: u16,
+    pub(crate) port: u16,
     /// Its data directory, relative to the site's directory.
-    pub(super) data: Option<PathBuf>,
+    pub(crate) data: Option<PathBuf>,
     /// The program, if it is not `quorate`, and the user and group that run it.
-    pub(super) external: Option<(PathBuf, Option<(u32, u32)>)>,
+    pub(crate) external: Option<(PathBuf, Option<(u32, u32)>)>,
     arguments: Vec<String>,
     child: Option<Child>,
     /// Descendants of its earlier runs, which may have outlived them.
@@ -33,25 +33,25 @@ pub(super) struct Process {
 
 /// A process, identified by its id and its start time, because ids are reused.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Descendant {
+pub(crate) struct Descendant {
     id: u64,
     started: u64,
 }
 
 impl Process {
-    pub(super) fn new(name: &str, kind: Kind, port: u16, arguments: &[&str]) -> Self {
+    pub(crate) fn new(name: &str, kind: Kind, port: u16, arguments: &[&str]) -> Self {
         let arguments = arguments.iter().map(|&argument| argument.to_owned()).collect();
         let (data, external, child, orphans) = (None, None, None, Vec::new());
         Self { name: name.to_owned(), kind, port, data, external, arguments, child, orphans }
     }
 
-    pub(super) fn with_data(mut self, data: &str) -> Self {
+    pub(crate) fn with_data(mut self, data: &str) -> Self {
         self.data = Some(data.into());
         self
     }
 
     /// Starts the process in the site's directory, with its output in `NAME.log`.
-    pub(super) fn start(&mut self, quorate: &Path, folder: &Path) {
+    pub(crate) fn start(&mut self, quorate: &Path, folder: &Path) {
         assert!(self.child.is_none(), "{} is already running", self.name);
         let log = OpenOptions::new().create(true).append(true).open(self.log_path(folder)).unwrap();
         let (program, user) = self.external.clone().unwrap_or((quorate.to_owned(), None));
@@ -63,23 +63,23 @@ impl Process {
         self.child = Some(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
     }
 
-    pub(super) fn log_path(&self, folder: &Path) -> PathBuf {
+    pub(crate) fn log_path(&self, folder: &Path) -> PathBuf {
         folder.join(format!("{}.log", self.name))
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.child.is_some()
     }
 
     /// Returns the exit status, only on the first call after the process has exited.
-    pub(super) fn try_wait(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().unwrap()?;
         self.child = None;
         Some(status)
     }
 
     /// Signals the process, and remembers its descendants in case they outlive it.
-    pub(super) fn signal(&mut self, signal: Signal) {
+    pub(crate) fn signal(&mut self, signal: Signal) {
         self.orphans = self.descendants();
         if let Some(child) = &self.child {
             kill_process(Pid::from_child(child), signal).unwrap();
@@ -87,13 +87,13 @@ impl Process {
     }
 
     /// Signals the process and all its descendants.
-    pub(super) fn signal_all(&mut self, signal: Signal) {
+    pub(crate) fn signal_all(&mut self, signal: Signal) {
         self.signal(signal);
         self.orphans.iter().for_each(|descendant| descendant.signal(signal));
     }
 
     /// Returns the descendant that has this argument in its command line.
-    pub(super) fn descendant(&self, argument: &str) -> Option<Descendant> {
+    pub(crate) fn descendant(&self, argument: &str) -> Option<Descendant> {
         self.descendants().into_iter().rev().find(|descendant| {
             let line = fs::read_to_string(format!("/proc/{}/cmdline", descendant.id));
             line.is_ok_and(|line| line.split('\0').any(|it| it == argument))
@@ -139,12 +139,12 @@ impl Descendant {
         (columns[0] != "Z").then_some((Self { id, started }, parent))
     }
 
-    pub(super) fn is_alive(self) -> bool {
+    pub(crate) fn is_alive(self) -> bool {
         Self::with_parent(self.id).is_some_and(|(now, _)| now.started == self.started)
     }
 
     /// Signals the process, unless it has exited.
-    pub(super) fn signal(self, signal: Signal) {
+    pub(crate) fn signal(self, signal: Signal) {
         if self.is_alive() {
             let _ = kill_process(pid(self.id), signal);
         }
@@ -152,7 +152,7 @@ impl Descendant {
 }
 
 /// Returns a command that runs in a site's directory, without the developer's own settings.
-pub(super) fn command_in(program: &Path, folder: &Path) -> Command {
+pub(crate) fn command_in(program: &Path, folder: &Path) -> Command {
     let mut command = Command::new(program);
     command.current_dir(folder).env_clear().env("HOME", folder).env("TMPDIR", folder);
     command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));

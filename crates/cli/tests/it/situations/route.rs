@@ -28,14 +28,14 @@ const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The servers that clients send their requests to.
-pub(super) enum Servers {
+pub(crate) enum Servers {
     Replicas(Arc<Policy>, Vec<Endpoint>),
     Sequencers(Arc<Policy>, Vec<Endpoint>),
     ClientSide(Endpoint),
 }
 
 /// The outcome of a request.
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     /// The service responded, and the response verified.
     Answered(Acknowledged),
     /// A no-agreement error, with its body.
@@ -47,25 +47,25 @@ pub(super) enum Outcome {
 }
 
 /// The route to the service, with a record of all errors on it.
-pub(super) struct Route {
-    pub(super) servers: Servers,
+pub(crate) struct Route {
+    pub(crate) servers: Servers,
     /// The codes of all refusals, each with its last detail.
-    pub(super) refusals: Mutex<BTreeMap<String, String>>,
+    pub(crate) refusals: Mutex<BTreeMap<String, String>>,
     /// Responses that no client may ever see.
-    pub(super) violations: Mutex<Vec<String>>,
+    pub(crate) violations: Mutex<Vec<String>>,
     /// How many attempts got no response.
-    pub(super) failures: AtomicU64,
+    pub(crate) failures: AtomicU64,
 }
 
 impl Route {
-    pub(super) fn new(servers: Servers) -> Self {
+    pub(crate) fn new(servers: Servers) -> Self {
         let (refusals, violations, failures) = Default::default();
         Self { servers, refusals, violations, failures }
     }
 
     /// Sends a request, starting with gateway number `first`. If idempotency keys make it safe, it
     /// retries until there is a response. The caller must enforce a timeout.
-    pub(super) async fn send(&self, first: usize, sent: &SentRequest) -> Outcome {
+    pub(crate) async fn send(&self, first: usize, sent: &SentRequest) -> Outcome {
         // Gateways allow one more second per MiB.
         let mut attempt = ATTEMPT_TIMEOUT + Duration::from_secs(4 * (sent.body.len() as u64 >> 20));
         loop {
@@ -167,7 +167,7 @@ impl Route {
     }
 
     /// Waits for the final receipt of a response that a pair of sequencers promised.
-    pub(super) async fn settle(&self, answer: &Acknowledged) {
+    pub(crate) async fn settle(&self, answer: &Acknowledged) {
         let Servers::Sequencers(policy, sequencers) = &self.servers else { return };
         let Acknowledged { sent, status, headers, body, .. } = answer.clone();
         if header(&headers, "quorate-final").is_some() {
@@ -252,13 +252,13 @@ impl Route {
 }
 
 /// Adds a new idempotency key to a request.
-pub(super) fn keyed(call: Call) -> SentRequest {
+pub(crate) fn keyed(call: Call) -> SentRequest {
     let Call { method, path, query, fields: mut headers, body } = call;
     headers.push(("idempotency-key".to_owned(), idempotency_key().unwrap()));
     SentRequest { method, path, query, fields: headers, body }
 }
 
-pub(super) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     headers.iter().find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
 }
 

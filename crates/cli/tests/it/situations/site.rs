@@ -127,6 +127,23 @@ impl Site {
         self.options.older.as_ref() == Some(&self.options.binary) && self.options.is_older_chain
     }
 
+    /// Returns whether the sequencers have a `quorate.toml`, as organisations set them up. The
+    /// others have a `sequencer.toml`, as `quorate dev` writes it.
+    pub(super) fn has_member_sequencers(&self) -> bool {
+        self.mode.tier == Tier::Layer2 && self.has_checkpoints()
+    }
+
+    /// Returns whether the service is a program with checkpoints. With layer 2 the policy fixes
+    /// them, and earlier releases had none.
+    pub(super) fn has_checkpoints(&self) -> bool {
+        self.mode.has_program()
+            && match self.mode.tier {
+                Tier::Ordered => true,
+                Tier::Layer2 => !self.options.is_older_chain,
+                Tier::Session => false,
+            }
+    }
+
     /// Prints a step, with its time.
     pub(super) fn note(&self, what: &str) {
         println!("{:6.1} s  {what}", self.began.elapsed().as_secs_f32());
@@ -302,8 +319,9 @@ impl Site {
                     && (!self.mode.has_cometbft() || orders())
             }
             Kind::Sequencer => {
-                status["role"] == "standby"
-                    || status["role"] == "leading" && status["paired"] == true
+                let has_role = status["role"] == "standby"
+                    || status["role"] == "leading" && status["paired"] == true;
+                has_role && status.get("instance").is_none_or(|it| it["state"] == "in-step")
             }
             Kind::Sidecar if self.processes[process].descendant("kv.py").is_none() => false,
             _ => TcpStream::connect(("127.0.0.1", port)).is_ok(),

@@ -3,6 +3,7 @@
 use super::{
     checks::{RecentResponses, wait_for_message},
     clients::{get, put},
+    layout::run_line,
     modes::{Kind, Tier},
     process::Descendant,
     site::Site,
@@ -117,29 +118,45 @@ pub(super) fn pause(site: &mut Site) {
     }
 }
 
-/// Replaces a replica's machine: kills its processes, and removes its data directory.
-///
-/// A sequencer keeps its disk here, because it cannot catch up from a pruned log.
+/// Replaces the machine of a replica, and of each sequencer in turn.
 pub(super) fn lose_disk(site: &mut Site) {
-    let victim = victim(site, Kind::Replica);
-    let offset = site.log(victim).len();
-    under_load(site, "lose a disk", |site| {
+    let replica = victim(site, Kind::Replica);
+    for victim in [vec![replica], site.all(Kind::Sequencer)].concat() {
+        replace_machine(site, victim);
+    }
+}
+
+/// Kills a process and its descendants, and starts it again without its data.
+fn replace_machine(site: &mut Site, victim: usize) {
+    let (kind, offset) = (site.processes[victim].kind, site.log(victim).len());
+    under_load(site, &format!("lose the disk of {}", site.processes[victim].name), |site| {
         site.processes[victim].signal_all(Signal::KILL);
         site.reap(victim);
         let data = site.path(site.processes[victim].data.as_ref().unwrap());
         site.wait("the data to be gone", |_| fs::remove_dir_all(&data).is_ok());
+        // A `sequencer.toml` must name a folder that exists.
+        if kind == Kind::Sequencer && !site.has_member_sequencers() {
+            fs::create_dir(&data).unwrap();
+        }
         check_while_down(site, victim);
         site.start_one(victim);
     });
-    // With CometBFT, the engine keeps the votes, so the replica itself has lost none.
-    if !site.mode.has_cometbft() {
+    if kind == Kind::Sequencer {
+        check_has_installed(site, victim);
+    } else if !site.mode.has_cometbft() {
+        // With CometBFT, the engine keeps the votes, so the replica itself has lost none.
         wait_for_message(site, victim, offset, &["disk-lost"]);
     }
     check_takes_part(site, victim);
 }
 
-/// Keeps a replica down until the others have pruned the entries that it lacks.
+/// Keeps a replica and the standby down until the others have pruned the entries that they lack.
 pub(super) fn after_pruning(site: &mut Site) {
+    let standby = (site.mode.tier == Tier::Layer2).then(|| victim(site, Kind::Standby));
+    if let Some(standby) = standby {
+        site.processes[standby].signal(Signal::KILL);
+        site.reap(standby);
+    }
     let victim = *site.all(Kind::Replica).last().unwrap();
     let others: Vec<_> = site.all(Kind::Replica).into_iter().filter(|it| *it != victim).collect();
     let first_missing = site.status(victim)["last_head"]["size"].as_u64().unwrap() + 1;
@@ -158,8 +175,34 @@ pub(super) fn after_pruning(site: &mut Site) {
             status == 410 && String::from_utf8_lossy(&body).contains("exchange-pruned")
         })
     });
-    under_load(site, "come back after pruning", |site| site.start_one(victim));
+    under_load(site, "come back after pruning", Site::start_all);
     check_takes_part(site, victim);
+    if let Some(standby) = standby {
+        check_has_installed(site, standby);
+        check_takes_part(site, standby);
+    }
+}
+
+/// Has every operator deploy a new version of the program, and then restarts all processes.
+pub(super) fn deploy(site: &mut Site) {
+    fs::write(site.path("app/version"), "2").unwrap();
+    let operators = [site.all(Kind::Sequencer), site.all(Kind::Replica)].concat();
+    let (line, mut version) = (run_line(site), serde_json::Value::Null);
+    under_load(site, "deploy", |site| {
+        for operator in &operators {
+            let config = format!("{}/quorate.toml", site.processes[*operator].name);
+            let deploy = ["deploy", "--output", "json", "--config", &config, "--run", &line];
+            version =
+                site.quorate(&[&deploy[..], &["--files", "app"]].concat()).json()["version"].take();
+        }
+    });
+    assert!(version.is_string(), "{version}");
+    restart_all(site);
+    for operator in operators {
+        let status = site.status(operator);
+        let instance = status.get("instance").unwrap_or(&status["copy"]);
+        assert_eq!(instance["version"], version, "{status}");
+    }
 }
 
 /// Fills the disk of one process of each kind that has one, and then frees it.
@@ -197,8 +240,7 @@ pub(super) fn fill_disk(site: &mut Site) {
 /// Checks that one more byte is refused with the right code.
 pub(super) fn largest_body(site: &mut Site) {
     let (bytes, code, kind) = match site.mode.tier {
-        Tier::Ordered => (32 << 20, "body-too-large", Kind::Replica),
-        Tier::Layer2 => (4 << 20, "body-too-large", Kind::Replica),
+        Tier::Ordered | Tier::Layer2 => (32 << 20, "body-too-large", Kind::Replica),
         Tier::Session => (16 << 20, "session-too-large", Kind::Sidecar),
     };
     let pages = (0..bytes / 4096).map(|page| format!("{page:>8}").repeat(512));
@@ -275,7 +317,7 @@ fn check_while_down(site: &mut Site, victim: usize) {
 
 /// Checks that a restarted process takes part: the service continues while another one is paused.
 fn check_takes_part(site: &mut Site, returned: usize) {
-    if !matches!(site.processes[returned].kind, Kind::Replica | Kind::Sidecar) {
+    if !matches!(site.processes[returned].kind, Kind::Replica | Kind::Sequencer | Kind::Sidecar) {
         return;
     }
     let other = another(site, returned);
@@ -283,6 +325,12 @@ fn check_takes_part(site: &mut Site, returned: usize) {
     site.wait_for_write("that needs the process that came back");
     site.processes[other].signal(Signal::CONT);
     site.recover();
+}
+
+/// Checks that a sequencer got its state from the replicas' snapshot.
+fn check_has_installed(site: &mut Site, sequencer: usize) {
+    let status = site.status(sequencer);
+    assert!(status["installs"].as_u64() > Some(0), "{status}");
 }
 
 /// Returns another process of the same kind.
@@ -293,7 +341,7 @@ fn another(site: &Site, process: usize) -> usize {
 /// Returns the most important process of a kind, or its parent if Quorate starts that kind.
 fn victim(site: &mut Site, kind: Kind) -> usize {
     let role = match kind {
-        Kind::Sequencer => "leading",
+        Kind::Sequencer | Kind::LeaderInstance => "leading",
         Kind::Standby => "standby",
         Kind::Instance if site.mode.tier == Tier::Session => return site.all(Kind::Sidecar)[0],
         Kind::Replica | Kind::Instance | Kind::Counter | Kind::CometBft => "primary",

@@ -7,7 +7,7 @@ use super::{
 };
 
 /// All situations.
-pub(super) const SITUATIONS: [Situation; 9] = [
+pub(super) const SITUATIONS: [Situation; 10] = [
     Situation { name: "restart-one", needs: Needs::Nothing, run: steps::restart_one },
     Situation { name: "restart-all", needs: Needs::Nothing, run: steps::restart_all },
     Situation { name: "kill", needs: Needs::Nothing, run: steps::kill },
@@ -18,6 +18,7 @@ pub(super) const SITUATIONS: [Situation; 9] = [
     Situation { name: "largest-body", needs: Needs::Nothing, run: steps::largest_body },
     // This site starts with the upgrade. The restart checks that the data it wrote since opens too.
     Situation { name: "upgrade", needs: Needs::OlderData, run: steps::restart_all },
+    Situation { name: "deploy", needs: Needs::Program, run: steps::deploy },
 ];
 
 /// Something that happens to a running service.
@@ -34,6 +35,8 @@ enum Needs {
     Nothing,
     Replicas,
     Pruning,
+    /// The replicas run a program.
+    Program,
     /// Each data directory is its own small file system.
     SmallDisks,
     /// An earlier release wrote the data.
@@ -53,6 +56,9 @@ impl Situation {
                  trusted, and come back from a backup",
             ),
             Needs::Pruning => mode.never_prunes(),
+            Needs::Program if !mode.has_program() || mode.tier == Tier::Session => {
+                Some("only a program that replicas run is deployed")
+            }
             Needs::OlderData if !has_older_binary && !stored::archive(mode).exists() => {
                 Some("no folder of this mode is stored; name an earlier release with --older")
             }
@@ -90,7 +96,7 @@ fn the_sample_touches_every_mode_and_every_situation() {
     }
 }
 
-/// No other test of every change opens the data directories of an earlier release's sequencers.
+/// No other test of every change upgrades a chain with layer 2 whose log is pruned.
 #[test]
 fn the_sample_upgrades_layer_2() {
     assert!(sample().contains(&("layer2-pbft-kv", "upgrade")));

@@ -3,7 +3,7 @@
 //! | threshold | setting | crossed when |
 //! |---|---|---|
 //! | snapshot | `snapshots.every_bytes` | every replica has saved a newer one |
-//! | log rotation | `ordering.window` | every replica has dropped a segment of its write-ahead log |
+//! | log rotation | `ordering.window` | every replica and sequencer has dropped a segment of its write-ahead log |
 //! | pruning | `log.keep_bytes`, `log.keep_entries` | every replica has pruned further |
 //! | block pruning | `log.keep_blocks` | every CometBFT may prune further |
 //! | checkpoint | `copy.checkpoint_entries`, a sequencer's `checkpoint_records` | each has written a newer one |
@@ -22,7 +22,7 @@ use crate::kill_loop::load::Acknowledged;
 use quorate_client::{Client, Options, RequestSigner};
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::SentRequest;
-use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
+use std::{fs, path::Path};
 
 const REPLAY_TABLE_MAX: usize = 2;
 
@@ -39,8 +39,8 @@ pub(super) fn key_window(mode: &Mode) -> u64 {
 pub(super) fn replica_settings(site: &Site) -> toml::Table {
     let (mode, is_new) = (site.mode, !site.options.is_older_chain);
     let window = key_window(&mode);
-    // A sequencer cannot catch up from a pruned log, so the log must outlast its absence.
-    let kept = if mode.tier == Tier::Layer2 { window * 3 } else { window };
+    // The sequencers of earlier releases cannot catch up from a pruned log.
+    let kept = if mode.tier == Tier::Layer2 && !is_new { window * 3 } else { window };
     let mut text = format!(
         "snapshots = {{ every_bytes = 65536, install_lag = 32 }}\n\
          log = {{ keep_bytes = 65536, keep_entries = {kept} }}\n\
@@ -48,15 +48,17 @@ pub(super) fn replica_settings(site: &Site) -> toml::Table {
     );
     if is_new {
         text += &format!("ordering.key_window = {window}\n");
-    }
-    if is_new && mode.tier == Tier::Ordered {
         text += &format!("ordering.replay_table_max = {REPLAY_TABLE_MAX}\n");
+    }
+    if is_new && mode.tier == Tier::Layer2 {
+        // `init` states this limit only if it knows of the sequencers.
+        text += &format!("limits.body_bytes_max = {}\n", 32 << 20);
     }
     if mode.has_program() {
         // A busy machine may take a long time for the largest body.
         text += "copy.call_timeout_ms = 20000\n";
     }
-    if mode.has_program() && mode.tier == Tier::Ordered {
+    if site.has_checkpoints() {
         text += "copy.checkpoint_entries = 64\n";
     }
     text.parse().unwrap()
@@ -100,8 +102,6 @@ pub(super) fn cross(site: &mut Site) {
     if has_small_window {
         let again = send(site, first.sent);
         assert!(again.is_none_or(|it| it.index > first.index), "an old key is still remembered");
-    }
-    if has_small_window && site.mode.tier == Tier::Ordered {
         fill_replay_table(site);
     }
     site.recover();
@@ -129,6 +129,7 @@ pub(super) fn kept_from(site: &mut Site, replica: usize) -> u64 {
 /// Returns a number for each threshold of each process, which grows when it is crossed.
 fn marks(site: &mut Site) -> Vec<(String, u64)> {
     let (mode, is_older, mut marks) = (site.mode, site.runs_older_release(), Vec::new());
+    let has_checkpoints = site.has_checkpoints();
     for process in [site.all(Kind::Replica), site.all(Kind::Sequencer)].concat() {
         let (name, kind) = (site.processes[process].name.clone(), site.processes[process].kind);
         let data = site.path(&name).join("data");
@@ -138,7 +139,7 @@ fn marks(site: &mut Site) -> Vec<(String, u64)> {
         if kind == Kind::Replica {
             mark("snapshot", numbers(&data.join("snapshots"), "snapshot-", 16).max());
             mark("log rotation", numbers(&data.join("wal"), "wal-", 16).min());
-            if mode.never_prunes().is_none() {
+            if has_checkpoints || !mode.has_program() {
                 mark("pruning", Some(kept_from(site, process)));
             }
             if mode.has_cometbft() && !is_older {
@@ -147,13 +148,12 @@ fn marks(site: &mut Site) -> Vec<(String, u64)> {
                 let base = heights.ok().and_then(|it| it.lines().nth(2)?.parse().ok());
                 mark("block pruning", base);
             }
-            if mode.has_program() && mode.tier == Tier::Ordered {
+            if has_checkpoints {
                 mark("checkpoint", numbers(&data.join("versions"), "state-", 10).max());
             }
-        } else if !mode.has_program() && !is_older {
-            let file = fs::metadata(data.join("checkpoint")).ok();
-            let written = file.map(|it| it.mtime() * 1_000_000_000 + it.mtime_nsec());
-            mark("checkpoint", written.map(i64::unsigned_abs));
+        } else if !is_older {
+            mark("checkpoint", numbers(&data.join("snapshots"), "snapshot-", 16).max());
+            mark("log rotation", numbers(&data, "wal-", 16).min());
         }
     }
     marks
@@ -169,14 +169,34 @@ fn numbers(folder: &Path, prefix: &'static str, radix: u32) -> impl Iterator<Ite
 
 fn fill_replay_table(site: &mut Site) {
     let clients = site.clients();
-    let Servers::Replicas(policy, gateways) = &clients.route.servers else { return };
+    let (Servers::Replicas(policy, gateways) | Servers::Sequencers(policy, gateways)) =
+        &clients.route.servers
+    else {
+        return;
+    };
     let key = SecretKey::from_seed(Role::Client, &[7; 32]);
     let signer = RequestSigner::new(key.public(), move |message| key.sign(message));
     let client = Client::new(policy.clone(), gateways.clone(), Options::default());
     let client = client.signing_as(signer);
     let is_full = |site: &mut Site| {
-        let response = send(site, client.prepare(get("probe")).unwrap());
-        response.is_some_and(|it| String::from_utf8_lossy(&it.body).contains("replay-table-full"))
+        let (sent, sender) = (client.prepare(get("probe")).unwrap(), clients.clone());
+        let task = site.spawn(async move { sender.route.send(0, &sent).await });
+        // A sequencer refuses the request without ordering it, so its client keeps trying.
+        let is_refused = || {
+            let refusals = clients.route.refusals.lock().unwrap();
+            refusals.get("layer2-behind").is_some_and(|detail| detail.contains("signed"))
+        };
+        let mut was_refused = false;
+        site.wait("an answer or a refusal", |_| {
+            was_refused = is_refused();
+            was_refused || task.is_finished()
+        });
+        if was_refused {
+            task.abort();
+            return true;
+        }
+        let Outcome::Answered(response) = site.join("an answer", task) else { return false };
+        String::from_utf8_lossy(&response.body).contains("replay-table-full")
     };
     assert!(!is_full(site), "an empty replay table is full");
     assert!((0..REPLAY_TABLE_MAX).any(|_| is_full(site)), "the replay table exceeds its limit");
