@@ -58,6 +58,10 @@ pub struct CachedAnswer {
     pub time: UnixMillis,
     /// The salt of the exchange.
     pub salt: Salt,
+    /// The hash of its outcome.
+    pub leaf: Digest,
+    /// The digest over all records through its own.
+    pub chain: Digest,
     /// The response.
     pub response: Response,
     /// The seal that covers it, once all required sequencers have signed.

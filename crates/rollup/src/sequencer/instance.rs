@@ -352,9 +352,8 @@ impl Sequencer {
         let at = Placement { position: position.0, time };
         let (response, exchange) = self.chain.executor.finish_call(request, answer);
         let leaf = at.outcome(exchange).leaf();
-        let Some(claimed) = self.instance_chain().record(position).map(|record| record.leaf) else {
-            return;
-        };
+        let Some(record) = self.instance_chain().record(position) else { return };
+        let (claimed, chain) = (record.leaf, record.after.chain);
         if claimed != leaf {
             // An overdue request that the replicas executed themselves has no claim.
             let has_claim = claimed != at.outcome(Digest::ZERO).leaf();
@@ -367,7 +366,8 @@ impl Sequencer {
             }
         } else if self.answers.get(position).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
-            self.answers.insert(position, CachedAnswer { id, time, salt, response, sealed: None });
+            let answer = CachedAnswer { id, time, salt, leaf, chain, response, sealed: None };
+            self.answers.insert(position, answer);
         }
     }
 

@@ -205,7 +205,9 @@ impl Sequencer {
         let (position, time) = (Position(outcome.place), outcome.time);
         self.ordered_at.push_back((position + 1, self.now));
         if let Some(response) = response.or(instance_response) {
-            self.answers.insert(position, CachedAnswer { id, time, salt, response, sealed: None });
+            let (leaf, chain) = (outcome.leaf(), self.chain.tip().chain);
+            let answer = CachedAnswer { id, time, salt, leaf, chain, response, sealed: None };
+            self.answers.insert(position, answer);
         }
     }
 
@@ -399,20 +401,22 @@ impl Sequencer {
         }
     }
 
+    /// Promises a final answer that no seal covers. A checkpoint may have dropped its record.
     fn final_answer(&self, position: Position) -> Option<SoftAnswer> {
-        let record = self.chain.record(position)?;
+        let CachedAnswer { leaf, chain, .. } = *self.answers.get(position)?;
+        let deadline = self.chain.record(position).map_or(self.layer.clock, |it| it.deadline);
         let seal = Seal {
             epoch: self.layer.term,
             first: position.0,
-            next: record.after.next.0,
-            chain: record.after.chain,
-            outcomes: record.leaf,
-            clock: self.layer.clock.min(record.deadline).0,
-            end: record.deadline.0,
-            hold: record.deadline.0,
+            next: (position + 1).0,
+            chain,
+            outcomes: leaf,
+            clock: self.layer.clock.min(deadline).0,
+            end: deadline.0,
+            hold: deadline.0,
             synced: self.settings.synced,
         };
-        let sealed = SealedRecords { seal, leaves: vec![record.leaf], signatures: Vec::new() };
+        let sealed = SealedRecords { seal, leaves: vec![leaf], signatures: Vec::new() };
         self.build_answer(position, &sealed, self.sign(&seal, Word::Promise), Vec::new())
     }
 

@@ -2,8 +2,9 @@
 
 use crate::{
     base::TestBase,
-    net::{Network, StartProblem},
+    net::{Network, StartProblem, exchange},
 };
+use quorate_proof::{Strict, receipt::verify_soft};
 use quorate_rollup::{sequencer::Role, thresholds::Thresholds};
 use quorate_service::drive;
 use quorate_types::{Digest, Salt};
@@ -40,6 +41,30 @@ fn all_instances_restart_at_the_same_positions_and_old_records_are_dropped() {
     for status in [0, 1].map(|number| net.sequencer(number).status()) {
         assert_eq!((status.checkpoint, status.records_kept), (20, 3));
     }
+}
+
+#[test]
+fn a_retry_gets_its_first_answer_after_a_checkpoint_has_dropped_the_record() {
+    let mut net = pair_on(1, TestBase::with_checkpoints(5), Thresholds::MAX);
+    let request = net.request(b"tea".to_vec());
+    let first = net.send(0, request.clone());
+    net.until("a final answer", |net| net.requests[&first].answer.is_some() && net.is_settled());
+    // An answer that the instance gives again after a restart has no seal.
+    (0..2).for_each(|number| net.kill(number));
+    (0..2).for_each(|number| net.boot(number));
+    for _ in 0..6 {
+        call(&mut net, "GET", "/start", "");
+    }
+    net.until("all final", Network::is_settled);
+    let leader = net.leader().unwrap();
+    assert_eq!(net.checkpoint(leader), 5);
+    let again = net.send(leader, request);
+    net.until("an answer", |net| net.requests[&again].answer.is_some());
+    let [first, again] =
+        [first, again].map(|it| net.requests[&it].answer.clone().unwrap().unwrap());
+    assert_eq!((again.receipt.place, &again.response), (first.receipt.place, &first.response));
+    let (sent, received) = exchange(&net.requests[&1].request, &again);
+    verify_soft(&net.base.policy, &Strict, &sent, &received).unwrap();
 }
 
 #[test]
