@@ -195,6 +195,8 @@ pub struct Sequencer {
     posts: VecDeque<Post>,
     post_count: u64,
     post_after: LocalTime,
+    /// The size of a tail that the replicas can execute in time, judging by the last large batch.
+    drainable_bytes: u64,
     /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
     offers: offers::Offers,

@@ -139,7 +139,8 @@ impl Sequencer {
         }
         let (waiting, age) = (tip.since(self.settled), self.age_ms());
         let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
-        let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < tail_bytes;
+        let bytes_max = tail_bytes.min(self.drainable_bytes);
+        let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < bytes_max;
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
         (!has_room || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {

@@ -41,6 +41,15 @@ const PACE_MS: u64 = 100;
 /// each final receipt is not delayed.
 const SMALL_PACE_MS: u64 = 30;
 
+/// The time in which the replicas must be able to execute the whole tail. With the age at which the
+/// leader stops ordering, it stays below the finality window.
+const DRAIN_MS: u64 = 3_000;
+/// The limit for the tail's size before a batch has shown the replicas' speed, and its least value.
+pub(super) const DRAINABLE_BYTES_FIRST: u64 = 16 << 20;
+const DRAINABLE_BYTES_MIN: u64 = 2 << 20;
+/// The time of a smaller batch says little about the speed per byte.
+const MEASURED_BYTES_MIN: u64 = 512 << 10;
+
 /// A post in flight.
 #[derive(Debug)]
 pub(super) struct Post {
@@ -299,6 +308,7 @@ impl Sequencer {
         }
         match (post.kind, answer.skipped) {
             (PostKind::Batch { first, next, .. }, None) => {
+                self.note_speed(self.chain.bytes_between(first, next), self.now - post.since);
                 if self.has_full_batch(next) {
                     self.post_after = self.now;
                 } else if next - first >= LARGE_BATCH_RECORDS {
@@ -327,6 +337,13 @@ impl Sequencer {
             }
         }
         self.fetch_forced();
+    }
+
+    /// Limits the tail by the replicas' speed, or an overloaded leader would break its promises.
+    fn note_speed(&mut self, bytes: u64, elapsed_ms: u64) {
+        if bytes >= MEASURED_BYTES_MIN {
+            self.drainable_bytes = (bytes * DRAIN_MS / elapsed_ms.max(1)).max(DRAINABLE_BYTES_MIN);
+        }
     }
 
     fn begin_leading(&mut self) {

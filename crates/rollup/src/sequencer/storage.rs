@@ -105,6 +105,7 @@ impl Sequencer {
             persisted: 0,
             posts: VecDeque::new(),
             post_count: 0,
+            drainable_bytes: super::post::DRAINABLE_BYTES_FIRST,
             post_after: LocalTime(0),
             forced: BTreeSet::new(),
             offers: Offers::default(),

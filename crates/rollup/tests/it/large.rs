@@ -49,3 +49,16 @@ fn a_leader_raises_the_version_no_further_than_the_policy_allows() {
         (Some(quorate_rollup::layer::SkipReason::Malformed), 1)
     );
 }
+
+#[test]
+fn a_leader_promises_no_more_than_slow_replicas_can_execute_in_time() {
+    let mut net = pair_on(5, TestBase::new(false), Thresholds::MAX);
+    net.answer_ms = 700;
+    for _ in 0..100 {
+        let request = net.request(vec![7; 1 << 20]);
+        net.send(0, request);
+        net.run(40);
+    }
+    net.until("all final", Network::is_settled);
+    assert!((16..100).contains(&net.check_promises()));
+}
