@@ -59,7 +59,9 @@ pub(super) fn replica_settings(site: &Site) -> toml::Table {
         text += "copy.call_timeout_ms = 20000\n";
     }
     if site.has_checkpoints() {
-        text += "copy.checkpoint_entries = 64\n";
+        // Layer 2 counts positions, and a sequencer rotates its log only after several checkpoints.
+        let distance = if mode.tier == Tier::Layer2 { 32 } else { 64 };
+        text += &format!("copy.checkpoint_entries = {distance}\n");
     }
     text.parse().unwrap()
 }
