@@ -136,6 +136,8 @@ struct Peer {
     /// The position after its last record.
     next: Option<Position>,
     is_tail_requested: bool,
+    /// The position from which it was last asked for records, and when.
+    records_asked: Option<(Position, LocalTime)>,
     /// Whether it is sent each new piece.
     is_following: bool,
     /// A term, and its signed consent to become the standby in that term.

@@ -16,6 +16,9 @@ use quorate_proof::{
 };
 use quorate_types::Digest;
 
+/// The shortest time after which a piece that does not fit repeats a request for the same records.
+const CATCH_UP_INTERVAL_MS: u64 = 100;
+
 impl Sequencer {
     /// Becomes the peer's standby.
     pub(super) fn follow(&mut self) {
@@ -30,6 +33,7 @@ impl Sequencer {
             return;
         }
         let tip = self.chain.tip();
+        self.peer.records_asked = Some((tip.next, self.now));
         self.send(PeerMessage::CatchUp { next: tip.next, chain: tip.chain });
     }
 
@@ -154,7 +158,11 @@ impl Sequencer {
             if let Some(evidence) = self.find_evidence(&piece) {
                 self.effects.push(Effect::Convict(Box::new(evidence)));
             }
-            if self.role == Role::Following {
+            // The leader answers with all its pieces, so a request for each one would multiply them.
+            let is_asked = self.peer.records_asked.is_some_and(|(next, at)| {
+                next == tip.next && self.now.since(at) < CATCH_UP_INTERVAL_MS
+            });
+            if self.role == Role::Following && !is_asked {
                 self.request_records();
             }
             return;

@@ -84,3 +84,22 @@ fn disks_with_one_seal_for_a_large_tail_recover_an_hour_later() {
     net.until("the upgrade", |net| net.is_settled() && net.sequencer(1).status().version == 2);
     check_all(&net);
 }
+
+#[test]
+fn a_piece_that_never_arrives_does_not_multiply_the_later_ones() {
+    use quorate_rollup::port::PeerMessage;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    static PIECES: AtomicUsize = AtomicUsize::new(0);
+    let mut net = crate::rules::pair(95);
+    let first = net.sequencer(0).status().soft;
+    assert!(first < 2, "the first new piece is the one that is lost");
+    net.drops = |message| matches!(message, PeerMessage::Piece(piece) if { assert!(PIECES.fetch_add(1, Relaxed) < 1_000, "the pieces multiply"); piece.first.0 < 2 });
+    for _ in 0..8 {
+        net.put(0);
+        net.run(10);
+    }
+    net.run(500);
+    net.drops = |_| false;
+    net.until("a pair", crate::net::Network::is_settled);
+    assert_eq!(net.soft().count() as u64, first + 8);
+}
