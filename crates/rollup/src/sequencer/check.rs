@@ -206,7 +206,7 @@ impl Sequencer {
         if next <= first || from >= next && seal.first() == next {
             return None;
         }
-        if let Some(defect) = self.switch_defect(first, next) {
+        if let Some((_, defect)) = self.switch_defect(first, next) {
             return Some(defect);
         }
         if clock + NOTICE_MS > self.layer.clock + FORCED_MS {

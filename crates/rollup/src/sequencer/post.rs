@@ -102,13 +102,15 @@ impl Sequencer {
     }
 
     /// Posts the records after the batch in flight, if that is slow or a full batch waits. A step
-    /// must wait for all answers, so no batch follows while one may be due.
+    /// must wait for all answers, so no batch follows while one may be due. Nor does one follow a
+    /// batch that begins after a gap, because the gap is filled only once no post is in flight.
     fn post_second_batch(&mut self) {
-        let [Post { since, kind: PostKind::Batch { next, .. }, .. }] = self.posts.make_contiguous()
+        let [Post { since, kind: PostKind::Batch { first, next, .. }, .. }] =
+            self.posts.make_contiguous()
         else {
             return;
         };
-        let (since, next) = (*since, *next);
+        let (since, first, next) = (*since, *first, *next);
         let needs_step = match self.is_paired() {
             true => self.is_peer_silent() || self.is_seal_overdue() || self.peer.consent.is_some(),
             false => self.peer.is_following,
@@ -118,7 +120,7 @@ impl Sequencer {
             && !needs_step
             && self.role == Role::Leading
             && self.reading_since.is_none()
-            && next >= self.settled.max(Position(self.layer.next))
+            && (first..=next).contains(&self.settled.max(Position(self.layer.next)))
         {
             self.post_batch_from(next);
         }
@@ -350,6 +352,11 @@ impl Sequencer {
         let is_chosen = self.layer.leader == Some(self.settings.me) && self.may_seal();
         if self.role != Role::Claiming || !is_chosen {
             return;
+        }
+        if let Some((position, defect)) = self.switch_defect(self.settled, self.chain.tip().next) {
+            // Only a Byzantine peer orders such records, and this sequencer has sealed none of them.
+            self.log(format!("the records from position {position} are dropped: {defect}"));
+            return self.roll_back(position);
         }
         self.role = Role::Leading;
         self.peer.leading = false;

@@ -50,17 +50,23 @@ impl Sequencer {
         }
     }
 
-    /// Returns why the base layer would skip the records in `first..next` because of a switch.
-    pub(super) fn switch_defect(&self, first: Position, next: Position) -> Option<&'static str> {
+    /// Returns the first record in `first..next` for which the base layer would skip them all
+    /// because of a switch, and the reason.
+    pub(super) fn switch_defect(
+        &self,
+        first: Position,
+        next: Position,
+    ) -> Option<(Position, &'static str)> {
         let switch = self.chain.switch_after(first).filter(|switch| *switch <= next)?;
         if switch < next {
-            return Some("they cross a switch of the program that is not final");
+            return Some((switch, "they cross a switch of the program that is not final"));
         }
         self.chain.deployment_at(switch)?;
         let deployment = Record::forced_entry(&self.chain.record(switch - 1)?.bytes);
         let mut waiting = self.layer.waiting.iter().map(|forced| forced.entry);
         let oldest = waiting.find(|entry| !self.chain.has_forced_before(*entry, switch - 1));
-        (oldest != deployment).then_some("a deployment overtakes an older forced request")
+        (oldest != deployment)
+            .then_some((switch - 1, "a deployment overtakes an older forced request"))
     }
 
     /// Moves the chain's checkpoint forward if it can, and saves it.

@@ -1,12 +1,25 @@
 //! Tests checkpoints and new versions of a program.
 
 use crate::{
-    base::TestBase,
+    base::{ORIGIN, TestBase, key},
     net::{Network, StartProblem, exchange},
 };
+use quorate_proof::{
+    Frontier,
+    receipt::{Seal, Word},
+};
 use quorate_proof::{Strict, receipt::verify_soft};
-use quorate_rollup::{sequencer::Role, thresholds::Thresholds};
-use quorate_service::drive;
+use quorate_rollup::{
+    chain::{Chain, ChainPoint},
+    execute::Executor,
+    keys::KeyTable,
+    port::{Input, PeerMessage, Piece},
+    record::{Record, RecordRequest},
+    sequencer::Role,
+    thresholds::Thresholds,
+    units::Position,
+};
+use quorate_service::{State, drive};
 use quorate_types::{Digest, Salt};
 
 pub(crate) fn pair_on(seed: u64, base: TestBase, thresholds: Thresholds) -> Network {
@@ -168,4 +181,52 @@ fn a_program_without_checkpoints_replays_from_the_log_instead_of_from_memory() {
         let status = net.sequencer(1).status();
         status.role != Role::Broken && status.instance.unwrap().is_in_step
     });
+}
+
+#[test]
+fn a_new_leader_drops_the_records_that_its_peer_ordered_across_a_checkpoint() {
+    let mut net = pair_on(7, TestBase::with_checkpoints(2), Thresholds::MAX);
+    net.kill(0);
+    let executor = Executor::for_program(Default::default(), "dev.localhost");
+    let mut chain = Chain::new(
+        executor,
+        Default::default(),
+        ChainPoint::START,
+        State::new(),
+        KeyTable::default(),
+    );
+    let (time, deadline) = (net.base.time, net.base.layer.clock + 3_600_000);
+    for _ in 0..3 {
+        let request = RecordRequest::Inline(net.request(Vec::new()));
+        chain.push(Record { request, time, deadline }.encode(), None);
+    }
+    let mut outcomes = Frontier::new();
+    chain.records_from(Position(0)).for_each(|record| outcomes.push(record.leaf));
+    let (clock, end) = (net.base.layer.clock.0, deadline.0);
+    let seal = Seal {
+        epoch: net.base.layer.term,
+        first: 0,
+        next: 3,
+        chain: chain.tip().chain,
+        outcomes: outcomes.root(),
+        clock,
+        end,
+        hold: end,
+        synced: true,
+    };
+    let signature =
+        key(quorate_crypto::Role::Client, 0).sign(seal.text(Word::Seal, ORIGIN).as_bytes());
+    let records = chain.records_from(Position(0)).map(|record| record.bytes.clone()).collect();
+    let piece = Piece {
+        before: Digest::ZERO,
+        first: Position(0),
+        records,
+        forced: Vec::new(),
+        seal,
+        signature,
+    };
+    net.handle(1, Input::Message(PeerMessage::Piece(piece)));
+    assert_eq!(net.sequencer(1).status().soft, 3);
+    net.until("final records", |net| net.sequencer(1).status().settled >= 2);
+    call(&mut net, "PUT", "/kv/a", "");
 }
