@@ -20,10 +20,11 @@ pub fn overdue_entries(exchange: &Exchange) -> Vec<Index> {
 pub fn queued_request(exchange: &Exchange) -> Option<Request> {
     let Exchange { request, response } = exchange;
     let is_first = response.field(FIRST_ANSWER).is_none();
-    let is_queued = match deploy::is_deployment(ChainRules::NEWEST, request) {
-        true => deploy::decided(ChainRules::NEWEST, exchange).is_some(),
-        false => response.status == 202 && !request.path.starts_with(PREFIX),
-    };
+    // An acceptance that is only counted gets a 202 too, but names no answer.
+    let is_forced = response.status == 202
+        && response.field("location").is_some()
+        && !request.path.starts_with(PREFIX);
+    let is_queued = is_forced || deploy::decided(ChainRules::NEWEST, exchange).is_some();
     (is_queued && is_first).then(|| Request::clone(request))
 }
 
