@@ -8,12 +8,13 @@
 //! record carries the sequencer's claim, and an instance only confirms it or not. Which records are
 //! executed never depends on an answer.
 
-use super::{Layered, Switch, forced::store_answer, switch};
+use super::{Layered, Switch, forced::store_answer, stored, switch};
 use crate::{
     execute::Executor,
     message::{BaseAnswer, OVERDUE_HEADER, PREFIX},
     record::{RequestId, merkle_root},
 };
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::{
     Coverage, Policy,
@@ -37,11 +38,35 @@ pub struct ProgramLayer {
     /// For each entry, whether it executed its batch, and which requests were overdue. The log
     /// lacks this if the instances disagreed; sequencers then request `entry/N`.
     entries: EntryResults,
+    /// The results before those. A sequencer needs them to replay a program from the start.
+    older: OlderResults,
 }
 
 type EntryResults = BTreeMap<Index, (bool, Option<String>)>;
 /// The stored form of a [`ProgramLayer`]: the items of its map, and the results.
-type SavedLayer = (Vec<(Bytes, Bytes)>, EntryResults);
+type SavedLayer = (Vec<(Bytes, Bytes)>, EntryResults, OlderResults);
+
+/// Results in about one bit per entry. They are kept only on chains without checkpoints.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Default)]
+struct OlderResults {
+    /// One bit for each entry that executed its batch.
+    executed: Vec<u8>,
+    overdue: BTreeMap<Index, String>,
+}
+
+impl OlderResults {
+    fn add(&mut self, entry: Index, (is_executed, overdue): (bool, Option<String>)) {
+        let Ok(byte) = usize::try_from(entry.0 / 8) else { return };
+        self.executed.resize(self.executed.len().max(byte + 1), 0);
+        self.executed[byte] |= u8::from(is_executed) << (entry.0 % 8);
+        self.overdue.extend(overdue.map(|text| (entry, text)));
+    }
+
+    fn find(&self, entry: Index) -> Option<(bool, Option<String>)> {
+        let byte = self.executed.get(usize::try_from(entry.0 / 8).ok()?)?;
+        Some((byte >> (entry.0 % 8) & 1 == 1, self.overdue.get(&entry).cloned()))
+    }
+}
 
 /// The work that an entry leaves to the instance.
 #[derive(Debug, Default)]
@@ -69,13 +94,19 @@ impl ProgramLayer {
     pub fn new(coverage: Coverage, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
         let executor = Executor::for_program(coverage, &policy.origin().name);
         let layered = Layered::with(executor, sequencers, policy);
-        Self { layered, state: State::new(), entries: BTreeMap::new() }
+        Self {
+            layered,
+            state: State::new(),
+            entries: BTreeMap::new(),
+            older: OlderResults::default(),
+        }
     }
 
     /// Returns to the initial state.
     pub fn reset(&mut self) {
         (self.state, self.layered.keys) = (State::new(), None);
         self.entries.clear();
+        self.older = OlderResults::default();
     }
 
     /// Adds the acceptance that decided a deployment in this entry to the forced queue.
@@ -92,15 +123,18 @@ impl ProgramLayer {
     pub fn save(&self) -> Vec<u8> {
         let items =
             self.state.iter().map(|(key, value)| (Bytes::copy_from_slice(key), value.clone()));
-        let saved: SavedLayer = (items.collect(), self.entries.clone());
+        let saved: SavedLayer = (items.collect(), self.entries.clone(), self.older.clone());
         saved.to_wire()
     }
 
     /// Continues from the result of [`Self::save`]. Returns `false` if that is malformed.
     pub fn load(&mut self, saved: &[u8]) -> bool {
-        let Ok((items, entries)) = SavedLayer::from_wire(saved, saved.len()) else { return false };
+        let Ok((items, entries, older)) = SavedLayer::from_wire(saved, saved.len()) else {
+            return false;
+        };
         (self.state, self.entries, self.layered.keys) =
             (items.into_iter().collect(), entries, None);
+        self.older = older;
         true
     }
 
@@ -130,15 +164,22 @@ impl ProgramLayer {
         if summary != (false, None) {
             self.entries.insert(call.index, summary);
         }
-        if self.entries.len() > ENTRIES_MAX {
-            self.entries.pop_first();
+        if self.entries.len() > ENTRIES_MAX
+            && let Some((entry, result)) = self.entries.pop_first()
+            && self.layered.rules.checkpoint_positions.is_none()
+        {
+            self.older.add(entry, result);
         }
         response
     }
 
     /// Returns two lines: `executed` or `skipped`, and the overdue requests.
     fn describe_entry(&self, entry: Index) -> Response {
-        let (is_executed, overdue) = self.entries.get(&entry).cloned().unwrap_or_default();
+        // Version 1 forgot older results, and its logs must replay equally.
+        let older =
+            || self.older.find(entry).filter(|_| stored::load_layer(&self.state).version() > 1);
+        let (is_executed, overdue) =
+            self.entries.get(&entry).cloned().or_else(older).unwrap_or_default();
         let result = if is_executed { "executed" } else { "skipped" };
         let text = format!("{result}\n{}\n", overdue.unwrap_or_default());
         Response::new(200).with_body("text/plain; charset=utf-8", text)
@@ -183,5 +224,20 @@ impl PendingEntry<'_> {
             response.body = BaseAnswer { outcomes, unconfirmed, ..answer }.text().into();
         }
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_results_keep_each_entry_apart() {
+        let mut older = OlderResults::default();
+        older.add(Index(7), (true, None));
+        older.add(Index(8), (false, Some("overdue".to_owned())));
+        let found = [6, 7, 8].map(|entry| older.find(Index(entry)).unwrap());
+        assert_eq!(found, [(false, None), (true, None), (false, Some("overdue".to_owned()))]);
+        assert_eq!(older.find(Index(16)), None);
     }
 }
