@@ -159,6 +159,13 @@ impl Node {
     }
 
     async fn order_for_sequencer(&self, request: Request) -> Result<Proven, Refusal> {
+        // Admission would refuse it too, but only after the body was sent to all replicas.
+        let bytes_max = self.config.file().limits.body_bytes_max;
+        if request.body.len() > bytes_max {
+            return Err(
+                codes::BODY_TOO_LARGE.refusal(format!("the body exceeds {bytes_max} bytes"))
+            );
+        }
         let limit = self.config.file().limits.certify_timeout_for(request.body.len());
         let late = |_| {
             let detail = format!("no certified response within {} ms", limit.as_millis());
