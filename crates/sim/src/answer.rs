@@ -12,8 +12,9 @@ use quorate_proof::{
 };
 use quorate_replica::Certified;
 use quorate_types::{
-    Digest, EntryFacts, Exchange, Index, ReplicaId, Request, Signature, StableCertificate,
+    Digest, EntryFacts, Exchange, Index, Proven, ReplicaId, Request, Signature, StableCertificate,
 };
+use std::sync::Arc;
 
 /// Writes a new answer.
 pub(crate) fn certified(
@@ -21,13 +22,7 @@ pub(crate) fn certified(
     replica: ReplicaId,
     certified: &Certified,
 ) -> ReceivedResponse {
-    let proof = Proof {
-        facts: *certified.facts(),
-        path: certified.path(),
-        certificate: certified.certificate(),
-        log_signature: *certified.log_signature(),
-    };
-    proof.write(cluster, replica, certified.exchange())
+    write(&certified.exchange().request, prove_certified(cluster, replica, certified))
 }
 
 /// Writes an earlier answer from the gateway's own log. An error names what the log lacks. That is
@@ -38,11 +33,47 @@ pub(crate) fn earlier(
     process: &Process,
     index: Index,
 ) -> Result<ReceivedResponse, String> {
+    let (request, proven) = prove_earlier(cluster, replica, process, index)?;
+    Ok(write(&request, proven))
+}
+
+/// Returns a new answer with its proof.
+pub(crate) fn prove_certified(
+    cluster: &Cluster,
+    replica: ReplicaId,
+    certified: &Certified,
+) -> Proven {
+    let (facts, signer) = (*certified.facts(), (replica, *certified.log_signature()));
+    let proof = proof(cluster, facts.index, certified.path(), certified.certificate(), signer);
+    Proven { response: certified.exchange().response.clone(), facts, proof }
+}
+
+/// Returns the request of an earlier entry, and its answer with its proof.
+pub(crate) fn prove_earlier(
+    cluster: &Cluster,
+    replica: ReplicaId,
+    process: &Process,
+    index: Index,
+) -> Result<(Arc<Request>, Proven), String> {
+    let item = process.log().item(index).map_err(|error| error.to_string())?;
+    let item = item.ok_or("no such entry")?;
+    let entry = Entry::parse(&item.entry).map_err(|error| error.to_string())?;
+    let Exchange { request, response } = item.exchange.ok_or("the entry answers no request")?;
+    let Entry { epoch, time, state, .. } = entry;
+    let facts = EntryFacts { index, epoch, time, state, salt: request.salt };
+    let proof = prove_entry(cluster, replica, process, index)?;
+    Ok((request, Proven { response, facts, proof }))
+}
+
+/// Returns the proof of an entry, from the first certificate in the log that covers it.
+pub(crate) fn prove_entry(
+    cluster: &Cluster,
+    replica: ReplicaId,
+    process: &Process,
+    index: Index,
+) -> Result<String, String> {
     let log = process.log();
     let text = |error: LogError| error.to_string();
-    let item = log.item(index).map_err(text)?.ok_or("no such entry")?;
-    let entry = Entry::parse(&item.entry).map_err(|error| error.to_string())?;
-    let exchange = item.exchange.ok_or("the entry answers no request")?;
     let covering = log.certificate_covering(index).map_err(text)?;
     let certificate = covering.ok_or("no certificate covers the entry")?;
     let path = log
@@ -51,10 +82,13 @@ pub(crate) fn earlier(
         .ok_or("the log has no inclusion path")?;
     let head = head_text(cluster.policy.origin_text(), &certificate.head);
     let log_signature = cluster.keys.cosigner(replica).log_sign(head.as_bytes());
-    let Entry { epoch, time, state, .. } = entry;
-    let facts = EntryFacts { index, epoch, time, state, salt: exchange.request.salt };
-    let proof = Proof { facts, path: &path, certificate: &certificate, log_signature };
-    Ok(proof.write(cluster, replica, &exchange))
+    Ok(proof(cluster, index, &path, &certificate, (replica, log_signature)))
+}
+
+/// Returns a request as its client sent it.
+pub(crate) fn sent(request: &Request) -> SentRequest {
+    let Request { method, path, query, fields, body, .. } = request.clone();
+    SentRequest { method, path, query, fields, body }
 }
 
 /// Checks an answer as a client does that knows only its request and the policy.
@@ -64,14 +98,7 @@ pub(crate) fn check(
     request: &Request,
     received: &ReceivedResponse,
 ) -> Result<Verdict, VerifyError> {
-    let sent = SentRequest {
-        method: request.method.clone(),
-        path: request.path.clone(),
-        query: request.query.clone(),
-        fields: request.fields.clone(),
-        body: request.body.clone(),
-    };
-    verify(&cluster.policy, verifier, &sent, received)
+    verify(&cluster.policy, verifier, &sent(request), received)
 }
 
 /// Changes an answer's status, and with `forge_body` also its body and digest header.
@@ -84,45 +111,33 @@ pub(crate) fn forge(received: &mut ReceivedResponse, forge_body: bool) {
     received.status = if received.status == 200 { 404 } else { 200 };
 }
 
-/// The proof that links an entry to a certified head.
-struct Proof<'a> {
-    facts: EntryFacts,
-    path: &'a [Digest],
-    certificate: &'a StableCertificate,
-    log_signature: Signature,
+/// Returns the text that links an entry to a certified head.
+fn proof(
+    cluster: &Cluster,
+    index: Index,
+    path: &[Digest],
+    certificate: &StableCertificate,
+    log_signer: (ReplicaId, Signature),
+) -> String {
+    let StableCertificate { head, record, cosignatures, .. } = certificate;
+    let checkpoint =
+        checkpoint_text(&cluster.policy, head, record.time, Some(log_signer), cosignatures);
+    proof_text(index, path, &checkpoint)
 }
 
-impl Proof<'_> {
-    fn write(
-        &self,
-        cluster: &Cluster,
-        replica: ReplicaId,
-        exchange: &Exchange,
-    ) -> ReceivedResponse {
-        let Self { facts, path, certificate, log_signature } = self;
-        let checkpoint = checkpoint_text(
-            &cluster.policy,
-            &certificate.head,
-            certificate.record.time,
-            Some((replica, *log_signature)),
-            &certificate.cosignatures,
-        );
-        let proof = STANDARD.encode(proof_text(facts.index, path, &checkpoint));
-        let (request, response) = (&exchange.request, &exchange.response);
-        let body = response_content(&request.method, response);
-        let mut headers = response.fields.clone();
-        for (name, value) in [
-            ("content-digest", content_digest(body)),
-            ("quorate-index", facts.index.to_string()),
-            ("quorate-epoch", facts.epoch.to_string()),
-            ("quorate-time", facts.time.to_string()),
-            ("quorate-state", digest_value(&facts.state)),
-            ("quorate-salt", salt_value(&facts.salt)),
-            ("quorate-proof", format!(":{proof}:")),
-        ] {
-            headers.push((name.to_owned(), value));
-        }
-        let body = Bytes::copy_from_slice(body);
-        ReceivedResponse { status: response.status, fields: headers, body }
+fn write(request: &Request, Proven { response, facts, proof }: Proven) -> ReceivedResponse {
+    let body = Bytes::copy_from_slice(response_content(&request.method, &response));
+    let mut headers = response.fields;
+    for (name, value) in [
+        ("content-digest", content_digest(&body)),
+        ("quorate-index", facts.index.to_string()),
+        ("quorate-epoch", facts.epoch.to_string()),
+        ("quorate-time", facts.time.to_string()),
+        ("quorate-state", digest_value(&facts.state)),
+        ("quorate-salt", salt_value(&facts.salt)),
+        ("quorate-proof", format!(":{}:", STANDARD.encode(proof))),
+    ] {
+        headers.push((name.to_owned(), value));
     }
+    ReceivedResponse { status: response.status, fields: headers, body }
 }

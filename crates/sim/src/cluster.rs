@@ -138,6 +138,8 @@ pub struct Cluster {
     pub wrong_results: Arc<AtomicU64>,
     /// The ordering engine.
     pub engine: EngineKind,
+    /// Creates the service that runs inside a correct replica.
+    pub service: fn(&Self) -> Box<dyn Service>,
 }
 
 impl Cluster {
@@ -181,6 +183,7 @@ impl Cluster {
             instances: false,
             executes_wrongly,
             wrong_results,
+            service: |_| Box::new(Kv),
         })
     }
 
@@ -246,7 +249,7 @@ impl Cluster {
         let service: Box<dyn Service> = match self.executes_wrongly.contains(&me) {
             _ if self.instances => Box::new(Elsewhere::default()),
             true => Box::new(WrongService { wrong_results: self.wrong_results.clone() }),
-            false => Box::new(Kv),
+            false => (self.service)(self),
         };
         let (signer, cosigner) = (self.keys.vote_signer(me), self.keys.cosigner(me).clone());
         assemble(&self.membership(), config, options, service, signer, cosigner)

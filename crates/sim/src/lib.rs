@@ -39,6 +39,7 @@
 //! | [`scenario`], `plain` | named plans, and plans as text |
 //! | [`minimise`] | shrinking a failing plan |
 //! | [`swarm`] | running many seeds |
+//! | [`layer2`] | two sequencers in front of the replicas |
 //! | `bugs` | searching for seeded bugs (feature `seeded-bugs`) |
 
 mod adversary;
@@ -64,6 +65,7 @@ pub mod instance;
 mod instance_calls;
 pub mod journal;
 pub mod keys;
+pub mod layer2;
 mod leaders;
 pub mod linearizability;
 mod machine;

@@ -142,6 +142,8 @@ pub(crate) struct Process {
     saving: VecDeque<Arc<Snapshot>>,
     /// The log's size at the newest saved snapshot of this process.
     saved: u64,
+    /// The first entry that must not be pruned.
+    prune_limit: u64,
     /// Whether unsynced writes also take time.
     slow: bool,
     /// Whether writes take their time but store nothing.
@@ -219,6 +221,7 @@ impl Process {
             waited: false,
             saving: VecDeque::new(),
             saved: 0,
+            prune_limit: u64::MAX,
             slow: false,
             discards: false,
             skew_ms,
@@ -305,6 +308,11 @@ impl Process {
         self.slow = slow;
     }
 
+    /// Keeps the exchanges from this entry on, because a program's instance may replay them.
+    pub(crate) fn set_prune_limit(&mut self, entry: u64) {
+        self.prune_limit = entry;
+    }
+
     /// Stops storing writes. This is for long runs of many replicas that never restart.
     pub(crate) fn discard_writes(&mut self) {
         self.discards = true;
@@ -354,7 +362,7 @@ impl Process {
     fn prune(&mut self, saved: u64) -> Result<(), StorageFailure> {
         let older = std::mem::replace(&mut self.saved, saved);
         if let Some(kept) = self.cluster.tuning.kept {
-            let up_to = older.min(self.log.size().saturating_sub(kept));
+            let up_to = older.min(self.log.size().saturating_sub(kept)).min(self.prune_limit);
             self.log.prune_point().prune(up_to)?;
             while self.log.reclaimer().free()? {}
         }

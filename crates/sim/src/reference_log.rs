@@ -31,7 +31,8 @@ pub struct ReferenceLog {
     /// The lanes' positions after each certified slot.
     lanes: BTreeMap<Slot, Lanes>,
     requests: ClientRequests,
-    model: Model,
+    /// `None` if the model does not know the service.
+    model: Option<Model>,
     /// The replay keys of executed requests.
     effects: BTreeSet<ReplayKey>,
     window: u64,
@@ -50,7 +51,7 @@ impl ReferenceLog {
             records: BTreeMap::new(),
             lanes: BTreeMap::new(),
             requests: ClientRequests::default(),
-            model: Model::new(tuning),
+            model: Some(Model::new(tuning)),
             effects: BTreeSet::new(),
             window: tuning.replay_window,
             prunes: tuning.kept.is_some(),
@@ -59,7 +60,16 @@ impl ReferenceLog {
 
     /// Sets which answers are tolerated from now on.
     pub fn set_tolerance(&mut self, tolerance: Tolerance) {
-        self.model.set_tolerance(tolerance);
+        self.model.iter_mut().for_each(|model| model.set_tolerance(tolerance));
+    }
+
+    /// Stops checking requests and responses, because the caller does that.
+    pub(crate) fn drop_model(&mut self) {
+        self.model = None;
+    }
+
+    pub(crate) fn items(&self) -> &[LogItem] {
+        &self.items
     }
 
     /// Returns the number of items.
@@ -176,12 +186,23 @@ impl ReferenceLog {
         item: &LogItem,
         invented: impl Iterator<Item = &'a Request>,
     ) -> Result<(), Violation> {
-        let position = self.items.len();
+        self.check_with_model(item, invented)?;
+        self.frontier.push(leaf_hash(item.entry.as_bytes()));
+        self.items.push(item.clone());
+        Ok(())
+    }
+
+    fn check_with_model<'a>(
+        &mut self,
+        item: &LogItem,
+        invented: impl Iterator<Item = &'a Request>,
+    ) -> Result<(), Violation> {
+        let (position, Some(model)) = (self.items.len(), &mut self.model) else { return Ok(()) };
         if let Some(exchange) = &item.exchange {
             self.requests.covers(&exchange.request, invented)?;
         }
         let locate = |it: Violation| it.check.broken(format!("entry {position}: {}", it.reason));
-        let expected = self.model.next(item).map_err(locate)?;
+        let expected = model.next(item).map_err(locate)?;
         check_response(position, item, expected.as_ref())?;
         if let (Some(exchange), Some(Expected { executed: true, .. })) = (&item.exchange, &expected)
             && let Some(key) = exchange.request.field("idempotency-key")
@@ -191,8 +212,6 @@ impl ReferenceLog {
             let reason = format!("entry {position}: {key} took effect twice");
             return Err(Check::AtMostOnce.broken(reason));
         }
-        self.frontier.push(leaf_hash(item.entry.as_bytes()));
-        self.items.push(item.clone());
         Ok(())
     }
 

@@ -302,63 +302,64 @@ fn signatures(seed: u64, real_one_in: u64) -> Signatures {
 
 /// Runs a swarm, and reports its progress to `on_event`.
 pub fn swarm(options: &Options, mut on_event: impl FnMut(Event<'_>) -> ControlFlow<()>) -> Summary {
-    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let mut summary = Summary::default();
-    std::thread::scope(|scope| {
-        let (report, reports) = mpsc::sync_channel(4 * options.threads.get());
-        for _ in 0..options.threads.get() {
-            let (report, next, stop) = (report.clone(), &next, &stop);
-            scope.spawn(move || work(options, next, stop, &report));
-        }
-        drop(report);
-        loop {
-            let flow = match reports.recv_timeout(TICK) {
-                Ok(mut ended) => {
-                    let failed = ended.failed.take();
-                    let flow = failed.as_ref().map(|failed| on_event(Event::Failed(failed)));
-                    ended.failed = failed;
-                    summary.add(ended);
-                    let ended = on_event(Event::Ended(&summary));
-                    flow.filter(ControlFlow::is_break).unwrap_or(ended)
-                }
-                Err(RecvTimeoutError::Timeout) => on_event(Event::Waiting(&summary)),
-                Err(RecvTimeoutError::Disconnected) => break,
-            };
-            if flow.is_break() {
-                stop.store(true, Ordering::Relaxed);
-            }
-        }
+    let run = |index| run_seed(options, options.first.wrapping_add(index));
+    run_in_parallel(options.seeds, options.threads, run, |ended| {
+        let Some(mut ended) = ended else { return on_event(Event::Waiting(&summary)) };
+        let failed = ended.failed.take();
+        let flow = failed.as_ref().map(|failed| on_event(Event::Failed(failed)));
+        ended.failed = failed;
+        summary.add(ended);
+        let ended = on_event(Event::Ended(&summary));
+        flow.filter(ControlFlow::is_break).unwrap_or(ended)
     });
     summary.failed.sort_by_key(|failed| failed.seed);
     summary
 }
 
-/// Runs seeds until none is left.
-fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, report: &SyncSender<Ended>) {
-    while !stop.load(Ordering::Relaxed) {
-        let index = next.fetch_add(1, Ordering::Relaxed);
-        if index >= options.seeds {
-            return;
+/// Calls `run` with each number below `count`. `on_result` gets each result, or `None` if there was
+/// none for a while. Once it breaks, no further call begins.
+pub(crate) fn run_in_parallel<T: Send>(
+    count: u64,
+    threads: NonZero<usize>,
+    run: impl Fn(u64) -> T + Sync,
+    mut on_result: impl FnMut(Option<T>) -> ControlFlow<()>,
+) {
+    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let work = |report: SyncSender<T>| {
+        while !stop.load(Ordering::Relaxed) {
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            if index >= count || report.send(run(index)).is_err() {
+                return;
+            }
         }
-        let seed = options.first.wrapping_add(index);
-        let plan = options.plan(seed);
-        let (n, signatures) = (plan.n, plan.signatures);
-        let Options { mix, commands, engine, .. } = *options;
-        let mut outcome = run_catching(plan);
-        let failed = std::mem::take(&mut outcome.failures).into_iter().next();
-        let failed = failed.map(|failure| FailedSeed {
-            mix,
-            seed,
-            n,
-            commands,
-            engine,
-            signatures,
-            failure,
-        });
-        if report.send(Ended { seed, n, signatures, outcome, failed }).is_err() {
-            return;
+    };
+    std::thread::scope(|scope| {
+        let (report, reports) = mpsc::sync_channel(4 * threads.get());
+        for report in std::iter::repeat_n(report, threads.get()) {
+            scope.spawn(|| work(report));
         }
-    }
+        loop {
+            let result = match reports.recv_timeout(TICK) {
+                Err(RecvTimeoutError::Disconnected) => break,
+                received => received.ok(),
+            };
+            if on_result(result).is_break() {
+                stop.store(true, Ordering::Relaxed);
+            }
+        }
+    });
+}
+
+fn run_seed(options: &Options, seed: u64) -> Ended {
+    let plan = options.plan(seed);
+    let (n, signatures) = (plan.n, plan.signatures);
+    let Options { mix, commands, engine, .. } = *options;
+    let mut outcome = run_catching(plan);
+    let failed = std::mem::take(&mut outcome.failures).into_iter().next();
+    let failed =
+        failed.map(|failure| FailedSeed { mix, seed, n, commands, engine, signatures, failure });
+    Ended { seed, n, signatures, outcome, failed }
 }
 
 thread_local! {

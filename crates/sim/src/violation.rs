@@ -36,6 +36,10 @@ pub enum Check {
     Progress,
     /// Without other faults, a Byzantine replica cannot get a correct leader replaced.
     Blame,
+    /// A pair's receipt becomes final as promised, while one correct sequencer can post it.
+    Receipts,
+    /// A forced request is executed within its bound.
+    Forced,
     /// Nothing panics.
     Panic,
 }
@@ -60,6 +64,8 @@ impl Check {
             Self::Running => "running",
             Self::Progress => "progress",
             Self::Blame => "blame",
+            Self::Receipts => "receipts",
+            Self::Forced => "forced",
             Self::Panic => "panic",
         }
     }

@@ -94,6 +94,8 @@ pub(crate) struct World {
     pub(crate) outcome: Outcome,
     /// The trace, if the run is recorded.
     pub(crate) journal: Option<Box<Journal>>,
+    /// The replies, calls and certificates for the caller, if that plays clients and instances.
+    pub(crate) outbox: Option<Vec<(MachineId, Action)>>,
 }
 
 /// Runs a plan to its end.
@@ -168,7 +170,7 @@ impl World {
         self.run_final_checks()
     }
 
-    fn new(cluster: Cluster, plan: Plan) -> Self {
+    pub(crate) fn new(cluster: Cluster, plan: Plan) -> Self {
         let (tuning, seed) = (plan.tuning, plan.seed);
         let cluster = Arc::new(cluster);
         let mut rng = Rng::new(plan.seed ^ 0x5157_4f52_4154_4531);
@@ -206,10 +208,11 @@ impl World {
             rng,
             outcome: Outcome::default(),
             journal: None,
+            outbox: None,
         }
     }
 
-    fn schedule_initial_events(&mut self) {
+    pub(crate) fn schedule_initial_events(&mut self) {
         for id in self.layout.all() {
             let machine = &self.machines[id.position()];
             let (disk, skew_abs_ms) = (machine.disk.clone(), machine.skew_ms.unsigned_abs());
@@ -236,16 +239,7 @@ impl World {
 
     /// Handles events until the run has settled, fails, or reaches the plan's end.
     fn run_event_loop(&mut self) {
-        while let Some(((at, sequence), event)) = self.queue.pop_first() {
-            self.now = at;
-            self.outcome.events += 1;
-            self.outcome.hash = mix(self.outcome.hash, at.0 ^ sequence.rotate_left(32));
-            self.note_event(&event);
-            self.step(*event);
-            self.note_effects();
-            if self.outcome.events.is_multiple_of(bounds::CHECK_INTERVAL_EVENTS) {
-                self.check_bounds();
-            }
+        while self.handle_next_event() {
             if !self.outcome.failures.is_empty() {
                 return;
             }
@@ -260,6 +254,31 @@ impl World {
                 return;
             }
         }
+    }
+
+    /// Returns the time of the next event.
+    pub(crate) fn next_event_at(&self) -> Option<Time> {
+        self.queue.first_key_value().map(|((at, _), _)| *at)
+    }
+
+    /// Handles the next event. Returns `false` if there is none.
+    pub(crate) fn handle_next_event(&mut self) -> bool {
+        let Some(((at, sequence), event)) = self.queue.pop_first() else { return false };
+        self.count_event(at, sequence);
+        self.note_event(&event);
+        self.step(*event);
+        self.note_effects();
+        if self.outcome.events.is_multiple_of(bounds::CHECK_INTERVAL_EVENTS) {
+            self.check_bounds();
+        }
+        true
+    }
+
+    /// Advances the time to an event, and adds the event to the run's hash.
+    pub(crate) fn count_event(&mut self, at: Time, sequence: u64) {
+        self.now = at;
+        self.outcome.events += 1;
+        self.outcome.hash = mix(self.outcome.hash, at.0 ^ sequence.rotate_left(32));
     }
 
     fn step(&mut self, event: Event) {
@@ -441,6 +460,7 @@ impl World {
         let input_event = |input| Event::Input { id, incarnation, input };
         self.count_recoveries(id);
         for action in actions.drain(..) {
+            let Some(action) = self.forward(id, action) else { continue };
             match action {
                 Action::Send { to, message } => self.send_message(id, &to, *message),
                 Action::Saved(certificate) => {
@@ -499,6 +519,20 @@ impl World {
                 Action::Die => self.on_crash_point(id),
             }
         }
+    }
+
+    /// Passes an action to the outbox, if there is one. Returns it if it must be performed here.
+    fn forward(&mut self, id: MachineId, action: Action) -> Option<Action> {
+        let Some(outbox) = &mut self.outbox else { return Some(action) };
+        match &action {
+            Action::Reply { .. } | Action::Call { .. } => {
+                outbox.push((id, action));
+                return None;
+            }
+            Action::Certified(new) => outbox.push((id, Action::Certified(new.clone()))),
+            _ => {}
+        }
+        Some(action)
     }
 
     /// Counts completed rejoins, and state transfers that made progress.

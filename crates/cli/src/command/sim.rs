@@ -6,6 +6,7 @@
 //! | [`swarm`] | runs many seeds, and prints a summary |
 //! | [`run`] | runs one plan, and prints its trace and outcome |
 //! | [`crash_points`] | repeats short runs, with a crash at every possible point |
+//! | [`layer2`] | runs seeds of two sequencers in front of the replicas |
 //! | [`figure`] | compares the engines in a table and a chart |
 //! | [`calibrate`] | measures the cost of operations on this machine |
 //! | [`table`] | formats numbers and rows |
@@ -15,6 +16,7 @@ mod calibrate;
 mod crash_points;
 mod figure;
 mod interrupt;
+mod layer2;
 mod run;
 mod swarm;
 mod table;
@@ -31,6 +33,8 @@ pub(crate) enum SimCommand {
     Swarm(swarm::Swarm),
     /// Repeat short plans, and crash one replica after each of its writes, messages and responses
     CrashPoints(crash_points::CrashPoints),
+    /// Run seeds of layer 2: two sequencers in front of four replicas
+    Layer2(layer2::Layer2),
     /// Compare the engines' throughput and latency in a table and a chart
     Figure(figure::Figure),
     /// Measure the CPU cost of operations on this machine, for the simulator's cost table
@@ -43,6 +47,7 @@ impl SimCommand {
             Self::Run(run) => run.run(console),
             Self::Swarm(swarm) => swarm.run(console),
             Self::CrashPoints(crash_points) => crash_points.run(console),
+            Self::Layer2(layer2) => layer2.run(console),
             Self::Figure(figure) => figure.run(console),
             Self::Calibrate(calibrate) => calibrate.run(console),
         }

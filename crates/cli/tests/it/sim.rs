@@ -37,6 +37,20 @@ fn a_swarm_prints_what_was_reached_and_injected() {
 }
 
 #[test]
+fn a_traced_seed_of_layer_2_is_the_same_run_as_in_a_swarm() {
+    let user = User::new();
+    let layer2 = |options: &[&str]| {
+        objects(&user.run(&[&["sim", "layer2", "--output", "json"], options].concat()).exits(0))
+    };
+    let done = layer2(&["--seeds", "1", "--first", "3", "--seconds", "600"]).pop().unwrap();
+    assert_eq!((done["seeds"].as_u64(), done["violations"].as_u64()), (Some(1), Some(0)));
+    let traced = layer2(&["--seed", "3"]);
+    assert_eq!(traced[0]["event"], "trace");
+    assert_eq!(traced.last().unwrap()["hash"], done["hash"]);
+    user.run(&["sim", "layer2", "--seed", "3", "--seeds", "2"]).exits(2);
+}
+
+#[test]
 fn an_engine_that_is_not_simulated_is_refused() {
     let user = User::new();
     let run = user.run(&["sim", "swarm", "--engine", "raft"]).fails(2, "config-unknown-engine");
