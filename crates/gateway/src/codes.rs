@@ -366,9 +366,12 @@ mod tests {
 
     #[test]
     fn every_refusal_is_built_from_a_code_in_the_table() {
-        let src = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
-        for file in std::fs::read_dir(src).unwrap() {
-            let path = file.unwrap().path();
+        let mut paths = vec![std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+        while let Some(path) = paths.pop() {
+            if path.is_dir() {
+                paths.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+                continue;
+            }
             let text = std::fs::read_to_string(&path).unwrap();
             let built = text.matches(concat!("Refusal", "::new(")).count();
             let expected = usize::from(path.ends_with("codes.rs"));

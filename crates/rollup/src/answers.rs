@@ -134,7 +134,7 @@ impl AnswerCache {
         self.bytes -= self.answers.insert(position, answer).map_or(0, |old| old.bytes());
     }
 
-    /// Drops the oldest answers if the cache is full. Their size alone drops none from `awaited` on.
+    /// Drops the oldest answers if the cache is full. Their size drops none from `awaited` on.
     pub fn trim(&mut self, awaited: Position) {
         while self.answers.len() as u64 > self.thresholds.answers_kept
             || self.bytes > ANSWER_BYTES_MAX && self.answers.range(..awaited).next().is_some()

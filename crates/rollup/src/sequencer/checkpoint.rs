@@ -191,7 +191,7 @@ impl Sequencer {
         if self.role == Role::Leading {
             self.step_down();
         }
-        // The state's keys show which of these requests were executed; the others are ordered again.
+        // The state's keys show which of these requests were executed. The rest is ordered again.
         self.roll_back(self.settled);
         self.chain.jump_to(point, installed.service, installed.keys);
         self.instance.restore();

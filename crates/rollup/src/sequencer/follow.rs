@@ -92,8 +92,8 @@ impl Sequencer {
     }
 
     /// Whether the tail has records that both may have sealed. They may be dropped only after their
-    /// deadline. A Byzantine peer can seal this sequencer's pieces in secret, so those count too, for
-    /// as long as the pair's seals are valid.
+    /// deadline. A Byzantine peer can seal this sequencer's pieces in secret, so those count too
+    /// while the pair's seals are valid.
     pub(super) fn has_sealed_tail(&self) -> bool {
         let mut seals = self.seals.iter().filter(|sealed| sealed.seal.next() > self.settled);
         let has_pair = self.is_paired() || self.layer.clock < self.layer.notice_end;
@@ -158,7 +158,7 @@ impl Sequencer {
             if let Some(evidence) = self.find_evidence(&piece) {
                 self.effects.push(Effect::Convict(Box::new(evidence)));
             }
-            // The leader answers with all its pieces, so a request for each one would multiply them.
+            // The leader answers with all its pieces, so one request per piece would multiply them.
             let is_asked = self.peer.records_asked.is_some_and(|(next, at)| {
                 next == tip.next && self.now.since(at) < CATCH_UP_INTERVAL_MS
             });

@@ -74,7 +74,7 @@ impl Sequencer {
         let Some(mut history) = self.history.take() else { return };
         for DerivedRecords { entry, records, first, proof } in derived {
             if first > history.chain.tip().next {
-                // The page was read for an earlier attempt. Without a history, the replay begins again.
+                // The page was read for an earlier attempt. The replay must begin again.
                 return;
             }
             let (count, latest) = (records.len() as u64, latest_time(proof.as_ref()));

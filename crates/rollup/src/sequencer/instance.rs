@@ -192,7 +192,7 @@ impl Sequencer {
     /// Starts the idle instance's next job, or passes a record. Returns whether to continue.
     fn step_instance(&mut self) -> bool {
         let Some(next) = self.instance.executed else { return self.restart_instance() };
-        // The kept files continue the base layer's chain, so this chain must have caught up with it.
+        // The kept files continue the base layer's chain, so this chain must have reached them.
         if self.instance.kept > self.settled || !self.prepare_history(next) {
             return false;
         }

@@ -354,7 +354,7 @@ impl Sequencer {
             return;
         }
         if let Some((position, defect)) = self.switch_defect(self.settled, self.chain.tip().next) {
-            // Only a Byzantine peer orders such records, and this sequencer has sealed none of them.
+            // Only a Byzantine peer orders such records, and this sequencer sealed none of them.
             self.log(format!("the records from position {position} are dropped: {defect}"));
             return self.roll_back(position);
         }

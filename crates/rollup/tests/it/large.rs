@@ -29,7 +29,7 @@ fn a_body_above_the_limit_is_refused() {
 }
 
 #[test]
-fn two_batches_are_in_flight_when_the_base_layer_is_slow() {
+fn two_batches_are_in_flight_when_the_base_layer_answers_late() {
     let mut net = pair_on(3, TestBase::new(false), Thresholds::MAX);
     net.post_ms_max = 400;
     for _ in 0..100 {

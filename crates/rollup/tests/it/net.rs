@@ -421,7 +421,10 @@ impl Network {
                 Effect::Post { post, path, body } => {
                     let after = 5 + self.rng.below(self.post_ms_max);
                     let body = body.to_vec();
-                    let is_batch = |event: &&Event| matches!(event, Event::Post { from, path: "batch", .. } if *from == number);
+                    let is_batch = |event: &&Event| match event {
+                        Event::Post { from, path, .. } => (*from, *path) == (number, "batch"),
+                        _ => false,
+                    };
                     let earlier = self.events.values().filter(is_batch).count();
                     self.batches_in_flight =
                         self.batches_in_flight.max(earlier + usize::from(path == "batch"));

@@ -93,7 +93,11 @@ fn a_piece_that_never_arrives_does_not_multiply_the_later_ones() {
     let mut net = crate::rules::pair(95);
     let first = net.sequencer(0).status().soft;
     assert!(first < 2, "the first new piece is the one that is lost");
-    net.drops = |message| matches!(message, PeerMessage::Piece(piece) if { assert!(PIECES.fetch_add(1, Relaxed) < 1_000, "the pieces multiply"); piece.first.0 < 2 });
+    net.drops = |message| {
+        let PeerMessage::Piece(piece) = message else { return false };
+        assert!(PIECES.fetch_add(1, Relaxed) < 1_000, "the pieces multiply");
+        piece.first.0 < 2
+    };
     for _ in 0..8 {
         net.put(0);
         net.run(10);

@@ -1,6 +1,6 @@
 //! A Byzantine sequencer: production code, whose messages are falsified and signed again.
 //!
-//! It often sends the true message too, so that the pair lasts. Besides, it posts on its own: steps,
+//! It often sends the true message too, so that the pair lasts. It also posts on its own: steps,
 //! batches that it sealed in secret, conflicting batches, and everything that it posted before.
 
 use super::{
