@@ -16,6 +16,7 @@
 //! | a waiting forced request is shown to | anybody | sequencers |
 //! | a signed request's key is kept | for the key window | also until its signature expires |
 //! | a batch whose first records are final | is skipped | has its other records executed |
+//! | a record that names no waiting request | is skipped | makes its batch conflict |
 //! | an `Idempotency-Key` without quotes | is refused | is accepted |
 //! | the forced queue holds | 12 MiB | 96 MiB |
 //! | a response has at most | 8 MiB | 32 MiB |
@@ -184,7 +185,7 @@ pub enum SkipReason {
     /// Earlier positions are missing, or a lease or notice period has not ended.
     #[error("early")]
     Early,
-    /// It does not continue the base layer's chain.
+    /// It does not continue the base layer's chain, or names a request that does not wait.
     #[error("conflict")]
     Conflict,
     /// A record's deadline has passed.

@@ -158,6 +158,9 @@ impl Layered {
         if records.iter().flatten().any(|(record, _)| record.deadline < tx.layer.clock) {
             return Err(SkipReason::Late);
         }
+        if tx.layer.version() > 1 {
+            tx.check_waiting(&records)?;
+        }
         if self.executor.is_program() {
             tx.check_switches(&self.rules, &records)?;
         }

@@ -300,7 +300,7 @@ impl Sequencer {
         self.answer_ready();
         self.answer_final();
         self.post_next();
-        self.answers.trim(self.tickets.keys().next().copied().unwrap_or(Position::MAX));
+        self.trim_answers();
         out.append(&mut self.effects);
     }
 
@@ -363,6 +363,10 @@ impl Sequencer {
     fn lookup(&self, id: &RequestId) -> Option<(Position, RequestId)> {
         let (position, fingerprint) = self.chain.keys.find(id, self.next_time())?;
         Some((Position(position), fingerprint))
+    }
+
+    fn trim_answers(&mut self) {
+        self.answers.trim(self.tickets.keys().next().copied().unwrap_or(Position::MAX));
     }
 
     fn age_ms(&self) -> u64 {

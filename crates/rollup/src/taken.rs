@@ -1,7 +1,7 @@
 //! Remembers which forced requests were executed before a sequencer's checkpoint.
 //!
-//! The replicas skip a record that names such a request again, which only a Byzantine leader
-//! writes. A sequencer must skip it too, although it no longer has the first record.
+//! Only a Byzantine leader names such a request again. In version 1 of the layer the replicas skip
+//! that record, and a sequencer must skip it too, although it no longer has the first one.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::Index;

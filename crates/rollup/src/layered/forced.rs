@@ -2,12 +2,13 @@
 
 use super::{Transaction, stored};
 use crate::{
-    layer::{FORCED_MS, ForcedRequest},
-    record::RequestId,
+    layer::{FORCED_MS, ForcedRequest, SkipReason},
+    record::{ClaimedRecord, RecordRequest, RequestId},
 };
 use quorate_proof::{client_of, sha256};
 use quorate_service::State;
 use quorate_types::{Index, Request, Response, Wire as _};
+use std::collections::BTreeSet;
 
 /// The most requests in the queue: in total, and per client.
 const WAITING_MAX: usize = 64;
@@ -51,6 +52,21 @@ impl Transaction<'_> {
              {FORCED_MS}}}\n"
         );
         Response::new(202).with_field("location", answer).with_body("application/json", body)
+    }
+
+    /// Checks that the records name only waiting requests, and each once. A sequencer that reads
+    /// the log cannot tell whether any other one waited: its entry may be pruned, and the log does
+    /// not show that a request was abandoned.
+    pub(super) fn check_waiting(
+        &self,
+        records: &[Option<ClaimedRecord>],
+    ) -> Result<(), SkipReason> {
+        let mut waiting: BTreeSet<_> = self.layer.waiting.iter().map(|it| it.entry).collect();
+        let all_wait = records.iter().flatten().all(|(record, _)| match record.request {
+            RecordRequest::Forced(entry) => waiting.remove(&entry),
+            RecordRequest::Inline(_) => true,
+        });
+        if all_wait { Ok(()) } else { Err(SkipReason::Conflict) }
     }
 
     /// Removes a request from the queue and returns it.

@@ -353,7 +353,7 @@ impl Sequencer {
         if self.role != Role::Claiming || !is_chosen {
             return;
         }
-        if let Some((position, defect)) = self.switch_defect(self.settled, self.chain.tip().next) {
+        if let Some((position, defect)) = self.tail_defect() {
             // Only a Byzantine peer orders such records, and this sequencer sealed none of them.
             self.log(format!("the records from position {position} are dropped: {defect}"));
             return self.roll_back(position);
@@ -365,6 +365,16 @@ impl Sequencer {
         self.log(format!("leading in term {}", self.layer.term));
         self.send_hello();
         self.reseal();
+    }
+
+    /// Returns a record in the tail that no batch may hold, and the reason.
+    fn tail_defect(&self) -> Option<(Position, &'static str)> {
+        let waits = |entry| self.layer.waiting.iter().any(|forced| forced.entry == entry);
+        self.find_in_tail(|record| record.forced.as_ref().is_some_and(|(entry, _)| !waits(*entry)))
+            .map(|position| (position, "a forced request no longer waits"))
+            .into_iter()
+            .chain(self.switch_defect(self.settled, self.chain.tip().next))
+            .min()
     }
 
     fn on_batch_skipped(&mut self, term: u64, next: Position, skip: SkipReason) {

@@ -127,8 +127,10 @@ impl Sequencer {
             }
         }
         self.has_missed = false;
-        if self.is_void() {
-            self.roll_back(self.settled);
+        // A Byzantine peer's record may have a later deadline than those that follow it.
+        let clock = self.layer.clock;
+        if let Some(position) = self.find_in_tail(|record| record.deadline < clock) {
+            self.roll_back(position);
         }
         match self.role {
             Role::Looking(_) => {
@@ -142,6 +144,15 @@ impl Sequencer {
     /// Whether the deadline of the oldest record in the tail has passed.
     pub(super) fn is_void(&self) -> bool {
         self.tail_deadline() < self.layer.clock
+    }
+
+    /// Returns the position of the first record in the tail that matches.
+    pub(super) fn find_in_tail(
+        &self,
+        matches: impl Fn(&ExecutedRecord) -> bool,
+    ) -> Option<Position> {
+        let record = self.chain.records_from(self.settled).find(|record| matches(record))?;
+        Some(record.after.next - 1)
     }
 
     /// Adopts the records of one entry. Returns whether to continue with the next entry.
@@ -170,7 +181,12 @@ impl Sequencer {
             }
             let forced = forced.filter(|(entry, _)| !self.chain.has_forced(*entry));
             self.persist(&WalRecord::Base(before, bytes.clone(), forced.clone()));
-            self.chain.push(bytes, forced);
+            let execution = self.chain.push(bytes, forced);
+            // An overdue request is in no batch, so a response to it would get no final receipt.
+            if proof.is_some() {
+                self.track(execution, None);
+                self.trim_answers();
+            }
         }
         self.cursor = self.cursor.max(entry.next());
         match proof {

@@ -1,9 +1,10 @@
 //! A client can convict a Byzantine sequencer, which cannot get an honest one convicted.
 
 use crate::{
-    base::{ORIGIN, key},
+    base::{ORIGIN, TestBase, key},
     net::{Network, exchange},
     rules::pair,
+    switches::pair_on,
 };
 use bytes::Bytes;
 use quorate_crypto::Role;
@@ -21,6 +22,7 @@ use quorate_rollup::{
     port::{Input, PeerMessage, Piece, SoftAnswer},
     record::{Record, RecordRequest, chain_digest},
     sequencer::Role as SequencerRole,
+    thresholds::Thresholds,
     units::{LayerTime, Position},
 };
 use quorate_service::{Kv, State, drive};
@@ -197,7 +199,13 @@ fn a_standby_seals_nothing_that_could_convict_it_later() {
 /// Rule `total-derivation`.
 #[test]
 fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
-    let mut net = pair(22);
+    let base = TestBase::with_line("# quorate-layer2-rules/1\n");
+    follow_garbage(pair_on(22, base, Thresholds::MAX), true);
+    follow_garbage(pair(22), false);
+}
+
+/// Only version 1 executes a batch that names requests which do not wait.
+fn follow_garbage(mut net: Network, names_others: bool) {
     net.kill(1);
     net.run(500);
     let term = net.sequencer(0).status().term;
@@ -213,16 +221,17 @@ fn a_sequencer_that_posts_garbage_does_not_block_its_successor() {
     };
     let mut records = vec![Bytes::from_static(b"garbage")];
     let entries = [entry, entry, Index(0), Index(1), Index(u64::MAX)];
+    let entries = entries.into_iter().take(if names_others { 5 } else { 1 });
     records.extend(entries.map(|entry| record(RecordRequest::Forced(entry), now)));
     records.extend(
         [0, u64::MAX]
             .map(|at| record(RecordRequest::Inline(drive::request("PUT", "/kv/b", "")), at)),
     );
-    let seal = seal_of(term, &records);
+    let (seal, count) = (seal_of(term, &records), records.len() as u64);
     let signatures = vec![(0, signed(&seal, Word::Seal))];
     let batch = Batch { first: 0, before: Digest::ZERO, seal, signatures, records };
-    assert_eq!(net.base.post(net.now, "batch", &batch.to_wire()).0.count, 8);
-    for settled in [9, 10] {
+    assert_eq!(net.base.post(net.now, "batch", &batch.to_wire()).0.count, count);
+    for settled in [count + 1, count + 2] {
         net.boot(1);
         net.until("it leads", |net| net.sequencer(1).status().role == SequencerRole::Leading);
         net.put(1);
