@@ -61,7 +61,10 @@ impl Sequencer {
 
     pub(super) fn consent_to_lead(&mut self, term: u64, next: Position) {
         let is_current = (term, next) == (self.layer.term, self.settled);
-        if self.role == Role::Following && is_current && self.is_in_step() && self.may_swap_roles()
+        if self.role == Role::Following
+            && is_current
+            && self.is_established()
+            && self.may_swap_roles()
         {
             let text = self.yield_text(self.settings.peer(), self.settings.me);
             self.send(PeerMessage::YieldConsent(self.settings.key.sign(text.as_bytes())));

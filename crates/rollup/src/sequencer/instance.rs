@@ -67,6 +67,8 @@ pub(super) struct Instance {
     start_after: (LocalTime, u64),
     /// When the instance was last in step. `None` before the first input.
     in_step_at: Option<LocalTime>,
+    /// When its last start ended.
+    started_at: LocalTime,
     pub(super) job: Option<Job>,
     /// The requests that have no position yet, each with its arrival time.
     waiting: VecDeque<(Source, Request, LocalTime)>,
@@ -103,6 +105,7 @@ impl Instance {
             problem: None,
             start_after: (LocalTime(0), 0),
             in_step_at: None,
+            started_at: LocalTime(0),
             job: None,
             waiting: VecDeque::new(),
             deployments: BTreeMap::new(),
@@ -249,6 +252,12 @@ impl Sequencer {
             && executed.is_some_and(|next| next >= self.settled)
     }
 
+    /// Whether the instance is in step, and has run for as long as another must be down. Both start
+    /// together at first and at each switch, and the slower one is not down then.
+    pub(super) fn is_established(&self) -> bool {
+        self.is_in_step() && self.now.since(self.instance.started_at) >= DOWN_MS
+    }
+
     /// How long the instance has not been in step. A Rust service always is.
     pub(super) fn down_ms(&self) -> u64 {
         self.instance.in_step_at.map_or(0, |at| self.now.since(at))
@@ -257,7 +266,7 @@ impl Sequencer {
     /// Whether the sequencer must not lead. One that lacks a version first gets time to yield.
     pub(super) fn is_stopped(&self) -> bool {
         self.instance.replay.fatal_difference().is_some()
-            || self.instance.lacks_version() && self.down_ms() > 2 * DOWN_MS
+            || self.instance.lacks_version() && self.down_ms() > 3 * DOWN_MS
     }
 
     pub(super) fn instance_status(&self) -> Option<InstanceStatus> {
@@ -313,7 +322,7 @@ impl Sequencer {
         if problem.is_none() {
             instance.replay.begin(self.now);
         }
-        instance.problem = problem;
+        (instance.problem, instance.started_at) = (problem, self.now);
     }
 
     /// Handles the instance's answer, or its failure to answer.

@@ -44,6 +44,21 @@ fn a_leader_stays_if_the_standbys_program_is_down_too() {
 }
 
 #[test]
+fn a_leader_whose_program_starts_a_little_later_than_the_standbys_stays() {
+    let mut net = pair(5);
+    net.start_problem = |_, _| Some("program-ended");
+    for number in [0, 1] {
+        net.handle(number, Input::Instance(InstanceEvent::Exited));
+    }
+    net.run(5_000);
+    net.start_problem = |number, _| (number == 0).then_some("program-ended");
+    net.until("the standby's runs", |net| net.sequencer(1).status().instance.unwrap().is_in_step);
+    net.run(1_500);
+    assert_eq!(net.leader(), Some(0));
+    net.until("a yield", |net| net.leader() == Some(1));
+}
+
+#[test]
 fn the_roles_are_swapped_at_most_once_in_ten_seconds() {
     let mut net = pair(3);
     net.start_problem = |number, _| (number == 0).then_some("program-ended");
