@@ -11,6 +11,7 @@ use crate::{
     chain::Execution,
     execute::{KEY_REUSED, TOO_MANY_SIGNED},
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
+    message::PREFIX,
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Record, RecordRequest, RequestId, merkle_root},
     thresholds::{BODY_BYTES_MAX, INLINE_BYTES_MAX, Thresholds},
@@ -395,11 +396,24 @@ impl Sequencer {
                     .soft_answer(position)
                     .or_else(|| self.final_answer(position))
                     .map(Box::new)
-                    .ok_or_else(answered_before),
+                    .ok_or_else(|| self.answered_before(position)),
             };
             self.effects
                 .extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
         }
+    }
+
+    /// Refuses a request whose response has no receipt here. The replicas keep a forced one's.
+    fn answered_before(&self, position: Position) -> Refusal {
+        let forced = self.chain.record(position).and_then(|record| record.forced.as_ref());
+        let detail = match forced {
+            Some((_, request)) => format!(
+                "the request took effect; the replicas have its response at {PREFIX}answer/{}",
+                RequestId::of(request)
+            ),
+            None => "the request took effect, but this sequencer no longer has its answer".into(),
+        };
+        Refusal::new(410, "layer2-answered-before", detail)
     }
 
     /// Promises a final answer that no seal covers. A checkpoint may have dropped its record.
@@ -459,9 +473,4 @@ impl Sequencer {
         };
         Some(SoftAnswer { id: answer.id, response: answer.response.clone(), receipt })
     }
-}
-
-fn answered_before() -> Refusal {
-    let detail = "the request took effect, but this sequencer no longer has its answer";
-    Refusal::new(410, "layer2-answered-before", detail)
 }

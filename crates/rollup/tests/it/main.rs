@@ -14,6 +14,7 @@ mod programs;
 mod receipts;
 mod replays;
 mod restarts;
+mod retries;
 mod rules;
 mod standby;
 mod swarm;

@@ -39,8 +39,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The sequencer answered, but the quorum's proof did not arrive in time. The request was \
          ordered. Retry with the same Idempotency-Key, or fetch the receipt later.";
     "layer2-answered-before":
-        "The request was executed long ago, and the sequencer no longer has its response. It was \
-         not executed again. Read the service's state to see its effect.";
+        "The request was executed long ago, or by the replicas alone, so the sequencer has no \
+         response with a receipt. It was not executed again. Ask a replica for the path that the \
+         detail names, or read the service's state to see the effect.";
     "evidence-not-taken":
         "The evidence against a sequencer is valid and was saved, but the replicas refused it or \
          did not answer in time. Check them with `quorate status`, and submit it again.";

@@ -4,7 +4,7 @@ use super::members::{Members, answered};
 use crate::{
     binary::User,
     running::wait_for,
-    situations::{get, keyed, put},
+    situations::{Outcome, get, keyed, put},
 };
 use std::fs;
 
@@ -15,11 +15,8 @@ fn restart_standby(members: &mut Members, standby: usize) {
     members.start_one(standby);
 }
 
-/// Six unoptimised processes hash each body within the finality window, so this needs the machine
-/// for itself.
 #[test]
-#[ignore = "slow"]
-fn bodies_of_32_mib_and_small_ones_become_final_while_the_standby_restarts_slow() {
+fn bodies_of_32_mib_and_small_ones_become_final_while_the_standby_restarts() {
     let mut members = Members::start(User::new(), &[], "");
     let pages = (0..BODY_BYTES / 4096).map(|page| format!("{page:>8}").repeat(512));
     let body = pages.collect::<String>().into_bytes();
@@ -31,7 +28,12 @@ fn bodies_of_32_mib_and_small_ones_become_final_while_the_standby_restarts_slow(
             fs::metadata(&log).unwrap().len() > BODY_BYTES as u64
         });
         restart_standby(members, standby);
-        assert_eq!(answered(members.finish(write)).status, 201);
+        let status = match members.finish(write) {
+            // On a busy machine, the replicas may execute the request before the leader orders it.
+            Outcome::Unknown => members.status_at_replicas(),
+            outcome => answered(outcome).status,
+        };
+        assert_eq!(status, 201);
 
         let (_, standby) = members.pair();
         let read = members.begin(keyed(get("large")));

@@ -177,6 +177,14 @@ impl Members {
         result.expect("a response and its final receipt in time").unwrap()
     }
 
+    /// Returns the status of the response to which the last `layer2-answered-before` has pointed.
+    pub(super) fn status_at_replicas(&self) -> u16 {
+        let detail = self.route.refusals.lock().unwrap()["layer2-answered-before"].clone();
+        let call = Call::get(detail.rsplit(' ').next().unwrap(), "?");
+        let replica = endpoint(self.processes[0].port);
+        self.runtime.block_on(plain(&replica, call, EVENT_TIMEOUT)).unwrap().status
+    }
+
     /// Returns the response to a new request, once it is final.
     #[track_caller]
     pub(super) fn send(&self, call: Call) -> Acknowledged {
