@@ -10,12 +10,14 @@
 //! | [`upstream`] | executes all requests again on a fresh service instance |
 //! | [`differences`] | collects that instance's differences from the log, and their acceptances |
 //! | [`report`] | prints the result |
+//! | [`sequencer`] | checks a sequencer's folder, which has no log |
 
 pub(crate) mod archive;
 mod differences;
 pub(crate) mod folder;
 mod overlay;
 pub(crate) mod report;
+pub(crate) mod sequencer;
 pub(crate) mod source;
 mod tiles;
 pub(crate) mod upstream;

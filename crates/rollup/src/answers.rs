@@ -2,6 +2,7 @@
 
 use crate::{
     accusation::QuorumOutcome,
+    message::BaseAnswer,
     record::{RequestId, merkle_root},
     thresholds::Thresholds,
     units::{Position, SealRange as _},
@@ -88,6 +89,15 @@ impl FinalBatch {
     /// The log entry that holds the batch.
     pub(crate) fn entry(&self) -> Index {
         self.proof.facts.index
+    }
+
+    pub(crate) fn proof(&self) -> &BatchProof {
+        &self.proof
+    }
+
+    /// Whether these are the outcomes that an answer of the base layer names.
+    pub(crate) fn matches(&self, answer: &BaseAnswer) -> bool {
+        (self.first.0, merkle_root(&self.leaves)) == (answer.first, answer.outcomes)
     }
 }
 

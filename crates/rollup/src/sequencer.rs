@@ -24,7 +24,9 @@
 //! | `large` | requests that are too large for a record |
 //! | `storage` | the write-ahead log's records, and recovery from them |
 //! | `checkpoint` | a final state, and its stored forms |
+//! | `audit` | checking the stored data against the policy |
 
+mod audit;
 mod check;
 mod checkpoint;
 mod follow;
@@ -43,6 +45,7 @@ mod storage;
 mod switch;
 mod upgrade;
 
+pub use audit::{AuditDefect, AuditSummary, audit};
 pub use checkpoint::Checkpoint;
 pub use instance::InstanceStatus;
 pub use replay::Difference;

@@ -1,6 +1,6 @@
 //! The manifest of a sequencer's backup.
 //!
-//! No quorum certifies a sequencer's snapshot, so it cannot be audited. A sequencer that restored a
+//! No quorum certifies the state in a sequencer's snapshot. A sequencer that restored a
 //! false one would sign false responses, and be banned. So it signs the manifest with its seal key,
 //! and restores only what it has signed.
 

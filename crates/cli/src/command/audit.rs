@@ -4,8 +4,12 @@ use crate::{
     Console, Exit, Failure, Program,
     arguments::parse_url,
     audit::{
-        AuditError, AuditResult, Replayer, archive, audit, folder::DataFolder, report,
-        source::LogSource, upstream::FreshInstance,
+        AuditError, AuditResult, Replayer, archive, audit,
+        folder::DataFolder,
+        report,
+        sequencer::{SequencerFolder, SequencerReport},
+        source::LogSource,
+        upstream::FreshInstance,
     },
     backup::Manifest,
     files,
@@ -23,12 +27,15 @@ use std::path::{Path, PathBuf};
     quorate audit --policy policy.txt --from 100000 http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --upstream http://127.0.0.1:9004 http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --config r0/quorate.toml r0/data\n  \
-    quorate audit --policy policy.txt archive\n\n\
+    quorate audit --policy policy.txt archive\n  \
+    quorate audit --policy policy.txt sequencer/data\n\n\
     Checks the newest head, every slot's head, every tile, and every exchange against its\n\
     entry. Executes all requests again and compares the state roots, in a folder also those of\n\
     the newest snapshot. Only development gateways publish requests and responses; otherwise an\n\
     operator must audit a data folder or a backup to execute them again. The audit stops at the\n\
-    first defect, names it, and exits with code 3. A folder is only read, and may be in use.")]
+    first defect, names it, and exits with code 3. A folder is only read, and may be in use.\n\n\
+    A sequencer has no log. The audit of its folder or backup verifies the stored proofs and\n\
+    seals, and compares its records and their responses with what the quorum has proven.")]
 pub(crate) struct Audit {
     #[command(flatten)]
     policy: trust::PolicyArgument,
@@ -44,21 +51,28 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "URL", conflicts_with = "service")]
     upstream: Option<String>,
     /// A replica's quorate.toml, for its `[limits]` and public URLs. Without --upstream, the audit
-    /// also starts a fresh instance of that replica's program to execute all requests again
+    /// also starts a fresh instance of that replica's program to execute all requests again. A
+    /// sequencer's backup needs that sequencer's quorate.toml
     #[arg(long, value_name = "FILE", conflicts_with = "service")]
     config: Option<PathBuf>,
-    /// A gateway, a replica's data folder, a backup, or files from `quorate archive`
+    /// A gateway, a data folder, a backup, or files from `quorate archive`
     #[arg(value_name = "URL or DIR")]
     source: String,
 }
 
 impl Audit {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        match block_on(self.audit(program, console))? {
-            Ok(report) => {
-                console.result(&report, report.text());
-                Ok(Exit::Done)
+        let audited = match SequencerFolder::find(Path::new(&self.source), self.config.as_deref())?
+        {
+            Some(folder) => {
+                self.audit_sequencer(folder, program).map(|it| console.result(&it, &it))
             }
+            None => {
+                block_on(self.audit(program, console))?.map(|it| console.result(&it, it.text()))
+            }
+        };
+        match audited {
+            Ok(()) => Ok(Exit::Done),
             Err(AuditError::Failed(failure)) => {
                 Err(files::note_missing_path(&self.source, failure))
             }
@@ -79,6 +93,18 @@ impl Audit {
                 Err(failure.hint(format!("{advice}`quorate explain {code}` has details")))
             }
         }
+    }
+
+    fn audit_sequencer(
+        &self,
+        folder: SequencerFolder,
+        program: &Program,
+    ) -> AuditResult<SequencerReport> {
+        if self.from > 0 || self.service.is_some() || self.upstream.is_some() {
+            let message = "--from, --service and --upstream need a log";
+            return Err(Failure::usage("audit-folder", message).hint(files::NO_LOG_HINT).into());
+        }
+        folder.audit(self.policy_for_files()?, program.services())
     }
 
     async fn audit(
@@ -130,7 +156,9 @@ impl Audit {
             let manifest =
                 Manifest::exists_in(path).then(|| Manifest::read_and_check(path)).transpose();
             let manifest = manifest.map_err(|failure| match &*failure.code {
-                "backup-other-member" => failure.hint(files::NO_LOG_HINT),
+                "backup-other-member" => {
+                    failure.hint("pass that sequencer's quorate.toml with --config")
+                }
                 _ => failure,
             })?;
             let mut folder = DataFolder::open(PathBuf::from(path), &policy)?;

@@ -42,8 +42,8 @@ const ATTEMPTS_MAX: u32 = 3;
     Copies the log up to its newest certified head, its certificates, the newest snapshot and\n\
     the policy, but no keys or votes. The replica may be running. The backup gets its final\n\
     name only after it has passed an audit. That audit does not run an HTTP program.\n\n\
-    A sequencer's backup holds its newest snapshot, and a program's versions and kept files. It\n\
-    cannot be audited, so the sequencer's key signs it.")]
+    A sequencer's backup holds its newest snapshot, and a program's versions and kept files. No\n\
+    quorum certifies those, so the sequencer's key signs the backup.")]
 pub(crate) struct Snapshot {
     /// The quorate.toml of a replica or a sequencer
     #[arg(long)]

@@ -13,7 +13,9 @@ use super::{
 use crate::error::RunError;
 use quorate_config::{SequencerConfig, data::RESTORE_LABEL};
 use quorate_host::program::versions::{CopiedVersions, ProgramVersions};
-use quorate_ledger::{DiskError, FileDisk, LoadedSnapshot, Owner, SnapshotError, Snapshots};
+use quorate_ledger::{
+    DiskError, FileDisk, LoadedSnapshot, Owner, SnapshotError, SnapshotWarning, Snapshots,
+};
 use quorate_rollup::{sequencer::Checkpoint, units::Position};
 use quorate_system::files::Staging;
 use quorate_types::{ReplicaId, Slot};
@@ -38,7 +40,8 @@ pub struct Copied {
 }
 
 /// Returns the owner that a sequencer's files name.
-pub(crate) fn owner(config: &SequencerConfig) -> Owner {
+#[must_use]
+pub fn owner(config: &SequencerConfig) -> Owner {
     Owner { chain: config.policy.origin().chain, replica: ReplicaId(config.me.into()) }
 }
 
@@ -120,7 +123,7 @@ fn copy_snapshot(from: &Path, to: &Path, owner: Owner) -> Result<Option<Position
             {
                 attempts += 1;
             }
-            read => break read?,
+            read => break read?.0,
         }
     };
     let Some(checkpoint) = checkpoint.map(Checkpoint::without_log) else { return Ok(None) };
@@ -129,14 +132,22 @@ fn copy_snapshot(from: &Path, to: &Path, owner: Owner) -> Result<Option<Position
     Ok(Some(checkpoint.point.next))
 }
 
-/// Reads the newest intact snapshot, or the checkpoint of an earlier release. Writes nothing.
-fn read_checkpoint(folder: &Path, owner: Owner) -> Result<Option<Checkpoint>, BackupError> {
+/// Reads the newest intact snapshot, or the checkpoint of an earlier release, and lists the newer
+/// snapshots that are damaged. Writes nothing.
+///
+/// # Errors
+/// [`BackupError`] if the disk fails, or if there are snapshots but none is intact.
+pub fn read_checkpoint(
+    folder: &Path,
+    owner: Owner,
+) -> Result<(Option<Checkpoint>, Vec<SnapshotWarning>), BackupError> {
     let malformed = |reason: &str| BackupError::SnapshotMalformed(reason.to_owned());
     let released = folder.join(RELEASED_CHECKPOINT);
     match fs::read(&released) {
         Ok(bytes) => {
             let read = Checkpoint::read_released(&bytes);
-            return read.map(Some).ok_or_else(|| malformed(&released.display().to_string()));
+            let read = read.ok_or_else(|| malformed(&released.display().to_string()))?;
+            return Ok((Some(read), Vec::new()));
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
@@ -144,15 +155,15 @@ fn read_checkpoint(folder: &Path, owner: Owner) -> Result<Option<Checkpoint>, Ba
         }
     }
     if !folder.join(SNAPSHOTS).is_dir() {
-        return Ok(None);
+        return Ok((None, Vec::new()));
     }
     let mut snapshots = Snapshots::new(FileDisk::open(folder.join(SNAPSHOTS))?, owner);
     let LoadedSnapshot { snapshot, warnings } = snapshots.newest()?;
     match (snapshot, warnings.first()) {
-        (None, None) => Ok(None),
+        (None, None) => Ok((None, warnings)),
         (None, Some(damage)) => Err(malformed(&format!("{}: {}", damage.file, damage.reason))),
         (Some(stored), _) => Checkpoint::read(stored.manifest(), &stored.all_chunks()?)
-            .map(Some)
+            .map(|checkpoint| (Some(checkpoint), warnings))
             .ok_or_else(|| malformed("it is not a sequencer's, or a later release wrote it")),
     }
 }

@@ -118,8 +118,6 @@ impl Sequencer {
         };
         for record in wal {
             sequencer.recover(record);
-            sequencer.effects.clear();
-            sequencer.answers.trim(Position::MAX);
         }
         // Recovery discards its effects, so none of its writes happened.
         sequencer.written = 0;
@@ -136,7 +134,14 @@ impl Sequencer {
         out.append(&mut self.effects);
     }
 
-    fn recover(&mut self, record: WalRecord) {
+    /// Applies a stored record, and discards its effects.
+    pub(super) fn recover(&mut self, record: WalRecord) {
+        self.apply_stored(record);
+        self.effects.clear();
+        self.trim_answers();
+    }
+
+    fn apply_stored(&mut self, record: WalRecord) {
         match record {
             WalRecord::Created(piece) => {
                 let seal = piece.seal;

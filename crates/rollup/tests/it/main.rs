@@ -2,6 +2,7 @@
 //! and simulated disks.
 
 mod accusations;
+mod audits;
 mod base;
 mod derivation;
 mod forced;

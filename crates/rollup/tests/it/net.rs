@@ -169,6 +169,11 @@ impl Network {
         self.machines[number].checkpoint.point.next.0
     }
 
+    /// The checkpoint on a sequencer's disk.
+    pub(crate) fn snapshot(&self, number: usize) -> Checkpoint {
+        self.machines[number].checkpoint.clone()
+    }
+
     /// The synced part of a sequencer's write-ahead log.
     pub(crate) fn disk(&mut self, number: usize) -> &mut Vec<WalRecord> {
         &mut self.machines[number].wal

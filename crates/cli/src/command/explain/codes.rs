@@ -161,6 +161,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Executing the requests again gives a different state root or response than the log has. \
          Check that the audit uses the same service and version as the cluster did. If it does, a \
          quorum executed something else, or the log is forged.";
+    "audit-sequencer":
+        "A sequencer's folder has a false proof or seal, or lacks records that a quorum has \
+         proven. Stop the sequencer, keep the folder as evidence, and start it with an empty one.";
     "audit-head":
         "The head that should prove a slot is missing, or does not include the slot. Audit \
          another replica's log.";
