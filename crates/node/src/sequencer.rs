@@ -87,7 +87,8 @@ impl Running {
         let (seal, link_key) = config.load_keys().map_err(|it| RunError::new(it.code(), it))?;
         let lock = lock_seal_key(&config, &seal)?;
         let tls = config.tls.clone().map(load_certificate).transpose()?;
-        let (clients, link_port) = (bind(config.gateway).await?, bind(config.link).await?);
+        let clients = bind(config.gateway).await?;
+        let link_port = links::bind_port(config.me, config.link).await?;
         let operators = match config.operations {
             Some(address) => Some(bind(address).await?),
             None => None,

@@ -8,6 +8,7 @@ use crate::{
         duplex::{Duplex, PEER_QUEUE_BYTES, REPLICA_QUEUE_BYTES},
         tls::Identity,
     },
+    process::bind,
 };
 use quorate_client::{Client, Endpoint, Options, Url};
 use quorate_config::{LinkPeer, ReplicaSource, SequencerConfig};
@@ -17,6 +18,7 @@ use quorate_rollup::{port::PeerMessage, signatures::ClientSignatures};
 use quorate_system::locked;
 use quorate_types::{Committee, ReplicaId};
 use std::{
+    net::SocketAddr,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -30,11 +32,22 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const LIST_BYTES_MAX: usize = 1 << 20;
 
-/// Starts all links. Their events go to the sequencer's thread.
+/// Binds the link port of sequencer 0. Sequencer 1 dials all its links, so it needs no port.
+pub(super) async fn bind_port(
+    me: u8,
+    address: SocketAddr,
+) -> Result<Option<TcpListener>, RunError> {
+    match me {
+        0 => bind(address).await.map(Some),
+        _ => Ok(None),
+    }
+}
+
+/// Starts all links. Their events go to the sequencer's thread. `listener` is from [`bind_port`].
 pub(super) fn start(
     config: &SequencerConfig,
     key: &SecretKey,
-    listener: TcpListener,
+    listener: Option<TcpListener>,
     events: &Events,
     signatures: ClientSignatures,
 ) -> Result<(), RunError> {
@@ -52,7 +65,7 @@ pub(super) fn start(
                 .for_each(|it| _ = signatures.verify(&it));
         }
     });
-    if config.me < other {
+    if let Some(listener) = listener {
         peer.accept().listen(listener, identity.peer_acceptor(other, peer_key).map_err(unusable)?);
     } else {
         peer.dial(address, identity.peer_connector(peer_key).map_err(unusable)?);
@@ -145,5 +158,18 @@ async fn fetch_list(client: &Client, gateway: &Endpoint) -> Result<SignedPeers, 
         200 => serde_json::from_slice(&response.body).map_err(|_| "its list is malformed".into()),
         404 => Err("it runs an earlier release, or a chain without layer 2".to_owned()),
         status => Err(format!("it answered with status {status}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_sequencer_0_needs_its_link_port() {
+        let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = taken.local_addr().unwrap();
+        assert_eq!(bind_port(0, address).await.unwrap_err().code, "port-in-use");
+        assert!(bind_port(1, address).await.unwrap().is_none());
     }
 }
