@@ -25,6 +25,7 @@ use std::{io, path::PathBuf, pin::pin, sync::Arc, thread, time::Duration};
 use tokio::{
     runtime::Builder,
     sync::{
+        OwnedSemaphorePermit,
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
         watch,
     },
@@ -48,7 +49,7 @@ pub enum HostEvent {
 /// The driver's handle to a sequencer's program. Dropping the last clone stops the program.
 #[derive(Clone, Debug)]
 pub struct SequencerHost {
-    /// The queue is short: there is one job at a time, and parts are written during a job.
+    /// The queue is bounded: there is one job at a time, and each part holds its sender's permit.
     work: UnboundedSender<Work>,
     /// A change asks the thread to end.
     stop: Arc<watch::Sender<()>>,
@@ -59,8 +60,14 @@ pub struct SequencerHost {
 
 enum Work {
     Job(InstanceJob),
-    Part { from: u64, bytes: Vec<u8> },
+    Part(Part),
     Adopt(PackedState),
+}
+
+struct Part {
+    from: u64,
+    bytes: Vec<u8>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl SequencerHost {
@@ -110,9 +117,15 @@ impl SequencerHost {
         self.send(Work::Job(job));
     }
 
-    /// Queues a part of a replica's packed state. The part at offset 0 begins a new file.
-    pub fn write_checkpoint_part(&self, from: u64, bytes: Vec<u8>) {
-        self.send(Work::Part { from, bytes });
+    /// Queues a part of a replica's packed state. The part at offset 0 begins a new file. `permit`
+    /// is released once the part is written, so that the caller can limit the parts that wait.
+    pub fn write_checkpoint_part(
+        &self,
+        from: u64,
+        bytes: Vec<u8>,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
+        self.send(Work::Part(Part { from, bytes, permit }));
     }
 
     /// Makes the written parts the point from which the program restarts, unless a state at the
@@ -160,17 +173,17 @@ async fn serve(
         };
         match work {
             None => return,
-            Some(Work::Part { from, bytes }) => write_part(&versions, from, &bytes),
+            Some(Work::Part(part)) => write_part(&versions, part),
             Some(Work::Adopt(state)) => on_event(HostEvent::Adopted(adopt(&versions, state).await)),
             Some(Work::Job(job)) => {
                 let mut job = pin!(instance.run(job));
-                // A start can take long, and a whole checkpoint must not pile up in memory.
+                // A start can take long, and the fetch of a checkpoint must not wait for it.
                 let event = loop {
                     tokio::select! {
                         biased;
                         event = &mut job => break event,
                         Some(work) = queue.recv(), if held.is_none() => match work {
-                            Work::Part { from, bytes } => write_part(&versions, from, &bytes),
+                            Work::Part(part) => write_part(&versions, part),
                             other => held = Some(other),
                         },
                     }
@@ -181,11 +194,12 @@ async fn serve(
     }
 }
 
-fn write_part(versions: &ProgramVersions, from: u64, bytes: &[u8]) {
+fn write_part(versions: &ProgramVersions, Part { from, bytes, permit }: Part) {
     // The hash shows the gap when the file is adopted.
-    if let Err(error) = versions.write_fetched_part(from, bytes) {
+    if let Err(error) = versions.write_fetched_part(from, &bytes) {
         warn!(%error, code = "program-files", "a part of a fetched checkpoint was not written");
     }
+    drop(permit);
 }
 
 async fn adopt(versions: &ProgramVersions, state: PackedState) -> Option<(Index, Bytes)> {

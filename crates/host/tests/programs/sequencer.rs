@@ -15,6 +15,7 @@ use std::sync::{
     Arc,
     mpsc::{Receiver, channel},
 };
+use tokio::{runtime::Builder, sync::Semaphore};
 
 pub(crate) struct Sequencer {
     pub(crate) host: SequencerHost,
@@ -67,8 +68,15 @@ impl Sequencer {
 
     /// Adopts a replica's state. Returns its entry, and the next position of its layer.
     pub(crate) fn adopt(&self, (state, bytes): &(PackedState, Vec<u8>)) -> (Index, Position) {
+        let runtime = Builder::new_current_thread().build().unwrap();
+        let budget = Arc::new(Semaphore::new(1));
+        let acquire = || runtime.block_on(Arc::clone(&budget).acquire_owned()).unwrap();
+        let file = self.host.versions().path().join("unfinished-state");
         for (from, part) in (0..).step_by(100).zip(bytes.chunks(100)) {
-            self.host.write_checkpoint_part(from, part.to_vec());
+            self.host.write_checkpoint_part(from, part.to_vec(), Some(acquire()));
+            drop(acquire());
+            let written = file.metadata().unwrap().len();
+            assert_eq!(written, from + part.len() as u64, "the permit returns after the write");
         }
         self.host.adopt_checkpoint(*state);
         match self.events.recv_timeout(TIMEOUT).unwrap() {
@@ -80,7 +88,7 @@ impl Sequencer {
     }
 
     pub(crate) fn stop(&self) {
-        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(self.host.stop());
+        Builder::new_current_thread().build().unwrap().block_on(self.host.stop());
     }
 }
 

@@ -229,7 +229,10 @@ impl Driver {
             }
             NodeEffect::Instance(job) => self.with_host(|host| host.submit(job)),
             NodeEffect::WriteCheckpointPart { from, bytes } => {
-                self.with_host(|host| host.write_checkpoint_part(from, bytes));
+                // The newest charge is that of the part's message. The host keeps it until the
+                // part is written, so a slow disk pauses that link.
+                let charge = self.charges.pop();
+                self.with_host(|host| host.write_checkpoint_part(from, bytes, charge));
             }
             NodeEffect::AdoptCheckpoint(state) => {
                 self.with_host(|host| host.adopt_checkpoint(state));
