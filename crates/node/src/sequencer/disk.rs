@@ -95,7 +95,7 @@ pub(super) fn open(
     let (messages, waiting) = channel();
     let rotations = messages.clone();
     let rotate = move |below| _ = rotations.send(Message::Rotate(below));
-    let saver = Saver::start(snapshots, recovered.checkpoint.point.next, rotate, fatal)?;
+    let saver = Saver::start(snapshots, &recovered.checkpoint, rotate, fatal)?;
     let syncer = (!synced).then(|| start_syncer(folder.clone(), fatal)).transpose()?;
     let persisted = Box::new(persisted);
     let writer = Writer { folder, wal, saver, syncer, persisted, last_write: 0, unsynced_bytes: 0 };

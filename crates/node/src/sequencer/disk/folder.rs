@@ -4,8 +4,10 @@ use quorate_ledger::{Disk, DiskError, FileDisk};
 use quorate_system::locked;
 use std::{
     collections::BTreeSet,
+    fs::File,
     path::Path,
     sync::{Arc, Mutex},
+    thread,
 };
 
 #[derive(Clone)]
@@ -77,6 +79,12 @@ impl Disk for Folder {
 
     fn remove(&self, file: &str) -> Result<(), DiskError> {
         self.sync_deferred()?;
-        self.files.remove(file)
+        // Freeing a large file takes long, and answers wait for this thread. That work happens when
+        // the last handle is closed, so another thread closes it.
+        let handle = File::open(self.path().join(file));
+        self.files.remove(file)?;
+        // If no thread can be started, the handle is closed here.
+        let _ = thread::Builder::new().name("remove".into()).spawn(move || drop(handle));
+        Ok(())
     }
 }

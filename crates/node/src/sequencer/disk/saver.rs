@@ -1,13 +1,19 @@
 //! Saves a sequencer's checkpoints as snapshots, on a thread of its own.
+//!
+//! The thread keeps a clone of the newest checkpoint's state until the next one arrives. So it is
+//! this thread that frees a replaced state, which takes long, and not the one that answers.
 
 use crate::error::{RunError, fatal::Fatal};
 use quorate_ledger::{FileDisk, SnapshotError, Snapshots};
 use quorate_rollup::{sequencer::Checkpoint, units::Position};
 use quorate_system::locked;
 use quorate_types::Slot;
-use std::sync::{
-    Arc, Mutex,
-    mpsc::{SyncSender, sync_channel},
+use std::{
+    mem::replace,
+    sync::{
+        Arc, Mutex,
+        mpsc::{SyncSender, sync_channel},
+    },
 };
 use tracing::{info, warn};
 
@@ -24,21 +30,23 @@ struct Task {
 }
 
 impl Saver {
-    /// Starts the thread. `newest` is the position of the newest intact snapshot. After each save,
-    /// `rotate` gets the position of the older one.
+    /// Starts the thread. `recovered` is the newest intact snapshot. After each save, `rotate` gets
+    /// the position of the older one.
     pub(super) fn start(
         mut snapshots: Snapshots<FileDisk>,
-        newest: Position,
+        recovered: &Checkpoint,
         rotate: impl Fn(Slot) + Send + 'static,
         fatal: &Fatal,
     ) -> Result<Self, RunError> {
         let (wake, wakeups) = sync_channel(1);
         let saver = Self { waiting: Arc::default(), wake };
         let (waiting, halt) = (Arc::clone(&saver.waiting), fatal.clone());
-        let (mut older, mut newest) = (Position(0), newest);
+        let (mut older, mut newest) = (Position(0), recovered.point.next);
+        let mut state = recovered.state.clone();
         fatal.spawn("snapshots", move || {
             for Task { checkpoint, done } in wakeups.iter().filter_map(|()| locked(&waiting).take())
             {
+                drop(replace(&mut state, checkpoint.state.clone()));
                 let (position, saved) = (checkpoint.point.next, save(&mut snapshots, &checkpoint));
                 if saved.is_ok() {
                     info!(%position, "snapshot saved");

@@ -117,6 +117,19 @@ fn no_write_after_an_installation_is_reported_before_its_snapshot_exists() {
 }
 
 #[test]
+fn the_state_of_a_checkpoint_is_kept_until_the_next_one_arrives() {
+    let folder = tempfile::tempdir().unwrap();
+    let running = start(folder.path()).unwrap();
+    let (value, mut first) = (Bytes::from(vec![7; 100]), checkpoint(1));
+    first.state.put("key", value.clone());
+    running.perform(vec![Job::Install(first), record(1)]);
+    assert!(!value.is_unique());
+    running.perform(vec![Job::Install(checkpoint(2)), record(2)]);
+    assert!(value.is_unique());
+    running.writer.close();
+}
+
+#[test]
 fn writes_that_are_not_urgent_survive_an_orderly_stop() {
     let folder = tempfile::tempdir().unwrap();
     let running = start_as(folder.path(), 0, false).unwrap();
