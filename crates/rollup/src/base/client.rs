@@ -195,7 +195,7 @@ impl BaseClient {
             Question::Forced(entry) => self.waiting.push(cx, entry),
             Question::Read(from) => self.reader.read(cx, from),
             Question::State(position) => self.reader.read_state(cx, position),
-            Question::History(from) => self.history = Some(History::new(from)),
+            Question::History(from) => self.history = Some(History::new(cx, from)),
             Question::Acceptance(entry) => self.acceptances.ask(cx, entry),
         }
     }

@@ -35,6 +35,8 @@ pub(super) struct Context {
     pub(super) links: Links,
     pub(super) checker: Checker,
     pub(super) cache: ForcedCache,
+    /// The number of states that the sequencer was given.
+    pub(super) install_count: u64,
     nonce: Digest,
     id_count: u64,
     warn_at: u64,
@@ -52,6 +54,7 @@ impl Context {
             links: Links { links, session_count: 0, fastest: 0, turn: 0 },
             checker: Checker::new(settings.policy.clone()),
             cache: ForcedCache::default(),
+            install_count: 0,
             nonce: settings.nonce,
             id_count: 0,
             warn_at: 0,
@@ -163,6 +166,11 @@ impl Links {
         self.get(replica).map_or(0, |link| link.heard_at)
     }
 
+    /// Whether a replica is paused or cut off, or its link is busy with one large message.
+    pub(super) fn is_silent(&self, replica: ReplicaId, now: u64) -> bool {
+        now.saturating_sub(self.heard_at(replica)) >= SILENCE_MS
+    }
+
     pub(super) fn up(&self) -> impl Iterator<Item = ReplicaId> {
         let all = self.links.iter().zip((0..).map(ReplicaId));
         all.filter(|(link, _)| link.session.is_some()).map(|(_, replica)| replica)
@@ -198,7 +206,7 @@ impl Links {
         let mut all: Vec<_> = self.links.iter().zip((0..).map(ReplicaId)).collect();
         all.rotate_left(first);
         all.sort_by_key(|(link, replica)| {
-            let is_silent = now.saturating_sub(link.heard_at) >= SILENCE_MS;
+            let is_silent = self.is_silent(*replica, now);
             (is_silent, preferred != Some(*replica), link.avoided_until.max(now))
         });
         all.into_iter().map(|(_, replica)| replica).collect()

@@ -12,18 +12,23 @@ use quorate_types::Index;
 const PAUSE_MS_FIRST: u64 = 100;
 const PAUSE_MS_MAX: u64 = 10_000;
 
+/// How often the warning about a pruned page is repeated.
+const WARN_INTERVAL_MS: u64 = 60_000;
+
 #[derive(Debug)]
 pub(super) struct History {
     from: Index,
     page: Option<Derivation>,
     backoff: Backoff,
-    has_warned: bool,
+    warn_at: u64,
+    /// The number of installs before the question. After another one the instance has its files.
+    install_count: u64,
 }
 
 impl History {
-    pub(super) fn new(from: Index) -> Self {
+    pub(super) fn new(cx: &Context, from: Index) -> Self {
         let backoff = Backoff::new(PAUSE_MS_FIRST, PAUSE_MS_MAX);
-        Self { from, page: None, backoff, has_warned: false }
+        Self { from, page: None, backoff, warn_at: 0, install_count: cx.install_count }
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context, heard: Heard<'_>) -> Option<DerivedPage> {
@@ -36,9 +41,11 @@ impl History {
             Ok(page) => return Some(page),
             Err(pruned) => pruned,
         };
-        if !std::mem::replace(&mut self.has_warned, true) {
+        if cx.now >= self.warn_at && cx.install_count == self.install_count {
+            self.warn_at = cx.now + WARN_INTERVAL_MS;
             cx.emit(ClientEffect::Warn(format!(
-                "replicas have pruned entry {entry}, which the program's instance must replay"
+                "replicas have pruned entry {entry}, which the program's instance must replay; \
+                 it waits until f + 1 of them offer a later checkpoint"
             )));
         }
         // Other replicas may keep more, and the next attempt asks them first.

@@ -2,12 +2,12 @@
 
 use super::{
     check::{Invalid, ProvenExchange},
-    context::{Context, Heard},
+    context::{Context, Heard, Session},
     race::Race,
 };
 use crate::base::wire::{FromReplica, PAGE_ENTRIES_MAX, ProvenEntry, ToReplica};
 use quorate_types::{Index, ReplicaId, Tally};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// At least one consecutive entry.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(super) struct PageFetch {
     until: u64,
     race: Race,
     /// The replicas that owe an answer. It counts even after their attempts timed out.
-    asked: BTreeSet<ReplicaId>,
+    asked: BTreeMap<ReplicaId, Option<Session>>,
     pruned: Tally,
 }
 
@@ -38,7 +38,7 @@ impl PageFetch {
         debug_assert!(from.0 < until, "a page has at least one entry");
         let until = until.min(from.0.saturating_add(PAGE_ENTRIES_MAX));
         let race = Race::new(cx.links.for_read(cx.now), 0);
-        Self { from, until, race, asked: BTreeSet::new(), pruned: Tally::new(cx.committee) }
+        Self { from, until, race, asked: BTreeMap::new(), pruned: Tally::new(cx.committee) }
     }
 
     pub(super) fn poll(
@@ -48,7 +48,7 @@ impl PageFetch {
     ) -> Option<Result<ProvenPage, Pruned>> {
         match heard {
             Some((replica, FromReplica::Entries { from, entries }))
-                if *from == self.from && self.asked.remove(&replica) =>
+                if *from == self.from && self.asked.remove(&replica).is_some() =>
             {
                 match self.check(cx, entries) {
                     Ok(page) if page.next > self.from => {
@@ -62,7 +62,7 @@ impl PageFetch {
                 self.race.fail(cx, replica);
             }
             Some((replica, FromReplica::Pruned(entry)))
-                if *entry == self.from && self.asked.remove(&replica) =>
+                if *entry == self.from && self.asked.remove(&replica).is_some() =>
             {
                 self.race.fail(cx, replica);
                 self.pruned.add(replica);
@@ -73,8 +73,12 @@ impl PageFetch {
             _ => {}
         }
         while let Some(replica) = self.race.next(cx) {
-            self.asked.insert(replica);
-            cx.send(replica, ToReplica::AskEntries { from: self.from, until: self.until });
+            let session = cx.links.session(replica);
+            let owes_answer = self.asked.insert(replica, session) == Some(session);
+            // A silent replica may be sending a large page. Further copies would fill its link.
+            if !(owes_answer && cx.links.is_silent(replica, cx.now)) {
+                cx.send(replica, ToReplica::AskEntries { from: self.from, until: self.until });
+            }
         }
         None
     }

@@ -226,6 +226,7 @@ impl Reader {
             self.wanted = None;
         }
         if is_wanted || self.read.as_ref().is_some_and(|read| next > read.next.max(cursor)) {
+            cx.install_count += 1;
             cx.deliver(Input::Install(state, next));
             return self.begin(cx, Cause::Install, next.max(cursor));
         }

@@ -184,6 +184,38 @@ fn no_replica_can_hide_or_change_a_forced_request_in_a_read() {
 }
 
 #[test]
+fn a_replica_that_may_be_sending_a_page_is_not_asked_for_it_again() {
+    let mut net = Net::new();
+    net.forge = Box::new(|_, _| false);
+    net.ask(Question::History(Index(1)));
+    net.run_until(|net| net.now > 60_000);
+    let asks = net.sent.iter().filter(|(_, sent)| matches!(sent, ToReplica::AskEntries { .. }));
+    assert_eq!(asks.count(), 4, "each replica is asked once");
+    // A replica that sends other messages has dropped the question.
+    net.forge = Box::new(|_, _| true);
+    net.run_until(|net| matches!(net.inputs[..], [Input::History(_, Index(2))]));
+}
+
+#[test]
+fn the_warning_about_pruned_history_is_repeated_until_a_state_is_installed() {
+    let warnings = |net: &Net| {
+        let is_warning =
+            |it: &&ClientEffect| matches!(it, ClientEffect::Warn(text) if text.contains("replay"));
+        net.effects.iter().filter(is_warning).count()
+    };
+    let mut net = Net::new();
+    net.tick(3);
+    net.log.pruned = 4;
+    net.ask(Question::History(Index(1)));
+    net.run_until(|net| net.now > 90_000);
+    assert_eq!(warnings(&net), 2);
+    net.ask(Question::Read(Index(1)));
+    assert!(net.finish_read().iter().any(|input| matches!(input, Input::Install(..))));
+    net.run_until(|net| net.now > 180_000);
+    assert_eq!(warnings(&net), 2);
+}
+
+#[test]
 fn a_read_installs_the_state_once_if_the_log_is_pruned_or_far_ahead() {
     for (pruned, install_lag) in [(4, 1_000), (0, 0)] {
         let mut net = Net::with("", |settings| settings.install_lag = install_lag);
