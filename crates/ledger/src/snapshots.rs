@@ -30,7 +30,7 @@ const WRITE_BYTES: usize = 1 << 16;
 
 /// Written frames are synced when they reach this size. A large sync would block the write-ahead
 /// log, and so delay requests.
-const SYNC_BYTES: usize = 1 << 20;
+const SYNC_BYTES: usize = 256 << 10;
 
 /// The checksum contexts, which distinguish a chunk from the end frame.
 const CHUNK: &[u8] = b"chunk";
@@ -215,15 +215,18 @@ impl<D: Disk> Snapshots<D> {
             return Err(SnapshotError::TooLarge);
         }
         push_frame(&mut buffer.frames, position, context, payload);
-        if buffer.frames.len() >= WRITE_BYTES {
-            self.disk.append(TEMPORARY, &buffer.frames)?;
-            buffer.unsynced += buffer.frames.len();
-            buffer.frames.clear();
+        if buffer.frames.len() < WRITE_BYTES {
+            return Ok(());
         }
-        if buffer.unsynced >= SYNC_BYTES {
-            self.sync(TEMPORARY)?;
-            buffer.unsynced = 0;
+        for portion in buffer.frames.chunks(SYNC_BYTES) {
+            self.disk.append(TEMPORARY, portion)?;
+            buffer.unsynced += portion.len();
+            if buffer.unsynced >= SYNC_BYTES {
+                self.sync(TEMPORARY)?;
+                buffer.unsynced = 0;
+            }
         }
+        buffer.frames.clear();
         Ok(())
     }
 

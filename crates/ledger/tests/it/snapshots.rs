@@ -187,9 +187,22 @@ fn a_failed_fsync_is_fatal() {
     }
 }
 
+/// The bytes after which a snapshot is synced.
+const PORTION: usize = 256 << 10;
+
+#[test]
+fn a_large_chunk_is_synced_in_portions_too() {
+    let (disk, chunk) = (MemoryDisk::new(), vec![7; 4 * PORTION]);
+    save(&disk, 5).unwrap();
+    let (mut snapshots, before) = (Snapshots::new(disk.clone(), owner()), disk.counts().syncs);
+    snapshots.save(Slot(6), b"large", [&chunk]).unwrap();
+    assert_eq!(disk.counts().syncs - before, 4 + 2);
+    let loaded = snapshots.newest().unwrap().snapshot.unwrap();
+    assert!(loaded.all_chunks().unwrap() == [chunk]);
+}
+
 #[test]
 fn a_long_snapshot_is_synced_in_portions_each_of_which_may_fail() {
-    const PORTION: usize = 1 << 20;
     let long = || (0..40).map(|n| vec![n; PORTION / 8]);
     let disk = MemoryDisk::new();
     let save_long = || Snapshots::new(disk.clone(), owner()).save(Slot(6), b"long", long());
