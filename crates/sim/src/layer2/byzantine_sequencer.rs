@@ -180,8 +180,16 @@ impl ByzantineSequencer {
                 falsify::any_field(&mut self.rng, message)
             }
         };
+        // The true records would convict it, often before the standby has sealed the false ones.
+        let has_other_records = match (&message, &falsified) {
+            (PeerMessage::Piece(one), Some(PeerMessage::Piece(other))) => {
+                one.records != other.records
+            }
+            _ => false,
+        };
         let messages = match (falsified, self.rng.below(10)) {
             (None, _) => vec![message],
+            (Some(falsified), 3..) if has_other_records => vec![falsified],
             (Some(falsified), 0) => vec![falsified],
             (Some(falsified), 1) => vec![message, falsified],
             (Some(falsified), _) => vec![falsified, message],

@@ -4,6 +4,7 @@ mod counters;
 mod crash_points;
 mod found;
 mod instances;
+mod layer2;
 mod linearizability;
 mod negative;
 mod pruning;
