@@ -392,7 +392,11 @@ stage_swarm() {
     echo "30 seeds: $first in one build, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
-    run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}"
+    local replicas layer2
+    replicas=$(run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}" |
+        tee -a /dev/stderr | count_after executed)
+    layer2=$(run_simulator layer2 --seeds 120 | tee -a /dev/stderr | count_after executed)
+    executed $((replicas + layer2)) "seeds, $layer2 of them with layer 2"
 }
 
 # Simulates twins (replicas that run twice), faulty disks and Byzantine service instances more
@@ -424,10 +428,12 @@ PLANS
     executed $count "seeds"
 }
 
+run_seeds() { run_simulator swarm "$@"; }
+
 # Runs seeds, which must all pass, and prints their number. It returns errors explicitly, because
 # `set -e` has no effect inside a command substitution.
-run_seeds() {
-    "$TARGET/release/quorate" sim swarm --output json "$@" 2> "$LOGS/seeds.stderr" |
+run_simulator() {
+    "$TARGET/release/quorate" sim "$@" --output json 2> "$LOGS/seeds.stderr" |
         tee "$LOGS/seeds.json" | grep -v '"event":"progress"' ||
         { cat "$LOGS/seeds.stderr"; return 1; }
     cat "$LOGS/seeds.stderr"
