@@ -198,8 +198,14 @@ impl Run {
             self.retry_soon(number);
         }
         let has_correct_signer = is_pair || self.plan.is_correct(id);
-        let receipt = Some((number, answer));
-        self.add_promise(Promise { seal, is_binding: is_pair, has_correct_signer, receipt });
+        let (receipt, awaited_since) = (Some((number, answer)), Some(self.now_ms()));
+        self.add_promise(Promise {
+            seal,
+            is_binding: is_pair,
+            has_correct_signer,
+            receipt,
+            awaited_since,
+        });
     }
 
     pub(super) fn on_final(&mut self, number: usize, answer: Box<SoftAnswer>) {

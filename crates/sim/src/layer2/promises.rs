@@ -2,12 +2,16 @@
 //!
 //! A pair's promise must be kept as long as one correct sequencer can post it at every moment.
 //! Other promises may become void. If the promised order is executed, so are its outcomes.
+//!
+//! Deadlines are on the layer clock, which stands still on an idle chain. So a promise whose
+//! records are lost may never expire. It *lapses* instead: its client sends the request again.
 
 use super::{order::Change, run::Run};
 use crate::violation::Check;
 use quorate_proof::{Coverage, Frontier, receipt::Seal};
 use quorate_rollup::{
     execute::{Executor, Placement},
+    layer::FINALITY_MS,
     port::SoftAnswer,
 };
 use quorate_types::Digest;
@@ -24,6 +28,8 @@ pub(super) struct Promise {
     /// The operation whose receipt it is, and the answer. A Byzantine leader can turn any seal of
     /// its standby into a receipt, so those count as promises too.
     pub(super) receipt: Option<(usize, Box<SoftAnswer>)>,
+    /// When it was made, or `None` once it has lapsed. Its outcomes are checked even then.
+    pub(super) awaited_since: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -79,6 +85,24 @@ impl Run {
         self.promises.open = open;
     }
 
+    /// Stops waiting for the promises that need not be kept, are overdue in real time, and have a
+    /// position that no sequencer has filled. A real client then gets 404 for its final receipt.
+    pub(super) fn lapse_promises(&mut self) {
+        let statuses = self.sequencers.iter().filter_map(|machine| machine.status());
+        let filled = statuses.map(|status| status.soft).max().unwrap_or(0);
+        let (now, mut open) = (self.now_ms(), std::mem::take(&mut self.promises.open));
+        for promise in open.iter_mut().filter(|it| !it.is_binding && it.seal.next > filled) {
+            if promise.awaited_since.take_if(|since| *since + FINALITY_MS < now).is_some() {
+                self.trace(|| format!("lapsed: {:?}", promise.seal));
+                if let Some((operation, _)) = promise.receipt {
+                    self.count("lapsed_receipts");
+                    self.retry_soon(operation);
+                }
+            }
+        }
+        self.promises.open = open;
+    }
+
     fn check_promises(&mut self) {
         for promise in std::mem::take(&mut self.promises.open) {
             let Seal { next, chain, end, .. } = promise.seal;
@@ -107,7 +131,8 @@ impl Run {
         }
     }
 
-    fn on_kept(&mut self, Promise { seal, is_binding, has_correct_signer, receipt }: Promise) {
+    fn on_kept(&mut self, promise: Promise) {
+        let Promise { seal, is_binding, has_correct_signer, receipt, .. } = promise;
         if is_binding {
             self.count("binding_promises");
         }

@@ -240,6 +240,7 @@ impl Run {
 
     fn check_progress(&mut self) {
         self.schedule(CHECK_MS, Event::Check);
+        self.lapse_promises();
         let probe = self.probe.and_then(|probe| self.clients.operations[probe].answer.as_ref());
         let has_all_signers = probe
             .is_some_and(|answer| answer.receipt.second.is_some() || self.plan.byzantine.is_some());
@@ -260,7 +261,8 @@ impl Run {
         if let Some(number) = self.clients.operations.iter().position(|it| !it.is_done) {
             return Some(format!("request {number} has no final answer"));
         }
-        if !self.promises.open.is_empty() || !self.order.forced.is_empty() {
+        let is_awaited = self.promises.open.iter().any(|it| it.awaited_since.is_some());
+        if is_awaited || !self.order.forced.is_empty() {
             return Some("a promise or a forced request is open".to_owned());
         }
         let (layer, next) = (&self.order.layer, self.order.next());

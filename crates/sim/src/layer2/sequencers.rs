@@ -302,6 +302,7 @@ impl Run {
                         is_binding: true,
                         has_correct_signer: true,
                         receipt,
+                        awaited_since: Some(self.now_ms()),
                     });
                 }
             }
