@@ -4,8 +4,8 @@ use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Assurance;
 use quorate_proof::{
-    Origin, Policy, ReceivedResponse, SentRequest, Verdict, digest_value,
-    receipt::{FinalVerdict, SoftVerdict},
+    Origin, Policy, ReceivedResponse, SentRequest, Verdict, VerifyError, digest_value,
+    receipt::{FinalVerdict, ReceiptError, SoftVerdict},
 };
 use quorate_system::clock::since_epoch;
 use quorate_types::{FaultModel, UnixMillis};
@@ -134,6 +134,35 @@ pub(crate) enum AnyReport {
     Soft(SoftReport),
 }
 
+/// Verifies a receipt with `verify`. A failure has the stable code of the first problem, and the
+/// message of its cause.
+pub(crate) fn check_receipt<T>(
+    sent: &SentRequest,
+    verify: impl Fn(&SentRequest) -> Result<T, ReceiptError>,
+) -> Result<T, Failure> {
+    verify(sent)
+        .map_err(|error| Failure::not_verified(error.code(), receipt_cause(error, sent, verify)))
+}
+
+/// Returns the cause of a receipt's error. Bound headers are hashed with the receipt's salt, so
+/// another exchange's receipt makes them look changed. They are to blame only if all else verifies.
+pub(crate) fn receipt_cause<T>(
+    error: ReceiptError,
+    sent: &SentRequest,
+    verify: impl Fn(&SentRequest) -> Result<T, ReceiptError>,
+) -> ReceiptError {
+    let (mut rest, mut cause) = (sent.clone(), error.clone());
+    for _ in &sent.fields {
+        let ReceiptError::Verify(VerifyError::Unbound(name)) = &cause else { break };
+        rest.fields.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
+        match verify(&rest) {
+            Ok(_) => return error,
+            Err(next) => cause = next,
+        }
+    }
+    cause
+}
+
 impl AnyReport {
     /// Verifies the final receipt of a sequencer's response, or else its soft receipt.
     pub(crate) fn verify_receipt(
@@ -142,8 +171,7 @@ impl AnyReport {
         response: &ReceivedResponse,
         first_use: bool,
     ) -> Result<Self, Failure> {
-        let assurance = Assurance::of_receipt(policy, sent, response)
-            .map_err(|error| Failure::not_verified(error.code(), &error))?;
+        let assurance = check_receipt(sent, |sent| Assurance::of_receipt(policy, sent, response))?;
         Ok(Self::new(&assurance, policy.origin_text(), first_use))
     }
 
@@ -297,5 +325,22 @@ mod tests {
     fn a_verdict_without_a_duration_prints_none() {
         let report = VerdictReport::new(&verdict(true, false), "o", false);
         assert_eq!(report.line(), "verified: 3 of 4 replicas, entry 17");
+    }
+
+    #[test]
+    fn a_changed_header_is_blamed_only_if_the_receipt_is_otherwise_valid() {
+        let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../proof/testdata/layer2");
+        let policy = crate::trust::read_policy(&dir.join("policy.txt")).unwrap();
+        let (mut sent, response) = crate::files::read_saved(&dir).unwrap();
+        let failure = |sent: &SentRequest| {
+            let failure = AnyReport::verify_receipt(&policy, sent, &response, false).err().unwrap();
+            assert_eq!(failure.code, "field-unbound");
+            failure.message
+        };
+        sent.fields.push(("User-Agent".to_owned(), "another".to_owned()));
+        sent.fields.push(("x-order".to_owned(), "7".to_owned()));
+        assert!(failure(&sent).contains("`user-agent`"));
+        sent.path += "/other";
+        assert_eq!(failure(&sent), ReceiptError::Other.to_string());
     }
 }

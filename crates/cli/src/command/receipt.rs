@@ -7,7 +7,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
 use quorate_proof::{
-    Strict,
+    SentRequest, Strict,
     receipt::{FinalReceipt, verify_final},
     write_response,
 };
@@ -133,9 +133,9 @@ fn add_to_saved(
     policy: &quorate_proof::Policy,
 ) -> Result<quorate_proof::receipt::FinalVerdict, Failure> {
     let (sent, mut received) = read_saved(dir)?;
-    let verdict = verify_final(policy, &Strict, (&sent, &received), receipt).map_err(|error| {
-        Failure::not_verified(error.code(), &error)
-            .hint("`quorate evidence accuse` checks whether the sequencer misbehaved")
+    let verify = |sent: &SentRequest| verify_final(policy, &Strict, (sent, &received), receipt);
+    let verdict = verdict::check_receipt(&sent, verify).map_err(|failure| {
+        failure.hint("`quorate evidence accuse` checks whether the sequencer misbehaved")
     })?;
     let response = dir.join("response.http");
     received.fields.retain(|(name, _)| !name.eq_ignore_ascii_case("quorate-final"));

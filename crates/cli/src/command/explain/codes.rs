@@ -47,7 +47,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "A request header did not reach the service as it was sent. The response's \
          Bound-Request-Fields lacks it, or has another value. Either a gateway or proxy changed \
          it, or the Idempotency-Key was first used for a request with other headers. Use a new key \
-         for each new request, or ask another gateway.";
+         for each new request, or ask another gateway. With layer 2, the receipt of another \
+         exchange can have this code too, and the message then says so.";
     "covers-name":
         "Quorate-Covers lists something that is not a lower-case header name. Either the \
          service's configuration is wrong, or something rewrote the header. Correct the \

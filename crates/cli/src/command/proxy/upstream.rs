@@ -5,7 +5,10 @@ use super::{
     promises::{Exchange, Promises},
     public_url::ServiceUrl,
 };
-use crate::{verdict::check_age, wait::Wait};
+use crate::{
+    verdict::{check_age, receipt_cause},
+    wait::Wait,
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{
     Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, SendError,
@@ -13,7 +16,7 @@ use quorate_client::{
 };
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
 use quorate_proof::{
-    PublicUrl, Strict,
+    PublicUrl, SentRequest, Strict,
     receipt::{FinalReceipt, ReceiptError, verify_final, verify_soft},
 };
 use quorate_types::{Refusal, Request};
@@ -222,7 +225,10 @@ impl Inner {
         let receipt = FinalReceipt::parse(text)?;
         for exchange in exchanges {
             let (sent, response) = &**exchange;
-            verify_final(self.client.policy(), &Strict, (sent, response), &receipt)?;
+            let verify = |sent: &SentRequest| {
+                verify_final(self.client.policy(), &Strict, (sent, response), &receipt)
+            };
+            verify(sent).map_err(|error| receipt_cause(error, sent, verify))?;
         }
         Ok(receipt.text())
     }

@@ -154,22 +154,18 @@ fn forged_swapped_and_withheld_receipts_are_rejected() {
         }
     });
     let proxy = start_proxy(&user, &ready, &[&swapping.url]);
-    assert_refused(&settled(&proxy, &promised(&proxy.get("/kv/a"))), 502, "receipt-other");
+    for headers in ["", "User-Agent: shop\r\n"] {
+        let id = promised(&proxy.request("GET /kv/a", headers, ""));
+        assert_refused(&settled(&proxy, &id), 502, "receipt-other");
+    }
     let id = curl(&leader, &["--save", "x", "--output", "json"]).exits(0).json()["id"].clone();
     let receipt = |from: &str| {
-        user.run(&[
-            "receipt",
-            "--policy",
-            policy,
-            "--save",
-            "x",
-            "--from",
-            from,
-            id.as_str().unwrap(),
-        ])
+        let id = id.as_str().unwrap();
+        user.run(&["receipt", "--policy", policy, "--save", "x", "--from", from, id])
     };
-    // The other receipt has another salt, so the saved request's bound headers fail first.
-    receipt(&swapping.url).fails(3, "field-unbound");
+    // Release 0.2.0 has this code, because the other receipt's salt makes a bound header differ.
+    let run = receipt(&swapping.url).fails(3, "field-unbound");
+    assert!(run.stderr.contains("the receipt is for a different request"), "{run:?}");
     let run = receipt(&format!("{},{leader}", swapping.url)).exits(0);
     assert!(run.stdout.starts_with("verified: "), "{run:?}");
 }
