@@ -8,7 +8,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
 use quorate_proof::{
     SentRequest, Strict,
-    receipt::{FinalReceipt, verify_final},
+    receipt::{FinalReceipt, ReceiptError, verify_final},
     write_response,
 };
 use serde_json::json;
@@ -26,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
     quorate verify --policy policy.txt --request x/request.http --response x/response.http\n\n\
     A sequencer's soft response has a receipt id. The final receipt, which holds the quorum's\n\
     proof, is available shortly afterwards. This command waits for it and verifies it. It then\n\
-    prints the receipt, or adds it to the exchange that `quorate curl --save DIR` saved.")]
+    prints the receipt, or adds it to the exchange that `quorate curl --save DIR` saved.\n\
+    The id is not signed, so only --save shows that the receipt is for your exchange.")]
 pub(crate) struct Receipt {
     /// The receipt's id, as printed with the soft response
     id: String,
@@ -99,9 +100,7 @@ impl Receipt {
         console: &Console,
     ) -> Result<Exit, Failure> {
         let trusted = self.policy.find(endpoint).await?;
-        let not_verified = |error: quorate_proof::receipt::ReceiptError| {
-            Failure::not_verified(error.code(), &error)
-        };
+        let not_verified = |error: ReceiptError| Failure::not_verified(error.code(), &error);
         let receipt = FinalReceipt::parse(text).map_err(not_verified)?;
         let policy = &trusted.policy;
         if let Some(dir) = &self.save {
@@ -109,7 +108,10 @@ impl Receipt {
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);
             console.result(&report, report.line());
         } else {
-            let (_, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
+            let (batch, witnessed) = receipt.batch.verify(policy, &Strict).map_err(not_verified)?;
+            if receipt.place.checked_sub(batch.first).is_none_or(|offset| offset >= batch.count) {
+                return Err(not_verified(ReceiptError::NotExecuted));
+            }
             console.note(format_args!(
                 "position {} was executed in a batch that {} of {} replicas signed, entry {}",
                 receipt.place, witnessed.signers, witnessed.replicas, receipt.batch.facts.index

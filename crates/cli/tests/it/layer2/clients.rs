@@ -8,9 +8,13 @@ use crate::{
     running::{Dev, EVENT_TIMEOUT, gateway, pid, wait_for},
 };
 use quorate_client::{Call, Url, plain};
-use quorate_proof::{ReceivedResponse, SentRequest, content_digest};
+use quorate_proof::{
+    ReceivedResponse, SentRequest, content_digest, parse_response,
+    receipt::{FinalReceipt, final_receipt},
+};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
+use std::{fs, path::Path};
 
 const RECEIPT: &str = "/.well-known/quorate/receipt";
 
@@ -168,6 +172,24 @@ fn forged_swapped_and_withheld_receipts_are_rejected() {
     assert!(run.stderr.contains("the receipt is for a different request"), "{run:?}");
     let run = receipt(&format!("{},{leader}", swapping.url)).exits(0);
     assert!(run.stdout.starts_with("verified: "), "{run:?}");
+}
+
+#[test]
+fn a_receipt_for_a_position_outside_its_batch_is_rejected_without_a_saved_exchange() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proof/testdata/layer2");
+    let response = parse_response(&fs::read(dir.join("response.http")).unwrap(), "PUT").unwrap();
+    let (valid, policy) = (final_receipt(&response).unwrap().unwrap(), dir.join("policy.txt"));
+    let fetch = |place| {
+        let text = FinalReceipt { place, ..valid.clone() }.text();
+        let mock = MockGateway::start(move |_| plain_response(200, "", text.as_bytes()));
+        let (policy, id) = (policy.to_str().unwrap(), "0".repeat(32));
+        User::new().run(&["receipt", "--policy", policy, "--from", &mock.url, &id])
+    };
+    fetch(valid.place).exits(0);
+    // The batch holds the positions from 3 to 8.
+    for place in [2, 9] {
+        fetch(place).fails(3, "receipt-not-executed");
+    }
 }
 
 #[test]
