@@ -2,7 +2,7 @@
 
 use crate::error::RunError;
 use quorate_config::{Config, SequencerConfig};
-use quorate_crypto::{KeyLock, Membership, ReplicaKeys, SecretKey, Verifier, VoteKeys};
+use quorate_crypto::{KeyError, KeyLock, Membership, ReplicaKeys, SecretKey, Verifier, VoteKeys};
 use quorate_types::Epoch;
 use std::fs::File;
 
@@ -30,7 +30,21 @@ pub(crate) fn lock_seal_key(
     let path = &config.seal_key;
     let file = File::open(path)
         .map_err(|error| RunError::new("key-unusable", format!("{}: {error}", path.display())))?;
-    KeyLock::acquire(&seal.public(), file, path).map_err(|error| RunError::new(error.code(), error))
+    KeyLock::acquire(&seal.public(), file, path).map_err(|error| {
+        // The errors' own messages speak of a replica's vote key.
+        let message = match &error {
+            KeyError::InUse { key, path } => format!(
+                "the seal key {key} is already in use on this host (lock {}); \
+                 two sequencers with one key could sign conflicting orders",
+                path.display()
+            ),
+            KeyError::Lock { path, source } => {
+                format!("cannot lock the seal key at {}: {source}", path.display())
+            }
+            other => other.to_string(),
+        };
+        RunError::new(error.code(), message)
+    })
 }
 
 /// Builds the membership that the configuration lists.

@@ -556,9 +556,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          choose another path.";
     "key-in-use":
         "Another process on this host is using the key. Two processes with one key would sign \
-         conflicting votes, and the replica would be accused. Stop the other process, and do not \
-         run copies of a data folder. `ss -xlp` shows which process holds the lock that the \
-         message names.";
+         conflicting votes or seals, and the replica or sequencer would be accused. Stop the other \
+         process, and do not run copies of a data folder. `ss -xlp` shows which process holds the \
+         lock that the message names.";
     "key-lock":
         "The lock that prevents two processes from using one key could not be created. The \
          message gives the operating system's reason.";

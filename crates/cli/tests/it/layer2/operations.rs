@@ -153,6 +153,8 @@ fn a_sequencer_restores_only_its_own_intact_backup_and_a_replica_audits_the_chai
         chain.at("s1", &["snapshot", "--output", "json", &backup]).exits(0).json()["snapshot"]
             .is_u64()
     });
+    let run = chain.at("s1", &["start"]).fails(1, "key-in-use");
+    assert!(run.stderr.contains("the seal key "), "{run:?}");
     chain.at("s1", &["snapshot", &backup]).fails(2, "backup-exists");
     chain.at("s1", &["restore", &backup]).fails(2, "restore-exists");
     chain.at("r0", &["snapshot", "of-replica"]).exits(0);
