@@ -52,6 +52,8 @@ impl Start {
         program: &Program,
         console: &Console,
     ) -> Result<Exit, Failure> {
+        // `quorate sequencer` has always reported a missing file with the code `file`.
+        files::check_exists(&self.config)?;
         let invalid = |error| Failure::config(&self.config, &error);
         let config = SequencerConfig::load(&self.config).map_err(invalid)?;
         // A wrong key is a mistake in the configuration, and so has its exit code.

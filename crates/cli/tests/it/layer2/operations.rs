@@ -249,6 +249,7 @@ fn deploy_in_a_development_cluster_returns_when_the_sequencers_run_the_version()
     }
     let run = user.run(&[&deploy[..], &["--config", "c/s0/sequencer.toml"]].concat()).exits(2);
     assert!(run.stderr.contains("`program_of`"), "{run:?}");
+    user.run(&["sequencer", "--config", "c/s2/sequencer.toml"]).fails(1, "file");
     assert_eq!(dev.stop(), Some(0));
 }
 
