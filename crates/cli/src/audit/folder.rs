@@ -48,7 +48,7 @@ fn configured_service(log: &Path) -> Option<String> {
 }
 
 /// Returns whether this is a sequencer's folder, or the data folder in it.
-fn is_sequencers(dir: &Path) -> bool {
+fn belongs_to_sequencer(dir: &Path) -> bool {
     let names = ["quorate.toml", "sequencer.toml", "../quorate.toml", "../sequencer.toml"];
     names.iter().any(|name| SequencerConfig::is_sequencer_file(&dir.join(name)))
 }
@@ -60,7 +60,7 @@ impl DataFolder {
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
             let message = format!("{} is not a replica's data folder", dir.display());
-            Failure::usage("audit-folder", message).hint(match is_sequencers(&dir) {
+            Failure::usage("audit-folder", message).hint(match belongs_to_sequencer(&dir) {
                 true => NO_LOG_HINT,
                 false => "name the folder that holds `log`, such as cluster/r0/data",
             })

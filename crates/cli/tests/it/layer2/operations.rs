@@ -1,11 +1,12 @@
 //! The operators' commands on a chain whose replicas and sequencers were set up by organisations.
 
-use super::free_ports;
+use super::{free_ports, members::NAMES};
 use crate::{
     binary::{Run, User},
     metrics::{documented, exposed},
     programs::{SHOP, run_line},
     running::{Dev, pid, wait_for},
+    situations::join,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -15,8 +16,6 @@ use std::{
     path::Path,
     process::{Child, Command, Stdio},
 };
-
-const MEMBERS: [&str; 6] = ["r0", "r1", "r2", "r3", "s0", "s1"];
 
 /// Six folders, and the processes that run in them.
 struct Chain {
@@ -29,30 +28,20 @@ impl Chain {
     /// Creates the folders. `scheme` is that of the sequencers' gateways.
     fn create(user: User, scheme: &str, options: &[&str]) -> Self {
         let chain = Self { user, port: free_ports().parse().unwrap(), running: BTreeMap::new() };
-        for member in MEMBERS {
-            let (name, port) =
-                (format!("{member}.example/{member}"), chain.port(member).to_string());
-            let gateway = format!("{scheme}://127.0.0.1:{port}");
-            let mut new = vec!["member", "new", "--name", &name, "--host", "127.0.0.1"];
-            new.extend(["--port", &port, "--dir", member]);
-            if member.starts_with('s') {
-                new.extend(["--sequencer", "--gateway", &gateway]);
-            }
-            chain.user.run(&new).exits(0);
-        }
-        let files = MEMBERS.map(|member| format!("--member={member}/member.toml"));
-        for member in MEMBERS {
-            let init = ["init", "--name", "shop.example", "--dir", member];
-            chain
-                .user
-                .run(&[&init, &files.each_ref().map(String::as_str)[..], options].concat())
-                .exits(0);
-        }
+        let quorate = |arguments: &[&str]| {
+            let sequencer =
+                ["s0", "s1"].into_iter().find(|it| arguments.ends_with(&[it, "--sequencer"]));
+            let gateway =
+                sequencer.map(|it| format!("--gateway={scheme}://127.0.0.1:{}", chain.port(it)));
+            chain.user.run(&[arguments, gateway.as_deref().as_slice()].concat()).exits(0);
+        };
+        let port = u16::try_from(chain.port).unwrap();
+        join(quorate, port, &[&["--name", "shop.example"], options].concat());
         chain
     }
 
     fn port(&self, member: &str) -> usize {
-        self.port + MEMBERS.iter().position(|it| *it == member).unwrap()
+        self.port + NAMES.iter().position(|it| *it == member).unwrap()
     }
 
     fn operations(&self, member: &str) -> String {
@@ -72,7 +61,7 @@ impl Chain {
     }
 
     fn start_all(&mut self) {
-        MEMBERS.into_iter().for_each(|member| self.start(member, &[]));
+        NAMES.into_iter().for_each(|member| self.start(member, &[]));
         self.wait_for_pair();
     }
 
@@ -258,7 +247,7 @@ fn a_replica_shows_sequencers_behind_tls_or_says_why_not_and_their_metrics_are_d
     let mut chain = Chain::create(User::new(), "https", &[]);
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/testdata/tls");
     let (certificate, key) = (fixtures.join("one.pem"), fixtures.join("one.key.pem"));
-    for member in MEMBERS {
+    for member in NAMES {
         if member.starts_with('s') {
             chain.configure(
                 member,
