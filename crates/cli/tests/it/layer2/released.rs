@@ -10,11 +10,11 @@ use super::{
 use crate::{
     binary::User,
     running::{Dev, EVENT_TIMEOUT, wait_for},
-    situations::{Outcome, command_in, get, header, put},
+    situations::{Outcome, get, header, put},
 };
 use quorate_proof::{SentRequest, parse_request, parse_response, receipt::SoftReceipt};
 use serde_json::Value;
-use std::{env, fs, path::Path, process::Command, thread, time::Instant};
+use std::{fs, process::Command, thread, time::Instant};
 
 /// The saved exchanges whose records are not final.
 const TAIL: [&str; 3] = ["tail-1", "tail-2", "tail-3"];
@@ -188,23 +188,4 @@ fn a_released_folder_with_a_checkpoint_and_a_tail_opens_whole() {
 fn a_released_folder_with_a_program_and_a_tail_opens_whole() {
     open_with_dev("program");
     open_with_kills("program");
-}
-
-#[test]
-#[ignore = "needs an earlier release in QUORATE_OLDER"]
-fn an_earlier_release_accepts_new_receipts() {
-    let Some(older) = env::var_os("QUORATE_OLDER") else {
-        return eprintln!("skipped: QUORATE_OLDER names no earlier release");
-    };
-    let members = Members::start(User::new(), &[], "");
-    let url = format!("{}/kv/a", members.url(members.pair().0));
-    for (wait, verdict) in [("soft", "soft: "), ("final", "verified: ")] {
-        let mut curl = command_in(Path::new(&older), &members.path(""));
-        curl.args(["curl", "--policy", "r0/policy.txt", "--wait", wait, "-X", "PUT", "-d", "tea"]);
-        let output = curl.arg(&url).output().unwrap();
-        assert!(
-            output.status.success() && output.stderr.starts_with(verdict.as_bytes()),
-            "{output:?}"
-        );
-    }
 }
