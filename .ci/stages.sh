@@ -86,6 +86,9 @@ stage_scripts() {
     [ -x "$tools/venv/bin/pip" ] || python3 -m venv "$tools/venv"
     "$tools/venv/bin/pip" install --quiet --requirement .ci/types/requirements.txt
     git ls-files -z '*.py' | xargs -0 "$tools/venv/bin/ruff" check --no-cache
+    # docs/verify.sh splits words and compares numbers as text on purpose.
+    { git ls-files -z '*.sh' ':!docs/verify.sh'; git grep -lz '^#!/.*bash$' -- .ci; } |
+        xargs -0 "$tools/venv/bin/shellcheck" --external-sources --severity warning
     for folder in $TYPED_PYTHON; do
         # A program has both of the first two folders on its module path.
         MYPYPATH=crates/host/agreed/python \
@@ -340,6 +343,7 @@ stage_session() {
 # Sets up layer 2 as six organisations do, with two kinds of service at the same time.
 stage_organisations() {
     local quorate=$BUILT/debug/quorate jobs=() job failed=0
+    type curl openssl > /dev/null || skipped "curl or openssl is not installed"
     .ci/six-organisations "$quorate" 4400 pbft kv &
     jobs+=($!)
     .ci/six-organisations "$quorate" 4410 pbft program &
@@ -487,8 +491,20 @@ stage_musl() {
     executed 1 "static binary built"
 }
 
-# Validates the deployment examples with systemd and Docker, if they are installed. A test also
-# checks their syntax, without these tools.
+# Finds promtool, or else unpacks it. Installing the package would also start a server.
+has_promtool() {
+    local dir=$LOGS/promtool
+    PATH=$PATH:$dir/usr/bin
+    command -v promtool > /dev/null && return
+    mkdir -p "$dir"
+    # Older distributions have it in the server's package.
+    (cd "$dir" && flock "$LOGS/apt.lock" apt-get update -q &&
+        { apt-get download -q promtool || apt-get download -q prometheus; } &&
+        dpkg-deb --extract ./*.deb .) && command -v promtool > /dev/null
+}
+
+# Validates the deployment examples with systemd, Docker and promtool, as far as they are
+# available. A test also checks their syntax, without these tools.
 stage_deploy() {
     local count=0 units="$LOGS/units"
     if command -v systemd-analyze > /dev/null; then
@@ -511,12 +527,12 @@ stage_deploy() {
     else
         echo "left out: the compose file, because docker compose is not installed"
     fi
-    if command -v promtool > /dev/null; then
+    if has_promtool; then
         promtool check config examples/deploy/prometheus/prometheus.yml
         promtool test rules examples/deploy/prometheus/quorate.rules.test.yaml
         count=$((count + 2))
     else
-        echo "left out: the alerts, because promtool is not installed"
+        echo "left out: the alerts, because promtool cannot be installed"
     fi
     [ $count -gt 0 ] || skipped "no validator is installed"
     executed $count "deployment examples validated"

@@ -11,7 +11,7 @@ work=$(mktemp -d)
 export XDG_CONFIG_HOME=$work/config PATH="$work/bin:$PATH"
 mkdir -p "$work/bin" && ln -s "$binary" "$work/bin/quorate"
 
-dev= proxy= step= reason=
+dev='' proxy='' step='' reason=''
 finish() {
   status=$?
   for process in $proxy $dev; do

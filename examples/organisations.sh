@@ -9,7 +9,7 @@ set -eu
 quorate=${QUORATE:-quorate}
 port=${1:-7400}
 work=$(mktemp -d)
-pids=
+pids='' pid='' pid_b='' pid_d=''
 trap 'for pid in $pids; do kill "$pid" 2>/dev/null || true; done; wait; rm -rf "$work"' EXIT
 trap 'exit 1' INT TERM
 

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Gives the script that sources this file a private PostgreSQL. When the script exits, the processes
 # in `pids` are stopped in reverse order, and the folder `dir` is removed.
 

@@ -25,7 +25,7 @@ start_postgres "$PGPORT" -F
 prepare_django() {
     cp "$here/django/site_admin.py" .
     python site_admin.py migrate
-    DJANGO_SUPERUSER_PASSWORD=admin python site_admin.py createsuperuser --noinput \
+    DJANGO_SUPERUSER_PASSWORD='admin' python site_admin.py createsuperuser --noinput \
         --username admin --email admin@example.org
     run='gunicorn --threads 8 -b 127.0.0.1:{port} site_admin' items=auth_group
 }
