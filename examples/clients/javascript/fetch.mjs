@@ -149,12 +149,14 @@ function withDefaults(fields, defaults) {
 /** Tries the servers until a response verifies. With `baseOnly`, no receipt counts. */
 async function failOver(servers, policy, request, deadline, { baseOnly = false } = {}) {
   const [isLayered, errors] = [hasLayer2(policy), []];
+  // A request that is sent only once may take all the time.
+  const attemptMs = isLayered || servers.length > 1 ? ATTEMPT_MS : Infinity;
   for (let usable = servers; ; ) {
     let waits = [];
     for (const server of usable) {
       if (errors.length > 0 && performance.now() >= deadline) break;
       try {
-        const response = await ask(server, request, deadline);
+        const response = await ask(server, request, deadline, attemptMs);
         if (isLayered && isFromFrontEnd(response)) {
           throw new Refused(response.status, "front-end", "a proxy sent this error");
         }
@@ -203,15 +205,14 @@ function withOtherKeyForm(request) {
 }
 
 /** Sends the request once, and returns the unverified response. */
-async function ask(server, { method, path, query, fields, body }, deadline) {
+async function ask(server, { method, path, query, fields, body }, deadline, attemptMs = ATTEMPT_MS) {
   const abort = new AbortController();
-  const attemptMs = ATTEMPT_MS + 2000 * (body.length >> 20);
   const stopAfter = (ms) => {
     if (deadline === Infinity) return undefined;
     const limit = Math.max(PAUSE_MS, Math.min(ms, deadline - performance.now(), 2 ** 31 - 1));
     return setTimeout(() => abort.abort(new Error(`${server} did not respond in time`)), limit);
   };
-  let timer = stopAfter(attemptMs);
+  let timer = stopAfter(attemptMs + 2000 * (body.length >> 20));
   try {
     const fetched = await fetch(`${server}${path}${query === "?" ? "" : query}`, {
       method,

@@ -27,7 +27,7 @@ from quorate_verify import NotVerified, Policy, Request, Response, Verdict, ever
 
 Headers = Sequence[tuple[bytes, bytes]]
 
-MAX_TIME_S = 25.0
+MAX_TIME_S = 30.0
 ATTEMPT_S = 15.0
 PAUSE_S = 0.1
 NOT_LEADING = "layer2-not-leading"
@@ -170,6 +170,8 @@ def fail_over(
     """Tries the servers until a response verifies. With `base_only`, no receipt counts."""
     has_layer2 = bool(members_of(policy.text))
     deadline, usable = time.monotonic() + max_time, list(servers)
+    # A request that is sent only once may take all the time.
+    is_retried = has_layer2 or len(servers) > 1
     errors: list[Exception] = []
     while True:
         waits: dict[str, Exception] = {}
@@ -177,7 +179,8 @@ def fail_over(
             if errors and time.monotonic() >= deadline:
                 break
             try:
-                response = ask(server, request, timeout_until(deadline, len(request.body)))
+                timeout = timeout_until(deadline, len(request.body)) if is_retried else max_time
+                response = ask(server, request, max(PAUSE_S, timeout))
                 if has_layer2 and is_from_front_end(response):
                     raise refusal(response.status, "front-end", "a proxy sent this error")
                 verdict, sent = check(policy, request, response, has_layer2 and not base_only)
