@@ -242,7 +242,10 @@ impl Curl {
                 if let Err(failure) = self.save(&failed.sent, &failed.response, &url.endpoint) {
                     return failure;
                 }
-                Failure::not_verified(code, &failed.reason)
+                // A second check names the cause. It passes if the receipt is merely not final.
+                AnyReport::verify_receipt(&trusted.policy, &failed.sent, &failed.response, false)
+                    .err()
+                    .unwrap_or_else(|| Failure::not_verified(code, &failed.reason))
             }
             LayeredError::Send(SendError::NotVerified(failed)) => {
                 if let Err(failure) = self.save(&failed.sent, &failed.response, &url.endpoint) {
