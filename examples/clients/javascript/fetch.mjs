@@ -205,7 +205,8 @@ function withOtherKeyForm(request) {
 }
 
 /** Sends the request once, and returns the unverified response. */
-async function ask(server, { method, path, query, fields, body }, deadline, attemptMs = ATTEMPT_MS) {
+async function ask(server, request, deadline, attemptMs = ATTEMPT_MS) {
+  const { method, path, query, fields, body } = request;
   const abort = new AbortController();
   const stopAfter = (ms) => {
     if (deadline === Infinity) return undefined;
