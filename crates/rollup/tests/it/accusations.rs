@@ -2,7 +2,7 @@
 
 use crate::{
     base::{ORIGIN, TestBase, key},
-    net::{Network, exchange},
+    net::{Network, empty_chain, exchange},
     rules::pair,
     switches::pair_on,
 };
@@ -14,9 +14,6 @@ use quorate_proof::{
 };
 use quorate_rollup::{
     accusation::{Accusation, AccusationError, Contradiction, OrderProof, Statement},
-    chain::{Chain, ChainPoint},
-    execute::Executor,
-    keys::KeyTable,
     layer::FINALITY_MS,
     message::Batch,
     port::{Input, PeerMessage, Piece, SoftAnswer},
@@ -25,7 +22,7 @@ use quorate_rollup::{
     thresholds::Thresholds,
     units::{LayerTime, Position},
 };
-use quorate_service::{Kv, State, drive};
+use quorate_service::drive;
 use quorate_types::{Digest, Index, Request, Signature, UnixMillis, Wire as _};
 
 fn statements(net: &Network, request: &Request, answer: &SoftAnswer) -> Vec<(u8, Statement)> {
@@ -144,14 +141,7 @@ fn two_receipts_for_one_position_end_the_lease() {
 
 /// Builds the leader's message with the first record of a chain, and the matching outcome.
 fn piece_of(term: u64, record: &Record, forced: Option<(Index, Request)>) -> Input {
-    let executor = Executor::new(Box::new(Kv), "dev.localhost");
-    let mut chain = Chain::new(
-        executor,
-        Default::default(),
-        ChainPoint::START,
-        State::new(),
-        KeyTable::default(),
-    );
+    let mut chain = empty_chain(false);
     let outcomes = chain.push(record.encode(), forced.clone()).outcome.leaf();
     let records = vec![record.encode()];
     let (clock, end) = (record.deadline.0 - FINALITY_MS, record.deadline.0);

@@ -20,5 +20,6 @@ mod rules;
 mod standby;
 mod swarm;
 mod switches;
+mod tails;
 mod versions;
 mod yields;

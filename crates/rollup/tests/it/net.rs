@@ -12,16 +12,19 @@ use quorate_proof::{
     tree::root_from_path,
 };
 use quorate_rollup::{
+    chain::{Chain, ChainPoint},
     execute::Executor,
+    keys::KeyTable,
     message::SignedStep,
     port::{
         Effect, Input, InstanceEvent, InstanceJob, InstanceProblem, PeerMessage, SoftAnswer, Ticket,
     },
+    rules::LayerRules,
     sequencer::{Checkpoint, RequestStatus, Role as SequencerRole, Sequencer, Settings, WalRecord},
     thresholds::Thresholds,
     units::Position,
 };
-use quorate_service::{Kv, Rng, drive};
+use quorate_service::{Kv, Rng, State, drive};
 use quorate_types::{Digest, Refusal, Request, Salt, Wire as _};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -193,10 +196,7 @@ impl Network {
         let machine = &mut self.machines[number];
         machine.incarnation += 1;
         let (checkpoint, wal) = (machine.checkpoint.clone(), machine.wal.clone());
-        let executor = match self.base.hosted {
-            Some(_) => Executor::for_program(Coverage::default(), "dev.localhost"),
-            None => Executor::new(Box::new(Kv), "dev.localhost"),
-        };
+        let executor = executor(self.base.hosted.is_some());
         let mut sequencer = Sequencer::new(settings, executor, checkpoint, wal);
         let mut out = Vec::new();
         sequencer.start(self.now, &mut out);
@@ -231,6 +231,19 @@ impl Network {
         for number in 0..2 {
             self.input(number, 1, Input::Link(both && self.link_up));
         }
+    }
+
+    /// Intercepts the batches on their way to the base layer. Returns each with its post's number,
+    /// oldest first.
+    pub(crate) fn take_batches(&mut self) -> Vec<(u64, Vec<u8>)> {
+        let mut batches = Vec::new();
+        self.events.retain(|_, event| {
+            let Event::Post { post, path: "batch", body, .. } = event else { return true };
+            batches.push((*post, std::mem::take(body)));
+            false
+        });
+        batches.sort();
+        batches
     }
 
     fn schedule(&mut self, after: u64, event: Event) {
@@ -576,6 +589,19 @@ impl Network {
         }
         count
     }
+}
+
+fn executor(is_program: bool) -> Executor {
+    match is_program {
+        true => Executor::for_program(Coverage::default(), "dev.localhost"),
+        false => Executor::new(Box::new(Kv), "dev.localhost"),
+    }
+}
+
+/// Returns a chain on which a test executes the records of a Byzantine leader.
+pub(crate) fn empty_chain(is_program: bool) -> Chain {
+    let (rules, keys) = (LayerRules::default(), KeyTable::default());
+    Chain::new(executor(is_program), rules, ChainPoint::START, State::new(), keys)
 }
 
 /// Returns the request and response as the client saw them.

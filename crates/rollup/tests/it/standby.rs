@@ -3,7 +3,7 @@
 
 use crate::{
     base::{ORIGIN, key},
-    net::Network,
+    net::{Network, empty_chain},
     rules::pair,
 };
 use quorate_crypto::Role;
@@ -12,9 +12,7 @@ use quorate_proof::{
     receipt::{Seal, Word},
 };
 use quorate_rollup::{
-    chain::{Chain, ChainPoint},
-    execute::Executor,
-    keys::KeyTable,
+    chain::Chain,
     layer::{FINALITY_MS, FORCED_MS, Step},
     message::{Batch, SignedStep},
     port::{Input, PeerMessage, Piece},
@@ -22,7 +20,6 @@ use quorate_rollup::{
     thresholds::RECORD_BYTES_MAX,
     units::{LayerTime, Position},
 };
-use quorate_service::{Kv, State};
 use quorate_types::{Digest, UnixMillis, Wire as _};
 
 /// A pair whose standby gets its records from the test, signed with the leader's key.
@@ -33,17 +30,7 @@ struct ByzantineLeader {
 
 impl ByzantineLeader {
     fn new() -> Self {
-        let executor = Executor::new(Box::new(Kv), "dev.localhost");
-        Self {
-            net: pair(40),
-            chain: Chain::new(
-                executor,
-                Default::default(),
-                ChainPoint::START,
-                State::new(),
-                KeyTable::default(),
-            ),
-        }
+        Self { net: pair(40), chain: empty_chain(false) }
     }
 
     /// Builds a record as an honest leader would.

@@ -2,7 +2,7 @@
 
 use crate::{
     base::{ORIGIN, TestBase, key},
-    net::{Network, StartProblem, exchange},
+    net::{Network, StartProblem, empty_chain, exchange},
 };
 use quorate_proof::{
     Frontier,
@@ -10,16 +10,13 @@ use quorate_proof::{
 };
 use quorate_proof::{Strict, receipt::verify_soft};
 use quorate_rollup::{
-    chain::{Chain, ChainPoint},
-    execute::Executor,
-    keys::KeyTable,
     port::{Input, PeerMessage, Piece},
     record::{Record, RecordRequest},
     sequencer::Role,
     thresholds::Thresholds,
     units::Position,
 };
-use quorate_service::{State, drive};
+use quorate_service::drive;
 use quorate_types::{Digest, Salt};
 
 pub(crate) fn pair_on(seed: u64, base: TestBase, thresholds: Thresholds) -> Network {
@@ -187,14 +184,7 @@ fn a_program_without_checkpoints_replays_from_the_log_instead_of_from_memory() {
 fn a_new_leader_drops_the_records_that_its_peer_ordered_across_a_checkpoint() {
     let mut net = pair_on(7, TestBase::with_checkpoints(2), Thresholds::MAX);
     net.kill(0);
-    let executor = Executor::for_program(Default::default(), "dev.localhost");
-    let mut chain = Chain::new(
-        executor,
-        Default::default(),
-        ChainPoint::START,
-        State::new(),
-        KeyTable::default(),
-    );
+    let mut chain = empty_chain(true);
     let (time, deadline) = (net.base.time, net.base.layer.clock + 3_600_000);
     for _ in 0..3 {
         let request = RecordRequest::Inline(net.request(Vec::new()));
