@@ -12,7 +12,7 @@ use quorate_proof::receipt::{BatchProof, FinalReceipt, Seal};
 use quorate_types::{Digest, Index, Response, Salt, Signature, UnixMillis};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 /// The most bytes of answers that are kept for retries.
@@ -24,6 +24,9 @@ const POSITIONS_MAX: u64 = 1 << 20;
 /// The most batches and positions whose final receipts a checkpoint holds.
 const SAVED_BATCHES_MAX: usize = 1_024;
 const SAVED_POSITIONS_MAX: u64 = 65_536;
+
+/// The size of a group of leaves. It is a power of two, so that each group is a subtree.
+const GROUP_LEAVES: usize = 32;
 
 /// A seal with its outcomes and signatures.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -48,6 +51,17 @@ pub(crate) fn path(leaves: &[Digest], index: u64) -> Vec<Digest> {
     };
     path.push(merkle_root(sibling));
     path
+}
+
+fn group_roots(leaves: &[Digest]) -> Vec<Digest> {
+    leaves.chunks(GROUP_LEAVES).map(merkle_root).collect()
+}
+
+/// Like [`path`], but hashes only the leaf's group and the roots of the others.
+fn grouped_path(leaves: &[Digest], roots: &[Digest], index: usize) -> Vec<Digest> {
+    let group = leaves.chunks(GROUP_LEAVES).nth(index / GROUP_LEAVES).unwrap_or_default();
+    let within = path(group, (index % GROUP_LEAVES) as u64);
+    [within, path(roots, (index / GROUP_LEAVES) as u64)].concat()
 }
 
 /// An answer that a client has received, or will receive.
@@ -83,9 +97,17 @@ pub struct FinalBatch {
     leaves: Vec<Digest>,
     times_and_salts: Vec<(UnixMillis, Salt)>,
     proof: BatchProof,
+    /// The Merkle root of each group of leaves, once a receipt was asked for.
+    #[borsh(skip)]
+    group_roots: OnceLock<Vec<Digest>>,
 }
 
 impl FinalBatch {
+    fn path(&self, index: usize) -> Vec<Digest> {
+        let roots = self.group_roots.get_or_init(|| group_roots(&self.leaves));
+        grouped_path(&self.leaves, roots, index)
+    }
+
     /// The log entry that holds the batch.
     pub(crate) fn entry(&self) -> Index {
         self.proof.facts.index
@@ -178,7 +200,8 @@ impl AnswerCache {
         let (leaves, times_and_salts): (Vec<_>, _) =
             outcomes.map(|(leaf, time, salt)| (leaf, (time, salt))).unzip();
         self.position_count += leaves.len() as u64;
-        self.batches.push_back(FinalBatch { first, leaves, times_and_salts, proof });
+        let group_roots = OnceLock::new();
+        self.batches.push_back(FinalBatch { first, leaves, times_and_salts, proof, group_roots });
         while self.batches.len() as u64 > self.thresholds.batches_kept
             || self.position_count > POSITIONS_MAX
         {
@@ -209,16 +232,16 @@ impl AnswerCache {
 
     /// Returns the quorum's outcome at a position, if its batch is cached.
     pub fn quorum_outcome(&self, position: Position) -> Option<QuorumOutcome> {
-        let (FinalBatch { leaves, proof, .. }, index) = self.locate(position)?;
-        let leaf = *leaves.get(index)?;
-        Some(QuorumOutcome { leaf, path: path(leaves, index as u64), batch: proof.clone() })
+        let (batch, index) = self.locate(position)?;
+        let leaf = *batch.leaves.get(index)?;
+        Some(QuorumOutcome { leaf, path: batch.path(index), batch: batch.proof.clone() })
     }
 
     /// Returns the final receipt for a position, if it is final and its batch is still cached.
     pub fn final_receipt(&self, position: Position) -> Option<FinalReceipt> {
         let (batch, index) = self.locate(position)?;
         let (time, salt) = *batch.times_and_salts.get(index)?;
-        let path = path(&batch.leaves, index as u64);
+        let path = batch.path(index);
         Some(FinalReceipt { place: position.0, time, salt, path, batch: batch.proof.clone() })
     }
 }
@@ -230,11 +253,14 @@ mod tests {
 
     #[test]
     fn a_single_path_equals_the_one_from_all_paths() {
-        for count in 0..=33 {
+        for count in (0..=33).chain([64, 65, 96, 97, 161]) {
             let leaves: Vec<_> = (0..count).map(|number| Digest([number; 32])).collect();
             let paths: Vec<_> = (0..count).map(|index| path(&leaves, index.into())).collect();
             assert_eq!(paths, Frontier::new().append(&leaves));
             assert!(path(&leaves, count.into()).is_empty());
+            let roots = group_roots(&leaves);
+            let grouped = (0..leaves.len()).map(|index| grouped_path(&leaves, &roots, index));
+            assert_eq!(grouped.collect::<Vec<_>>(), paths);
         }
     }
 }
