@@ -128,8 +128,8 @@ impl SequencerHost {
         self.send(Work::Part(Part { from, bytes, permit }));
     }
 
-    /// Makes the written parts the point from which the program restarts, unless a state at the
-    /// same or a later position is kept. A [`HostEvent::Adopted`] reports the result.
+    /// Makes the written parts the point from which the program restarts, unless a later state
+    /// is kept. A [`HostEvent::Adopted`] reports the result.
     pub fn adopt_checkpoint(&self, state: PackedState) {
         self.send(Work::Adopt(state));
     }

@@ -13,7 +13,6 @@ pub use hosted::{PendingEntry, ProgramLayer};
 pub(crate) use stored::split;
 pub use stored::{next_position, waiting_requests};
 pub use switch::Switch;
-pub(crate) use switch::is_deployment;
 
 use crate::{
     accusation::Accusation,

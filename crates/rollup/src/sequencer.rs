@@ -18,6 +18,7 @@
 //! | `signing` | the checks that keep an honest sequencer from being convicted |
 //! | `instance` | the instance of a program |
 //! | `replay` | an instance that replays the records differently |
+//! | `repair` | kept files that differ from the replicas' |
 //! | `switch` | checkpoints and new versions of a program |
 //! | `history` | old records for an instance that replays from the start |
 //! | `handover` | a leader without a program yields to its standby |
@@ -38,6 +39,7 @@ mod large;
 mod offers;
 mod order;
 mod post;
+mod repair;
 mod replay;
 mod settle;
 mod signing;
@@ -431,22 +433,25 @@ impl Sequencer {
         !self.peer.is_up || self.now.since(self.peer.heard_at) > timeout
     }
 
+    /// A Byzantine or banned peer can claim any term, so the base layer must name it too.
+    fn is_peer_leading(&self) -> bool {
+        self.peer.leading
+            && !self.is_peer_silent()
+            && self.layer.leader == Some(self.settings.peer())
+    }
+
     /// Sends a hello if one is due, and changes the role if the peer's state requires it.
     fn update_role(&mut self) {
         if self.peer.is_up && self.now.since(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS {
             self.send_hello();
         }
-        if self.layer.leader.is_none() && self.peer.term <= self.layer.term {
-            // The peer does not lead, whatever it claims. It may have been banned.
-            self.peer.leading = false;
-        }
         match self.role {
             Role::Looking(since) if self.reading_since.is_none() => {
                 self.look_for_leader(LocalTime(since))
             }
-            Role::Claiming if self.peer.leading && !self.is_peer_silent() => self.follow(),
+            Role::Claiming if self.is_peer_leading() => self.follow(),
             // Only silence causes a takeover, not the age of records (rule `health-is-progress`).
-            Role::Following if self.is_peer_silent() || !self.peer.leading => {
+            Role::Following if !self.is_peer_leading() => {
                 self.log("the leader is silent or has stepped down: taking over");
                 self.role = Role::Claiming;
             }
@@ -454,7 +459,7 @@ impl Sequencer {
                 self.keeps_sealed_tail = false;
                 self.request_records();
             }
-            Role::Leading if self.peer.leading && !self.is_peer_silent() => self.check_leader(),
+            Role::Leading => self.check_leader(),
             _ => {}
         }
         if self.is_stopped() && matches!(self.role, Role::Claiming | Role::Leading) {
@@ -464,9 +469,10 @@ impl Sequencer {
 
     fn look_for_leader(&mut self, since: LocalTime) {
         let waited = self.now.since(since);
-        if self.peer.leading && !self.is_peer_silent() {
+        if self.is_peer_leading() {
             return self.follow();
         }
+        self.check_leader();
         // A leader needs every record that the peer sealed, so it fetches the peer's tail first.
         let is_behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
         if self.peer.is_up && is_behind && waited < LEADER_TIMEOUT_MS {
@@ -483,9 +489,12 @@ impl Sequencer {
         }
     }
 
-    /// Asks the base layer who leads, because both sequencers claim to.
+    /// Asks the base layer who leads, if the peer claims to.
     fn check_leader(&mut self) {
-        if self.posts.is_empty() && self.now.since(self.freshness.answered_at) > PEER_TIMEOUT_MS {
+        let is_later = self.peer.term > self.layer.term;
+        let pause_ms = if is_later { HELLO_INTERVAL_MS } else { PEER_TIMEOUT_MS };
+        let is_due = self.posts.is_empty() && self.now.since(self.freshness.answered_at) > pause_ms;
+        if is_due && self.peer.leading && !self.is_peer_silent() {
             self.post_step(Step::Tick, Vec::new());
         }
     }

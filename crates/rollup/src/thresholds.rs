@@ -14,7 +14,7 @@ pub const INLINE_BYTES_MAX: usize = 1 << 20;
 /// layer, and a tail from an earlier build may hold bodies of 4 MiB.
 pub const RECORD_BYTES_MAX: usize = (4 << 20) + (128 << 10);
 
-/// `[thresholds]` in `sequencer.toml`. Each default is also the highest value.
+/// `[thresholds]` in a sequencer's configuration. Each default is also the highest value.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Thresholds {

@@ -114,8 +114,8 @@ impl ProgramVersions {
         Ok(true)
     }
 
-    /// Makes the fetched file a sequencer's start point, unless a state at its position or a later
-    /// one is kept. Returns the file's entry and layer, or `None` if its hash is wrong.
+    /// Makes the fetched file a sequencer's start point, unless a later state is kept.
+    /// Returns the file's entry and layer, or `None` if its hash is wrong.
     pub(crate) fn adopt_by_position(
         &self,
         state: &PackedState,
@@ -134,7 +134,7 @@ impl ProgramVersions {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(None) };
         let (entry, to_error) = (manifest.next, FilesError::at(&folder));
         let layer = KeptLayer::read(&folder, entry).map_err(&to_error)?;
-        if layer.position > self.kept_position() {
+        if layer.position >= self.kept_position() {
             let next = Index(layer.position.0);
             KeptLayer::at(layer.position).write(&folder, next).map_err(&to_error)?;
             kept_layer::remove_others(&folder, next).map_err(&to_error)?;
@@ -161,10 +161,19 @@ impl ProgramVersions {
 
     /// Turns an unpacked folder into a kept state.
     fn commit_folder(&self, folder: &Path, manifest: &Manifest) -> Result<(), FilesError> {
-        let to = self.0.join(format!("{KEPT_PREFIX}{}", manifest.next));
-        remove(&to)?;
+        // A switch may have reused an older folder for the state that this one replaces.
+        let same = self.newest().filter(|(newest, _)| newest.next == manifest.next);
+        let to = same.map_or(self.0.join(format!("{KEPT_PREFIX}{}", manifest.next)), |it| it.1);
         write_manifest(folder, manifest)?;
-        sync_all(folder).and_then(|()| rename(folder, &to)).map_err(FilesError::at(&to))
+        sync_all(folder).map_err(FilesError::at(&to))?;
+        // A crash must not leave a part of the state that is replaced.
+        let replaced = self.0.join(format!("{UNFINISHED_PREFIX}replaced"));
+        remove(&replaced)?;
+        if to.exists() {
+            rename(&to, &replaced).map_err(FilesError::at(&to))?;
+        }
+        rename(folder, &to).map_err(FilesError::at(&to))?;
+        remove(&replaced)
     }
 }
 

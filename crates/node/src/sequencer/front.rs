@@ -18,7 +18,7 @@ use quorate_host::program::versions::ProgramVersions;
 use quorate_proof::Policy;
 use quorate_rollup::{
     record::RequestId,
-    sequencer::{RequestStatus, Role, SequencerStatus, unconfirmed},
+    sequencer::{InstanceStatus, RequestStatus, Role, SequencerStatus, unconfirmed},
     signatures::ClientSignatures,
 };
 use quorate_types::{Refusal, Request, Wire as _};
@@ -28,6 +28,8 @@ use tokio::time::timeout;
 
 /// How long a request waits for its final receipt.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
+
+const UNKNOWN_ID: &str = "this sequencer knows no request with this id; it keeps only recent ones";
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
@@ -67,8 +69,7 @@ impl Front {
     }
 
     async fn receipt(&self, id: &str) -> Result<SequencerPage, Refusal> {
-        let unknown =
-            || codes::NOT_FOUND.refusal("this sequencer answered no request with this id");
+        let unknown = || codes::NOT_FOUND.refusal(UNKNOWN_ID);
         let id = RequestId::parse(id).ok_or_else(unknown)?;
         match self.events.request_status(id).await {
             RequestStatus::Unknown => Err(unknown()),
@@ -128,8 +129,9 @@ impl SequencerOperations for Front {
         let status = self.status().await?.sequencer;
         check_role(&status, true)?;
         // An operator who restarts one sequencer after the other must wait for the program too.
-        let Some(down) = status.instance.filter(|it| it.next.is_none()) else { return Ok(()) };
-        let starting = || "the service's program is starting".to_owned();
+        let is_down = |it: &InstanceStatus| it.next.is_none() || it.is_down;
+        let Some(down) = status.instance.filter(is_down) else { return Ok(()) };
+        let starting = || "the service's program is starting or being restored".to_owned();
         Err(codes::NOT_READY.refusal(down.problem.map_or_else(starting, |it| it.reason)))
     }
 

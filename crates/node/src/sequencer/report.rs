@@ -43,8 +43,9 @@ pub(super) fn status(name: &str, origin: &str, replicas: usize, node: &NodeStatu
         body["difference"] =
             json!({ "place": it.position, "entry": it.entry.0, "reason": it.reason() });
     }
-    if let Some(InstanceStatus { is_in_step, next, version, problem, is_deployment_pending }) =
-        &status.instance
+    if let Some(InstanceStatus {
+        is_in_step, next, version, problem, is_deployment_pending, ..
+    }) = &status.instance
     {
         let state = match (is_in_step, &status.difference) {
             (true, _) => "in-step",

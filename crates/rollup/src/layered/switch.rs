@@ -36,7 +36,7 @@ pub(super) fn last(state: &State) -> Option<Switch> {
     stored::load(state, ITEM)
 }
 
-pub(crate) fn is_deployment(forced: &ForcedRequest) -> bool {
+pub(super) fn is_deployment(forced: &ForcedRequest) -> bool {
     forced.bytes == 0
 }
 

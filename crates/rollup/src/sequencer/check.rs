@@ -10,6 +10,7 @@
 //! | its time lags by less than a finality window | execute a signed request that has expired |
 //! | the base layer would not skip them because of a switch | get a seal that no batch can use |
 //! | the records since the last seal form one piece | get a seal for records that fit in no batch |
+//! | the replicas can execute the tail in time | get more sealed than the standby can post |
 //!
 //! The standby keeps records that it does not seal, because they may still become final. A leader
 //! that gets no seal continues alone. The standby sends a seal only once the seal and its records
@@ -21,7 +22,7 @@ use crate::{
     chain::ExecutedRecord,
     layer::{FINALITY_MS, FORCED_MS, LEASE_MS, NOTICE_MS},
     port::PeerMessage,
-    thresholds::Thresholds,
+    thresholds::{RECORD_BYTES_MAX, Thresholds},
     units::{LayerTime, LocalTime, Position, SealRange as _},
 };
 use quorate_proof::receipt::{Seal, Word};
@@ -108,17 +109,18 @@ impl Sequencer {
     fn seal(&mut self, mut sealed: SealedRecords) {
         let (seal, signature) = (sealed.seal, self.sign(&sealed.seal, Word::Seal));
         sealed.signatures.push((self.settings.me, signature));
-        self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true);
-        self.sealing.signed.push_back((self.written, seal, signature));
         self.sealing.checked = self.sealing.checked.max(seal.next());
         let sealed = Arc::new(sealed);
         self.answers.seal(&sealed);
         let mut later = self.seals.iter().rev().take_while(|kept| kept.seal.next >= seal.next);
         let is_kept =
             later.any(|kept| (kept.seal.epoch, kept.seal.next) == (seal.epoch, seal.next));
+        // A leader that repeats its pieces must not fill the disk.
         if !is_kept && seal.next() > self.settled {
+            self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true);
             self.seals.push_back(sealed);
         }
+        self.sealing.signed.push_back((self.written, seal, signature));
     }
 
     fn verdict(&mut self, seal: &Seal, since: LocalTime) -> Verdict {
@@ -145,6 +147,10 @@ impl Sequencer {
                 return Verdict::Wait;
             }
             None => {}
+        }
+        let postable_bytes = self.drainable_bytes + RECORD_BYTES_MAX as u64;
+        if first < seal.next() && self.chain.bytes_between(first, seal.next()) > postable_bytes {
+            return Verdict::Wait;
         }
         match self.confirms(seal.first()..seal.next(), since) {
             None => Verdict::Wait,

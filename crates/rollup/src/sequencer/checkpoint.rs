@@ -175,7 +175,8 @@ impl Sequencer {
         let installed = layered::split(state, KeyWindow::of(&self.settings.policy));
         let point = installed.point;
         installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
-        if self.instance.executed.is_none_or(|next| next < point.next) {
+        let is_repaired = self.instance.repair.on_fetched(point.next);
+        if is_repaired || self.instance.executed.is_none_or(|next| next < point.next) {
             // A program's files came with the state.
             self.instance.restore();
             self.instance.replay.skip_differences();

@@ -40,11 +40,6 @@ impl Sequencer {
     pub(super) fn on_hello(&mut self, term: u64, leading: bool, next: Position) {
         (self.peer.leading, self.peer.next) = (leading, Some(next));
         self.peer.term = term;
-        if leading && self.role == Role::Leading && term > self.layer.term {
-            // The base layer chose a new leader while this sequencer was cut off.
-            self.step_down();
-            self.read_base();
-        }
     }
 
     /// Sends the peer the records that it lacks. A leader also sends it all later records.

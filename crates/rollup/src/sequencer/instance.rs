@@ -10,12 +10,11 @@
 //! - An instance that executed a request which is not in the chain restarts, and replays the
 //!   records since its last switch.
 
-use super::{Role, Sequencer, not_leading, offers::Expiry, replay::Replay};
+use super::{Role, Sequencer, not_leading, offers::Expiry, repair::Repair, replay::Replay};
 use crate::{
     answers::CachedAnswer,
     chain::ChainPoint,
     execute::Placement,
-    layered::is_deployment,
     port::{Effect, InstanceEvent, InstanceJob, InstanceProblem, Ticket},
     record::RequestId,
     units::{LocalTime, Position},
@@ -79,6 +78,7 @@ pub(super) struct Instance {
     /// The earliest time at which an unconfirmed answer may cause another restore.
     restore_after: LocalTime,
     pub(super) replay: Replay,
+    pub(super) repair: Repair,
 }
 
 /// The status of a sequencer's instance, for operators.
@@ -86,13 +86,15 @@ pub(super) struct Instance {
 pub struct InstanceStatus {
     /// Whether it runs, and has executed all final records.
     pub is_in_step: bool,
+    /// Whether it has not been in step for so long that a leader would yield.
+    pub is_down: bool,
     /// The first position that it has not executed, if its state is known.
     pub next: Option<u64>,
     /// The version of the program.
     pub version: Option<Digest>,
     /// The reason why the program does not run.
     pub problem: Option<InstanceProblem>,
-    /// Whether the replicas have decided on a version that has not begun here.
+    /// Whether it knows of a decided version that has not begun here.
     pub is_deployment_pending: bool,
 }
 
@@ -112,6 +114,7 @@ impl Instance {
             mismatches: BTreeSet::new(),
             restore_after: LocalTime(0),
             replay,
+            repair: Repair::default(),
         }
     }
 
@@ -182,6 +185,7 @@ impl Sequencer {
         }
         self.instance.replay.ask_acceptance(now, &mut self.effects);
         self.order_deployment();
+        self.drive_repair();
         while self.instance.job.is_none()
             && !self.instance.replay.has_difference()
             && self.step_instance()
@@ -224,7 +228,7 @@ impl Sequencer {
         }
         // The quorum has yet to decide whether the instance or the claim is wrong.
         let is_undecided = self.instance.mismatches.range(self.settled..).next().is_some();
-        if is_undecided {
+        if is_undecided || self.instance.repair.is_running() {
             return false;
         }
         let Some((source, request, _)) = self.instance.waiting.pop_front() else { return false };
@@ -246,8 +250,9 @@ impl Sequencer {
 
     /// Whether the instance runs, and has executed all final records.
     pub(super) fn is_in_step(&self) -> bool {
-        let Instance { executed, problem, replay, .. } = &self.instance;
+        let Instance { executed, problem, replay, repair, .. } = &self.instance;
         problem.is_none()
+            && !repair.is_running()
             && replay.is_ready(self.now)
             && executed.is_some_and(|next| next >= self.settled)
     }
@@ -270,12 +275,18 @@ impl Sequencer {
     }
 
     pub(super) fn instance_status(&self) -> Option<InstanceStatus> {
+        let is_deployment = |entry| {
+            let request = self.fetched.get(&entry);
+            request.is_some_and(|it| self.chain.executor.deployed_version(it).is_some())
+        };
         self.chain.executor.is_program().then(|| InstanceStatus {
             is_in_step: self.is_in_step(),
+            is_down: self.down_ms() >= DOWN_MS,
             next: self.instance.executed.map(|next| next.0),
             version: self.instance.version,
             problem: self.instance.problem.clone(),
-            is_deployment_pending: self.layer.waiting.iter().any(is_deployment)
+            is_deployment_pending: !self.instance.deployments.is_empty()
+                || self.layer.waiting.iter().any(|forced| is_deployment(forced.entry))
                 || self.chain.deployments.keys().any(|next| *next > self.instance.kept),
         })
     }
@@ -427,6 +438,9 @@ impl Sequencer {
         if self.now >= self.instance.restore_after {
             self.instance.restore_after = self.now + RESTORE_INTERVAL_MS;
             self.instance.executed = None;
+        } else {
+            // The last restore did not help.
+            self.suspect_files();
         }
     }
 }

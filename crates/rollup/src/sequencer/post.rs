@@ -6,7 +6,9 @@
 use super::{Role, Sequencer, upgrade::UpgradeProgress};
 use crate::{
     answers::SealedRecords,
-    layer::{AHEAD_MS_MAX, FINALITY_MS, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, SkipReason, Step},
+    layer::{
+        AHEAD_MS_MAX, FINALITY_MS, FORCED_MS, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, SkipReason, Step,
+    },
     message::{BATCH_RECORDS_MAX, BaseAnswer, Batch, SignedStep},
     port::{Effect, PeerMessage},
     record::encode_exactly,
@@ -268,7 +270,9 @@ impl Sequencer {
         let records = self.chain.records_from(first).take(BATCH_RECORDS_MAX);
         let bytes_max = self.settings.thresholds.batch_bytes;
         let fits = |next: &Position| self.chain.bytes_between(first, *next) <= bytes_max;
-        records.map(|record| record.after.next).take_while(fits).last().unwrap_or(first)
+        // One late record would make the base layer skip those before it too.
+        let timely = records.take_while(|record| record.deadline >= self.layer.clock);
+        timely.map(|record| record.after.next).take_while(fits).last().unwrap_or(first)
     }
 
     pub(super) fn post_step(&mut self, step: Step, mut signatures: Vec<(u8, Signature)>) {
@@ -370,11 +374,18 @@ impl Sequencer {
     /// Returns a record in the tail that no batch may hold, and the reason.
     fn tail_defect(&self) -> Option<(Position, &'static str)> {
         let waits = |entry| self.layer.waiting.iter().any(|forced| forced.entry == entry);
-        self.find_in_tail(|record| record.forced.as_ref().is_some_and(|(entry, _)| !waits(*entry)))
-            .map(|position| (position, "a forced request no longer waits"))
-            .into_iter()
-            .chain(self.switch_defect(self.settled, self.chain.tip().next))
-            .min()
+        let not_waiting = self
+            .find_in_tail(|record| record.forced.as_ref().is_some_and(|(entry, _)| !waits(*entry)));
+        let latest = self.layer.clock.saturating_add(FORCED_MS);
+        let too_far = self.find_in_tail(|record| {
+            record.after.next > self.sealing.checked && record.deadline > latest
+        });
+        let defects = [
+            not_waiting.map(|position| (position, "a forced request no longer waits")),
+            too_far.map(|position| (position, "a deadline is too far away")),
+            self.switch_defect(self.settled, self.chain.tip().next),
+        ];
+        defects.into_iter().flatten().min()
     }
 
     fn on_batch_skipped(&mut self, term: u64, next: Position, skip: SkipReason) {

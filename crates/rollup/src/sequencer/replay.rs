@@ -160,6 +160,10 @@ impl Sequencer {
             replay.accepted.insert(entry);
             return self.log(format!("operators accept a difference in entry {entry}"));
         }
+        if !is_accepted {
+            self.suspect_files();
+        }
+        let replay = &mut self.instance.replay;
         let was_stopped = replay.fatal_difference().is_some();
         replay.failed_at = position;
         if is_accepted {

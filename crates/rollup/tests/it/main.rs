@@ -4,6 +4,7 @@
 mod accusations;
 mod audits;
 mod base;
+mod claims;
 mod derivation;
 mod forced;
 mod installs;
@@ -13,6 +14,7 @@ mod offers;
 mod pieces;
 mod programs;
 mod receipts;
+mod repairs;
 mod replays;
 mod restarts;
 mod retries;

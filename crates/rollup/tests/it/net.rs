@@ -392,7 +392,7 @@ impl Network {
             }
             Event::Install { from, start } if self.machines[from].incarnation == start => {
                 let (state, entry, files) = self.base.snapshot();
-                if files.next > self.files[from].next {
+                if files.next >= self.files[from].next {
                     self.files[from] = files;
                 }
                 self.input(from, 5, Input::Install(state, entry));

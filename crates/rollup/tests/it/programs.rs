@@ -22,7 +22,7 @@ pub(crate) struct Program {
 pub(crate) struct Files {
     pub(crate) next: Position,
     pub(crate) version: Option<Digest>,
-    state: State,
+    pub(crate) state: State,
 }
 
 impl Program {

@@ -105,12 +105,25 @@ fn a_new_version_begins_at_one_record_everywhere() {
 }
 
 #[test]
+fn a_forced_request_is_no_pending_deployment() {
+    let mut net = pair_on(4, TestBase::new(true), Thresholds::MAX);
+    net.force("/kv/a");
+    for number in (0..2).cycle().take(1_000) {
+        net.run(5);
+        assert!(!net.sequencer(number).status().instance.unwrap().is_deployment_pending);
+    }
+    assert_eq!(net.base.layer.next, 1);
+}
+
+#[test]
 fn a_deployment_is_pending_in_the_status_from_its_decision_until_the_version_runs() {
     let mut net = pair_on(3, TestBase::new(true), Thresholds::MAX);
     let instance = |net: &Network| net.sequencer(1).status().instance.unwrap();
     let before = instance(&net);
     assert!(!before.is_deployment_pending);
     net.base.deploy(net.now, 1);
+    // The leader executes a deployment at once, so a delay shows its first stages.
+    net.post_ms_max = 2_000;
     net.until("the decision", |net| instance(net).is_deployment_pending);
     net.until("the switch", |net| !instance(net).is_deployment_pending);
     assert_ne!(instance(&net).version, before.version);

@@ -76,7 +76,7 @@ impl Host {
         let bytes =
             Some(std::mem::take(&mut self.fetched)).filter(|it| sha256(it) == state.digest)?;
         let file = CheckpointFile::from_wire(&bytes, usize::MAX).ok()?;
-        if file.files.next > self.files.next {
+        if file.files.next >= self.files.next {
             self.files = file.files;
         }
         Some((file.next, file.layer.into()))

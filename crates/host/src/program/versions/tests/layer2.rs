@@ -101,6 +101,22 @@ fn a_sequencer_keeps_a_fetched_state_under_its_position_unless_it_has_a_newer_on
 }
 
 #[test]
+fn a_fetched_state_replaces_a_sequencers_own_at_the_same_position() {
+    let replica = program();
+    replica.keep(5, layer(20), Some("tea"));
+    replica.start();
+    // The second sequencer's last switch reuses the folder of the one before.
+    for (first, second) in [(None, Some("water")), (Some("water"), None)] {
+        let sequencer = program();
+        sequencer.keep(10, KeptLayer::at(Position(10)), first);
+        sequencer.keep(20, KeptLayer::at(Position(20)), second);
+        assert_eq!(sequencer.adopt(&replica.packed()), Some((Index(5), layer(20))));
+        sequencer.start();
+        assert_eq!((sequencer.work(), sequencer.leftovers().len()), (replica.work(), 1));
+    }
+}
+
+#[test]
 fn a_sequencer_refuses_the_state_of_a_chain_without_a_layer_2() {
     let (folder, sequencer) = (tempfile::tempdir().unwrap(), program());
     let base = ProgramVersions::kept_for_test(&folder.path().join("program"), 9, "tea");

@@ -1,0 +1,72 @@
+//! Replaces the files that the instance kept with the replicas' checkpoint.
+//!
+//! A program may save a wrong state when it stops, and each restart would begin with that state. So
+//! an instance that keeps differing from the quorum gets the files that f + 1 replicas announce,
+//! once per checkpoint. It takes no new request while the sequencer looks for them.
+
+use super::{Role, Sequencer};
+use crate::{port::Effect, units::Position};
+
+/// The progress of a repair.
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    stage: Stage,
+    /// The position of the newest files that were asked for, or that came from the replicas.
+    position: Position,
+}
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+enum Stage {
+    #[default]
+    Idle,
+    /// A read delays the leader's posts, so its tail must become final first.
+    Due,
+    Reading,
+    /// The replicas announce no such checkpoint. It is fetched when they do.
+    Waiting,
+}
+
+impl Repair {
+    /// Whether the instance must take no new request.
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.stage, Stage::Due | Stage::Reading)
+    }
+
+    /// Records that the replicas' files at a position have arrived. Returns whether they end a
+    /// repair.
+    pub(super) fn on_fetched(&mut self, position: Position) -> bool {
+        if position < self.position {
+            return false;
+        }
+        std::mem::replace(self, Self { stage: Stage::Idle, position }).stage != Stage::Idle
+    }
+}
+
+impl Sequencer {
+    /// Begins a repair, unless the chain has no checkpoints or these files were replaced before.
+    pub(super) fn suspect_files(&mut self) {
+        let position = self.instance.kept;
+        let has_checkpoints = self.chain.rules.checkpoint_positions.is_some();
+        if has_checkpoints && position > self.instance.repair.position {
+            self.log(format!("the files that were kept at position {position} may be wrong"));
+            self.instance.repair = Repair { stage: Stage::Due, position };
+        }
+    }
+
+    pub(super) fn drive_repair(&mut self) {
+        if self.reading_since.is_some() {
+            return;
+        }
+        let has_tail = self.chain.tip().next > self.settled || self.instance.is_ahead();
+        let repair = &mut self.instance.repair;
+        match repair.stage {
+            Stage::Due if self.role == Role::Leading && has_tail => {}
+            Stage::Due => {
+                (repair.stage, self.reading_since) = (Stage::Reading, Some(self.now));
+                self.effects.push(Effect::ReadState(repair.position));
+            }
+            Stage::Reading => repair.stage = Stage::Waiting,
+            Stage::Idle | Stage::Waiting => {}
+        }
+    }
+}
