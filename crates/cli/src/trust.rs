@@ -147,6 +147,6 @@ pub(crate) fn transport_hint(error: &TransportError) -> &'static str {
         TransportError::Authorities(_) => "pass the file with --cacert or $SSL_CERT_FILE",
         TransportError::Handshake(_) => "is it an http:// gateway?",
         TransportError::NoHttp => "a gateway with a certificate speaks TLS: write https:// instead",
-        _ => "is the gateway running? `quorate dev` starts a cluster",
+        _ => "is it running? `quorate start` runs a member, and `quorate dev` a local cluster",
     }
 }

@@ -65,6 +65,10 @@ impl SequencerFolder {
     /// Returns `None` unless `config`, or else a configuration in or next to `source`, is a
     /// sequencer's.
     pub(crate) fn find(source: &Path, config: Option<&Path>) -> Result<Option<Self>, Failure> {
+        // A replica's configuration is not read here, because an audit of its log needs none.
+        if !source.is_dir() || source.join("log").is_dir() || source.join("data/log").is_dir() {
+            return Ok(None);
+        }
         let names = ["quorate.toml", "sequencer.toml", "../quorate.toml", "../sequencer.toml"];
         let mut beside = names.iter().map(|name| source.join(name));
         let file = config.map(Path::to_owned);
@@ -72,9 +76,7 @@ impl SequencerFolder {
         let Some(config) = file.map(|it| files::load_sequencer(&it)).transpose()?.flatten() else {
             return Ok(None);
         };
-        if !source.is_dir() || source.join("log").is_dir() || source.join("data/log").is_dir() {
-            return Ok(None);
-        }
+
         let is_home = names[..2].iter().any(|name| source.join(name).is_file());
         let data = if is_home { config.data.clone() } else { source.to_owned() };
         Ok(Some(Self { config, data }))

@@ -183,7 +183,13 @@ pub(crate) struct GatewaySource {
 
 impl GatewaySource {
     async fn head(&self, policy: &Policy) -> AuditResult<Witnessed> {
-        let bytes = self.fetch_published("log/checkpoint", 0).await?;
+        let published = self.fetch_published("log/checkpoint", 0).await;
+        if matches!(published, Err(AuditError::Finding(_))) && self.is_sequencer().await {
+            let message = format!("{} is a sequencer, which publishes no log", self.endpoint);
+            let hint = "audit a replica's gateway, or the sequencer's data folder";
+            return Err(Failure::usage("audit-folder", message).hint(hint).into());
+        }
+        let bytes = published?;
         let invalid = |code: &'static str, reason: &dyn std::fmt::Display| {
             Finding::new(code, format!("the newest head: {reason}"))
         };
@@ -191,6 +197,12 @@ impl GatewaySource {
         let checkpoint = Checkpoint::parse(&text).map_err(|error| invalid(error.code(), &error))?;
         verify_checkpoint(policy, &Strict, &checkpoint)
             .map_err(|error| invalid(error.code(), &error).into())
+    }
+
+    async fn is_sequencer(&self) -> bool {
+        let page = fetch_with_retries(&self.client, &self.endpoint, "status").await;
+        let json = page.ok().and_then(|page| serde_json::from_slice(&page.body).ok());
+        json.is_some_and(|json: serde_json::Value| json["sequencer"].is_string())
     }
 
     /// Fetches `path` below the reserved prefix. If it is missing, the finding names entry `index`.

@@ -130,7 +130,7 @@ fn user_with_shops() -> User {
 }
 
 #[test]
-fn a_sequencer_restores_only_its_own_intact_backup_and_a_replica_audits_the_chain() {
+fn a_sequencer_audits_and_restores_only_its_own_intact_backup() {
     let mut chain = Chain::create(User::new(), "http", &[]);
     chain.configure("s1", "\n[thresholds]\ncheckpoint_records = 4\n");
     chain.start_all();
@@ -154,13 +154,16 @@ fn a_sequencer_restores_only_its_own_intact_backup_and_a_replica_audits_the_chai
     }
     let audit = |source: &str| chain.user.run(&["audit", "--policy", "r0/policy.txt", source]);
     let with_config = [&["audit", "r0/data"][..], &["archive", "--out", "none"]];
-    for run in with_config
-        .map(|it| chain.at("s1", it))
-        .into_iter()
-        .chain([audit("s1/data"), audit(&backup)])
-    {
+    for run in with_config.map(|it| chain.at("s1", it)) {
         assert!(run.exit == 2 && run.stderr.contains("run this at a replica"), "{run:?}");
     }
+    let own_backup = chain.at("s1", &["audit", "--policy", "s1/policy.txt", &backup]);
+    for run in [audit("s1/data"), own_backup] {
+        assert!(run.exits(0).stdout.starts_with("audited: sequencer s1, "));
+    }
+    audit(&format!("http://127.0.0.1:{}", chain.port("s1"))).fails(2, "audit-folder");
+    let run = audit(&backup).fails(2, "backup-other-member");
+    assert!(run.stderr.contains("that sequencer's quorate.toml with --config"), "{run:?}");
 
     chain.lose_disk("s0");
     chain.lose_disk("s1");
