@@ -343,7 +343,7 @@ stage_session() {
 # Sets up layer 2 as six organisations do, with two kinds of service at the same time.
 stage_organisations() {
     local quorate=$BUILT/debug/quorate jobs=() job failed=0
-    type curl openssl > /dev/null || skipped "curl or openssl is not installed"
+    type curl openssl > /dev/null
     .ci/six-organisations "$quorate" 4400 pbft kv &
     jobs+=($!)
     .ci/six-organisations "$quorate" 4410 pbft program &
