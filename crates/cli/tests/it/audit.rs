@@ -3,9 +3,8 @@
 use crate::{
     binary::{Run, User},
     cluster::{MockGateway, plain_response},
-    running::{Dev, free_ports, gateway},
+    running::{Dev, free_ports, gateway, wait_for},
 };
-use quorate_proof::SentRequest;
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -33,6 +32,12 @@ fn cluster_with_history(user: &User) -> (Dev, serde_json::Value) {
     curl(2, &["-H", key, "-X", "DELETE"]);
     curl(3, &["--sign", "me.key", "-X", "DELETE"]);
     curl(0, &[]);
+    // A quorum answers, so one replica may still lack the last entry's certificate.
+    let size = |i| {
+        let (_, head) = fetch(&gateway(&ready, i), "/.well-known/quorate/log/checkpoint");
+        String::from_utf8(head).unwrap().lines().nth(1).map(str::to_owned)
+    };
+    wait_for("equal heads", || (1..4).all(|i| size(i) == size(0)));
     (dev, ready)
 }
 
@@ -135,7 +140,7 @@ fn an_audit_detects_a_gateway_that_serves_a_modified_log() {
     let audit_modified = |path_part: &'static str, change: fn(&mut Vec<u8>)| {
         let honest = honest.clone();
         let byzantine = MockGateway::start(move |request| {
-            let (status, mut body) = fetch(&honest, request);
+            let (status, mut body) = fetch(&honest, &request.path);
             if request.path.contains(path_part) {
                 change(&mut body);
             }
@@ -174,10 +179,9 @@ fn an_audit_detects_a_gateway_that_serves_a_modified_log() {
 }
 
 /// Forwards a request to the correct gateway.
-fn fetch(gateway: &str, request: &SentRequest) -> (u16, Vec<u8>) {
+fn fetch(gateway: &str, path: &str) -> (u16, Vec<u8>) {
     let address = gateway.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address).unwrap();
-    let path = &request.path;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").unwrap();
     let mut bytes = Vec::new();
     stream.read_to_end(&mut bytes).unwrap();
