@@ -8,6 +8,7 @@
 //! |---|---|
 //! | this one | the state, and the choice of a role |
 //! | `order` | the leader: ordering, pieces, soft answers |
+//! | `held` | requests that wait for room in the tail |
 //! | `follow` | the standby: executing the leader's records |
 //! | `post` | posting to the base layer, and handling its answers |
 //! | `settle` | marking records as final or void |
@@ -33,6 +34,7 @@ mod checkpoint;
 mod follow;
 mod freshness;
 mod handover;
+mod held;
 mod history;
 mod instance;
 mod large;
@@ -63,7 +65,7 @@ use crate::{
     thresholds::Thresholds,
     units::{LocalTime, Position},
 };
-use instance::Source;
+
 use order::PendingPiece;
 use post::Post;
 use quorate_crypto::SecretKey;
@@ -207,6 +209,7 @@ pub struct Sequencer {
     /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
     offers: offers::Offers,
+    held: held::HeldRequests,
     large: large::LargeRequests,
     handover: handover::Handover,
     sealing: check::Sealing,
@@ -272,7 +275,7 @@ impl Sequencer {
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
         self.now = self.now.max(LocalTime(now));
         match input {
-            Input::Request { ticket, request } => self.submit(Source::Client(ticket), request),
+            Input::Request { ticket, request } => self.on_request(ticket, request),
             Input::Persisted(number) => self.persisted = self.persisted.max(number),
             Input::Message(message) => self.on_message(message),
             Input::Link(is_up) => {
@@ -297,6 +300,7 @@ impl Sequencer {
         }
         self.update_role();
         self.drain_offers();
+        self.release_held();
         self.drive_instance();
         self.resolve_large();
         self.seal_checked();

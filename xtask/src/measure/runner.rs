@@ -150,15 +150,18 @@ impl Runner {
     /// Applies a load for `--seconds`. A failed request makes the run invalid.
     pub(super) fn sample(&mut self, load: &Load) -> Result<Sample, String> {
         let sample = self.apply(load, self.options.seconds("seconds"))?;
-        self.failed_requests += sample.errors;
+        self.count_failures(sample.errors);
         match sample.responses {
             0 => Err(format!("no request succeeded; see the logs in {}", self.dir.display())),
             _ => Ok(sample),
         }
     }
 
-    /// Counts requests that failed outside [`Self::sample`]. They make the run invalid too.
+    /// Counts requests that failed. They make the run invalid.
     pub(super) fn count_failures(&mut self, count: u64) {
+        if count > 0 {
+            eprintln!("{count} requests failed");
+        }
         self.failed_requests += count;
     }
 

@@ -139,16 +139,20 @@ impl Sequencer {
             return Some("the replicas are about to execute a forced request themselves".into());
         }
         let (waiting, age) = (tip.since(self.settled), self.age_ms());
-        let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
-        let bytes_max = tail_bytes.min(self.drainable_bytes);
-        let has_room = waiting < tail_records && self.chain.bytes_from(self.settled) < bytes_max;
+
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
-        (!has_room || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {
+        (self.is_tail_full() || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
             )
         })
+    }
+
+    pub(super) fn is_tail_full(&self) -> bool {
+        let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
+        self.chain.tip().next.since(self.settled) >= tail_records
+            || self.chain.bytes_from(self.settled) >= tail_bytes.min(self.drainable_bytes)
     }
 
     /// The deadline of the first record that is not final.

@@ -109,6 +109,7 @@ impl Sequencer {
             post_after: LocalTime(0),
             forced: BTreeSet::new(),
             offers: Offers::default(),
+            held: VecDeque::new(),
             sealing: Sealing::default(),
             closed_term: None,
             fetching: BTreeSet::new(),

@@ -1,11 +1,12 @@
 //! The records that are not final yet: across a change of leader, and after a skipped batch.
 
-use crate::{net::Network, rules::pair};
+use crate::{base::TestBase, net::Network, rules::pair, switches::pair_on};
 use quorate_rollup::{
     layer::{SkipReason, Step},
     message::SignedStep,
     port::{Input, PeerMessage},
     sequencer::Role,
+    thresholds::Thresholds,
     units::Position,
 };
 use quorate_types::Wire as _;
@@ -123,4 +124,23 @@ fn a_leader_under_load_fills_the_gap_that_a_skipped_batch_leaves() {
         net.until("all final", |net| net.sequencer(0).status().settled == status.soft);
         assert_eq!(net.soft().count(), net.requests.len());
     }
+}
+
+#[test]
+fn a_request_waits_for_room_in_the_tail_and_is_refused_only_if_none_is_made() {
+    let thresholds = Thresholds { tail_records: 4, ..Thresholds::MAX };
+    let mut net = pair_on(84, TestBase::new(false), thresholds);
+    (0..20).for_each(|_| _ = net.put(0));
+    net.run(1_500);
+    assert_eq!(net.check_promises(), 20);
+
+    net.base_up = false;
+    let tickets: Vec<_> = (0..5).map(|_| net.put(0)).collect();
+    let retry = net.send(0, net.requests[&1].request.clone());
+    net.run(1_900);
+    assert!(matches!(net.requests[&retry].answer, Some(Ok(_))));
+    assert!(net.requests[&tickets[4]].answer.is_none());
+    net.run(200);
+    let refusal = net.requests[&tickets[4]].answer.clone().unwrap().unwrap_err();
+    assert_eq!((&*refusal.code, net.sequencer(0).status().soft), ("layer2-behind", 24));
 }
