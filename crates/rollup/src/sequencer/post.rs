@@ -35,10 +35,13 @@ const PAIR_RETRY_MS: u64 = 10_000;
 /// How long answers wait for the seal of a standby that is not silent.
 const SEAL_TIMEOUT_MS: u64 = 2_000;
 
-/// A batch of at least this many records delays the next post by `PACE_MS`. Under load, fewer and
-/// larger batches cost the replicas less time.
+/// A batch of at least this many records delays the next post. Under load, fewer and larger batches
+/// cost the replicas less time.
 const LARGE_BATCH_RECORDS: u64 = 32;
-const PACE_MS: u64 = 100;
+
+/// That delay is one millisecond for every two records, within these bounds. So it grows to the
+/// upper one only above 2,000 requests per second.
+const PACE_MS: (u64, u64) = (100, 400);
 /// The delay after a smaller batch, if more records were ordered meanwhile. A client that waits for
 /// each final receipt is not delayed.
 const SMALL_PACE_MS: u64 = 30;
@@ -64,6 +67,11 @@ pub(super) struct Post {
 enum PostKind {
     Batch { first: Position, next: Position, term: u64 },
     Step(Step),
+}
+
+/// Returns how long a batch of this many records delays the next one.
+fn pace_ms(records: u64) -> u64 {
+    (records / 2).clamp(PACE_MS.0, PACE_MS.1)
 }
 
 impl Sequencer {
@@ -117,7 +125,7 @@ impl Sequencer {
             true => self.is_peer_silent() || self.is_seal_overdue() || self.peer.consent.is_some(),
             false => self.peer.is_following,
         };
-        let is_due = self.now.since(since) >= PACE_MS || self.has_full_batch(next);
+        let is_due = self.now.since(since) >= pace_ms(next - first) || self.has_full_batch(next);
         if is_due
             && !needs_step
             && self.role == Role::Leading
@@ -318,7 +326,7 @@ impl Sequencer {
                 if self.has_full_batch(next) {
                     self.post_after = self.now;
                 } else if next - first >= LARGE_BATCH_RECORDS {
-                    self.post_after = post.since + PACE_MS;
+                    self.post_after = post.since + pace_ms(next - first);
                 } else if self.chain.tip().next > next {
                     self.post_after = post.since + SMALL_PACE_MS;
                 }
