@@ -174,7 +174,13 @@ async fn serve(
         match work {
             None => return,
             Some(Work::Part(part)) => write_part(&versions, part),
-            Some(Work::Adopt(state)) => on_event(HostEvent::Adopted(adopt(&versions, state).await)),
+            Some(Work::Adopt(state)) => {
+                let adopted = adopt(&versions, state).await;
+                // The program may have started from files that were just replaced. A switch must
+                // not keep what it made of them.
+                instance.start.take_if(|_| adopted.is_some());
+                on_event(HostEvent::Adopted(adopted));
+            }
             Some(Work::Job(job)) => {
                 let mut job = pin!(instance.run(job));
                 // A start can take long, and the fetch of a checkpoint must not wait for it.

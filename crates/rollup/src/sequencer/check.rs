@@ -149,12 +149,13 @@ impl Sequencer {
             None => {}
         }
         let postable_bytes = self.drainable_bytes + RECORD_BYTES_MAX as u64;
-        if first < seal.next() && self.chain.bytes_between(first, seal.next()) > postable_bytes {
-            return Verdict::Wait;
-        }
+        let is_too_long = self.chain.bytes_between(first, seal.next()) > postable_bytes;
         match self.confirms(seal.first()..seal.next(), since) {
             None => Verdict::Wait,
-            Some(true) if self.can_post(first, seal.next()) => Verdict::Seal,
+            Some(true) if self.can_post(first, seal.next()) => match is_too_long {
+                true => Verdict::Wait,
+                false => Verdict::Seal,
+            },
             // The previous piece may be unconfirmed, and get a seal for its order later.
             Some(_) if seal.first() < seal.next() => Verdict::Unconfirmed,
             Some(_) => Verdict::Refuse("the records since the last seal are more than a piece"),

@@ -88,6 +88,10 @@ impl Sequencer {
         if self.role != Role::Leading && (!self.is_paired() || self.age_ms() > POST_TIMEOUT_MS) {
             self.post_batch();
         }
+        if self.role == Role::Leading && self.instance.repair.is_running() {
+            // A repair's read lasts as long as the download of the files.
+            self.yield_if_down();
+        }
         if !self.posts.is_empty() || self.reading_since.is_some() {
             return;
         }
@@ -364,6 +368,10 @@ impl Sequencer {
         let is_chosen = self.layer.leader == Some(self.settings.me) && self.may_seal();
         if self.role != Role::Claiming || !is_chosen {
             return;
+        }
+        if Position(self.layer.next) > self.settled {
+            // A forced request that was executed meanwhile would look like a defect of the tail.
+            return self.read_base();
         }
         if let Some((position, defect)) = self.tail_defect() {
             // Only a Byzantine peer orders such records, and this sequencer sealed none of them.

@@ -73,6 +73,8 @@ pub(crate) struct Network {
     pub(crate) post_ms_max: u64,
     /// The delay of the answer to a post.
     pub(crate) answer_ms: u64,
+    /// How long the fetch of a state takes.
+    pub(crate) fetch_ms: u64,
     machines: [Machine; 2],
     /// The sequencers' instances, if the service is a program.
     pub(crate) programs: [Program; 2],
@@ -145,6 +147,7 @@ impl Network {
             convicted: 0,
             post_ms_max: 20,
             answer_ms: 10,
+            fetch_ms: 10,
             drops: |_| false,
             sealed: BTreeMap::new(),
         };
@@ -475,7 +478,7 @@ impl Network {
             }
             Effect::FetchForced(entry) => self.schedule(10, Event::Fetch { from, start, entry }),
             Effect::ReadBase(entry) => self.schedule(10, Event::Read { from, start, entry }),
-            Effect::ReadState(_) => self.schedule(10, Event::Install { from, start }),
+            Effect::ReadState(_) => self.schedule(self.fetch_ms, Event::Install { from, start }),
             Effect::Force(ticket, request) => {
                 self.schedule(10, Event::Force { from, start, ticket, request: Box::new(request) })
             }

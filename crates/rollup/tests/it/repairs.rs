@@ -49,6 +49,18 @@ fn a_leader_whose_answers_stay_unconfirmed_replaces_its_files() {
 }
 
 #[test]
+fn a_leader_yields_while_it_fetches_the_files() {
+    let mut net = lose_write(0, 0);
+    net.fetch_ms = 30_000;
+    for _ in 0..2 {
+        assert_eq!(ask(&mut net, "GET", "/kv/a"), Err("copies-disagree".into()));
+    }
+    net.run(4_000);
+    assert_eq!(net.leader(), Some(1));
+    assert_eq!(call(&mut net, "GET", "/kv/a", ""), "kept");
+}
+
+#[test]
 fn an_instance_that_replays_differently_gets_the_replicas_files() {
     for number in 0..2 {
         assert_repaired(lose_write(number, 1), number);

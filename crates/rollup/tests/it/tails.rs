@@ -144,3 +144,35 @@ fn a_request_waits_for_room_in_the_tail_and_is_refused_only_if_none_is_made() {
     let refusal = net.requests[&tickets[4]].answer.clone().unwrap().unwrap_err();
     assert_eq!((&*refusal.code, net.sequencer(0).status().soft), ("layer2-behind", 24));
 }
+
+#[test]
+fn a_successor_keeps_the_records_after_a_forced_request_that_became_final_unnoticed() {
+    let mut net = pair(85);
+    net.force("/kv/forced");
+    while net.sequencer(0).status().soft == 0 {
+        net.run(1);
+    }
+    net.base_up = false;
+    net.run(40);
+    let (_, forced_batch) = net.take_batches().remove(0);
+    net.put(0);
+    net.run(20);
+    // From here on the test acts as s0, which lets its lease end.
+    net.kill(0);
+    net.take_batches();
+    while net.base.layer.clock < net.base.layer.lease_end {
+        net.now += 250;
+        tick(&mut net);
+    }
+    (net.base_up, net.answer_ms) = (true, 50);
+    while net.base.layer.leader != Some(1) {
+        net.run(1);
+    }
+    // The answer to a repeated batch shows the new state, but settles nothing.
+    let [(first, _), (_, proof)] = [0, 1].map(|_| net.base.post(net.now, "batch", &forced_batch));
+    assert_eq!((first.skipped, net.base.layer.next), (None, 1));
+    net.handle(1, Input::Message(PeerMessage::Settled(Box::new(proof))));
+    net.run(6_000);
+    assert!(!net.logs.iter().any(|line| line.contains("dropped")), "{:#?}", net.logs);
+    assert_eq!(net.check_promises(), 1);
+}
