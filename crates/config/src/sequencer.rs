@@ -18,17 +18,13 @@ use quorate_crypto::{Role, SecretKey};
 use quorate_gateway::{GatewayConfig, TlsFiles};
 use quorate_host::{CallRules, program::ProgramPlan};
 use quorate_proof::{Policy, receipt::LayerMember};
-use quorate_protocol::EngineKind;
+
 use quorate_rollup::thresholds::Thresholds;
 use quorate_types::Committee;
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
 };
-
-/// The most bytes of records in a batch on CometBFT. A request above 1 MiB travels beside the
-/// block, which costs each replica a fetch and a sync before it votes.
-const COMETBFT_BATCH_BYTES_MAX: u64 = 900 << 10;
 
 /// How a sequencer finds the replicas.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -62,8 +58,7 @@ pub struct SequencerConfig {
     pub sequencers: Vec<LayerMember>,
     /// The replicas' committee.
     pub committee: Committee,
-    /// The replicas' engine, if the configuration names it.
-    pub engine: Option<EngineKind>,
+
     /// The file of the key that signs its seals.
     pub seal_key: PathBuf,
     /// The file of the key that authenticates its links. For a `sequencer.toml` it is `seal_key`.
@@ -126,14 +121,13 @@ impl SequencerConfig {
             let message = "this file configures a replica, not a sequencer";
             return Err(ConfigError::Sequencer(message.to_owned()));
         };
-        let (engine, keys) = (Some(config.engine()), config.keys());
+        let keys = config.keys();
         let program = config.program().cloned().zip(config.instance_rules());
         Ok(Self {
             me,
             policy: config.policy().clone(),
             sequencers: config.layer2().to_vec(),
             committee: config.committee(),
-            engine,
             seal_key: keys.join(SEAL_FILE),
             tls_key: keys.join(Role::Tls.file_name()),
             keys,
@@ -154,7 +148,7 @@ impl SequencerConfig {
                 ..GatewayConfig::new(&file.name)
             },
             synced: file.synced.unwrap_or(true),
-            thresholds: thresholds_on(engine, file.thresholds.unwrap_or_default())?,
+            thresholds: checked(file.thresholds.unwrap_or_default())?,
             install_lag: file.snapshots.install_lag,
             shared: SharedSettings::from_config(file),
             program: program.map(|(plan, rules)| SequencerProgram {
@@ -196,17 +190,8 @@ impl SequencerConfig {
     }
 }
 
-/// Checks the configured thresholds, and returns those that apply on this engine.
-fn thresholds_on(
-    engine: Option<EngineKind>,
-    mut thresholds: Thresholds,
-) -> Result<Thresholds, ConfigError> {
+fn checked(thresholds: Thresholds) -> Result<Thresholds, ConfigError> {
     thresholds.check().map_err(|error| ConfigError::Sequencer(error.to_string()))?;
-    if engine == Some(EngineKind::CometBft) {
-        for bytes in [&mut thresholds.batch_bytes, &mut thresholds.piece_bytes] {
-            *bytes = COMETBFT_BATCH_BYTES_MAX.min(*bytes);
-        }
-    }
     Ok(thresholds)
 }
 

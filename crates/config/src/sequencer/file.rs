@@ -1,8 +1,6 @@
 //! Defines and checks `sequencer.toml`, which `quorate dev` writes for each sequencer.
 
-use super::{
-    ReplicaSource, SequencerConfig, SequencerProgram, not_in_policy, referenced, thresholds_on,
-};
+use super::{ReplicaSource, SequencerConfig, SequencerProgram, checked, not_in_policy, referenced};
 use crate::{
     config::{
         Config, ConfigError, LinkPeer, PROGRAM_SERVICE, SnapshotsTable, folder_of, read_text,
@@ -16,7 +14,7 @@ use quorate_proof::{
     ChainRules, Policy,
     receipt::{LayerMember, layer_members},
 };
-use quorate_protocol::EngineKind;
+
 use quorate_replica::bodies::BODY_BYTES_MAX;
 use quorate_rollup::thresholds::Thresholds;
 use quorate_types::{Committee, plain_text};
@@ -46,9 +44,6 @@ pub struct SequencerFile {
     /// runs an instance of that replica's program, with the secret that all instances share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program_of: Option<PathBuf>,
-    /// The replicas' engine, to which the sequencer fits its batches. `program_of` overrides it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub engine: Option<String>,
     /// The address for clients.
     pub gateway: SocketAddr,
     /// The address at which it listens for the other sequencer.
@@ -109,14 +104,13 @@ impl SequencerFile {
         let committee = Committee::new(n, policy.origin().model).map_err(ConfigError::Quorum)?;
         let hosted = self.program_of.as_ref().map(|replica| self.program(path, replica, &policy));
         let (replica, program) = hosted.transpose()?.unzip();
-        let engine = replica.as_ref().map(Config::engine).or(self.engine()?);
+
         let snapshots = replica.map_or_else(SnapshotsTable::default, |it| it.file().snapshots);
         let service = if program.is_some() { PROGRAM_SERVICE } else { &self.service };
         let other = &sequencers[usize::from(1 - self.number)];
         Ok(SequencerConfig {
             me: self.number,
             committee,
-            engine,
             seal_key: self.key.clone(),
             tls_key: self.key.clone(),
             keys: folder_of(&self.key)?,
@@ -128,7 +122,7 @@ impl SequencerFile {
             tls: None,
             gateway_config: self.gateway_config(&policy),
             synced: self.synced,
-            thresholds: thresholds_on(engine, self.thresholds)?,
+            thresholds: checked(self.thresholds)?,
             install_lag: snapshots.install_lag,
             shared: SharedSettings::from_service(service),
             replicas: ReplicaSource::Gateways(self.replicas),
@@ -162,13 +156,6 @@ impl SequencerFile {
         self.replicas.iter().try_for_each(|url| {
             Url::parse(url).map(drop).map_err(|error| referenced(error.code(), &error))
         })
-    }
-
-    fn engine(&self) -> Result<Option<EngineKind>, ConfigError> {
-        let parse = |name: &String| {
-            EngineKind::from_name(name).ok_or_else(|| ConfigError::UnknownEngine(name.clone()))
-        };
-        self.engine.as_ref().map(parse).transpose()
     }
 
     /// Returns the configuration at `replica`, and its program as this sequencer runs it.

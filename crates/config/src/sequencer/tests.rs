@@ -201,7 +201,7 @@ fn a_sequencer_toml_yields_the_same_kind_of_configuration() {
     let plan = ClusterPlan::example(folder.path());
     let config = SequencerConfig::load(&dev_cluster(&plan)).unwrap();
     let replica = Config::load(&plan.dir.join("r0/quorate.toml")).unwrap();
-    assert_eq!((config.me, config.committee, config.engine), (1, replica.committee(), None));
+    assert_eq!((config.me, config.committee), (1, replica.committee()));
     let keys = replica.sequencer_keys();
     assert_eq!(config.peer, LinkPeer { address: "127.0.0.1:7604".into(), key: keys[0] });
     let (seal, tls) = config.load_keys().unwrap();
@@ -222,7 +222,6 @@ fn a_sequencer_toml_borrows_the_program_of_a_replica() {
     let cluster = ClusterPlan { program: Some(program("./shop")), ..example };
     let (path, dir) = (dev_cluster(&cluster), &cluster.dir);
     let config = SequencerConfig::load(&path).unwrap();
-    assert_eq!(config.engine, Some(EngineKind::Pbft));
     assert_eq!(config.shared.text(), "service = \"http\"\n");
     let SequencerProgram { plan, versions_of, .. } = config.program.unwrap();
     assert_eq!((plan.number, plan.home), (5, dir.join("s1/program")));
@@ -254,7 +253,6 @@ fn each_mistake_in_a_sequencer_toml_has_its_code() {
         ("policy = 'none'", "policy-file", "s1/none"),
         ("replicas = []", "sequencer-config", "`replicas` is empty"),
         ("replicas = ['ftp://a']", "url-scheme", "ftp"),
-        ("engine = 'raft'", "config-unknown-engine", "raft"),
         ("thresholds.batch_bytes = 0", "sequencer-config", "thresholds.batch_bytes is 0"),
     ];
     assert_refused(&path, load_with_keys, &cases);
@@ -294,28 +292,6 @@ fn a_file_is_rewritten_only_if_that_loses_no_thresholds() {
     for mistake in [&b"[thresholds]\npieces = 4\n"[..], b"# caf\xe9\n[thresholds]\n"] {
         fs::write(&path, [DEV_FILE.as_bytes(), mistake].concat()).unwrap();
         assert!(SequencerFile::kept_thresholds(&path).is_err());
-    }
-}
-
-#[test]
-fn batches_stay_below_1_mib_on_cometbft() {
-    let organisations = Organisations::with_sequencers();
-    let plan = |name: &str| ClusterPlan {
-        engine: "cometbft".to_owned(),
-        ..ClusterPlan::example(&organisations.dir(name))
-    };
-    let joint = joint_cluster(&organisations, |plan| plan.engine = "cometbft".to_owned());
-    let hosted = dev_cluster(&ClusterPlan { program: Some(program("./shop")), ..plan("hosted") });
-    let kv = dev_cluster(&plan("kv"));
-    edit(&kv, "engine = 'cometbft'");
-    for path in [joint, hosted, kv] {
-        let bytes = || {
-            let thresholds = SequencerConfig::load(&path).unwrap().thresholds;
-            [thresholds.batch_bytes, thresholds.piece_bytes]
-        };
-        assert_eq!(bytes(), [900 << 10; 2]);
-        edit(&path, "thresholds.piece_bytes = 1000");
-        assert_eq!(bytes(), [900 << 10, 1_000]);
     }
 }
 

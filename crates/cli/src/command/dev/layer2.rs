@@ -8,7 +8,6 @@ use super::{
 use crate::{Console, Failure, keys::key_failure};
 use quorate_config::SequencerFile;
 use quorate_crypto::{Role, SecretKey};
-use quorate_protocol::EngineKind;
 use quorate_system::{Child, Restart};
 use serde::Serialize;
 use serde_json::json;
@@ -98,9 +97,6 @@ impl Layer2Arguments {
         let gateways =
             replicas.iter().map(|it| format!("http://{}", it.config.file().listen.gateway));
         let gateways: Vec<_> = gateways.collect();
-        // A sequencer treats all other engines in the same way.
-        let is_cometbft = first.config.engine() == EngineKind::CometBft;
-        let engine = is_cometbft.then(|| first.config.file().engine.clone());
         let sequencer = |(position, name): (u16, &'static str)| {
             let folder = dir.join(name);
             let config = folder.join("sequencer.toml");
@@ -113,7 +109,6 @@ impl Layer2Arguments {
                 service: first.config.file().service.clone(),
                 program_of: super::instances::runs_program(first)
                     .then(|| "../r0/quorate.toml".into()),
-                engine: engine.clone(),
                 gateway: offset_port(listen.gateway, position),
                 link: offset_port(listen.replica, position),
                 peer: offset_port(listen.replica, 1 - position),
