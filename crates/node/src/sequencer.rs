@@ -111,7 +111,7 @@ impl Running {
         let front = Front::new(FrontParts {
             events: events.clone(),
             name: config.sequencers[usize::from(config.me)].name.clone(),
-            replicas: config.committee.n(),
+            replicas: config.committee,
             versions: host.as_ref().map(SequencerHost::versions),
             disk_use: DiskUse::of(config.data.clone()),
             policy: config.policy,

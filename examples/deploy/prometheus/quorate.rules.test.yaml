@@ -24,8 +24,10 @@ tests:
     interval: 1m
     input_series:
       - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s0"}', values: 4x20}
+      - {series: 'quorate_layer2_faults_tolerated{job="quorate-sequencer",instance="s0"}', values: 1x20}
       - {series: 'quorate_layer2_replicas_linked{job="quorate-sequencer",instance="s0"}', values: 1 1 1 4x17}
       - {series: 'quorate_layer2_replicas{job="quorate-sequencer",instance="s1"}', values: 4x20}
+      - {series: 'quorate_layer2_faults_tolerated{job="quorate-sequencer",instance="s1"}', values: 1x20}
       - {series: 'quorate_layer2_replicas_linked{job="quorate-sequencer",instance="s1"}', values: 2x20}
     alert_rule_test:
       - alertname: QuorateSequencerIsolated

@@ -152,7 +152,7 @@ groups:
           summary: "{{ $labels.instance }} does not respond: the sequencer is down"
 
       - alert: QuorateSequencerIsolated
-        expr: quorate_layer2_replicas_linked * 3 < quorate_layer2_replicas
+        expr: quorate_layer2_replicas_linked <= quorate_layer2_faults_tolerated
         for: 1m
         labels: {severity: page}
         annotations:

@@ -21,7 +21,7 @@ use quorate_rollup::{
     sequencer::{InstanceStatus, RequestStatus, Role, SequencerStatus, unconfirmed},
     signatures::ClientSignatures,
 };
-use quorate_types::{Refusal, Request, Wire as _};
+use quorate_types::{Committee, Refusal, Request, Wire as _};
 use serde_json::json;
 use std::{ops::Deref, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -44,8 +44,7 @@ pub(super) struct FrontParts {
     pub(super) policy: Policy,
     /// The sequencer's name in the policy.
     pub(super) name: String,
-    /// The number of replicas.
-    pub(super) replicas: usize,
+    pub(super) replicas: Committee,
     /// The key with which the operator signs its requests.
     pub(super) seal: SecretKey,
     /// The store of the service's program, if it is one.
@@ -101,7 +100,11 @@ impl Front {
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
         let (origin, status) = (self.policy.origin_text(), self.status().await?);
-        Ok(page(200, JSON, report::status(&self.name, origin, self.replicas, &status).to_string()))
+        Ok(page(
+            200,
+            JSON,
+            report::status(&self.name, origin, self.replicas.n(), &status).to_string(),
+        ))
     }
 
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {

@@ -5,6 +5,7 @@ use crate::status::disk_use::DiskBytes;
 use quorate_host::DEPLOY_MISSING;
 use quorate_rollup::sequencer::{InstanceStatus, Role, SequencerStatus};
 use quorate_system::metrics::Exposition;
+use quorate_types::Committee;
 use serde_json::{Value, json};
 
 pub(super) fn role_name(role: Role) -> &'static str {
@@ -65,7 +66,7 @@ pub(super) fn status(name: &str, origin: &str, replicas: usize, node: &NodeStatu
 }
 
 /// Returns the body of the page `metrics`.
-pub(super) fn metrics(replicas: usize, node: &NodeStatus, disk: DiskBytes) -> String {
+pub(super) fn metrics(replicas: Committee, node: &NodeStatus, disk: DiskBytes) -> String {
     let SequencerStatus { role, term, paired, soft, settled, unposted_bytes, age_ms, .. } =
         node.sequencer;
     let SequencerStatus { checkpoint, records_kept, installs, ref instance, .. } = node.sequencer;
@@ -82,7 +83,8 @@ pub(super) fn metrics(replicas: usize, node: &NodeStatus, disk: DiskBytes) -> St
         ("final_height", "Positions that a quorum has executed", settled),
         ("unposted_bytes", "Bytes of records that no quorum has executed yet", unposted_bytes),
         ("oldest_pending_milliseconds", "Age of the oldest position that is not final", age_ms),
-        ("replicas", "Replicas in the cluster", replicas as u64),
+        ("replicas", "Replicas in the cluster", replicas.n() as u64),
+        ("faults_tolerated", "Replicas that may be faulty", replicas.f() as u64),
         ("replicas_linked", "Replicas whose links are up", node.replicas_linked as u64),
         ("checkpoint_height", "Positions that the newest checkpoint covers", checkpoint),
         ("records_kept", "Records that are kept in memory", records_kept),
