@@ -18,7 +18,6 @@ use quorate_crypto::{Role, SecretKey};
 use quorate_gateway::{GatewayConfig, TlsFiles};
 use quorate_host::{CallRules, program::ProgramPlan};
 use quorate_proof::{Policy, receipt::LayerMember};
-
 use quorate_rollup::thresholds::Thresholds;
 use quorate_types::Committee;
 use std::{
@@ -58,7 +57,6 @@ pub struct SequencerConfig {
     pub sequencers: Vec<LayerMember>,
     /// The replicas' committee.
     pub committee: Committee,
-
     /// The file of the key that signs its seals.
     pub seal_key: PathBuf,
     /// The file of the key that authenticates its links. For a `sequencer.toml` it is `seal_key`.

@@ -65,7 +65,6 @@ use crate::{
     thresholds::Thresholds,
     units::{LocalTime, Position},
 };
-
 use order::PendingPiece;
 use post::Post;
 use quorate_crypto::SecretKey;

@@ -14,7 +14,6 @@ use quorate_proof::{
     ChainRules, Policy,
     receipt::{LayerMember, layer_members},
 };
-
 use quorate_replica::bodies::BODY_BYTES_MAX;
 use quorate_rollup::thresholds::Thresholds;
 use quorate_types::{Committee, plain_text};
@@ -104,7 +103,6 @@ impl SequencerFile {
         let committee = Committee::new(n, policy.origin().model).map_err(ConfigError::Quorum)?;
         let hosted = self.program_of.as_ref().map(|replica| self.program(path, replica, &policy));
         let (replica, program) = hosted.transpose()?.unzip();
-
         let snapshots = replica.map_or_else(SnapshotsTable::default, |it| it.file().snapshots);
         let service = if program.is_some() { PROGRAM_SERVICE } else { &self.service };
         let other = &sequencers[usize::from(1 - self.number)];

@@ -139,7 +139,6 @@ impl Sequencer {
             return Some("the replicas are about to execute a forced request themselves".into());
         }
         let (waiting, age) = (tip.since(self.settled), self.age_ms());
-
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
         (self.is_tail_full() || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {
