@@ -148,9 +148,6 @@ fn write_sequencer(site: &Site, member: u16) {
         (port..port + replicas).map(|it| format!("http://127.0.0.1:{it}")).collect();
     let service = match site.mode.has_program() {
         true => "service = 'program'\nprogram_of = '../r0/quorate.toml'",
-        false if site.mode.has_cometbft() && !site.runs_older_release() => {
-            "service = 'kv'\nengine = 'cometbft'"
-        }
         false => "service = 'kv'",
     };
     let text = format!(
