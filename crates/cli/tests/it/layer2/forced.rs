@@ -64,8 +64,11 @@ fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
         loop {
             let exchange =
                 send(&replica, Call::get(format!("/.well-known/quorate/exchange/{entry}"), "?"));
-            let is_overdue = String::from_utf8_lossy(&exchange.body).contains("layer2-overdue");
-            if is_overdue || exchange.status != 200 {
+            let body = String::from_utf8_lossy(&exchange.body);
+            // A view change or a repeated request can leave an entry without an exchange.
+            let exists = exchange.status == 200 || body.contains("answers no request");
+            let is_overdue = body.contains("layer2-overdue");
+            if is_overdue || !exists {
                 return is_overdue;
             }
             entry += 1;
