@@ -142,7 +142,7 @@ fn a_request_waits_for_room_in_the_tail_and_is_refused_only_if_none_is_made() {
     assert!(net.requests[&tickets[4]].answer.is_none());
     net.run(200);
     let refusal = net.requests[&tickets[4]].answer.clone().unwrap().unwrap_err();
-    assert_eq!((&*refusal.code, net.sequencer(0).status().soft), ("layer2-behind", 24));
+    assert_eq!((refusal.code, net.sequencer(0).status().soft), ("layer2-behind", 24));
 }
 
 #[test]
