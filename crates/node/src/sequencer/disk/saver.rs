@@ -14,8 +14,13 @@ use std::{
         Arc, Mutex,
         mpsc::{SyncSender, sync_channel},
     },
+    thread::sleep,
+    time::{Duration, Instant},
 };
 use tracing::{info, warn};
+
+/// The longest pause after a chunk of a snapshot for which nobody waits.
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Passes checkpoints to the thread. One waits at most, because a newer one supersedes it.
 pub(super) struct Saver {
@@ -47,7 +52,11 @@ impl Saver {
             for Task { checkpoint, done } in wakeups.iter().filter_map(|()| locked(&waiting).take())
             {
                 drop(replace(&mut state, checkpoint.state.clone()));
-                let (position, saved) = (checkpoint.point.next, save(&mut snapshots, &checkpoint));
+                let position = checkpoint.point.next;
+                let saved = match done {
+                    Some(_) => save(&mut snapshots, &checkpoint),
+                    None => save_slowly(&mut snapshots, &checkpoint),
+                };
                 if saved.is_ok() {
                     info!(%position, "snapshot saved");
                     if position > newest {
@@ -96,4 +105,17 @@ pub(super) fn save(
     checkpoint: &Checkpoint,
 ) -> Result<(), SnapshotError> {
     snapshots.save(Slot(checkpoint.point.next.0), &checkpoint.manifest(), checkpoint.chunks())
+}
+
+/// Pauses after each chunk for twice as long as it took. Answers need the same disk and cores.
+fn save_slowly(
+    snapshots: &mut Snapshots<FileDisk>,
+    checkpoint: &Checkpoint,
+) -> Result<(), SnapshotError> {
+    let (manifest, mut resumed_at) = (checkpoint.manifest(), Instant::now());
+    let chunks = checkpoint.chunks().inspect(|_| {
+        sleep(PAUSE_MAX.min(2 * resumed_at.elapsed()));
+        resumed_at = Instant::now();
+    });
+    snapshots.save(Slot(checkpoint.point.next.0), &manifest, chunks)
 }
