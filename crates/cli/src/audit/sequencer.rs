@@ -65,7 +65,7 @@ impl SequencerFolder {
     /// Returns `None` unless `config`, or else a configuration in or next to `source`, is a
     /// sequencer's.
     pub(crate) fn find(source: &Path, config: Option<&Path>) -> Result<Option<Self>, Failure> {
-        // A replica's configuration is not read here, because an audit of its log needs none.
+        // Only replicas have a log.
         if !source.is_dir() || source.join("log").is_dir() || source.join("data/log").is_dir() {
             return Ok(None);
         }

@@ -52,7 +52,7 @@ impl Start {
         program: &Program,
         console: &Console,
     ) -> Result<Exit, Failure> {
-        // `quorate sequencer` has always reported a missing file with the code `file`.
+        // Scripts rely on the code `file` for a missing configuration.
         files::check_exists(&self.config)?;
         let invalid = |error| Failure::config(&self.config, &error);
         let config = SequencerConfig::load(&self.config).map_err(invalid)?;

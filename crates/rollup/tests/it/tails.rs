@@ -82,7 +82,7 @@ fn a_successor_answers_a_retry_for_an_inherited_record_only_once_that_is_final()
     assert_eq!((net.sequencer(1).status().soft, net.check_promises()), (1, 1));
 }
 
-/// Sends s0 a request every 20 ms.
+/// Sends one request to s0 every 20 ms.
 fn load(net: &mut Network, for_ms: u64) {
     for _ in 0..for_ms / 20 {
         net.put(0);
