@@ -4,13 +4,14 @@
 //! orders the request's entry like any forced request, and gives the client the usual answer. So
 //! the body has reached the replicas before any promise is made, and batches stay small.
 
-use super::{Role, Sequencer};
+use super::{Role, Sequencer, order::answered_before};
 use crate::{
     execute::KEY_REUSED,
+    message::PREFIX,
     port::{Effect, Ticket},
     record::RequestId,
     thresholds::BODY_BYTES_MAX,
-    units::LocalTime,
+    units::{LocalTime, Position},
 };
 use quorate_types::{Index, Refusal, Request, Salt};
 use std::collections::BTreeMap;
@@ -100,6 +101,17 @@ impl Sequencer {
         }
     }
 
+    /// Gives a retry the first answer. If the replicas executed the request themselves, or a
+    /// restart dropped its answer, it names the response that they keep for every forced request.
+    pub(super) fn answer_large_retry(&mut self, ticket: Ticket, position: Position, id: RequestId) {
+        let is_gone = position < self.settled && self.answers.get(position).is_none();
+        if !is_gone || self.answers.is_unconfirmed(position) {
+            return self.answer_retry(ticket, position);
+        }
+        let reason = format!("only the replicas have its response, at {PREFIX}answer/{id}");
+        self.effects.push(Effect::Answer(ticket, Err(answered_before(&reason))));
+    }
+
     /// Answers the clients whose requests another attempt has executed, or that waited too long.
     pub(super) fn resolve_large(&mut self) {
         for (ticket, large) in std::mem::take(&mut self.large.waiting) {
@@ -108,7 +120,7 @@ impl Sequencer {
                     Refusal::new(422, "idempotency-key-reused", KEY_REUSED)
                 }
                 Some((position, _)) if !self.is_unexecuted(position) => {
-                    self.answer_retry(ticket, position);
+                    self.answer_large_retry(ticket, position, large.id);
                     continue;
                 }
                 _ if self.now.since(large.since) > TIMEOUT_MS => behind(TIMED_OUT),

@@ -11,7 +11,6 @@ use crate::{
     chain::Execution,
     execute::{KEY_REUSED, TOO_MANY_SIGNED},
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
-    message::PREFIX,
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Record, RecordRequest, RequestId, merkle_root},
     thresholds::{BODY_BYTES_MAX, INLINE_BYTES_MAX, Thresholds},
@@ -85,7 +84,10 @@ impl Sequencer {
             Some((position, fingerprint))
                 if fingerprint == self.chain.executor.fingerprint(request) =>
             {
-                self.answer_retry(ticket, position);
+                match request.body.len() > INLINE_BYTES_MAX {
+                    true => self.answer_large_retry(ticket, position, RequestId::of(request)),
+                    false => self.answer_retry(ticket, position),
+                }
                 return false;
             }
             Some(_) => Refusal::new(422, "idempotency-key-reused", KEY_REUSED),
@@ -399,24 +401,11 @@ impl Sequencer {
                     .soft_answer(position)
                     .or_else(|| self.final_answer(position))
                     .map(Box::new)
-                    .ok_or_else(|| self.answered_before(position)),
+                    .ok_or_else(|| answered_before("this sequencer no longer has its answer")),
             };
             self.effects
                 .extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
         }
-    }
-
-    /// Refuses a request whose response has no receipt here. The replicas keep a forced one's.
-    fn answered_before(&self, position: Position) -> Refusal {
-        let forced = self.chain.record(position).and_then(|record| record.forced.as_ref());
-        let detail = match forced {
-            Some((_, request)) => format!(
-                "the request took effect; the replicas have its response at {PREFIX}answer/{}",
-                RequestId::of(request)
-            ),
-            None => "the request took effect, but this sequencer no longer has its answer".into(),
-        };
-        Refusal::new(410, "layer2-answered-before", detail)
     }
 
     /// Promises a final answer that no seal covers. A checkpoint may have dropped its record.
@@ -476,4 +465,9 @@ impl Sequencer {
         };
         Some(SoftAnswer { id: answer.id, response: answer.response.clone(), receipt })
     }
+}
+
+/// Refuses a request that took effect, but whose response has no receipt here.
+pub(super) fn answered_before(reason: &str) -> Refusal {
+    Refusal::new(410, "layer2-answered-before", format!("the request took effect, but {reason}"))
 }

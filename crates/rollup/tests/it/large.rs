@@ -1,7 +1,12 @@
 //! Tests large bodies, and batches that overlap.
 
 use crate::{base::TestBase, net::Network, switches::pair_on};
-use quorate_rollup::thresholds::{BODY_BYTES_MAX, Thresholds};
+use quorate_rollup::{
+    layer::FORCED_MS,
+    message::SignedStep,
+    thresholds::{BODY_BYTES_MAX, INLINE_BYTES_MAX, Thresholds},
+};
+use quorate_types::Wire as _;
 
 #[test]
 fn the_largest_request_among_small_ones_becomes_final_while_the_standby_restarts() {
@@ -17,6 +22,32 @@ fn the_largest_request_among_small_ones_becomes_final_while_the_standby_restarts
     net.run(100);
     let place = |ticket| net.requests[&ticket].answer.clone().unwrap().unwrap().receipt.place;
     assert_eq!((place(retry), net.sequencer(1).status().settled), (place(tickets[1]), 4));
+}
+
+#[test]
+fn an_overdue_request_names_its_response_at_the_replicas_after_a_checkpoint_dropped_its_record() {
+    let thresholds = Thresholds { checkpoint_records: 1, ..Thresholds::MAX };
+    let mut net = pair_on(6, TestBase::new(false), thresholds);
+    let large = net.request(vec![7; INLINE_BYTES_MAX + 1]);
+    (0..2).for_each(|number| net.kill(number));
+    net.base.order(net.now, large.clone());
+    for _ in 0..=FORCED_MS / 200 {
+        net.now += 250;
+        net.base.post(net.now, "step", &SignedStep::anonymous_tick().to_wire());
+    }
+    (0..2).for_each(|number| net.boot(number));
+    net.until("a pair", Network::is_settled);
+    for _ in 0..4 {
+        net.put(net.leader().unwrap());
+        net.run(1_000);
+    }
+    let leader = net.leader().unwrap();
+    assert!(net.checkpoint(leader) > 0);
+    let retry = net.send(leader, large);
+    net.run(100);
+    let refusal = net.requests[&retry].answer.clone().unwrap().unwrap_err();
+    assert_eq!(refusal.code, "layer2-answered-before");
+    assert_eq!(net.base_status(refusal.detail.rsplit(' ').next().unwrap()), 201, "{refusal:?}");
 }
 
 #[test]
