@@ -67,12 +67,17 @@ impl ByzantineLeader {
         Piece { before: before.chain, first: before.next, records, forced, seal, signature }
     }
 
+    fn deliver(&mut self, piece: Piece) {
+        self.net.handle(1, Input::Message(PeerMessage::Piece(piece)));
+        self.net.run(10);
+    }
+
     /// Whether the standby seals these records.
     fn gets_sealed(&mut self, records: &[Record], change: fn(&mut Seal)) -> bool {
         let piece = self.piece(records, change);
         let seal = piece.seal;
-        self.net.handle(1, Input::Message(PeerMessage::Piece(piece)));
-        self.net.run(250);
+        self.deliver(piece);
+        self.net.run(240);
         self.net.sealed.get(&(1, seal.epoch, seal.next)) == Some(&seal.chain)
     }
 
@@ -262,4 +267,46 @@ fn a_leader_that_posts_one_record_at_a_time_does_not_make_the_standbys_batch_sta
     }
     net.until("it has read them", |net| net.sequencer(1).status().settled == 4);
     assert!(net.sequencer(1).quorum_outcome(3).is_some());
+}
+
+#[test]
+fn a_successor_drops_a_record_that_never_expires() {
+    let mut leader = ByzantineLeader::new();
+    let records = [u64::MAX / 2, 0]
+        .map(|deadline| Record { deadline: LayerTime(deadline), ..leader.record(1) });
+    assert!(!leader.gets_sealed(&records, |_| {}));
+    let net = &mut leader.net;
+    net.kill(0);
+    net.run(30_000);
+    net.boot(0);
+    net.until("a pair", Network::is_settled);
+    assert!(net.logs.iter().any(|line| line.contains("dropped: a deadline is too far away")));
+    net.put(1);
+    net.run(1_000);
+    assert_eq!(net.check_promises(), 1);
+}
+
+#[test]
+fn a_standby_seals_no_more_than_the_replicas_can_execute_in_time() {
+    let mut leader = ByzantineLeader::new();
+    leader.net.base_up = false;
+    let term = leader.net.base.layer.term;
+    for _ in 0..24 {
+        let record = leader.record(1 << 20);
+        let piece = leader.piece(&[record], |_| {});
+        leader.deliver(piece);
+    }
+    let sealed = leader.net.sealed.keys().filter(|(by, at, _)| (*by, *at) == (1, term));
+    assert_eq!((sealed.count(), leader.net.sequencer(1).status().soft), (20, 24));
+}
+
+#[test]
+fn a_repeated_piece_is_written_once() {
+    let mut leader = ByzantineLeader::new();
+    leader.net.base_up = false;
+    let record = leader.record(1);
+    let piece = leader.piece(&[record], |_| {});
+    let before = leader.net.disk(1).len();
+    (0..20).for_each(|_| leader.deliver(piece.clone()));
+    assert_eq!(leader.net.disk(1).len() - before, 2, "the records and one seal");
 }
