@@ -4,13 +4,13 @@ use super::{
     AuditError, AuditResult, Finding,
     archive::witnessed,
     overlay::Overlay,
+    sequencer::config_near,
     source::{Exchanges, SlotProof},
 };
 use crate::{
     Failure,
     files::{NO_LOG_HINT, read_text},
 };
-use quorate_config::SequencerConfig;
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
@@ -47,12 +47,6 @@ fn configured_service(log: &Path) -> Option<String> {
     file.get("service")?.as_str().map(str::to_owned)
 }
 
-/// Returns whether this is a sequencer's folder, or the data folder in it.
-fn belongs_to_sequencer(dir: &Path) -> bool {
-    let names = ["quorate.toml", "sequencer.toml", "../quorate.toml", "../sequencer.toml"];
-    names.iter().any(|name| SequencerConfig::is_sequencer_file(&dir.join(name)))
-}
-
 impl DataFolder {
     /// Opens `DIR/log`, or `DIR/data/log` of a replica's folder.
     pub(crate) fn open(dir: PathBuf, policy: &Policy) -> AuditResult<Self> {
@@ -60,7 +54,7 @@ impl DataFolder {
         let has_log = |path: &&PathBuf| path.join("log-entries").is_file();
         let log = log.iter().find(has_log).ok_or_else(|| {
             let message = format!("{} is not a replica's data folder", dir.display());
-            Failure::usage("audit-folder", message).hint(match belongs_to_sequencer(&dir) {
+            Failure::usage("audit-folder", message).hint(match config_near(&dir).is_some() {
                 true => NO_LOG_HINT,
                 false => "name the folder that holds `log`, such as cluster/r0/data",
             })

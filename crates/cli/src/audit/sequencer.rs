@@ -55,6 +55,15 @@ impl fmt::Display for SequencerReport {
     }
 }
 
+const CONFIG_NAMES: [&str; 2] = ["quorate.toml", "sequencer.toml"];
+
+/// Returns the sequencer's configuration that is in a folder or next to it.
+pub(super) fn config_near(dir: &Path) -> Option<PathBuf> {
+    let folders = [dir.to_owned(), dir.join("..")];
+    let mut files = folders.iter().flat_map(|folder| CONFIG_NAMES.map(|name| folder.join(name)));
+    files.find(|file| SequencerConfig::is_sequencer_file(file))
+}
+
 /// A sequencer's configuration, and its data folder or backup.
 pub(crate) struct SequencerFolder {
     config: SequencerConfig,
@@ -69,15 +78,12 @@ impl SequencerFolder {
         if !source.is_dir() || source.join("log").is_dir() || source.join("data/log").is_dir() {
             return Ok(None);
         }
-        let names = ["quorate.toml", "sequencer.toml", "../quorate.toml", "../sequencer.toml"];
-        let mut beside = names.iter().map(|name| source.join(name));
-        let file = config.map(Path::to_owned);
-        let file = file.or_else(|| beside.find(|it| SequencerConfig::is_sequencer_file(it)));
+        let file = config.map(Path::to_owned).or_else(|| config_near(source));
         let Some(config) = file.map(|it| files::load_sequencer(&it)).transpose()?.flatten() else {
             return Ok(None);
         };
 
-        let is_home = names[..2].iter().any(|name| source.join(name).is_file());
+        let is_home = CONFIG_NAMES.iter().any(|name| source.join(name).is_file());
         let data = if is_home { config.data.clone() } else { source.to_owned() };
         Ok(Some(Self { config, data }))
     }
