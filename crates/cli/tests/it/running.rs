@@ -86,9 +86,16 @@ impl Dev {
             .env("TMPDIR", user.home.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
+            .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+        // The test harness captures `eprintln`, so only a failed test shows its cluster's log.
+        let stderr = BufReader::new(child.stderr.take().unwrap());
+        thread::spawn(move || {
+            for line in stderr.split(b'\n').map_while(Result::ok) {
+                eprintln!("{}", String::from_utf8_lossy(&line));
+            }
+        });
         let (sender, events) = channel();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         thread::spawn(move || {
