@@ -1,5 +1,7 @@
 //! `quorate policy`: shows, pins and forgets trusted policies.
 
+mod for_gateway;
+
 use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
@@ -23,6 +25,8 @@ pub(crate) enum PolicyCommand {
     Pin(Pin),
     /// Forget the policy that is pinned for a gateway
     Forget(Forget),
+    /// Print the policy with only one gateway's log key, for C2SP tools that require all log keys
+    ForGateway(for_gateway::ForGateway),
 }
 
 #[derive(clap::Args)]
@@ -90,6 +94,7 @@ impl PolicyCommand {
             Self::Show(show) => show.run(console),
             Self::Pin(pin) => pin.run(console),
             Self::Forget(forget) => forget.run(console),
+            Self::ForGateway(command) => command.run(console),
         }
     }
 }

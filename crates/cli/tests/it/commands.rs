@@ -1,5 +1,6 @@
 //! The small commands: `explain`, `completions`, `man`, `version`, `keygen` and `policy`.
 
+mod gateway_policy;
 mod interrupted;
 mod mistyped;
 

@@ -224,6 +224,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "policy-unserved":
         "The URL serves no policy at /.well-known/quorate/policy. Either it is not a Quorate \
          gateway, or a proxy hides that path. Check the URL, or pass the policy with --policy.";
+    "head-unserved":
+        "The URL serves no log head. A sequencer publishes no log, and a new chain has no head \
+         until its first request. Name a replica's gateway, and send a request first.";
     "policy-file":
         "The policy file, or the folder of pinned policies, cannot be read or written. Check the \
          path and its permissions.";
