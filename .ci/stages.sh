@@ -74,7 +74,6 @@ stage_documentation() {
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
-    examples/clients/python/quorate_receipt.py examples/clients/python/quorate_fetch.py
     examples/session/statements.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node examples/clients/javascript"
 
@@ -259,7 +258,7 @@ stage_tour() {
     executed 1 "tour completed"
 }
 
-# Runs the unit tests of the Python and JavaScript clients, and every command of the clients'
+# Installs and tests the Python and JavaScript clients, and runs every command of the clients'
 # READMEs against a cluster. This includes unmodified clients behind a proxy.
 stage_clients() {
     local dir=examples/clients count
@@ -269,9 +268,10 @@ stage_clients() {
     else
         echo "left out: unmodified clients, because curl is not installed"
     fi
-    QUORATE=$TARGET/debug/quorate python3 -m unittest discover "$dir/python" 2>&1 |
+    # These ports are below those that the tests of the other lane use.
+    QUORATE_PORT=3000 .ci/python-client "$BUILT/debug/quorate" "$LOGS/python-client" 2>&1 |
         tee "$LOGS/clients.log"
-    count=$(sed -n 's/^Ran \([0-9]*\) tests.*/\1/p' "$LOGS/clients.log")
+    count=$(count_after passed < "$LOGS/clients.log")
     if node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null; then
         QUORATE=$TARGET/debug/quorate node --test --test-reporter=tap \
             crates/gateway/ui/*.test.mjs "$dir"/javascript/*.test.mjs | tee "$LOGS/clients.log"

@@ -42,7 +42,7 @@ def main():
     method = options.request or ("GET" if options.data is None else "POST")
     try:
         exchange = send(
-            options.url, Policy(options.policy.read()), method, options.header,
+            options.url, Policy.from_saved(options.policy.read()), method, options.header,
             options.data or b"", options.max_age, also=options.also, wait=options.wait,
             max_time=options.max_time,
         )

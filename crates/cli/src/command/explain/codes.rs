@@ -416,7 +416,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The operating system provided no random bytes for the Idempotency-Key. Check that the \
          process may call getrandom.";
     "no-gateway":
-        "The client was given no gateway. Pass at least one URL.";
+        "The client was given no gateway, or the request's URL names none of the service's \
+         gateways. Pass at least one URL, and send requests to one of those.";
     "no-home":
         "There is no folder for pinned policies. Set $XDG_CONFIG_HOME or $HOME, or pass a policy \
          with --policy.";

@@ -1,112 +1,44 @@
-"""QUORATE=target/debug/quorate python3 -m unittest discover examples/clients/python
-
-Tests the client against `quorate dev --layer2`, on the 400 ports from $QUORATE_PORT or 7600.
-"""
+"""Tests every driver against `quorate dev --layer2`."""
 
 from __future__ import annotations
 
-import http.client
-import http.server
-import json
 import os
-import pathlib
 import signal
 import subprocess
 import sys
-import tempfile
-import threading
-import time
 import unittest
-import urllib.request
 import uuid
 from collections.abc import Callable
 from typing import Any
 
-from quorate_fetch import Refused, fetch_final, fetch_forced, fetch_verified, send
-from quorate_verify import NotVerified, Policy, Response, byte_sequence, digest
+from cluster import EXAMPLE, Cluster, run_readme
+from drivers import DRIVERS
+from mocks import Change, Mock, forge, relay, without
+from quorate_client import NotVerified, Refused, Response, Signer
+from quorate_client.fetch import fetch_final, fetch_forced, fetch_verified, send
+from quorate_client.verifier import byte_sequence
 
-BINARY = os.environ.get("QUORATE")
 LONG = {"max_time": 120}
 RECEIPT = "/.well-known/quorate/receipt/"
-Change = Callable[[str, Response], None]
 
 
-def without(response: Response, name: bytes) -> None:
-    response.fields = [header for header in response.fields if header[0].lower() != name]
-
-
-def forge(_: str, response: Response) -> None:
-    without(response, b"content-digest")
-    response.body = b"rum"
-    response.fields.append((b"content-digest", digest(b"rum")))
-
-
-def relay_to(target: str, change: Change, keys: list[str]) -> http.server.HTTPServer:
-    """Returns a mock that forwards each GET to a sequencer, and changes the response."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            keys.append(self.headers.get("idempotency-key", ""))
-            headers = {name: value for name, value in self.headers.items() if name != "Host"}
-            connection = http.client.HTTPConnection(target.removeprefix("http://"))
-            connection.request("GET", self.path, headers=headers)
-            received = connection.getresponse()
-            fields = [(name.encode(), value.encode()) for name, value in received.getheaders()]
-            response = Response(received.status, fields, received.read())
-            connection.close()
-            change(self.path, response)
-            without(response, b"content-length")
-            self.send_response_only(response.status)
-            for name, value in response.fields:
-                self.send_header(name.decode(), value.decode())
-            self.end_headers()
-            self.wfile.write(response.body)
-
-    return http.server.HTTPServer(("127.0.0.1", 0), Handler)
-
-
-@unittest.skipUnless(BINARY, "$QUORATE does not name the binary")
 class Layer2(unittest.TestCase):
     """The tests share one cluster. They run in the order of their names, so the kill comes last."""
 
     @classmethod
     def setUpClass(cls) -> None:
-        folder = tempfile.TemporaryDirectory()
-        cls.addClassCleanup(folder.cleanup)
-        port = os.environ.get("QUORATE_PORT", "7600")
-        options = ["--layer2", "--no-restart", "--port", port, "--dir", f"{folder.name}/cluster"]
-        environment = {**os.environ, "XDG_CONFIG_HOME": folder.name}
-        dev = subprocess.Popen(
-            [BINARY, "--output", "json", "dev", *options], stdout=subprocess.PIPE, env=environment
-        )
-        cls.addClassCleanup(dev.communicate)
-        cls.addClassCleanup(dev.terminate)
-        cls.ready = json.loads(dev.stdout.readline())
-        cls.policy = Policy(pathlib.Path(cls.ready["policy"]).read_bytes())
-        leader, standby = cls.wait_for_pair()
+        cls.cluster = Cluster("--layer2")
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.ready, cls.policy = cls.cluster.ready, cls.cluster.policy
+        leader, standby = cls.cluster.wait_for_pair()
         cls.leader, cls.standby, cls.pid = leader["gateway"], standby["gateway"], leader["pid"]
         cls.url = f"{cls.leader}/kv/a"
         fetch_verified(cls.url, cls.policy, "PUT", body=b"tea", **LONG)
 
-    @classmethod
-    def wait_for_pair(cls) -> list[dict[str, Any]]:
-        sequencers, deadline = cls.ready["sequencers"], time.monotonic() + 120
-        while time.monotonic() < deadline:
-            for order in sequencers, sequencers[::-1]:
-                url = f"{order[0]['gateway']}/.well-known/quorate/status"
-                with urllib.request.urlopen(url) as page:
-                    status = json.load(page)
-                if status["role"] == "leading" and status["paired"]:
-                    return order
-            time.sleep(0.05)
-        raise TimeoutError("the sequencers did not pair")
-
     def mock(self, target: str, change: Change, keys: list[str] | None = None) -> str:
-        server = relay_to(target, change, [] if keys is None else keys)
-        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
-        self.addCleanup(server.server_close)
-        self.addCleanup(server.shutdown)
-        return f"http://127.0.0.1:{server.server_port}"
+        mock = Mock(relay(target, change), keys)
+        self.addCleanup(mock.stop)
+        return mock.url
 
     def assert_fails(self, code: str, call: Callable[..., Any], *given: Any, **more: Any) -> None:
         with self.assertRaises((NotVerified, Refused)) as caught:
@@ -179,8 +111,37 @@ class Layer2(unittest.TestCase):
         promised.servers.append(self.leader)
         self.assertTrue(fetch_final(promised, self.policy, **LONG).verdict.verified)
 
+    def test_each_library_marks_a_promise_and_settles_it(self) -> None:
+        for kind in DRIVERS:
+            with kind(self.cluster.service([self.standby, self.leader])) as driver:
+                promised = driver.request("GET", f"{self.standby}/kv/a", {"X-Bound": "1"})
+                self.assertEqual(promised.headers["quorate-verdict"], "soft")
+                final = driver.settle(promised)
+                self.assertEqual(final.headers["quorate-verdict"], "verified")
+                self.assertEqual(final.text, "tea")
+                self.assertNotIn("quorate-soft", final.headers)
+
+    def test_each_library_signs_and_waits_for_the_final_receipt(self) -> None:
+        signer = Signer.from_file(self.cluster.key)
+        service = self.cluster.service([self.leader, self.standby], wait="final", signer=signer)
+        for kind in DRIVERS:
+            with kind(service) as driver:
+                response = driver.request("GET", self.url)
+                verdict = driver.exchange_of(response).verdict
+                self.assertEqual((verdict.verified, response.text), (True, "tea"))
+
+    def test_each_library_settles_a_signed_forced_request(self) -> None:
+        gateway, signer = self.ready["gateways"][0], Signer.from_file(self.cluster.key)
+        for kind in DRIVERS:
+            with kind(self.cluster.service([gateway], signer=signer)) as driver:
+                queued = driver.request("GET", f"{gateway}/kv/a")
+                self.assertEqual((queued.status_code, driver.settle(queued).text), (202, "tea"))
+
+    def test_the_manual_works_with_layer_2(self) -> None:
+        self.assertEqual(run_readme(self.cluster, has_layer2=True), 1)
+
     def test_the_command_prints_the_verdicts_of_quorate_curl(self) -> None:
-        client = pathlib.Path(__file__).with_name("client.py")
+        client = EXAMPLE / "client.py"
         command = [sys.executable, client, "--policy", self.ready["policy"], "--also", self.leader]
         for options, start in ([], b"soft: sequencer s"), (["--wait", "final"], b"verified: "):
             arguments = [*command, *options, f"{self.standby}/kv/a"]
@@ -191,7 +152,7 @@ class Layer2(unittest.TestCase):
         options = {"also": [self.standby], **LONG}
         before = send(self.url, self.policy, "PUT", body=b"milk", **options)
         while before.verdict.standby is None:
-            self.wait_for_pair()
+            self.cluster.wait_for_pair()
             before = send(self.url, self.policy, "PUT", body=b"milk", **options)
         os.kill(self.pid, signal.SIGKILL)
         after = send(self.url, self.policy, **options)

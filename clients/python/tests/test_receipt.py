@@ -1,14 +1,15 @@
-"""python3 -m unittest discover examples/clients/python"""
+"""Tests both receipts of layer 2 against a saved exchange."""
 
 import base64
-import pathlib
 import re
 import unittest
 
-from quorate_receipt import verify_receipt
-from quorate_verify import NotVerified, parse_request, parse_response
+from cluster import CHECKOUT
+from quorate_client.receipt import BATCH, executed_batch, verify_receipt
+from quorate_client.verifier import NotVerified, Policy, digest, parse_request, parse_response
+from quorum import new_key, public
 
-EXAMPLE = pathlib.Path(__file__).parents[3] / "crates/proof/testdata/layer2"
+EXAMPLE = CHECKOUT / "crates/proof/testdata/layer2"
 POLICY, REQUEST, RESPONSE = (
     (EXAMPLE / name).read_bytes() for name in ("policy.txt", "request.http", "response.http")
 )
@@ -71,6 +72,44 @@ class Receipts(unittest.TestCase):
         plain = re.sub(rb"# quorate-layer2/[^\n]*\n", b"", POLICY)
         self.assertEqual(verdict_of(policy=plain), "receipt-no-layer")
 
+    def test_a_receipt_binds_the_other_request_headers(self):
+        policy = b"# quorate-rules/2\n" + POLICY.replace(b"# quorate-rules/2\n", b"")
+        request = REQUEST.replace(b"Host:", b"x-dropped: 1\r\nHost:")
+        for response in RESPONSE, RESPONSE.replace(FINAL, b""):
+            self.assertEqual(verdict_of(policy, request, response), "field-unbound")
 
-if __name__ == "__main__":
-    unittest.main()
+    def test_a_policy_has_two_to_eight_sequencers(self):
+        plain = re.sub(rb"# quorate-layer2/[^\n]*\n", b"", POLICY)
+        keys = [base64.b64encode(public(new_key(number))) for number in range(9)]
+        lines = [b"# quorate-layer2/1 s%d %s\n" % it for it in enumerate(keys)]
+        for count, start in (1, "policy-layer2"), (2, "veri"), (8, "veri"), (9, "policy-layer2"):
+            self.assertRegex(verdict_of(plain + b"".join(lines[:count])), f"^{start}")
+
+    def test_a_soft_receipt_must_be_canonical(self):
+        soft = RESPONSE.replace(FINAL, b"")
+        for old, new in (b"path=(", b"path=( "), (b"by=s0", b"by=S0"), (b"with=s1", b"with=\xff"):
+            self.assertIn(old, soft)
+            self.assertEqual(verdict_of(response=soft.replace(old, new)), "receipt-malformed", new)
+
+    def test_a_final_receipt_fails_with_the_codes_of_the_rust_verifier(self):
+        encoded = FINAL.split(b":")[2]
+        for old, new, code in [
+            (b"\nplace ", b"\nplace 9", "receipt-other"),
+            (b"@method", b"@method\xff", "receipt-malformed"),
+        ]:
+            text = base64.b64encode(base64.b64decode(encoded).replace(old, new, 1))
+            self.assertEqual(verdict_of(response=RESPONSE.replace(encoded, text)), code)
+
+    def test_a_batch_has_canonical_numbers_and_a_root(self):
+        policy, root = Policy(POLICY), base64.b64encode(bytes(32))
+
+        def parse(values):
+            answer = b"quorate-batch/1\nresult executed\nfirst %s\ncount %s\noutcomes %s\n" % values
+            lines = [b'"@method";req: POST', b'"@authority";req: ' + policy.authority]
+            lines += [b'"@path";req: ' + BATCH, b'"@status": 200']
+            lines += [b'"content-digest": ' + digest(answer)]
+            return executed_batch(policy, b"\n".join(lines), answer)
+
+        self.assertEqual(parse((b"1", b"2", root)), (1, 2, bytes(32)))
+        for values in (b"01", b"2", root), (b"1", b"9" * 20, root), (b"1", b"2", b"!"):
+            self.assertRaises(NotVerified, parse, values)

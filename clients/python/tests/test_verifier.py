@@ -1,13 +1,13 @@
-"""python3 -m unittest discover examples/clients/python"""
+"""Tests the verifier against the worked example."""
 
 import base64
-import hashlib
-import pathlib
 import re
 import unittest
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from quorate_verify import (
+
+from cluster import CHECKOUT
+from quorate_client.verifier import (
     L,
     NotVerified,
     Policy,
@@ -17,8 +17,9 @@ from quorate_verify import (
     parse_response,
     verify,
 )
+from quorum import vkey
 
-EXAMPLE = pathlib.Path(__file__).parents[3] / "crates/proof/testdata/example"
+EXAMPLE = CHECKOUT / "crates/proof/testdata/example"
 POLICY, REQUEST, RESPONSE = (
     (EXAMPLE / name).read_bytes() for name in ("policy.txt", "request.http", "response.http")
 )
@@ -181,13 +182,6 @@ WEAK = [
 ]
 
 
-def vkey(name, kind, key):
-    material = bytes([kind]) + key
-    key_id = hashlib.sha256(name + b"\n" + material).digest()[:4]
-    text = b"%s+%s+%s" % (name, key_id.hex().encode(), base64.b64encode(material))
-    return key_id, text
-
-
 class Signatures(unittest.TestCase):
     """A fifth witness with a new key cosigns the example's head. The quorum is four of five."""
 
@@ -258,7 +252,3 @@ class Signatures(unittest.TestCase):
         for key in [*WEAK, out_of_range, off_curve]:
             line = b"witness weak %s\n" % vkey(b"weak.example", 4, bytes.fromhex(key))[1]
             self.assertEqual(verdict_of(POLICY + line), "key-weak", key)
-
-
-if __name__ == "__main__":
-    unittest.main()

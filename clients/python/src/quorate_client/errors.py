@@ -1,0 +1,97 @@
+"""The errors of a request, other than NotVerified. Their codes are those of the Rust client."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Iterator
+
+from .verifier import NotVerified, QuorateError
+
+NOT_LEADING = "layer2-not-leading"
+NOT_FINAL = "layer2-not-final"
+FRONT_END = "front-end"
+UNWRITABLE = "request-unwritable"
+PERMANENT = "tls-untrusted", "tls-authorities"
+COMBINED: dict[tuple[type, type], type[Exception]] = {}
+
+
+class Refused(QuorateError):
+    """A gateway or sequencer refused the request. The refusal has no proof."""
+
+    def __init__(self, message: str, status: int = 0, code: str = "", retry_after_s: int = 0):
+        QuorateError.__init__(self, code, message)
+        self.status, self.retry_after_s = status, retry_after_s
+
+
+class NoResponse(QuorateError):
+    """No complete response arrived. The request may have been executed."""
+
+
+class Unsendable(QuorateError):
+    """The request, a key or a URL is unusable. Nothing was sent."""
+
+
+def refusal(status: int, code: str, detail: object, retry_after_s: int = 0) -> Refused:
+    """Builds a refusal. A gateway chose its text, which must be harmless in a terminal or a log."""
+    code, detail = printable(code, 64), printable(str(detail), 1024)
+    return Refused(f"[{code}]: {status}, {detail}", status, code, retry_after_s)
+
+
+def printable(text: str, length_max: int) -> str:
+    return "".join(it if it.isprintable() else "?" for it in text[:length_max])
+
+
+def no_response(code: str, error: Exception) -> NoResponse:
+    """Wraps a library's error. It tells a failure of TLS apart from other failures to connect."""
+    if code == "connect":
+        if any(isinstance(it, ssl.SSLCertVerificationError) for it in causes(error)):
+            code = "tls-untrusted"
+        elif any(isinstance(it, ssl.SSLError) for it in causes(error)):
+            code = "tls-handshake"
+    return NoResponse(code, str(error) or type(error).__name__)
+
+
+def causes(error: BaseException) -> Iterator[BaseException]:
+    """Yields the error and those that led to it."""
+    current: BaseException | None = error
+    for _ in range(16):
+        if current is None:
+            return
+        yield current
+        current = current.__cause__ or current.__context__
+
+
+def is_temporary(error: Exception) -> bool:
+    """Returns whether a later attempt at the same server may succeed."""
+    if not isinstance(error, Refused):
+        # An untrusted certificate is both an OSError and a ValueError.
+        is_permanent = isinstance(error, (NotVerified, Unsendable, ValueError))
+        return not is_permanent and getattr(error, "code", "") not in PERMANENT
+    if error.code == FRONT_END:
+        return error.status in (408, 429) or error.status >= 500
+    # A 409 means that a request with the same key is still being ordered.
+    return error.status in (409, 429, 503, 504)
+
+
+def relevance(error: Exception) -> int:
+    """Ranks errors, so that a standby's refusal does not hide what the leader did."""
+    if not isinstance(error, Refused):
+        return 4 if isinstance(error, NotVerified) else 0
+    return 1 if error.code == NOT_LEADING else 2 if is_temporary(error) else 3
+
+
+def also_a(kind: type[Exception], error: QuorateError, **attributes: object) -> Exception:
+    """Returns a copy of the error that `except kind` catches too.
+
+    Each library has many kinds of errors, and programs catch the specific ones. So the classes are
+    combined on demand, instead of being listed.
+    """
+    ours = type(error)
+    if (ours, kind) not in COMBINED:
+        COMBINED[ours, kind] = type(ours.__name__, (ours, kind), {"__module__": ours.__module__})
+    both = COMBINED[ours, kind]
+    copy = both.__new__(both)
+    kind.__init__(copy, error.message)
+    for name, value in {**vars(error), **attributes}.items():
+        setattr(copy, name, value)
+    return copy

@@ -1,0 +1,152 @@
+"""Sends requests to gateways or sequencers with the standard library, and verifies the responses.
+
+    verdict, response = fetch_verified(url, policy)  # always a quorum's proof
+
+    exchange = send(url, policy, also=[standby])  # may be only a sequencer's promise
+    if not exchange.verdict.verified:
+        exchange = fetch_final(exchange, policy)
+
+A function raises NotVerified for a response that must not be trusted, and Refused for a refusal.
+If there is no response, it raises OSError or http.client.HTTPException.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import socket
+import urllib.parse
+from collections.abc import Iterator, Sequence
+
+from . import blocking
+from .answer import Exchange, is_refusal, refusal_in
+from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response
+from .request import origin_of, target_of, with_key, with_wait
+from .service import MAX_TIME_S, Service
+from .steps import Download, Send, Steps, perform
+from .verifier import Policy, Request, Response, Verdict, every
+
+Headers = Sequence[tuple[bytes, bytes]]
+
+NO_RESPONSE = (OSError, http.client.HTTPException)
+
+
+def send(
+    url: str, policy: Policy, method: str = "GET", fields: Headers = (), body: bytes = b"",
+    max_age: float | None = None, *, also: Sequence[str] = (), wait: str = "soft",
+    max_time: float | None = None,
+) -> Exchange:
+    """Sends a request as `quorate curl` does. The verdict may be a Promise, unless wait="final".
+
+    `also` are other servers of the service. All attempts use one `Idempotency-Key`, and take at
+    most `max_time` seconds together.
+    """
+    with standard_errors():
+        service = Service(policy, [url, *also], wait=wait, max_age=max_age, max_time=max_time)
+    return run(service.send([url, *also], prepare(url, method, fields, body, "soft")))
+
+
+def fetch_verified(
+    url: str, policy: Policy, method: str = "GET", fields: Headers = (), body: bytes = b"",
+    max_age: float | None = None, *, also: Sequence[str] = (), max_time: float | None = None,
+) -> tuple[Verdict, Response]:
+    """Like `send`, but never accepts a promise. Returns the verdict and the response."""
+    sent = send(
+        url, policy, method, fields, body, max_age, also=also, wait="final", max_time=max_time
+    )
+    assert isinstance(sent.verdict, Verdict)
+    return sent.verdict, sent.response
+
+
+def fetch_final(exchange: Exchange, policy: Policy, max_time: float = MAX_TIME_S) -> Exchange:
+    """Waits for the final receipt of a promise, and checks it against the same exchange.
+
+    If the promise became void and the request got another response, the code is `receipt-other`.
+    """
+    return run(Service(policy, exchange.servers).fetch_final(exchange, max_time))
+
+
+def fetch_forced(exchange: Exchange, policy: Policy, max_time: float = MAX_TIME_S) -> Exchange:
+    """Waits for the proven response to a forced request. Any other exchange is returned as is."""
+    return run(Service(policy, exchange.servers).fetch_forced(exchange, max_time))
+
+
+def prepare(url: str, method: str, fields: Headers, body: bytes, wait: str) -> Request:
+    """Builds a request that no older response can match."""
+    parts, headers = urllib.parse.urlsplit(url), list(fields)
+    for name, value in (b"Accept", b"*/*"), (b"Prefer", b"proof=inline"):
+        if not every(headers, name.lower()):
+            headers.append((name, value))
+    path, query = (parts.path or "/").encode("ascii"), b"?" + parts.query.encode("ascii")
+    return with_wait(with_key(Request(method.encode("ascii"), path, query, headers, body)), wait)
+
+
+def fail_over(
+    servers: list[str], policy: Policy, request: Request, max_time: float, base_only: bool = False
+) -> Exchange:
+    """Tries the servers until a response verifies. With `base_only`, no receipt counts."""
+    service = Service(policy, servers)
+    return run(service.fail_over(servers, request, service.deadline(max_time), base_only))
+
+
+def ask(url: str, request: Request, timeout: float = 30) -> Response:
+    """Sends the request unchanged, and returns the unverified response."""
+    with standard_errors():
+        response = blocking.run(perform(Send(url, request, timeout, timeout, 33 << 20)), transmit)
+    if is_refusal(response) and (refused := refusal_in(response)):
+        raise refused
+    return response
+
+
+def run(steps: Steps[Exchange]) -> Exchange:
+    with standard_errors():
+        return blocking.run(steps, transmit)
+
+
+@contextlib.contextmanager
+def standard_errors() -> Iterator[None]:
+    try:
+        yield
+    except Unsendable as error:
+        raise also_a(ValueError, error) from error.__cause__
+    except NoResponse as error:
+        cause = error.__cause__
+        if isinstance(cause, NO_RESPONSE):
+            # The standard library's errors have attributes that callers read, such as `errno`.
+            vars(cause).update(code=error.code, idempotency_key=error.idempotency_key)
+            raise cause from None
+        raise also_a(socket.timeout if error.code == "timed-out" else OSError, error) from None
+
+
+def transmit(step: Send, download: Download) -> Response:
+    scheme, _, authority = origin_of(step.server).partition("://")
+    kind = http.client.HTTPSConnection if scheme == "https" else http.client.HTTPConnection
+    request, code = step.request, "connect"
+    try:
+        with contextlib.closing(kind(authority, timeout=step.timeout_s_max)) as connection:
+            write_head(connection, request)
+            connection.connect()
+            code = "connection-broken"
+            connection.endheaders(request.body)
+            with connection.getresponse() as received:
+                while chunk := received.read1(1 << 16):
+                    download.add(chunk)
+                if received.length:
+                    raise http.client.IncompleteRead(bytes(download.body), received.length)
+    except NO_RESPONSE as error:
+        is_timeout = isinstance(error, socket.timeout)
+        raise no_response("timed-out" if is_timeout else code, error) from error
+    fields = [(n.encode("latin-1"), v.encode("latin-1")) for n, v in received.getheaders()]
+    return Response(received.status, fields, bytes(download.body))
+
+
+def write_head(connection: http.client.HTTPConnection, request: Request) -> None:
+    try:
+        method, target = request.method.decode("ascii"), target_of(request).decode("ascii")
+        has_host = bool(every(request.fields, b"host"))
+        connection.putrequest(method, target, skip_host=has_host, skip_accept_encoding=True)
+        for name, value in request.fields:
+            connection.putheader(name.decode("ascii"), value)
+        connection.putheader("Content-Length", str(len(request.body)))
+    except (ValueError, http.client.InvalidURL) as error:
+        raise Unsendable(UNWRITABLE, str(error)) from error

@@ -1,0 +1,192 @@
+"""Transports for httpx that return only verified responses.
+
+    client = httpx.Client(transport=QuorateTransport(service), base_url=service.gateways[0])
+
+Every error is both an `httpx.TransportError` and a `QuorateError`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import cast
+
+import anyio
+import httpx
+
+from . import blocking
+from .answer import Exchange
+from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response
+from .request import append, collect, from_library, target_of
+from .service import Service
+from .steps import Download, Outcome, Send, Sleep, Steps
+from .verifier import NotVerified, QuorateError, Request, Response
+
+__all__ = ["AsyncQuorateTransport", "QuorateTransport", "exchange_of"]
+
+# All gateways share the pool, so one that holds its connections open must not be able to fill it.
+LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
+
+
+class QuorateTransport(httpx.BaseTransport):
+    """For `httpx.Client`. `transport` sends each attempt, and has the TLS and proxy settings."""
+
+    def __init__(self, service: Service, transport: httpx.BaseTransport | None = None) -> None:
+        self.service, self.transport = service, transport or httpx.HTTPTransport(limits=LIMITS)
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        with httpx_errors(request):
+            body = collect(cast(httpx.SyncByteStream, request.stream))
+            return self._run(self.service.call(str(request.url), take(request, body)), request)
+
+    def settle(self, response: httpx.Response, max_time: float | None = None) -> httpx.Response:
+        """Waits until a quorum has proven the response to a promised or forced request."""
+        with httpx_errors(response.request):
+            steps = self.service.settle(exchange_of(response), max_time)
+            settled = self._run(steps, response.request)
+        settled.read()
+        return settled
+
+    def close(self) -> None:
+        self.transport.close()
+
+    def _run(self, steps: Steps[Exchange], original: httpx.Request) -> httpx.Response:
+        def transmit(step: Send, download: Download) -> Response:
+            with attempt_errors():
+                received = self.transport.handle_request(attempt_request(step, original))
+                with contextlib.closing(received):
+                    # The stream has the bytes as they were received, without decompression.
+                    for chunk in cast(httpx.SyncByteStream, received.stream):
+                        download.add(chunk)
+            return Response(received.status_code, received.headers.raw, bytes(download.body))
+
+        return proven_response(blocking.run(steps, transmit), original)
+
+
+class AsyncQuorateTransport(httpx.AsyncBaseTransport):
+    """Like QuorateTransport, for `httpx.AsyncClient`."""
+
+    def __init__(self, service: Service, transport: httpx.AsyncBaseTransport | None = None) -> None:
+        self.service, self.transport = service, transport or httpx.AsyncHTTPTransport(limits=LIMITS)
+
+    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        with httpx_errors(request):
+            body = bytearray()
+            async for chunk in cast(httpx.AsyncByteStream, request.stream):
+                append(body, chunk)
+            steps = self.service.call(str(request.url), take(request, bytes(body)))
+            return await self._run(steps, request)
+
+    async def settle(
+        self, response: httpx.Response, max_time: float | None = None
+    ) -> httpx.Response:
+        """Waits until a quorum has proven the response to a promised or forced request."""
+        with httpx_errors(response.request):
+            steps = self.service.settle(exchange_of(response), max_time)
+            settled = await self._run(steps, response.request)
+        await settled.aread()
+        return settled
+
+    async def aclose(self) -> None:
+        await self.transport.aclose()
+
+    async def _run(self, steps: Steps[Exchange], original: httpx.Request) -> httpx.Response:
+        outcome: Outcome = None
+        while True:
+            try:
+                step = steps.send(outcome)
+            except StopIteration as end:
+                return proven_response(end.value, original)
+            if isinstance(step, Sleep):
+                await anyio.sleep(step.seconds)
+                outcome = None
+                continue
+            try:
+                outcome = await self._transmit(step, original)
+            except QuorateError as error:
+                outcome = error
+
+    async def _transmit(self, step: Send, original: httpx.Request) -> Response:
+        download = Download(step)
+        with attempt_errors(), anyio.move_on_after(download.remaining_s()) as scope:
+            received = await self.transport.handle_async_request(attempt_request(step, original))
+            try:
+                async for chunk in cast(httpx.AsyncByteStream, received.stream):
+                    download.add(chunk)
+                    scope.deadline = anyio.current_time() + download.remaining_s()
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await received.aclose()
+            return Response(received.status_code, received.headers.raw, bytes(download.body))
+        raise download.timed_out()
+
+
+def exchange_of(response: httpx.Response) -> Exchange:
+    """Returns the verdict and the signed bytes. It fails if the response bypassed the transport."""
+    exchange = response.extensions.get("quorate")
+    if not isinstance(exchange, Exchange):
+        raise NotVerified("field-missing", "the response did not pass through a Quorate transport")
+    return exchange
+
+
+def take(request: httpx.Request, body: bytes) -> Request:
+    # The stream is used up, and a redirect or an authentication flow may need the body again.
+    request.stream = httpx.ByteStream(body)
+    # Each attempt names its own gateway, unless the caller chose a host.
+    default_host = b"host", request.url.netloc
+    fields = [(n, v) for n, v in request.headers.raw if (n.lower(), v) != default_host]
+    target = request.extensions.get("target", request.url.raw_path)
+    return from_library(request.method.encode(), target, fields, body)
+
+
+def attempt_request(step: Send, original: httpx.Request) -> httpx.Request:
+    request, target = step.request, target_of(step.request)
+    extensions = {name: value for name, value in original.extensions.items() if name != "target"}
+    given = extensions.get("timeout", {})
+    limits = {name: given.get(name) for name in ("connect", "read", "write", "pool")}
+    most = step.timeout_s_max
+    extensions["timeout"] = {n: most if s is None else min(s, most) for n, s in limits.items()}
+    url = httpx.URL(step.server).copy_with(raw_path=target)
+    if url.raw_path != target:
+        extensions["target"] = target
+    return httpx.Request(
+        request.method.decode(), url, headers=request.fields, content=request.body,
+        extensions=extensions,
+    )
+
+
+def proven_response(exchange: Exchange, original: httpx.Request) -> httpx.Response:
+    return httpx.Response(
+        exchange.response.status, headers=exchange.proven_headers(), request=original,
+        stream=httpx.ByteStream(exchange.response.body), extensions={"quorate": exchange},
+    )
+
+
+@contextlib.contextmanager
+def attempt_errors() -> Iterator[None]:
+    try:
+        yield
+    except httpx.LocalProtocolError as error:
+        raise Unsendable(UNWRITABLE, str(error)) from error
+    except httpx.TimeoutException as error:
+        raise no_response("timed-out", error) from error
+    except (httpx.ConnectError, httpx.ProxyError) as error:
+        raise no_response("connect", error) from error
+    except (httpx.TransportError, OSError) as error:
+        # Under asyncio, httpx lets the error of a corrupt TLS record through as an OSError.
+        raise no_response("connection-broken", error) from error
+
+
+@contextlib.contextmanager
+def httpx_errors(request: httpx.Request) -> Iterator[None]:
+    try:
+        yield
+    except QuorateError as error:
+        kind: type[Exception] = httpx.TransportError
+        if isinstance(error, NoResponse) and isinstance(error.__cause__, httpx.TransportError):
+            kind = type(error.__cause__)
+        elif isinstance(error, NoResponse) and error.code == "timed-out":
+            kind = httpx.ReadTimeout
+        elif isinstance(error, Unsendable):
+            kind = httpx.LocalProtocolError
+        raise also_a(kind, error, request=request) from error.__cause__

@@ -1,0 +1,174 @@
+"""Brings a request into the form in which it is sent and verified."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import threading
+import urllib.parse
+from collections.abc import Iterable
+from dataclasses import replace
+
+from .errors import UNWRITABLE, Unsendable
+from .verifier import (
+    TOKEN,
+    Headers,
+    NotVerified,
+    Request,
+    Response,
+    covered,
+    every,
+    joined,
+    request_lines,
+    sha256,
+)
+
+KEY_HEADER = b"idempotency-key"
+BODY_BYTES_MAX = 33 << 20
+REDIRECTS_MAX = 1024
+NEVER_REPEATED = b"authorization", b"content-type", KEY_HEADER
+# Each attempt frames the body itself, and a compressed response cannot be verified.
+REPLACED = b"accept-encoding", b"content-length", b"expect", b"transfer-encoding"
+
+
+def origin_of(url: str) -> str:
+    """Returns `scheme://host:port` in one spelling, so that origins can be compared."""
+    try:
+        parts = urllib.parse.urlsplit(url)
+        host, port = parts.hostname, parts.port
+    except ValueError as error:
+        raise Unsendable("url-authority", f"the URL has an invalid host or port: {error}") from None
+    if parts.scheme not in ("http", "https"):
+        raise Unsendable("url-scheme", f"not an http or https URL: {url}")
+    if not host:
+        raise Unsendable("url-authority", f"the URL has no host: {url}")
+    host = f"[{host}]" if ":" in host else host
+    is_default = port in (None, 443 if parts.scheme == "https" else 80)
+    return f"{parts.scheme}://{host}" + ("" if is_default else f":{port}")
+
+
+def target_of(request: Request) -> bytes:
+    return request.path + (b"" if request.query == b"?" else request.query)
+
+
+def collect(chunks: Iterable[bytes]) -> bytes:
+    """Reads a streamed body into memory, because each attempt sends it and a digest covers it."""
+    body = bytearray()
+    for chunk in chunks:
+        append(body, chunk)
+    return bytes(body)
+
+
+def append(body: bytearray, chunk: bytes) -> None:
+    if len(body) + len(chunk) > BODY_BYTES_MAX:
+        raise Unsendable("body-too-large", f"the body has more than {BODY_BYTES_MAX} bytes")
+    body += chunk
+
+
+def from_library(method: bytes, target: bytes, fields: Headers, body: bytes) -> Request:
+    """Builds a request from a library's parts. It refuses one that no proof could cover.
+
+    Otherwise the service would execute the request, and only then would verification fail.
+    """
+    for name, value in fields:
+        if not TOKEN.fullmatch(name) or re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", value):
+            raise Unsendable(UNWRITABLE, f"the header {name!r} is not valid in HTTP")
+    for name in NEVER_REPEATED:
+        if len(every(fields, name)) > 1:
+            raise Unsendable("field-repeated", f"the header `{name.decode()}` is repeated")
+    # The gateway would join repeated headers, and the proof covers only the joined form.
+    headers = {name: value for name, value in joined(fields).items() if name not in REPLACED}
+    if b"cookie" in headers:
+        headers[b"cookie"] = b"; ".join(every(fields, b"cookie"))
+    headers[b"accept-encoding"] = b"identity"
+    path, _, query = target.partition(b"?")
+    request = Request(method, path, b"?" + query, list(headers.items()), body)
+    try:
+        for name, value in request_lines(request, b"", []):
+            covered(name.split(b'"')[1], value)
+    except NotVerified as error:
+        raise Unsendable(error.code, error.message) from None
+    return request
+
+
+def key_of(request: Request) -> bytes | None:
+    return next(iter(every(request.fields, KEY_HEADER)), None)
+
+
+def with_header(request: Request, name: bytes, value: bytes) -> Request:
+    others = [header for header in request.fields if header[0].lower() != name.lower()]
+    return replace(request, fields=[*others, (name, value)])
+
+
+def with_key(request: Request) -> Request:
+    """Adds an idempotency key of 128 random bits, unless the request has a key."""
+    if key_of(request) is not None:
+        return request
+    return with_header(request, b"Idempotency-Key", b'"%s"' % secrets.token_hex(16).encode())
+
+
+def with_other_key_form(request: Request) -> Request:
+    """Adds or removes the quotes of the request's idempotency key."""
+
+    def other(key: bytes) -> bytes:
+        match = re.fullmatch(rb'("?)([!#-\[\]-~]+)\1', key.strip(b" \t"))
+        return key if not match else match[2] if match[1] else b'"%s"' % match[2]
+
+    headers = [(n, other(v) if n.lower() == KEY_HEADER else v) for n, v in request.fields]
+    return replace(request, fields=headers)
+
+
+def waits_for_final(request: Request) -> bool:
+    prefer = b",".join(every(request.fields, b"prefer"))
+    return bool(re.search(rb'(^|,)\s*(?i:proof|wait)\s*=\s*"?final"?\s*($|[,;])', prefer))
+
+
+def with_wait(request: Request, wait: str) -> Request:
+    """Asks a sequencer to wait for the final receipt, if `wait` is `final`."""
+    check_wait(wait)
+    if wait == "soft":
+        return request
+    # A front end may drop either form.
+    prefer = b", ".join([*every(request.fields, b"prefer"), b"proof=final, wait=final"])
+    return with_header(request, b"Prefer", prefer)
+
+
+def check_wait(wait: str) -> None:
+    if wait not in ("soft", "final"):
+        raise ValueError(f"wait must be soft or final, not {wait}")
+
+
+class Redirects:
+    """Gives a redirected request its own idempotency key, if the caller chose the first one.
+
+    Libraries copy the caller's headers to the next request, and a service refuses a reused key. The
+    new key is derived from the caller's, so that repeating the whole chain executes nothing twice.
+    """
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        # This maps a key to the method and target of its first request, and to the next target.
+        self.chains: dict[bytes, tuple[tuple[bytes, bytes], bytes]] = {}
+
+    def record(self, request: Request, response: Response) -> None:
+        key, location = key_of(request), every(response.fields, b"location")
+        if key is None or not location or response.status not in (301, 302, 303, 307, 308):
+            return
+        try:
+            parts = urllib.parse.urlsplit(urllib.parse.urljoin(target_of(request), location[0]))
+        except ValueError:
+            return
+        target = (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")
+        with self.lock:
+            first, _ = self.chains.pop(key, ((request.method, target_of(request)), b""))
+            self.chains[key] = first, urllib.parse.unquote_to_bytes(target)
+            if len(self.chains) > REDIRECTS_MAX:
+                del self.chains[next(iter(self.chains))]
+
+    def rekeyed(self, request: Request) -> Request:
+        key, line = key_of(request) or b"", (request.method, target_of(request))
+        first, expected = self.chains.get(key, (line, b""))
+        if line == first or urllib.parse.unquote_to_bytes(line[1]) != expected:
+            return request
+        derived = sha256(b"\n".join([b"quorate-redirect/1", key.strip(b'"'), *line]))[:16]
+        return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())

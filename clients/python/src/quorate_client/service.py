@@ -1,0 +1,262 @@
+"""Decides what to send where, and which response to accept. The drivers do the I/O."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+
+from .answer import Exchange, check, is_refusal, linked_index, problem_in, refusal_in
+from .errors import NOT_FINAL, NoResponse, Refused, Unsendable, refusal, relevance
+from .receipt import Promise, members_of, verify_receipt
+from .request import Redirects, check_wait, key_of, origin_of, with_key, with_wait
+from .rounds import PAUSE_S, Rounds
+from .signing import Signer
+from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, perform
+from .verifier import NotVerified, Policy, QuorateError, Request, Response, wrapped
+
+MAX_TIME_S = 30.0
+ATTEMPT_S = 15.0
+DEMOTION_S = 30.0
+HEADERS_MAX = 256
+STILL_FORCED = b'{"state":"forced"}\n'
+SYSTEM_CLOCK = Clock()
+
+
+class Service:
+    """One service behind its gateways or sequencers. Threads and drivers can share it.
+
+    - `policy` is a Policy, or the path of its file.
+    - `gateways` are URLs. Only their scheme, host and port count.
+    - `signer` signs every request.
+    - `wait="final"` refuses a sequencer's promise, and waits for the quorum's proof.
+    - `max_age` refuses a response that is older than this many seconds.
+    - `max_time` limits all attempts together. The default is 30 s, plus 4 s per MiB sent.
+    - `attempt_time` limits one attempt. Each MiB that is sent or received adds 2 s.
+    - `response_bytes_max` limits the body of a response.
+    """
+
+    def __init__(
+        self, policy: Policy | str | os.PathLike[str], gateways: str | Sequence[str], *,
+        signer: Signer | None = None, wait: str = "soft", max_age: float | None = None,
+        max_time: float | None = None, attempt_time: float = ATTEMPT_S,
+        response_bytes_max: int = 33 << 20, clock: Clock = SYSTEM_CLOCK,
+    ) -> None:
+        check_wait(wait)
+        self.policy = policy if isinstance(policy, Policy) else read_policy(policy)
+        self.has_layer2 = bool(members_of(self.policy.text))
+        urls = [gateways] if isinstance(gateways, str) else gateways
+        self.gateways = list(dict.fromkeys(map(origin_of, urls)))
+        if not self.gateways:
+            raise Unsendable("no-gateway", "there is no gateway to send a request to")
+        self.signer, self.wait, self.max_age, self.max_time = signer, wait, max_age, max_time
+        self.attempt_time, self.response_bytes_max = attempt_time, response_bytes_max
+        self.clock, self.redirects = clock, Redirects()
+        self.demoted_until: dict[str, float] = {}
+
+    def policy_for(self, response: Response) -> Policy:
+        """Chooses the policy that a response must satisfy. All verification goes through here."""
+        return self.policy
+
+    def servers_for(self, url: str) -> list[str]:
+        """Orders the gateways: the URL's own comes first, and those that just failed come last."""
+        origin, name = origin_of(url), self.policy.authority.decode()
+        own_names = [origin_of(f"{scheme}://{name}") for scheme in ("http", "https")]
+        if origin not in self.gateways and origin not in own_names:
+            # A redirect to another site must get neither a key nor a signature.
+            raise Unsendable("no-gateway", f"{origin} is not a gateway of {name}")
+        now = self.clock.monotonic()
+        return sorted(
+            self.gateways, key=lambda it: (self.demoted_until.get(it, now) > now, it != origin)
+        )
+
+    def call(self, url: str, request: Request) -> Steps[Exchange]:
+        """Sends a request of a library that may follow redirects."""
+        exchange = yield from self.send(self.servers_for(url), self.redirects.rekeyed(request))
+        self.redirects.record(request, exchange.response)
+        return exchange
+
+    def send(self, servers: list[str], request: Request) -> Steps[Exchange]:
+        """Completes a request, and sends it until a response verifies or retrying is useless."""
+        request = with_wait(request, self.wait if self.has_layer2 else "soft")
+        deadline = self.deadline(None, len(request.body))
+        sent = self.completed(request, self.clock.unix())
+        try:
+            exchange = yield from self.fail_over(servers, sent, deadline)
+            if self.signer and not self.has_layer2 and is_outside_window(exchange.response):
+                # A quorum has confirmed its time, and that it executed nothing.
+                sent = self.completed(request, exchange.verdict.time / 1000)
+                exchange = yield from self.fail_over(servers, sent, deadline)
+            agreed_s = exchange.verdict.time / 1000
+            if self.max_age is not None and self.clock.unix() - agreed_s > self.max_age:
+                too_old = f"the response is too old: it is from {time.ctime(agreed_s)}"
+                raise NotVerified("too-old", too_old)
+        except QuorateError as error:
+            error.idempotency_key = (key_of(sent) or b"").decode("latin-1")
+            raise
+        return exchange
+
+    def completed(self, request: Request, now_s: float) -> Request:
+        request = with_key(request)
+        if self.signer is None:
+            return request
+        return self.signer.signed(request, self.policy.authority, int(now_s))
+
+    def deadline(self, max_time: float | None, body_bytes: int = 0) -> float:
+        max_time = self.max_time if max_time is None else max_time
+        if max_time is None:
+            max_time = MAX_TIME_S + 2 * EXTRA_S_PER_MEBIBYTE * (body_bytes >> 20)
+        return self.clock.monotonic() + max_time
+
+    def fail_over(
+        self, servers: list[str], request: Request, deadline: float, base_only: bool = False
+    ) -> Steps[Exchange]:
+        """Sends the same request to the servers in turn. With `base_only`, no receipt counts."""
+        rounds = Rounds(servers, self.has_layer2 and not base_only)
+        failures: list[tuple[str, QuorateError]] = []
+        queued = None
+        while True:
+            for server in list(rounds.usable):
+                if failures and self.clock.monotonic() >= deadline:
+                    break
+                step = self.step(server, request, deadline, len(rounds.usable))
+                try:
+                    exchange = yield from self.attempt(step, deadline, rounds.has_layer2)
+                except (NotVerified, Refused, NoResponse) as error:
+                    failures.append((server, error))
+                    rounds.failed(server, error)
+                    continue
+                exchange.servers += [other for other in servers if other != server]
+                if rounds.has_layer2 and exchange.forced and len(rounds.usable) > 1:
+                    # A sequencer among the other servers may still give the response itself.
+                    queued = queued or exchange
+                    rounds.forced(server)
+                    continue
+                until = self.clock.monotonic() + DEMOTION_S
+                self.demoted_until.update({failed: until for failed, _ in failures})
+                self.demoted_until.pop(server, None)
+                return exchange
+            pause_s = rounds.end_round()
+            if pause_s is None or self.clock.monotonic() + pause_s >= deadline:
+                if queued is not None:
+                    return queued
+                raise max((error for _, error in reversed(failures)), key=relevance)
+            yield Sleep(pause_s)
+
+    def step(self, server: str, request: Request, deadline: float, servers: int = 1) -> Send:
+        remaining_s = deadline - self.clock.monotonic()
+        limits = timeouts(self.attempt_time, len(request.body), remaining_s, servers)
+        return Send(server, request, *limits, self.response_bytes_max)
+
+    def attempt(self, step: Send, deadline: float, allows_receipt: bool) -> Steps[Exchange]:
+        response = yield from perform(step)
+        if len(response.fields) > HEADERS_MAX:
+            raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
+        if refused := refusal_in(response):
+            raise refused
+        if (index := linked_index(response)) is not None:
+            proof = yield from self.fetch_proof(step.server, index, deadline)
+            response.fields.append((b"quorate-proof", wrapped(proof)))
+        verdict, sent = check(self.policy_for(response), step.request, response, allows_receipt)
+        return Exchange(verdict, sent, response, [step.server])
+
+    def fetch_proof(self, server: str, index: int, deadline: float) -> Steps[bytes]:
+        """Uses a fixed path instead of the link, so that a gateway cannot redirect the client."""
+        step = self.step(server, page(f"proof/{index}"), deadline)
+        try:
+            proof = yield from perform(replace(step, bytes_max=1 << 17))
+        except NoResponse as error:
+            message = f"the response's linked proof cannot be fetched: {error}"
+            raise NotVerified("proof-unavailable", message) from error
+        if proof.status != 200:
+            message = f"fetching the response's linked proof failed with status {proof.status}"
+            raise NotVerified("proof-unavailable", message)
+        return proof.body
+
+    def fetch_final(self, exchange: Exchange, max_time: float | None = None) -> Steps[Exchange]:
+        """Waits for the final receipt of a promise, and checks it against the same exchange."""
+        if not isinstance(exchange.verdict, Promise):
+            return exchange
+        request = page(f"receipt/{exchange.verdict.receipt}")
+        deadline, usable = self.deadline(max_time), list(exchange.servers)
+        rejected: list[QuorateError] = []
+        while True:
+            is_pending = False
+            errors: list[QuorateError] = []
+            for server in list(usable):
+                try:
+                    receipt = yield from perform(self.step(server, request, deadline, len(usable)))
+                    if receipt.status != 202:
+                        return self.settled(exchange, receipt)
+                    is_pending = True
+                except NotVerified as error:
+                    # One Byzantine sequencer must not hide the other's valid receipt.
+                    rejected.append(error)
+                    usable.remove(server)
+                except (Refused, NoResponse) as error:
+                    errors.append(error)
+            if not is_pending:
+                raise max([*errors, *rejected], key=relevance)
+            if self.clock.monotonic() + PAUSE_S >= deadline:
+                late = refusal(504, NOT_FINAL, "the final receipt is not ready")
+                raise rejected[0] if rejected else late
+            yield Sleep(PAUSE_S)
+
+    def settled(self, exchange: Exchange, receipt: Response) -> Exchange:
+        if receipt.status != 200:
+            refused = refusal_in(receipt) if is_refusal(receipt) else None
+            raise refused or refusal(receipt.status, "answer-unexpected", "this is not a receipt")
+        headers = [*exchange.response.fields, (b"quorate-final", wrapped(receipt.body))]
+        response = replace(exchange.response, fields=headers)
+        verdict = verify_receipt(self.policy_for(response), exchange.request, response)
+        return replace(exchange, verdict=verdict, response=response)
+
+    def fetch_forced(self, exchange: Exchange, max_time: float | None = None) -> Steps[Exchange]:
+        """Waits for the proven response to a forced request. Returns any other exchange as is."""
+        path, deadline = exchange.forced, self.deadline(max_time)
+        if path is None:
+            return exchange
+        while True:
+            # Each poll needs a new key, because a retry would get the first poll's response.
+            poll = self.completed(Request(b"GET", path.encode(), b"?", []), self.clock.unix())
+            answer = yield from self.fail_over(exchange.servers, poll, deadline, base_only=True)
+            if (answer.response.status, answer.response.body) != (202, STILL_FORCED):
+                return answer
+            if self.clock.monotonic() + PAUSE_S >= deadline:
+                raise refusal(504, NOT_FINAL, f"the forced request still waits; fetch {path} later")
+            yield Sleep(PAUSE_S)
+
+    def settle(self, exchange: Exchange, max_time: float | None = None) -> Steps[Exchange]:
+        """Waits until a quorum has proven the response to a promised or forced request."""
+        wait = self.fetch_forced if exchange.forced else self.fetch_final
+        return wait(exchange, max_time)
+
+
+def timeouts(
+    attempt_s: float, body_bytes: int, remaining_s: float, servers: int
+) -> tuple[float, float]:
+    """Returns both timeouts of a Send. A server that stalls leaves half of the time to others."""
+    remaining_s = max(PAUSE_S, remaining_s)
+    share_s = max(attempt_s, remaining_s / 2) if servers > 1 else remaining_s
+    timeout_s_max = min(share_s, remaining_s)
+    return min(attempt_s + EXTRA_S_PER_MEBIBYTE * (body_bytes >> 20), timeout_s_max), timeout_s_max
+
+
+def page(name: str) -> Request:
+    path = f"/.well-known/quorate/{name}".encode()
+    return Request(b"GET", path, b"?", [(b"Accept-Encoding", b"identity")])
+
+
+def is_outside_window(response: Response) -> bool:
+    return response.status == 401 and problem_in(response).get("code") == "signature-outside-window"
+
+
+def read_policy(path: str | os.PathLike[str]) -> Policy:
+    try:
+        with open(path, "rb") as file:
+            return Policy.from_saved(file.read((8 << 20) + 1))
+    except OSError as error:
+        raise Unsendable("policy-file", f"{path}: {error.strerror}") from error
+    except NotVerified as error:
+        raise NotVerified(error.code, f"{path}: {error}") from None

@@ -1,0 +1,82 @@
+"""The interface between the decisions and the drivers.
+
+A decision is a generator that yields steps. A driver performs each step. It answers a `Send` with
+the raw response or with the error, and a `Sleep` with None.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import TypeVar, Union
+
+from .errors import NoResponse
+from .verifier import QuorateError, Request, Response
+
+T = TypeVar("T")
+
+EXTRA_S_PER_MEBIBYTE = 2.0
+
+
+@dataclass(frozen=True)
+class Clock:
+    """The sources of time, in seconds."""
+
+    monotonic: Callable[[], float] = time.monotonic
+    unix: Callable[[], float] = time.time
+
+
+@dataclass(frozen=True)
+class Send:
+    """Send exactly this request to the server's scheme, host and port, and read the response."""
+
+    server: str
+    request: Request
+    timeout_s: float
+    timeout_s_max: float  # Each MiB of the response extends `timeout_s`, up to this limit.
+    bytes_max: int
+
+
+@dataclass(frozen=True)
+class Sleep:
+    seconds: float
+
+
+Outcome = Union[Response, QuorateError, None]
+Steps = Generator[Union[Send, Sleep], Outcome, T]
+
+
+def perform(step: Send) -> Steps[Response]:
+    """Yields the step. Returns its response, or raises its error."""
+    outcome = yield step
+    if isinstance(outcome, QuorateError):
+        raise outcome
+    assert outcome is not None
+    return outcome
+
+
+class Download:
+    """Collects a response's body within the step's limits of size and time."""
+
+    def __init__(self, step: Send) -> None:
+        self.step, self.started, self.body = step, time.monotonic(), bytearray()
+
+    @property
+    def timeout_s(self) -> float:
+        extra_s = EXTRA_S_PER_MEBIBYTE * (len(self.body) >> 20)
+        return min(self.step.timeout_s + extra_s, self.step.timeout_s_max)
+
+    def remaining_s(self) -> float:
+        return self.started + self.timeout_s - time.monotonic()
+
+    def timed_out(self) -> NoResponse:
+        return NoResponse("timed-out", f"no response within {self.timeout_s:.3g} s")
+
+    def add(self, chunk: bytes) -> None:
+        if len(self.body) + len(chunk) > self.step.bytes_max:
+            too_large = f"the response has more than {self.step.bytes_max} bytes"
+            raise NoResponse("answer-too-large", too_large)
+        self.body += chunk
+        if self.remaining_s() <= 0:
+            raise self.timed_out()

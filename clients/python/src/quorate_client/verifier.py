@@ -1,0 +1,725 @@
+"""Verifies the response of a Quorate service. It needs `cryptography`, for Ed25519.
+
+    policy = Policy.from_saved(open("policy.txt", "rb").read())
+    request = parse_request(open("request.http", "rb").read())
+    response = parse_response(open("response.http", "rb").read(), request.method)
+    verdict = verify(policy, request, response)
+
+docs/reference/proof.md explains every step. Every failure raises NotVerified, with a `code` that
+`quorate explain` knows. All text is bytes, as on the wire. `fields` are HTTP headers.
+
+This file imports nothing else from its package, so that a copy of it works alone.
+"""
+
+import base64
+import binascii
+import functools
+import hashlib
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Optional, TypeVar, Union
+
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+T = TypeVar("T")
+Headers = list[tuple[bytes, bytes]]
+
+REQUEST_FIELDS = [
+    b"content-type", b"accept", b"accept-language", b"authorization", b"cookie", b"if-match",
+    b"if-none-match", b"idempotency-key",
+]
+RESPONSE_FIELDS = [
+    b"content-type", b"etag", b"location", b"cache-control", b"set-cookie", b"quorate-covers",
+]
+# These request headers never reach the service, so no digest binds them.
+NEVER_PASSES = re.compile(
+    rb"accept-encoding|content-(digest|encoding|length|range)|date|expect|host|signature(-input)?"
+    rb"|cdn-loop|(true-|x-|x-cluster-)?client-ip|forwarded|front-end-https|via|x-(original-)?host"
+    rb"|x-(original|rewrite)-url|x-real-ip|x-(url-)?scheme|baggage|traceparent|tracestate"
+    rb"|connection|http2-settings|keep-alive|proxy|te|trailer|transfer-encoding|upgrade"
+    rb"|(proxy|quorate|x-forwarded|access-control-request)-.*"
+)
+BOUND = b"bound-request-fields"
+CERTIFICATE = b"quorate-certificate/1"
+PRINTABLE = re.compile(rb"[\t -~]*")
+KEY = re.compile(rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"')
+TOKEN = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+LOG, COSIGNER = 1, 4
+NOT_IN_LOG = "the entry is not in the log: this is not the exchange that the replicas agreed on"
+
+
+class QuorateError(Exception):
+    """The base of all errors. `code` is stable, and the message is for people."""
+
+    def __init__(self, code: str, message: str) -> None:
+        Exception.__init__(self, message)
+        self.code, self.message = code, message
+        self.idempotency_key: Optional[str] = None  # The request can be repeated with this key.
+
+    def __str__(self) -> str:
+        return self.message
+
+
+class NotVerified(QuorateError):
+    """The response, or the policy, must not be trusted."""
+
+
+def need(condition: object, code: str, message: str) -> None:
+    """Raises NotVerified unless the condition holds."""
+    if not condition:
+        raise NotVerified(code, message)
+
+
+def present(value: Optional[T], code: str, message: str) -> T:
+    """Returns the value, or raises NotVerified if it is None."""
+    if value is None:
+        raise NotVerified(code, message)
+    return value
+
+
+@dataclass
+class Request:
+    """A request as it was sent. `query` starts with b"?", and is just b"?" if there is none."""
+
+    method: bytes
+    path: bytes
+    query: bytes
+    fields: Headers
+    body: bytes = b""
+
+
+@dataclass
+class Response:
+    """A response as it was received."""
+
+    status: int
+    fields: Headers
+    body: bytes = b""
+
+
+@dataclass
+class Verdict:
+    """A quorum signed the response. `str` gives the line that `quorate verify` prints."""
+
+    signers: int
+    replicas: int
+    names: list[str]  # of the cosigners
+    index: int
+    epoch: int
+    time: int  # in Unix milliseconds
+    state: bytes
+    size: int
+    root: bytes
+    fresh: bool  # The request had an idempotency key, so the response is not to an older request.
+    development: bool  # The policy's keys protect nothing.
+    place: Optional[int] = None  # the position in layer 2, if the proof is a final receipt
+
+    verified = True  # It is False in a sequencer's Promise.
+
+    def __str__(self) -> str:
+        fresh = "" if self.fresh else ", not fresh"
+        development = " (development keys)" if self.development else ""
+        signed = f"{self.signers} of {self.replicas} replicas"
+        return f"verified{fresh}: {signed}, entry {self.index}{development}"
+
+
+def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
+    """Checks that a quorum of the policy answered this request with this response."""
+    lines = exchange_lines(policy, request, response)
+    index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
+    stated = required(response.fields, b"quorate-state")
+    state = sized(stated[8:] if stated.startswith(b"sha-256=") else b"", 32, "quorate-state")
+    salt = sized(required(response.fields, b"quorate-salt"), 16, "quorate-salt")
+    entry = Entry(index, epoch, time, state, salt, exchange(response.status, lines))
+    proof = Proof(required(response.fields, b"quorate-proof"))
+    names, replicas = verify_entry(policy, entry, proof)
+    check_bound_headers(policy, request, response, salt)
+    return Verdict(
+        signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch, time=time,
+        state=stated, size=proof.size, root=proof.root, development=policy.development,
+        fresh=is_fresh(request),
+    )
+
+
+def is_fresh(request: Request) -> bool:
+    key = single(request.fields, b"idempotency-key")
+    return key is not None and bool(KEY.fullmatch(key))
+
+
+# The exchange
+
+
+def exchange_lines(policy: "Policy", request: Request, response: Response) -> Headers:
+    extra_request, extra_response = coverage_of(response)
+    lines = request_lines(request, policy.authority, extra_request)
+    return lines + response_lines(request, response, extra_response)
+
+
+def request_lines(request: Request, authority: bytes, extra: list[bytes]) -> Headers:
+    method, path, query, fields = request.method, request.path, request.query, request.fields
+    need(TOKEN.fullmatch(method), "request-method", "the method is not a token")
+    need(re.fullmatch(rb'/[!-"$->@-~]*', path), "request-path", "the path is not in origin form")
+    valid = re.fullmatch(rb'\?[!-"$-~]*', query)
+    need(valid, "request-query", "the query is not `?` and raw ASCII")
+    single(fields, b"content-range")
+    check_whole(fields, extra=[])
+    body = digest(request.body)
+    given = every(fields, b"content-digest")
+    members = [member.strip(b" \t") for line in given for member in line.split(b",")]
+    stated = {member for member in members if member.startswith(b"sha-256=")}
+    fits = not given or stated == {body}
+    need(fits, "content-digest-wrong", "the request's Content-Digest does not match its body")
+    lines = [
+        (b'"@method";req', method),
+        (b'"@authority";req', authority),
+        (b'"@path";req', path),
+        (b'"@query";req', query),
+    ]
+    for name in REQUEST_FIELDS + extra:
+        value = single(fields, name)
+        if value is not None:
+            lines.append((b'"%s";req' % name, value))
+    return lines + [(b'"content-digest";req', body)]
+
+
+def response_lines(request: Request, response: Response, extra: list[bytes]) -> Headers:
+    check_whole(response.fields, extra)
+    allowed = has_content(request.method, response.status) or not response.body
+    need(allowed, "content-unexpected", "a 204, a 304 or a response to HEAD must not have a body")
+    body = digest(response.body)
+    valid = required(response.fields, b"content-digest") == body
+    need(valid, "content-digest-wrong", "the response's Content-Digest does not match its body")
+    lines = [(b'"@status"', b"%d" % response.status)]
+    for name in RESPONSE_FIELDS + extra:
+        if name == b"set-cookie":
+            # Each header line stays separate, as a byte sequence (RFC 9421, section 2.1.3).
+            cookies = [covered(name, value) for value in every(response.fields, name)]
+            if cookies:
+                lines.append((b'"set-cookie";bs', b", ".join(map(wrapped, cookies))))
+        elif (value := single(response.fields, name)) is not None:
+            lines.append((b'"%s"' % name, value))
+    return lines + [(b'"content-digest"', body)]
+
+
+def check_whole(fields: Headers, extra: list[bytes]) -> None:
+    encoding = single(fields, b"content-encoding")
+    need(encoding is None, "content-coded", "an encoded body cannot be verified")
+    is_partial = every(fields, b"content-range") and b"content-range" not in extra
+    need(not is_partial, "content-partial", "a partial body cannot be verified")
+
+
+def covered(name: bytes, value: bytes) -> bytes:
+    valid = PRINTABLE.fullmatch(value)
+    need(valid, "field-value", f"header `{name.decode()}` is not trimmed ASCII")
+    return value
+
+
+def exchange(status: int, lines: Headers) -> bytes:
+    need(200 <= status <= 599, "response-status", f"status {status} is not a final status")
+    text = b"".join(b"%s: %s\n" % (name, covered(name, value)) for name, value in lines)
+    names = b" ".join(name for name, _ in lines)
+    text += b'"@signature-params": (%s);tag="quorate-exchange/1"' % names
+    size = len(text)
+    need(size <= 65535, "exchange-too-long", f"the exchange has {size} bytes; the limit is 65,535")
+    return text
+
+
+def coverage_of(response: Response) -> tuple[list[bytes], list[bytes]]:
+    covers = single(response.fields, b"quorate-covers")
+    return ([], []) if covers is None else coverage(covers)
+
+
+def coverage(value: bytes) -> tuple[list[bytes], list[bytes]]:
+    """Parses the service's additional covered headers, such as `x-api-key;req, x-total`."""
+    request_names: list[bytes] = []
+    response_names: list[bytes] = []
+    for item in value.split(b", "):
+        if item.endswith(b";req"):
+            need(not response_names, "covers-order", "a request header follows a response header")
+            request_names.append(item[:-4])
+        else:
+            response_names.append(item)
+    for names, always in (request_names, REQUEST_FIELDS), (response_names, RESPONSE_FIELDS):
+        seen = set()
+        for name in names:
+            valid = TOKEN.fullmatch(name) and name == name.lower()
+            need(valid, "covers-name", "not a header name in lower case")
+            reserved = name.startswith(b"quorate-") or name == b"content-digest" or name in always
+            need(not reserved, "covers-reserved", "the header is already covered, or is reserved")
+            need(name not in seen, "covers-twice", "a header is listed twice")
+            seen.add(name)
+    return request_names, response_names
+
+
+def check_bound_headers(
+    policy: "Policy", request: Request, response: Response, salt: bytes
+) -> None:
+    """Checks that the request headers without a line in the exchange reached the service."""
+    if not policy.binds_headers:
+        return
+    extra_request, extra_response = coverage_of(response)
+    # Anybody can add a header that the exchange does not cover, so such a list binds nothing.
+    bound = single(response.fields, BOUND) if BOUND in extra_response else None
+    digests = set((bound or b"").split(b", "))
+    sent = joined(request.fields)
+    options = [name.strip().lower() for name in sent.get(b"connection", b"").split(b",")]
+    # A proxy may add its own preferences to `Prefer`.
+    exempt = {*REQUEST_FIELDS, *extra_request, *options, b"prefer"}
+    for name, value in sorted(sent.items()):
+        passes = re.fullmatch(rb"[a-z][a-z0-9-]*", name) and not NEVER_PASSES.fullmatch(name)
+        if passes and name not in exempt and PRINTABLE.fullmatch(value):
+            expected = name + b"=" + wrapped(sha256(salt + name + b": " + value)[:16])
+            text = f"the request header `{name.decode()}` did not reach the service unchanged"
+            need(expected in digests, "field-unbound", text)
+
+
+# The proof
+
+
+@dataclass
+class Entry:
+    """The values of an exchange's log entry."""
+
+    index: int
+    epoch: int
+    time: int
+    state: bytes
+    salt: bytes
+    exchange: bytes
+
+
+@dataclass
+class Inclusion:
+    """The path from a leaf to the root of a tree with `size` leaves."""
+
+    index: int
+    size: int
+    path: list[bytes]
+
+
+class Proof(Inclusion):
+    """The tlog-proof in `Quorate-Proof`."""
+
+    def __init__(self, value: bytes) -> None:
+        malformed = "field-malformed", "the header `quorate-proof` is malformed"
+        data = present(byte_sequence(value), *malformed)
+        is_utf8(data, *malformed)
+        need(len(data) <= 65536, "proof-too-long", "the proof has more than 64 KiB")
+        front, separator, note = data.partition(b"\n\n")
+        lines = front.split(b"\n")
+        malformed = "proof-malformed", "not a tlog-proof in the supported form"
+        need(separator and lines[0] == b"c2sp.org/tlog-proof@v1" and len(lines) > 1, *malformed)
+        need(lines[1].startswith(b"index ") and len(lines) <= 2 + 63, *malformed)
+        self.index = present(number(lines[1][6:]), *malformed)
+        self.path = [present(unbase64(line, 32), *malformed) for line in lines[2:]]
+        self.read_note(note)
+        need(self.index < self.size, "index-beyond-head", "the proof's index is beyond its head")
+
+    def read_note(self, note: bytes) -> None:
+        """Parses a C2SP checkpoint: the head's three lines, an empty line, and signature lines."""
+        malformed = "checkpoint-malformed", "not a signed log head of three lines"
+        head, separator, rest = note.partition(b"\n\n")
+        lines = head.split(b"\n")
+        need(separator and rest.endswith(b"\n") and len(lines) == 3, *malformed)
+        need(is_key_name(lines[0]), *malformed)
+        self.head, self.origin = head + b"\n", lines[0]
+        self.size = present(number(lines[1]), *malformed)
+        self.root = present(unbase64(lines[2], 32), *malformed)
+        self.signatures: list[tuple[bytes, bytes, bytes]] = []  # of (name, key id, signature)
+        for line in rest[:-1].split(b"\n"):
+            name, _, encoded = line.removeprefix("— ".encode()).partition(b" ")
+            data = present(unbase64(encoded), *malformed)
+            need(line.startswith("— ".encode()) and is_key_name(name) and len(data) > 4, *malformed)
+            self.signatures.append((name, data[:4], data[4:]))
+        need(len(self.signatures) <= 256, *malformed)
+
+
+def verify_entry(policy: "Policy", entry: Entry, proof: Proof) -> tuple[list[str], int]:
+    """Checks that the entry is in the policy's log. The result is that of `signers_of`."""
+    hashed = digest(entry.salt + entry.exchange)
+    text = b"quorate-exchange/1\nindex %d\nepoch %d\n" % (entry.index, entry.epoch)
+    text += b"time %d\nstate sha-256=%s\nexchange %s\n" % (entry.time, wrapped(entry.state), hashed)
+    need(proof.index == entry.index, "index-differs", f"the proof is for entry {proof.index}")
+    need(root_of(sha256(b"\x00" + text), proof) == proof.root, "not-in-log", NOT_IN_LOG)
+    return signers_of(policy, proof)
+
+
+def root_of(leaf: bytes, proof: Inclusion) -> Optional[bytes]:
+    """Computes the root (RFC 9162, section 2.1.3.2), or None if the path does not fit the tree."""
+    if not 0 <= proof.index < proof.size:
+        return None
+    position, last, root = proof.index, proof.size - 1, leaf
+    for sibling in proof.path:
+        if last == 0:
+            return None
+        if position & 1 or position == last:
+            root = sha256(b"\x01" + sibling + root)
+            while position and not position & 1:
+                position, last = position >> 1, last >> 1
+        else:
+            root = sha256(b"\x01" + root + sibling)
+        position, last = position >> 1, last >> 1
+    return root if last == 0 else None
+
+
+def signers_of(policy: "Policy", proof: Proof) -> tuple[list[str], int]:
+    """Checks that the head belongs to the policy's log, and that a log key and a quorum signed it.
+
+    Returns the signers' names and the number of replicas.
+    """
+    need(proof.origin == policy.origin, "origin-differs", "the head belongs to another log")
+    signed, is_log_signed = set(), False
+    for name, key_id, data in [*proof.signatures, *unpack_certificates(policy, proof)]:
+        # Unknown keys are ignored. One invalid signature from a known key invalidates the head.
+        kind, key = policy.keys.get((name, key_id), (None, b""))
+        if kind == LOG:
+            valid = len(data) == 64 and is_signed(key, proof.head, data)
+            is_log_signed = True
+        elif kind == COSIGNER:
+            time = int.from_bytes(data[:8], "big")
+            message = b"cosignature/v1\ntime %d\n" % time + proof.head
+            valid = len(data) == 72 and time < 2**63 and is_signed(key, message, data[8:])
+            signed.add(key)
+        need(kind is None or valid, "signature-wrong", f"the signature of {name!r} is invalid")
+    need(is_log_signed, "log-signature-missing", "no log key of the policy signed the head")
+    witnesses = policy.quorum.witnesses()
+    names = [name.decode() for name, key in witnesses if key in signed]
+    summary = f"{len(names)} of {len(witnesses)} replicas signed"
+    valid = policy.quorum.is_met(signed)
+    need(valid, "quorum-missing", f"{summary}, which is not a quorum of the policy")
+    return names, len(witnesses)
+
+
+def unpack_certificates(policy: "Policy", proof: Proof) -> list[tuple[bytes, bytes, bytes]]:
+    """Expands each certificate of the policy's witnesses into single cosignatures."""
+    witnesses = [(label, key) for label, (kind, key) in policy.keys.items() if kind == COSIGNER]
+    own_id = sha256(b"".join(key for _, key in witnesses))[:4]
+    lines = []
+    for name, key_id, data in proof.signatures:
+        if (name, key_id) != (CERTIFICATE, own_id):
+            continue
+        invalid = "signature-wrong", f"the signature of {name!r} is invalid"
+        need(len(data) > 8 and len(data) >= 9 + data[8], *invalid)
+        time, bitmap, signatures = data[:8], data[9 : 9 + data[8]], data[9 + data[8] :]
+        bits = int.from_bytes(bitmap, "little")
+        need(not bitmap.endswith(b"\x00") and bits.bit_length() <= len(witnesses), *invalid)
+        signers = [label for bit, (label, _) in enumerate(witnesses) if bits >> bit & 1]
+        need(len(signatures) == 64 * len(signers), *invalid)
+        lines += [(*it, time + signatures[64 * at : 64 * at + 64]) for at, it in enumerate(signers)]
+    return lines
+
+
+# The policy
+
+
+@dataclass
+class Witness:
+    name: bytes
+    key: bytes
+    depth = 0
+
+    def is_met(self, signed: set[bytes]) -> bool:
+        return self.key in signed
+
+    def witnesses(self) -> list[tuple[bytes, bytes]]:
+        return [(self.name, self.key)]
+
+
+@dataclass
+class Group:
+    threshold: int
+    members: Sequence[Union[Witness, "Group"]]
+    depth: int
+
+    def is_met(self, signed: set[bytes]) -> bool:
+        return sum(member.is_met(signed) for member in self.members) >= self.threshold
+
+    def witnesses(self) -> list[tuple[bytes, bytes]]:
+        return [witness for member in self.members for witness in member.witnesses()]
+
+
+class Policy:
+    """A strictly parsed C2SP tlog-policy, which defines whose signatures count."""
+
+    def __init__(self, text: bytes) -> None:
+        need(len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
+        is_resaved = text.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or b"\r" in text
+        cause = "the policy has a byte-order mark, UTF-16 or CRLF; read it with Policy.from_saved"
+        need(not is_resaved, "policy-malformed", cause)
+        is_text = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
+        need(is_text, "policy-malformed", "the policy has a control character or no final newline")
+        is_utf8(text, "policy-malformed", "the policy is not UTF-8")
+        self.text, self.origin = text, b""
+        self.keys: dict[tuple[bytes, bytes], tuple[int, bytes]] = {}  # (name, id) to (type, key)
+        self.names: dict[bytes, Union[Witness, Group]] = {}
+        self.taken: set[bytes] = set()
+        self.cosigners: set[bytes] = set()
+        self.count: dict[bytes, int] = {}
+        for line in text[:-1].split(b"\n"):
+            words = [word for word in re.split(rb"[ \t]+", line) if word]
+            if words and not words[0].startswith(b"#"):
+                self.read(words)
+        need(self.origin, "policy-no-log", "the policy names no log")
+        need(b"quorum" in self.count, "policy-quorum", "the policy names no quorum")
+        # Unknown rules may bind headers in another way, so they count as rules 1.
+        self.binds_headers = re.findall(rb"(?m)^# quorate-rules/(.*)$", text) == [b"2"]
+
+    @classmethod
+    def from_saved(cls, file: bytes) -> "Policy":
+        """Parses a policy file that an editor may have saved with a BOM, CRLF or in UTF-16."""
+        need(len(file) <= 8 << 20, "policy-too-long", "the policy has more than 1 MiB")
+        return cls(plain_text(file))
+
+    @property
+    def authority(self) -> bytes:
+        """The origin's NAME, which is the authority in every exchange."""
+        return self.origin.split(b"/")[0]
+
+    @property
+    def development(self) -> bool:
+        return re.sub(rb":[0-9]*\Z", b"", self.authority).endswith(b".localhost")
+
+    def read(self, words: list[bytes]) -> None:
+        shape = words[0], len(words)
+        if shape in ((b"log", 2), (b"log", 3)):
+            name, _ = self.read_key(words[1], LOG)
+            pattern = rb"[!-*,-.0-@\[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid)"
+            valid = re.fullmatch(pattern, name) and self.origin in (b"", name)
+            need(valid, "policy-origin", "a log's name is not an origin, or differs from another's")
+            self.origin = name
+        elif shape in ((b"witness", 3), (b"witness", 4)):
+            name, key = self.read_key(words[2], COSIGNER)
+            need(name not in self.cosigners, "policy-name", "a duplicate cosigner name")
+            self.cosigners.add(name)
+            self.define(words[1], Witness(name, key))
+        elif words[0] == b"group" and len(words) >= 4:
+            self.define(words[1], self.group(words[2], words[3:]))
+        elif shape == (b"quorum", 2):
+            need(words[1] in self.names, "policy-unknown-name", "an unknown name, or `none`")
+            need(b"quorum" not in self.count, "policy-quorum", "a second quorum")
+            self.quorum = self.names[words[1]]
+        else:
+            need(False, "policy-malformed", "not a valid log, witness, group or quorum line")
+        self.count[words[0]] = self.count.get(words[0], 0) + 1
+        need(self.count[words[0]] <= 1024, "policy-too-many", "more than 1024 lines of one kind")
+
+    def define(self, name: bytes, value: Union[Witness, Group]) -> None:
+        valid = name != b"none" and name not in self.names
+        need(valid, "policy-name", "a duplicate or reserved name")
+        self.names[name] = value
+
+    def group(self, stated: bytes, names: list[bytes]) -> Group:
+        threshold = {b"any": 1, b"all": len(names)}.get(stated, number(stated) or 0)
+        valid = 1 <= threshold <= len(names)
+        need(valid, "policy-threshold", "the threshold must be between 1 and the number of members")
+        for name in names:
+            need(name in self.names, "policy-unknown-name", "an unknown name, or `none`")
+            need(name not in self.taken, "policy-member-twice", "the member is already in a group")
+            self.taken.add(name)
+        members = [self.names[name] for name in names]
+        depth = 1 + max(member.depth for member in members)
+        need(depth <= 32, "policy-nesting", "groups nest too deeply")
+        return Group(threshold, members, depth)
+
+    def read_key(self, text: bytes, kind: int) -> tuple[bytes, bytes]:
+        """Parses `NAME+ID+BASE64`. The key must be valid, of this kind, and not a duplicate."""
+        name, stated, encoded = (text.split(b"+", 2) + [b"", b""])[:3]
+        material = unbase64(encoded) or b""
+        valid = is_key_name(name) and material
+        need(valid, "key-malformed", "not a verifier key of the form NAME+ID+BASE64")
+        need(material[0] in (LOG, COSIGNER), "key-type", "the key's type is neither 0x01 nor 0x04")
+        need(len(material) == 33, "key-malformed", "not an Ed25519 key")
+        key_id, key = sha256(name + b"\n" + material)[:4], material[1:]
+        need(stated == key_id.hex().encode(), "key-id", "the verifier key's id is wrong")
+        need(material[0] == kind, "key-type", "a key of the wrong type")
+        need(is_sound(key), "key-weak", "a weak key")
+        is_new = (name, key_id) not in self.keys and all(key != k for _, k in self.keys.values())
+        need(is_new, "key-twice", "a duplicate key")
+        self.keys[name, key_id] = kind, key
+        return name, key
+
+
+# Saved files
+
+
+def parse_request(file: bytes) -> Request:
+    """Parses `request.http`."""
+    start, fields, body = message(file)
+    pattern = rb'([!#$%&\'*+.^_`|~A-Za-z0-9-]+) (/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP/1\.1'
+    invalid = "the request line is not valid HTTP/1.1 in origin form"
+    match = present(re.fullmatch(pattern, start), "file-start-line", invalid)
+    need(len(every(fields, b"host")) == 1, "file-host", "a request needs exactly one Host header")
+    check_length(fields, body)
+    return Request(match[1], match[2], match[3] or b"?", fields, body)
+
+
+def parse_response(file: bytes, method: bytes) -> Response:
+    """Parses `response.http`, which is the response to a request with this method."""
+    start, fields, body = message(file)
+    match = re.match(rb"HTTP/1\.1 ([0-9]{3}) ", start)
+    status = int(present(match, "file-start-line", "the status line is not valid HTTP/1.1")[1])
+    need(not 100 <= status <= 199, "file-interim", "the file holds an interim response")
+    need(200 <= status <= 599, "file-start-line", f"invalid status: {status}")
+    if has_content(method, status):
+        check_length(fields, body)
+    else:
+        valid = not body and len(every(fields, b"content-length")) <= 1
+        need(valid, "file-content-length", "Content-Length does not match the body")
+    return Response(status, fields, body)
+
+
+def message(file: bytes) -> tuple[bytes, Headers, bytes]:
+    head, separator, body = file.partition(b"\r\n\r\n")
+    need(separator, "file-truncated", "no empty line ends the header section")
+    start, *lines = head.split(b"\r\n")
+    is_text = not any(re.search(rb"[\x00-\x08\x0a-\x1f\x7f]", line) for line in [start, *lines])
+    need(is_text, "file-header-line", "a header line is malformed")
+    fields = []
+    for line in lines:
+        name, colon, value = line.partition(b":")
+        valid = colon and TOKEN.fullmatch(name)
+        need(valid, "file-header-line", "a header line is malformed")
+        fields.append((name, value))
+    encodings = every(fields, b"transfer-encoding")
+    need(not encodings, "file-transfer-encoding", "a saved file must not have Transfer-Encoding")
+    return start, fields, body
+
+
+def check_length(fields: Headers, body: bytes) -> None:
+    values = every(fields, b"content-length")
+    length = number(values[0]) if values else 0
+    valid = len(values) <= 1 and length == len(body)
+    need(valid, "file-content-length", "Content-Length does not match the body")
+
+
+def plain_text(file: bytes) -> bytes:
+    """Converts a text file to UTF-8 without a byte-order mark, and ends each line with LF."""
+    try:
+        text = file.decode("utf-16" if file.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        cause = f"the file is not text in UTF-8 or UTF-16 (byte {error.start}); save it as UTF-8"
+        raise NotVerified("file-encoding", cause) from None
+    cause = "the file has zero bytes, like UTF-16 without a byte-order mark; save it as UTF-8"
+    need("\0" not in text, "file-encoding", cause)
+    # A file that was converted twice has two carriage returns before each line feed.
+    text = "\n".join(line.rstrip("\r") for line in text.split("\n")).replace("\r", "\n")
+    return text.rstrip("\n").encode() + b"\n"
+
+
+# Strict Ed25519
+
+P = 2**255 - 19
+L = 2**252 + 27742317777372353535851937790883648493
+D = -121665 * pow(121666, -1, P) % P
+EIGHTH = 0x7A03AC9277FDC74EC6CC392CFA53202A0F67100D760B3CBA4FD84D3D706A17C7
+SMALL_ORDER = {0, 1, P - 1, EIGHTH, P - EIGHTH}  # the y coordinates of the eight points
+
+
+@functools.lru_cache(maxsize=4096)
+def is_sound(encoded: bytes) -> bool:
+    """Returns whether the bytes canonically encode a curve point that is not of small order."""
+    y = int.from_bytes(encoded, "little") & (2**255 - 1)
+    if y >= P or y in SMALL_ORDER:
+        return False
+    # x^2 = (y^2 - 1) / (d y^2 + 1) is solvable exactly if numerator times denominator is a square.
+    return pow((y * y - 1) * (D * y * y + 1), (P - 1) // 2, P) == 1
+
+
+def is_signed(key: bytes, message: bytes, signature: bytes) -> bool:
+    """Verifies a signature. Libraries disagree about weak points and large S, so it checks them."""
+    if not is_sound(signature[:32]) or int.from_bytes(signature[32:], "little") >= L:
+        return False
+    try:
+        Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
+    except InvalidSignature:
+        return False
+    return True
+
+
+# Helpers
+
+
+def sha256(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()
+
+
+def digest(body: bytes) -> bytes:
+    return b"sha-256=" + wrapped(sha256(body))
+
+
+def has_content(method: bytes, status: int) -> bool:
+    return method != b"HEAD" and status not in (204, 304)
+
+
+def every(fields: Headers, name: bytes) -> list[bytes]:
+    """Returns the trimmed values of all headers with this name."""
+    return [value.strip(b" \t") for other, value in fields if other.lower() == name]
+
+
+def single(fields: Headers, name: bytes) -> Optional[bytes]:
+    """Returns the value of a header that may occur at most once."""
+    values = every(fields, name)
+    need(len(values) < 2, "field-repeated", f"the header `{name.decode()}` is repeated")
+    return values[0] if values else None
+
+
+def joined(fields: Headers) -> dict[bytes, bytes]:
+    """Maps each lower-case header name to its trimmed values, which are joined with `, `."""
+    values: dict[bytes, list[bytes]] = {}
+    for name, value in fields:
+        values.setdefault(name.lower(), []).append(value.strip(b" \t"))
+    return {name: b", ".join(filter(None, parts)) for name, parts in values.items()}
+
+
+def required(fields: Headers, name: bytes) -> bytes:
+    missing = f"the header `{name.decode()}` is missing"
+    return present(single(fields, name), "field-missing", missing)
+
+
+def own_number(fields: Headers, name: str) -> int:
+    value = number(required(fields, b"quorate-" + name.encode()))
+    return present(value, "field-malformed", f"the header `quorate-{name}` is malformed")
+
+
+def sized(value: bytes, length: int, name: str) -> bytes:
+    data = byte_sequence(value, length)
+    return present(data, "field-malformed", f"the header `{name}` is malformed")
+
+
+def number(text: bytes) -> Optional[int]:
+    """Parses a decimal number below 2^63 without leading zeros, signs or spaces, or gives None."""
+    value = int(text) if re.fullmatch(rb"0|[1-9][0-9]{0,18}", text) else 2**63
+    return value if value < 2**63 else None
+
+
+def unbase64(text: bytes, length: Optional[int] = None) -> Optional[bytes]:
+    """Decodes padded base64 with zero pad bits. Returns None for other text or another length."""
+    try:
+        data = base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError):
+        return None
+    return data if base64.b64encode(data) == text and length in (None, len(data)) else None
+
+
+def byte_sequence(value: bytes, length: Optional[int] = None) -> Optional[bytes]:
+    """Decodes `:..:`, which is an RFC 8941 byte sequence."""
+    return unbase64(value[1:-1], length) if re.fullmatch(rb":[^:]*:", value) else None
+
+
+def wrapped(data: bytes) -> bytes:
+    """Encodes an RFC 8941 byte sequence."""
+    return b":" + base64.b64encode(data) + b":"
+
+
+def is_key_name(name: bytes) -> bool:
+    """Checks a C2SP key name: not empty, and without Unicode spaces, `+` or control characters."""
+    return bool(re.fullmatch(r"[^\s+\x00-\x1f]+", name.decode()))
+
+
+def is_utf8(data: bytes, code: str, message: str) -> None:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        raise NotVerified(code, message) from None

@@ -1,0 +1,78 @@
+"""A quorum with known keys, so that tests can prove any exchange without a cluster."""
+
+import base64
+import json
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+from quorate_client import Policy, Response
+from quorate_client.verifier import digest, exchange, exchange_lines, joined, sha256, wrapped
+
+ORIGIN = b"shop.example/quorate/0123456789abcdef/bft"
+SALT, TIME_MS = bytes(range(16)), 1_700_000_000_000
+
+
+def new_key(number):
+    return Ed25519PrivateKey.from_private_bytes(sha256(b"%d" % number))
+
+
+def public(key):
+    return key.public_key().public_bytes_raw()
+
+
+def vkey(name, kind, key):
+    material = bytes([kind]) + key
+    key_id = sha256(name + b"\n" + material)[:4]
+    return key_id, b"%s+%s+%s" % (name, key_id.hex().encode(), base64.b64encode(material))
+
+
+LOG, WITNESSES = new_key(100), [new_key(number) for number in range(4)]
+TEXT = b"# quorate-rules/2\nlog %s\n" % vkey(ORIGIN, 1, public(LOG))[1]
+for position, witness in enumerate(WITNESSES):
+    TEXT += b"witness r%d %s\n" % (position, vkey(b"r%d" % position, 4, public(witness))[1])
+TEXT += b"group replicas 3 r0 r1 r2 r3\nquorum replicas\n"
+POLICY = Policy(TEXT)
+
+
+def line(name, data):
+    return "— ".encode() + name + b" " + base64.b64encode(data) + b"\n"
+
+
+def cosignature_lines(signatures):
+    names = [b"r%d" % position for position in range(3)]
+    ids = [vkey(name, 4, public(key))[0] for name, key in zip(names, WITNESSES)]
+    return b"".join(line(n, i + bytes(8) + s) for n, i, s in zip(names, ids, signatures))
+
+
+def binding(request):
+    """Binds the headers that these tests expect to reach the service."""
+    sent = joined(request.fields).items()
+    return b", ".join(
+        name + b"=" + wrapped(sha256(SALT + name + b": " + value)[:16])
+        for name, value in sent if name.startswith(b"x-") or name == b"user-agent"
+    )
+
+
+def prove(request, status=200, fields=(), body=b"tea", cosign=cosignature_lines, bind=True):
+    """Returns a response that is the only entry of a log."""
+    headers = [*fields, (b"content-digest", digest(body))]
+    if bind and binding(request):
+        headers += [(b"bound-request-fields", binding(request))]
+        headers += [(b"quorate-covers", b"bound-request-fields")]
+    response, state = Response(status, headers, body), digest(b"state")
+    hashed = digest(SALT + exchange(status, exchange_lines(POLICY, request, response)))
+    entry = b"quorate-exchange/1\nindex 0\nepoch 0\ntime %d\nstate %s\nexchange %s\n"
+    root = sha256(b"\x00" + entry % (TIME_MS, state, hashed))
+    head = b"%s\n1\n%s\n" % (ORIGIN, base64.b64encode(root))
+    proof = b"c2sp.org/tlog-proof@v1\nindex 0\n\n" + head + b"\n"
+    proof += line(ORIGIN, vkey(ORIGIN, 1, public(LOG))[0] + LOG.sign(head))
+    proof += cosign([key.sign(b"cosignature/v1\ntime 0\n" + head) for key in WITNESSES])
+    headers += [(b"quorate-index", b"0"), (b"quorate-epoch", b"0"), (b"quorate-state", state)]
+    headers += [(b"quorate-time", b"%d" % TIME_MS), (b"quorate-salt", wrapped(SALT))]
+    headers += [(b"quorate-proof", wrapped(proof))]
+    return response
+
+
+def refuse(status, code, retry_after_s=0, detail="no"):
+    body = json.dumps({"code": code, "detail": detail, "proven": False}).encode()
+    return Response(status, [(b"retry-after", b"%d" % retry_after_s)], body)
