@@ -75,7 +75,7 @@ stage_documentation() {
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py"
-TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node examples/clients/javascript"
+TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript"
 
 # Lints every script, including tests, and checks the types of the sources above.
 stage_scripts() {
@@ -273,8 +273,11 @@ stage_clients() {
         tee "$LOGS/clients.log"
     count=$(count_after passed < "$LOGS/clients.log")
     if node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null; then
+        QUORATE_PORT=5100 .ci/javascript-client "$BUILT/debug/quorate" "$LOGS/javascript-client" |
+            tee "$LOGS/clients.log"
+        count=$((count + $(count_after passed < "$LOGS/clients.log")))
         QUORATE=$TARGET/debug/quorate node --test --test-reporter=tap \
-            crates/gateway/ui/*.test.mjs "$dir"/javascript/*.test.mjs | tee "$LOGS/clients.log"
+            crates/gateway/ui/*.test.mjs | tee "$LOGS/clients.log"
         count=$((count + $(sed -n 's/^# pass \([0-9]*\)$/\1/p' "$LOGS/clients.log")))
         readmes+=("$dir/javascript/README.md")
         if node "$dir/browser/check.mjs" --has-browser; then

@@ -1,9 +1,18 @@
 // node --test crates/gateway/ui/checker.test.mjs
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { checkExchange, moment, parsePasted, pastedPolicy } from "./checker.mjs";
-import { example } from "./sealed.mjs";
+
+/** Returns the policy, the request and the response of a folder of test vectors. */
+function example(folder = "example") {
+  const base = new URL(`../../proof/testdata/${folder}/`, import.meta.url);
+  const read = (name) => new Uint8Array(readFileSync(new URL(name, base)));
+  return {
+    policy: read("policy.txt"), request: read("request.http"), response: read("response.http"),
+  };
+}
 
 const text = (bytes) => Buffer.from(bytes).toString("utf8");
 
@@ -56,4 +65,20 @@ test("a pasted exchange verifies, but not with a changed byte", async () => {
 test("a time beyond the range of Date is shown as a number", () => {
   assert.equal(moment(0), "1970-01-01 00:00:00.000Z");
   assert.equal(moment(2n ** 62n), "4611686018427387904 ms");
+});
+
+test("the form shows a final receipt as a proof, and a soft one only as a promise", async () => {
+  const whole = example("layer2");
+  const replaced = (file, from, to) => new TextEncoder().encode(text(file).replace(from, to));
+  const soft = replaced(whole.response, /quorate-final: [^\r]*\r\n/, "");
+  const check = async (changes) => {
+    const shown = await checkExchange({ ...whole, ...changes });
+    return [shown.good, shown.soft ?? false, shown.text.split(":")[0]];
+  };
+  assert.deepEqual(await check(), [true, false, "verified"]);
+  assert.deepEqual(await check({ response: soft }), [false, true, "soft"]);
+  const request = replaced(whole.request, "/kv/", "/kv/x");
+  for (const response of [whole.response, soft]) {
+    assert.deepEqual(await check({ request, response }), [false, false, "not verified"]);
+  }
 });

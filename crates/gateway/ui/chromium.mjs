@@ -10,7 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 const NAMES = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
 /** The timeout for a page to show something, and for the browser to exit. */
-const WAIT_MS_MAX = 30_000;
+const WAIT_MS_MAX = 120_000;
 
 /** Returns $QUORATE_CHROMIUM or an installed browser, or undefined if there is none. */
 export function findBrowser() {

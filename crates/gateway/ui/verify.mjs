@@ -14,9 +14,14 @@
 // `NotVerified`, with a `code` that `quorate explain` knows. Do not get this file from the gateway
 // that you check, because a Byzantine gateway can serve a verifier that accepts anything.
 
+/** @import { Checkpoint, Fields, Inputs, PolicyInput, Proof, ReceivedResponse, SentRequest,
+ *   Verdict } from "../types/index.mjs" */
+/** @import { Coverage, Done, Entry, Head, Inclusion, Key, Part, Seen, Wrong }
+ *   from "../types/internal.mjs" */
+
 /** The response must not be trusted. `code` is stable, and `message` is a sentence for people. */
 export class NotVerified extends Error {
-  constructor(code, message) {
+  constructor(/** @type {string} */ code, /** @type {string} */ message) {
     super(message);
     this.name = "NotVerified";
     this.code = code;
@@ -30,6 +35,14 @@ const REQUEST_HEADERS = [
 const RESPONSE_HEADERS = [
   "content-type", "etag", "location", "cache-control", "set-cookie", "quorate-covers",
 ];
+/** The request headers that never reach the service, and `Prefer`, which a proxy may extend. */
+const NEVER_BOUND = new RegExp(`^(${[
+  "accept-encoding|content-(digest|encoding|length|range)|date|expect|host|signature(-input)?",
+  "cdn-loop|(true-|x-|x-cluster-)?client-ip|forwarded|front-end-https|via|baggage|prefer",
+  "x-(host|original-(host|url)|real-ip|rewrite-url|scheme|url-scheme)|trace(parent|state)",
+  "connection|http2-settings|keep-alive|proxy|te|trailer|transfer-encoding|upgrade",
+  "(proxy|quorate|x-forwarded|access-control-request)-.*",
+].join("|")})$`);
 const TOKEN = /^[A-Za-z0-9!#$%&'*+.^_`|~-]+$/;
 const COVERED_VALUE = /^(?![\t ])[\t -~]*(?<![\t ])$/;
 const MAX = {
@@ -38,62 +51,65 @@ const MAX = {
 };
 
 /**
- * Checks that a quorum of the policy answered this request with this response.
- *
- * Returns { verified: true, fresh, development, signers, replicas, names, index, epoch, time,
- * state, size, root }. `fresh` means that the request had an idempotency key, so the response
- * cannot belong to an older request. `development` means that the policy's keys protect nothing.
- * `time` is in Unix milliseconds. Numbers above 2^53 - 1 are BigInts.
+ * Checks that a quorum of the policy answered this request with this response. In the verdict,
+ * `fresh` means that the request had an idempotency key, so the response cannot belong to an older
+ * request. `development` means that the policy's keys protect nothing. `time` is in Unix
+ * milliseconds. Numbers above 2^53 - 1 are BigInts.
+ * @type {(inputs: Inputs) => Promise<Proof>}
  */
 export async function verify({ policy, request, response }) {
   const trusted = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
-  const covers = single(received.fields, "quorate-covers");
-  const coverage = covers === undefined ? { request: [], response: [] } : parseCoverage(covers);
-  const lines = [
-    ...(await requestLines(sent, trusted.authority, coverage)),
-    ...(await responseLines(sent, received, coverage)),
-  ];
-  const facts = entryFacts(received.fields);
-  checkLines(received.status, lines);
-  const entry = await entryText(facts, lines);
-  const proof = parseProof(received.fields);
-  if (proof.index !== facts.index) {
-    fail("index-differs", `the proof is for entry ${proof.index}, not for entry ${facts.index}`);
-  }
-  const root = await rootOfPath(await sha256([0], ascii(entry)), proof);
-  if (root === undefined || base64(root) !== proof.root) {
-    fail("not-in-log", "the entry is not in the log: this is not the agreed response");
-  }
-  const { signers, replicas, names } = await checkHead(trusted, proof);
-  const key = single(sent.fields, "idempotency-key");
+  const lines = await exchangeLines(trusted, sent, received);
+  const { index, epoch, time, state, salt } = entryFacts(received.fields);
+  const digest = await exchangeDigest(received.status, lines, salt);
+  const bytes = byteSequence(required(received.fields, "quorate-proof"));
+  const proof = (bytes && utf8(bytes)) ?? failMalformed("quorate-proof");
+  const head = await checkEntry(trusted, { index, epoch, time, state, digest }, proof);
+  await checkBoundHeaders(trusted, sent, received, salt);
   return {
-    verified: true,
-    fresh: key !== undefined && /^([!#-[\]-~]+|"([ !#-[\]-~]|\\["\\])*")$/.test(key),
-    development: trusted.development,
-    signers, replicas, names,
-    index: plain(facts.index), epoch: plain(facts.epoch), time: plain(facts.time),
-    state: facts.state, size: plain(proof.size), root: proof.root,
+    verified: true, fresh: isFresh(sent), development: trusted.development, ...head,
+    index: plain(index), epoch: plain(epoch), time: plain(time), state,
   };
 }
 
-/** Checks a signed log head. Returns { signers, replicas, names, size, root }, or throws. */
+/** Checks a signed log head.
+ * @type {(inputs: { policy: PolicyInput, checkpoint: string }) => Promise<Checkpoint>} */
 export async function verifyCheckpoint({ policy, checkpoint }) {
-  const trusted = await toPolicy(policy);
-  const head = parseNote(checkpoint);
-  return { ...(await checkHead(trusted, head)), size: plain(head.size), root: head.root };
+  return await checkHead(await toPolicy(policy), parseNote(checkpoint));
 }
 
 /** Formats a verdict as the line that `quorate verify` prints. */
-export function sentence({ verified, fresh, signers, replicas, index, development }) {
-  if (verified === false) throw new TypeError("a soft receipt is not a quorum's proof");
+export function sentence(/** @type {Verdict} */ verdict) {
+  if (verdict.verified === false) throw new TypeError("a soft receipt is not a quorum's proof");
+  const { fresh, signers, replicas, index, development } = verdict;
   const words = `verified${fresh ? "" : ", not fresh"}: ${signers} of ${replicas} replicas`;
   return `${words}, entry ${index}${development ? " (development keys)" : ""}`;
 }
 
 // ---- The exchange ----------------------------------------------------------------------------
 
+/** @type {(policy: Policy, sent: SentRequest, received: ReceivedResponse) => Promise<Fields>} */
+async function exchangeLines({ authority }, sent, received) {
+  const coverage = coverageOf(received);
+  const lines = await requestLines(sent, authority, coverage);
+  return [...lines, ...(await responseLines(sent, received, coverage))];
+}
+
+/** @type {(status: number, lines: Fields, salt: Uint8Array) => Promise<string>} */
+async function exchangeDigest(status, lines, salt) {
+  checkLines(status, lines);
+  const text = lines.map(([name, value]) => `${name}: ${value}\n`).join("");
+  const names = lines.map(([name]) => name).join(" ");
+  const exchange = ascii(`${text}"@signature-params": (${names});tag="quorate-exchange/1"`);
+  if (exchange.length > MAX.exchange) {
+    fail("exchange-too-long", `the exchange has ${exchange.length} bytes; 65,535 are allowed`);
+  }
+  return base64(await sha256(salt, exchange));
+}
+
+/** @type {(request: SentRequest, authority: string, coverage: Coverage) => Promise<Fields>} */
 async function requestLines(request, authority, coverage) {
   const { method, path, query, fields, body } = request;
   TOKEN.test(method) || fail("request-method", "the method is not a token");
@@ -108,12 +124,9 @@ async function requestLines(request, authority, coverage) {
   if (members.length > 0 && (stated.length === 0 || stated.some((one) => one !== digest))) {
     fail("content-digest-wrong", "the request's Content-Digest does not match its body");
   }
-  const lines = [
-    ['"@method";req', method],
-    ['"@authority";req', authority],
-    ['"@path";req', path],
-    ['"@query";req', query],
-  ];
+  const target = Object.entries({ method, authority, path, query });
+  /** @type {Fields} */
+  const lines = target.map(([name, value]) => [`"@${name}";req`, value]);
   for (const name of [...REQUEST_HEADERS, ...coverage.request]) {
     const value = single(fields, name);
     if (value !== undefined) lines.push([`"${name}";req`, value]);
@@ -122,6 +135,7 @@ async function requestLines(request, authority, coverage) {
   return lines;
 }
 
+/** @type {(sent: SentRequest, got: ReceivedResponse, coverage: Coverage) => Promise<Fields>} */
 async function responseLines(request, response, coverage) {
   const { status, fields, body } = response;
   single(fields, "content-encoding") === undefined || failEncoded();
@@ -135,12 +149,13 @@ async function responseLines(request, response, coverage) {
   if (required(fields, "content-digest") !== digest) {
     fail("content-digest-wrong", "the response's Content-Digest does not match its body");
   }
+  /** @type {Fields} */
   const lines = [['"@status"', String(status)]];
   for (const name of names) {
     if (name === "set-cookie") {
       // Each header line stays separate, as a byte sequence (RFC 9421, section 2.1.3).
-      const encode = (value) => `:${base64(ascii(checkCovered(name, value)))}:`;
-      const cookies = valuesOf(fields, name).map(encode);
+      const values = valuesOf(fields, name).map((value) => checkCovered(name, value));
+      const cookies = values.map((value) => `:${base64(ascii(value))}:`);
       if (cookies.length > 0) lines.push(['"set-cookie";bs', cookies.join(", ")]);
     } else {
       const value = single(fields, name);
@@ -151,6 +166,7 @@ async function responseLines(request, response, coverage) {
   return lines;
 }
 
+/** @type {(status: number, lines: Fields) => void} */
 function checkLines(status, lines) {
   if (!Number.isInteger(status) || status < 200 || status > 599) {
     fail("response-status", `status ${status} is not a final status`);
@@ -158,14 +174,15 @@ function checkLines(status, lines) {
   for (const [name, value] of lines) checkCovered(name, value);
 }
 
+/** @type {(name: string, value: string) => string} */
 function checkCovered(name, value) {
   return COVERED_VALUE.test(value) ? value : fail("field-value", `${name} is not trimmed ASCII`);
 }
 
 /** Parses the service's additional covered headers, such as `x-api-key;req, x-total`. */
-function parseCoverage(value) {
-  const coverage = { request: [], response: [] };
-  for (const item of value.split(", ")) {
+function parseCoverage(/** @type {string | undefined} */ value) {
+  const coverage = /** @type {Coverage} */ ({ request: [], response: [] });
+  for (const item of value?.split(", ") ?? []) {
     const isRequest = item.endsWith(";req");
     if (isRequest && coverage.response.length > 0) {
       fail("covers-order", `\`${item}\` follows a response header`);
@@ -190,86 +207,105 @@ function parseCoverage(value) {
   return coverage;
 }
 
-// ---- The entry -------------------------------------------------------------------------------
+/** @type {(response: ReceivedResponse) => Coverage} */
+const coverageOf = ({ fields }) => parseCoverage(single(fields, "quorate-covers"));
+
+/** @type {(request: SentRequest) => boolean} */
+const isFresh = ({ fields }) =>
+  /^([!#-[\]-~]+|"([ !#-[\]-~]|\\["\\])*")$/.test(single(fields, "idempotency-key") ?? "");
+
+/** Returns the request's headers that rules 2 bind by their digest, and not by their value.
+ * @type {(sent: SentRequest, received: ReceivedResponse) => Fields} */
+function boundHeaders({ fields }, received) {
+  const perHop = valuesOf(fields, "connection").flatMap((value) => lowerAscii(value).split(","));
+  const skipped = [...REQUEST_HEADERS, ...coverageOf(received).request, ...perHop.map(trimmed)];
+  return [...new Set(fields.map(([name]) => lowerAscii(name)).sort())].flatMap((name) => {
+    const value = valuesOf(fields, name).filter((part) => part !== "").join(", ");
+    const passes = /^[a-z][a-z0-9-]*$/.test(name) && COVERED_VALUE.test(value);
+    return passes && !NEVER_BOUND.test(name) && !skipped.includes(name) ? [[name, value]] : [];
+  });
+}
+
+/** @type {(policy: Policy, sent: SentRequest, got: ReceivedResponse, salt: Uint8Array) => Done} */
+async function checkBoundHeaders({ text }, sent, received, salt) {
+  // Unknown rules may bind headers in another way, so they count as rules 1.
+  const rules = text.split("\n").filter((line) => line.startsWith("# quorate-rules/"));
+  if (rules.length !== 1 || rules[0] !== "# quorate-rules/2") return;
+  // A gateway can write anything into a header that the proof does not cover.
+  const isCovered = coverageOf(received).response.includes("bound-request-fields");
+  const bound = isCovered ? single(received.fields, "bound-request-fields")?.split(", ") : [];
+  for (const [name, value] of boundHeaders(sent, received)) {
+    const digest = (await sha256(salt, ascii(`${name}: ${value}`))).subarray(0, 16);
+    bound?.includes(`${name}=:${base64(digest)}:`) ||
+      fail("field-unbound", `the request header \`${name}\` did not reach the service unchanged`);
+  }
+}
+
+// ---- The entry and its proof -----------------------------------------------------------------
 
 /** Parses Quorate's own headers. Each must occur once, in canonical form. */
-function entryFacts(fields) {
-  const readHeader = (name, read) => {
-    const value = read(required(fields, name));
-    return value ?? fail("field-malformed", `the header \`${name}\` is malformed`);
-  };
-  return {
-    index: readHeader("quorate-index", number),
-    epoch: readHeader("quorate-epoch", number),
-    time: readHeader("quorate-time", number),
-    state: readHeader("quorate-state", (value) => {
-      const bytes = value.startsWith("sha-256=") ? byteSequence(value.slice(8)) : undefined;
-      return bytes?.length === 32 ? value : undefined;
-    }),
-    salt: readHeader("quorate-salt", (value) => {
-      const bytes = byteSequence(value);
-      return bytes?.length === 16 ? bytes : undefined;
-    }),
-  };
+function entryFacts(/** @type {Fields} */ fields) {
+  const [index, epoch, time] = ["quorate-index", "quorate-epoch", "quorate-time"].map((name) =>
+    number(required(fields, name)) ?? failMalformed(name));
+  const state = required(fields, "quorate-state");
+  const isDigest = state.startsWith("sha-256=") && byteSequence(state.slice(8))?.length === 32;
+  isDigest || failMalformed("quorate-state");
+  const salt = byteSequence(required(fields, "quorate-salt"));
+  return salt?.length === 16 ? { index, epoch, time, state, salt } : failMalformed("quorate-salt");
 }
 
-async function entryText({ index, epoch, time, state, salt }, lines) {
-  const text = lines.map(([name, value]) => `${name}: ${value}\n`).join("");
-  const names = lines.map(([name]) => name).join(" ");
-  const exchange = ascii(`${text}"@signature-params": (${names});tag="quorate-exchange/1"`);
-  if (exchange.length > MAX.exchange) {
-    fail("exchange-too-long", `the exchange has ${exchange.length} bytes; 65,535 are allowed`);
+/** Checks that a tlog-proof shows an entry to be in the policy's log, under a quorum's head.
+ * @type {(policy: Policy, entry: Entry, text: string) => Promise<Checkpoint>} */
+async function checkEntry(policy, { index, epoch, time, state, digest }, text) {
+  const proof = parseProof(text);
+  if (proof.index !== index) {
+    fail("index-differs", `the proof is for entry ${proof.index}, not for entry ${index}`);
   }
-  const digest = base64(await sha256(salt, exchange));
-  return `quorate-exchange/1\nindex ${index}\nepoch ${epoch}\ntime ${time}\nstate ${state}\n` +
-    `exchange sha-256=:${digest}:\n`;
+  const entry = `quorate-exchange/1\nindex ${index}\nepoch ${epoch}\ntime ${time}\n` +
+    `state ${state}\nexchange sha-256=:${digest}:\n`;
+  const root = await rootOfPath(await sha256([0], ascii(entry)), proof);
+  if (root === undefined || base64(root) !== proof.root) {
+    fail("not-in-log", "the entry is not in the log: this is not the agreed response");
+  }
+  return await checkHead(policy, proof);
 }
 
-// ---- The proof -------------------------------------------------------------------------------
-
-/** Parses `Quorate-Proof` into { index, path, origin, size, root, head, signatures }. */
-function parseProof(fields) {
-  const bytes = byteSequence(required(fields, "quorate-proof"));
-  const text = bytes && utf8(bytes);
-  text !== undefined || fail("field-malformed", "the header `quorate-proof` is malformed");
-  bytes.length <= MAX.proof || fail("proof-too-long", "the proof has more than 64 KiB");
-  const expectForm = (isValid) =>
-    isValid || fail("proof-malformed", "the proof is not a tlog-proof in Quorate's format");
-  const [front, note] = splitOnce(text, "\n\n");
-  expectForm(note !== undefined);
+function parseProof(/** @type {string} */ text) {
+  utf8Bytes(text).length <= MAX.proof || fail("proof-too-long", "the proof has more than 64 KiB");
+  const malformed = () =>
+    fail("proof-malformed", "the proof is not a tlog-proof in Quorate's format");
+  const [front, note = malformed()] = splitOnce(text, "\n\n");
   const [first, second, ...hashes] = front.split("\n");
-  expectForm(first === "c2sp.org/tlog-proof@v1" && second?.startsWith("index "));
-  const index = number(second.slice(6));
-  const path = hashes.map((line) => unbase64(line));
-  expectForm(index !== undefined && path.length <= MAX.path);
-  expectForm(path.every((hash) => hash?.length === 32));
+  if (first !== "c2sp.org/tlog-proof@v1" || !second?.startsWith("index ")) malformed();
+  const index = number(second.slice(6)) ?? malformed();
+  const path = hashes.map((line) => unbase64(line) ?? malformed());
+  if (path.length > MAX.path || path.some((hash) => hash.length !== 32)) malformed();
   const head = parseNote(note);
   index < head.size || fail("index-beyond-head", "the proof's index is beyond its head");
   return { index, path, ...head };
 }
 
 /** Parses a C2SP checkpoint: the head's three lines, an empty line, and signature lines. */
-function parseNote(text) {
-  const expectForm = (isValid) => isValid || fail("checkpoint-malformed",
+function parseNote(/** @type {string} */ text) {
+  const malformed = () => fail("checkpoint-malformed",
     "a signed head must have three lines, an empty line, and signature lines");
-  const [head, rest] = splitOnce(text, "\n\n");
-  expectForm(rest?.endsWith("\n"));
-  const [origin, stated, root, ...more] = head.split("\n");
-  const size = number(stated ?? "");
-  expectForm(isKeyName(origin) && size !== undefined && more.length === 0);
-  expectForm(unbase64(root ?? "")?.length === 32);
+  const [head, rest = ""] = splitOnce(text, "\n\n");
+  const [origin, stated = "", root = "", ...more] = head.split("\n");
+  const size = number(stated) ?? malformed();
+  if (!isKeyName(origin) || more.length > 0 || unbase64(root)?.length !== 32) malformed();
   const lines = rest.slice(0, -1).split("\n");
-  expectForm(lines.length <= MAX.signatures);
+  if (!rest.endsWith("\n") || lines.length > MAX.signatures) malformed();
   const signatures = lines.map((line) => {
-    const [name, encoded] = splitOnce(line.startsWith("\u2014 ") ? line.slice(2) : "", " ");
-    const bytes = unbase64(encoded ?? "");
-    expectForm(isKeyName(name) && bytes?.length > 4);
+    const [name, encoded = ""] = splitOnce(line.startsWith("\u2014 ") ? line.slice(2) : "", " ");
+    const bytes = unbase64(encoded) ?? malformed();
+    if (!isKeyName(name) || bytes.length <= 4) malformed();
     return { name, id: hex(bytes.subarray(0, 4)), bytes: bytes.subarray(4) };
   });
   return { origin, size, root, head: `${head}\n`, signatures };
 }
 
-/** Computes the root (RFC 9162, section 2.1.3.2), or undefined if the path's length is wrong. */
+/** Computes the root (RFC 9162, section 2.1.3.2), or undefined if the path's length is wrong.
+ * @type {(leaf: Uint8Array, inclusion: Inclusion) => Promise<Uint8Array | undefined>} */
 async function rootOfPath(leaf, { index, size, path }) {
   let [position, last, root] = [index, size - 1n, leaf];
   for (const sibling of path) {
@@ -285,12 +321,15 @@ async function rootOfPath(leaf, { index, size, path }) {
   return last === 0n ? root : undefined;
 }
 
-/** Checks that the head belongs to the policy's log, and that a log key and a quorum signed it. */
-async function checkHead(policy, { origin, head, signatures }) {
+/** Checks that the head belongs to the policy's log, and that a log key and a quorum signed it.
+ * @type {(policy: Policy, head: Head) => Promise<Checkpoint>} */
+async function checkHead(policy, { origin, size, root, head, signatures }) {
   origin === policy.origin || fail("origin-differs", "the head belongs to another log");
   const signed = new Set();
   let isLogSigned = false;
-  for (const { name, id, bytes } of signatures) {
+  const witnesses = [...policy.keys.values()].filter((key) => key.kind === COSIGNER);
+  const certified = await expandCertificates(witnesses, signatures);
+  for (const { name, id, bytes } of [...signatures, ...certified]) {
     // Unknown keys are ignored. One invalid signature from a known key invalidates the head.
     const known = policy.keys.get(`${name} ${id}`);
     if (known === undefined) continue;
@@ -305,28 +344,53 @@ async function checkHead(policy, { origin, head, signatures }) {
     else signed.add(known);
   }
   isLogSigned || fail("log-signature-missing", "no log key of the policy signed the head");
-  const witnesses = witnessesOf(policy.quorum);
-  const names = witnesses.filter((key) => signed.has(key)).map((key) => key.name);
-  const count = { signers: names.length, replicas: witnesses.length, names };
+  const counted = new Set(witnessesOf(policy.quorum));
+  const names = witnesses.filter((it) => counted.has(it) && signed.has(it)).map((it) => it.name);
   if (!isSatisfied(policy.quorum, signed)) {
-    const summary = `${count.signers} of ${count.replicas} replicas signed`;
+    const summary = `${names.length} of ${counted.size} replicas signed`;
     fail("quorum-missing", `${summary}, which is not a quorum of the policy`);
   }
-  return count;
+  return { signers: names.length, replicas: counted.size, names, size: plain(size), root };
+}
+
+/** Returns the cosignature lines that the compact certificates of these witnesses replace.
+ * @type {(witnesses: Key[], lines: Head["signatures"]) => Promise<Head["signatures"]>} */
+async function expandCertificates(witnesses, lines) {
+  const certificates = lines.filter(({ name }) => name === "quorate-certificate/1");
+  if (certificates.length === 0) return [];
+  const ours = hex((await sha256(...witnesses.map(({ key }) => key))).subarray(0, 4));
+  return certificates.filter(({ id }) => id === ours).flatMap(({ name, bytes }) => {
+    const wrong = () => fail("signature-wrong", `the signature of ${name} is invalid`);
+    const start = 9 + (bytes[8] ?? wrong());
+    const bitmap = bytes.subarray(9, start);
+    const signers = [...bitmap].flatMap((byte, at) => [0, 1, 2, 3, 4, 5, 6, 7]
+      .filter((bit) => (byte >> bit) & 1).map((bit) => witnesses[8 * at + bit] ?? wrong()));
+    if (bitmap.at(-1) === 0 || bytes.length !== start + 64 * signers.length) wrong();
+    return signers.map(({ name, id }, at) => {
+      const signature = bytes.subarray(start + 64 * at, start + 64 * (at + 1));
+      return { name, id, bytes: Uint8Array.of(...bytes.subarray(0, 8), ...signature) };
+    });
+  });
 }
 
 // ---- The policy ------------------------------------------------------------------------------
 
 const LOG = 1;
 const COSIGNER = 4;
+const NO_QUORUM = /** @type {Part} */ ({ threshold: 1, members: [], depth: 0 });
+const UNKNOWN_NAME = "the name is unknown, or is `none`";
+const EDITS = /** @type {const} */ ([
+  [/\0[^\0]\0/, ", but it is in UTF-16"], [/^\xef\xbb\xbf/, ", but it has a byte-order mark"],
+  [/\r/, ", but its lines end with CRLF"], [/[^\n]$/, ", but its last line does not"],
+]);
 
 /** A parsed C2SP tlog-policy, which defines whose signatures count. */
 class Policy {
   text = "";
-  origin = undefined;
-  keys = new Map(); // maps "NAME ID" to { name, kind, key }
-  names = new Map(); // maps a witness to { key }, and a group to { threshold, members, depth }
-  quorum = undefined;
+  origin = "";
+  keys = /** @type {Map<string, Key>} */ (new Map()); // by "NAME ID", in the policy's order
+  names = /** @type {Map<string, Part>} */ (new Map());
+  quorum = NO_QUORUM;
 
   /** The origin's NAME, which is the authority in every exchange. */
   get authority() {
@@ -339,13 +403,14 @@ class Policy {
 }
 
 /** Parses a policy strictly. The result can be passed to `verify` many times. */
-export async function parsePolicy(text) {
-  const bytes = typeof text === "string" ? new TextEncoder().encode(text) : text;
+export async function parsePolicy(/** @type {string | Uint8Array} */ text) {
+  const bytes = typeof text === "string" ? utf8Bytes(text) : text;
   bytes.length <= MAX.policy || fail("policy-too-long", "the policy has more than 1 MiB");
-  const source = utf8(bytes);
-  const isText = source !== undefined && (typeof text !== "string" || source === text);
-  if (!isText || !source.endsWith("\n") || /[\x00-\x08\x0b-\x1f\x7f]/.test(source)) {
-    fail("policy-malformed", "the policy must be lines of UTF-8 text that end with LF");
+  const source = utf8(bytes) ?? "";
+  const isText = typeof text !== "string" || source === text;
+  if (!isText || !source.endsWith("\n") || /^\ufeff|[\x00-\x08\x0b-\x1f\x7f]/.test(source)) {
+    const cause = EDITS.find(([pattern]) => pattern.test(latin1(bytes)))?.[1] ?? "";
+    fail("policy-malformed", `the policy must be lines of UTF-8 text that end with LF${cause}`);
   }
   const policy = new Policy();
   policy.text = source;
@@ -355,19 +420,21 @@ export async function parsePolicy(text) {
     if (words.length === 0 || words[0].startsWith("#")) continue;
     await policyLine(policy, seen, words, (code, what) => fail(code, `line ${at + 1}: ${what}`));
   }
-  policy.origin !== undefined || fail("policy-no-log", "the policy names no log");
-  policy.quorum !== undefined || fail("policy-quorum", "the policy names no quorum");
+  policy.origin !== "" || fail("policy-no-log", "the policy names no log");
+  policy.quorum !== NO_QUORUM || fail("policy-quorum", "the policy names no quorum");
   return policy;
 }
 
 /** Parses a policy, unless it is already parsed. */
-async function toPolicy(policy) {
-  return policy instanceof Policy ? policy : await parsePolicy(policy);
+async function toPolicy(/** @type {PolicyInput} */ policy) {
+  if (policy instanceof Policy) return policy;
+  return await parsePolicy(typeof policy === "string" || isBytes(policy) ? policy : policy.text);
 }
 
+/** @type {(policy: Policy, seen: Seen, words: string[], wrong: Wrong) => Done} */
 async function policyLine(policy, seen, words, wrong) {
   const [kind, name, ...rest] = words;
-  const define = (value) => {
+  const define = (/** @type {Part} */ value) => {
     if (name === "none" || policy.names.has(name)) {
       wrong("policy-name", "the name is already used, or is reserved");
     }
@@ -377,7 +444,7 @@ async function policyLine(policy, seen, words, wrong) {
   if (kind === "log" && [2, 3].includes(words.length)) {
     const key = await policyKey(policy, seen, name, LOG, wrong);
     const isOrigin = /^[!-*,-.0-@[-~]+\/quorate\/[0-9a-f]{16}\/(bft|hybrid)$/.test(key.name);
-    if (!isOrigin || (policy.origin ?? key.name) !== key.name) {
+    if (!isOrigin || (policy.origin || key.name) !== key.name) {
       wrong("policy-origin", "the log's name is not an origin, or differs from an earlier one");
     }
     policy.origin = key.name;
@@ -389,45 +456,47 @@ async function policyLine(policy, seen, words, wrong) {
   } else if (kind === "group" && words.length >= 4) {
     define(policyGroup(policy, seen, rest, wrong));
   } else if (kind === "quorum" && words.length === 2) {
-    policy.names.has(name) || wrong("policy-unknown-name", "the name is unknown, or is `none`");
-    policy.quorum === undefined || wrong("policy-quorum", "the quorum is already defined");
-    policy.quorum = policy.names.get(name);
+    const part = policy.names.get(name) ?? wrong("policy-unknown-name", UNKNOWN_NAME);
+    policy.quorum === NO_QUORUM || wrong("policy-quorum", "the quorum is already defined");
+    policy.quorum = part;
   } else {
     wrong("policy-malformed", "expected a log, witness, group or quorum line");
   }
   seen.lines[kind] <= MAX.lines || wrong("policy-too-many", "over 1024 lines of one kind");
 }
 
+/** @type {(policy: Policy, seen: Seen, words: string[], wrong: Wrong) => Part} */
 function policyGroup(policy, seen, [stated, ...members], wrong) {
-  const counts = { any: 1n, all: BigInt(members.length) };
-  const threshold = Object.hasOwn(counts, stated) ? counts[stated] : number(stated);
+  const counts = new Map([["any", 1n], ["all", BigInt(members.length)]]);
+  const threshold = counts.get(stated) ?? number(stated);
   if (threshold === undefined || threshold < 1n || threshold > BigInt(members.length)) {
     wrong("policy-threshold", "the threshold must be between 1 and the number of members");
   }
   const parts = members.map((member) => {
-    policy.names.has(member) || wrong("policy-unknown-name", "the name is unknown, or is `none`");
+    const part = policy.names.get(member) ?? wrong("policy-unknown-name", UNKNOWN_NAME);
     seen.members.has(member) && wrong("policy-member-twice", "the member is already in a group");
     seen.members.add(member);
-    return policy.names.get(member);
+    return part;
   });
   const depth = 1 + Math.max(...parts.map((part) => part.depth));
   depth <= MAX.nesting || wrong("policy-nesting", "groups nest too deeply");
   return { threshold: Number(threshold), members: parts, depth };
 }
 
-/** Parses `NAME+ID+BASE64`. The key must be valid, of the given kind, and not a duplicate. */
+/** Parses `NAME+ID+BASE64`. The key must be valid, of the given kind, and not a duplicate.
+ * @type {(policy: Policy, seen: Seen, text: string, kind: number, wrong: Wrong) => Promise<Key>} */
 async function policyKey(policy, seen, text, kind, wrong) {
   const malformed = () => wrong("key-malformed", "not a verifier key of the form NAME+ID+BASE64");
   const [name, rest] = splitOnce(text, "+");
   const [stated, encoded] = splitOnce(rest ?? "", "+");
-  const material = unbase64(encoded ?? "");
-  if (!isKeyName(name) || encoded === undefined || !material?.length) malformed();
+  const material = unbase64(encoded ?? "") ?? malformed();
+  if (!isKeyName(name) || material.length === 0) malformed();
   if (material[0] !== LOG && material[0] !== COSIGNER) {
     wrong("key-type", "the verifier key's type is neither 0x01 nor 0x04");
   }
   if (material.length !== 33) malformed();
   const bytes = material.subarray(1);
-  const hash = await sha256(new TextEncoder().encode(`${name}\n`), material);
+  const hash = await sha256(utf8Bytes(`${name}\n`), material);
   const id = hex(hash.subarray(0, 4));
   id === stated || wrong("key-id", "the verifier key's id is wrong");
   material[0] === kind || wrong("key-type", "the key has the wrong type");
@@ -436,24 +505,24 @@ async function policyKey(policy, seen, text, kind, wrong) {
     wrong("key-twice", "the key is repeated");
   }
   seen.keys.add(hex(bytes));
-  const key = { name, kind, key: bytes };
+  const key = { name, id, kind, key: bytes };
   policy.keys.set(`${name} ${id}`, key);
   return key;
 }
 
+/** @type {(part: Part, signed: Set<Key>) => boolean} */
 function isSatisfied(part, signed) {
-  if (part.key !== undefined) return signed.has(part.key);
+  if ("key" in part) return signed.has(part.key);
   return part.members.filter((member) => isSatisfied(member, signed)).length >= part.threshold;
 }
 
-function witnessesOf(part) {
-  return part.key !== undefined ? [part.key] : part.members.flatMap(witnessesOf);
-}
+/** @type {(part: Part) => Key[]} */
+const witnessesOf = (part) => ("key" in part ? [part.key] : part.members.flatMap(witnessesOf));
 
 // ---- Saved files -----------------------------------------------------------------------------
 
 /** Parses `request.http`. */
-export function parseRequest(file) {
+export function parseRequest(/** @type {Uint8Array} */ file) {
   const { start, fields, body } = messageParts(file);
   const [, method, path, query] =
     /^([!#$%&'*+.^_`|~A-Za-z0-9-]+) (\/[!-"$->@-~]*)(\?[!-"$-~]*)? HTTP\/1\.1$/.exec(start) ??
@@ -463,7 +532,8 @@ export function parseRequest(file) {
   return { method, path, query: query ?? "?", fields, body };
 }
 
-/** Parses `response.http`, which is the response to a request with this method. */
+/** Parses `response.http`, which is the response to a request with this method.
+ * @type {(file: Uint8Array, method: string) => ReceivedResponse} */
 export function parseResponse(file, method) {
   const { start, fields, body } = messageParts(file);
   const [, digits] = /^HTTP\/1\.1 ([0-9]{3}) /.exec(start) ??
@@ -476,7 +546,7 @@ export function parseResponse(file, method) {
   return { status, fields, body };
 }
 
-function messageParts(file) {
+function messageParts(/** @type {Uint8Array} */ file) {
   // Latin-1 preserves bytes outside ASCII. A later check refuses them in covered headers.
   const text = latin1(file);
   const end = text.indexOf("\r\n\r\n");
@@ -484,6 +554,7 @@ function messageParts(file) {
   const lines = text.slice(0, end).split("\r\n");
   const malformed = () => fail("file-header-line", "a header line is malformed");
   if (lines.some((line) => /[\x00-\x08\x0a-\x1f\x7f]/.test(line))) malformed();
+  /** @type {Fields} */
   const fields = lines.slice(1).map((line) => {
     const [name, value] = splitOnce(line, ":");
     return value !== undefined && TOKEN.test(name) ? [name, trimmed(value)] : malformed();
@@ -494,6 +565,7 @@ function messageParts(file) {
   return { start: lines[0], fields, body: file.slice(end + 4) };
 }
 
+/** @type {(fields: Fields, body: Uint8Array) => void} */
 function checkLength(fields, body) {
   const values = valuesOf(fields, "content-length");
   const length = values.length === 0 ? 0n : number(values[0]);
@@ -511,7 +583,7 @@ const EIGHTH = 0x7a03ac9277fdc74ec6cc392cfa53202a0f67100d760b3cba4fd84d3d706a17c
 const SMALL_ORDER = [0n, 1n, P - 1n, EIGHTH, P - EIGHTH];
 
 /** Returns whether the bytes canonically encode a curve point that is not of small order. */
-function isSoundPoint(bytes) {
+function isSoundPoint(/** @type {Uint8Array} */ bytes) {
   const y = littleEndian(bytes) & (2n ** 255n - 1n);
   if (y >= P || SMALL_ORDER.includes(y)) return false;
   // x^2 = (y^2 - 1) / (d y^2 + 1) is solvable exactly if numerator times denominator is a square.
@@ -522,20 +594,21 @@ function isSoundPoint(bytes) {
 /**
  * Verifies a signature. Libraries disagree about points of small order, non-canonical encodings and
  * large S. So this checks those cases itself, and leaves only the rest to WebCrypto.
+ * @type {(key: Uint8Array, message: Uint8Array, signature: Uint8Array) => Promise<boolean>}
  */
 async function isSigned(key, message, signature) {
   const isStrict = littleEndian(signature.subarray(32)) < L;
   if (!isStrict || !isSoundPoint(signature.subarray(0, 32))) return false;
   const imported = await importKey(key);
-  return await subtle().verify("Ed25519", imported, signature, message);
+  return await subtle().verify("Ed25519", imported, signature.slice(), message.slice());
 }
 
-async function importKey(key) {
+async function importKey(/** @type {Uint8Array} */ key) {
   try {
-    return await subtle().importKey("raw", key, "Ed25519", false, ["verify"]);
+    return await subtle().importKey("raw", key.slice(), "Ed25519", false, ["verify"]);
   } catch (error) {
     // `parsePolicy` has validated the key, so the failure must come from the algorithm.
-    return fail("ed25519-unavailable", `this platform's WebCrypto has no Ed25519 (${error.name})`);
+    return fail("ed25519-unavailable", `this platform's WebCrypto has no Ed25519 (${error})`);
   }
 }
 
@@ -544,12 +617,12 @@ function subtle() {
     "WebCrypto is unavailable: load the page over https or from localhost");
 }
 
-function littleEndian(bytes) {
+function littleEndian(/** @type {Uint8Array} */ bytes) {
   return BigInt(`0x${hex(bytes.slice().reverse())}`);
 }
 
 /** Returns whether a non-zero number is a square modulo P, using the Jacobi symbol. */
-function isSquare(number) {
+function isSquare(/** @type {bigint} */ number) {
   let [top, bottom, isPositive] = [number, P, true];
   while (top !== 0n) {
     while (!(top & 1n)) {
@@ -564,57 +637,68 @@ function isSquare(number) {
 
 // ---- Helpers ---------------------------------------------------------------------------------
 
+/** @type {Wrong} */
 function fail(code, message) {
   throw new NotVerified(code, message);
 }
 
 const failEncoded = () => fail("content-coded", "an encoded body cannot be checked");
 const failPartial = () => fail("content-partial", "a partial body cannot be checked");
+const failMalformed = (/** @type {string} */ name) =>
+  fail("field-malformed", `the header \`${name}\` is malformed`);
 const failLength = () => fail("file-content-length", "Content-Length does not match the body");
 
-const isBytes = (value) => value instanceof Uint8Array;
+const isBytes = (/** @type {unknown} */ value) => value instanceof Uint8Array;
+/** @type {(method: string, status: number) => boolean} */
 const hasBody = (method, status) => method !== "HEAD" && status !== 204 && status !== 304;
-const trimmed = (value) => value.replace(/^[\t ]+/, "").replace(/(?<![\t ])[\t ]+$/, "");
+const trimmed = (/** @type {string} */ value) =>
+  value.replace(/^[\t ]+/, "").replace(/(?<![\t ])[\t ]+$/, "");
 
-/** Returns the trimmed values of all headers with this name. */
+/** Returns the trimmed values of all headers with this name.
+ * @type {(fields: Fields, name: string) => string[]} */
 function valuesOf(fields, name) {
-  const hasName = ([other]) => other.length === name.length && lowerAscii(other) === name;
-  return fields.filter(hasName).map(([, value]) => trimmed(value));
+  const named = fields.filter(([it]) => it.length === name.length && lowerAscii(it) === name);
+  return named.map(([, value]) => trimmed(value));
 }
 
 /** Lowercases only ASCII letters, because some other letters have a lowercase form in ASCII. */
-const lowerAscii = (name) => name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
+const lowerAscii = (/** @type {string} */ name) =>
+  name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
 
-/** Returns the value of a header that may occur at most once. */
+/** Returns the value of a header that may occur at most once.
+ * @type {(fields: Fields, name: string) => string | undefined} */
 function single(fields, name) {
   const values = valuesOf(fields, name);
   values.length < 2 || fail("field-repeated", `the header \`${name}\` is repeated`);
   return values[0];
 }
 
+/** @type {(fields: Fields, name: string) => string} */
 function required(fields, name) {
   return single(fields, name) ?? fail("field-missing", `the header \`${name}\` is missing`);
 }
 
-/** Splits at the first separator. The second part is undefined if there is no separator. */
+/** Splits at the first separator. The second part is undefined if there is no separator.
+ * @type {(text: string, separator: string) => [string, string?]} */
 function splitOnce(text, separator) {
   const at = text.indexOf(separator);
   return at < 0 ? [text] : [text.slice(0, at), text.slice(at + separator.length)];
 }
 
 /** Parses a decimal number below 2^63 without leading zeros, signs or spaces. */
-function number(text) {
+function number(/** @type {string} */ text) {
   const value = /^(0|[1-9][0-9]{0,18})$/.test(text) ? BigInt(text) : undefined;
-  return value < 1n << 63n ? value : undefined;
+  return value !== undefined && value < 1n << 63n ? value : undefined;
 }
 
-const plain = (value) => (value <= Number.MAX_SAFE_INTEGER ? Number(value) : value);
+const plain = (/** @type {bigint} */ value) =>
+  (value <= Number.MAX_SAFE_INTEGER ? Number(value) : value);
 
 /** Checks a C2SP key name: not empty, and without Unicode spaces, `+` or control characters. */
-const isKeyName = (name) => /^[^\p{White_Space}+\x00-\x1f]+$/u.test(name);
+const isKeyName = (/** @type {string} */ name) => /^[^\p{White_Space}+\x00-\x1f]+$/u.test(name);
 
 /** Decodes canonical base64 (padded, with zero pad bits). Returns undefined for other text. */
-function unbase64(text) {
+function unbase64(/** @type {string} */ text) {
   try {
     const decoded = atob(text);
     return btoa(decoded) === text ? Uint8Array.from(decoded, (c) => c.charCodeAt(0)) : undefined;
@@ -624,12 +708,12 @@ function unbase64(text) {
 }
 
 /** Decodes `:..:`, which is an RFC 8941 byte sequence. */
-function byteSequence(value) {
+function byteSequence(/** @type {string} */ value) {
   const hasColons = value.length >= 2 && value.startsWith(":") && value.endsWith(":");
   return hasColons ? unbase64(value.slice(1, -1)) : undefined;
 }
 
-function latin1(bytes) {
+function latin1(/** @type {Uint8Array} */ bytes) {
   let text = "";
   for (let at = 0; at < bytes.length; at += 4096) {
     text += String.fromCharCode(...bytes.subarray(at, at + 4096));
@@ -637,11 +721,13 @@ function latin1(bytes) {
   return text;
 }
 
-const base64 = (bytes) => btoa(latin1(bytes));
-const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
-const ascii = (text) => Uint8Array.from(text, (c) => c.charCodeAt(0));
+const base64 = (/** @type {Uint8Array} */ bytes) => btoa(latin1(bytes));
+const hex = (/** @type {Uint8Array} */ bytes) =>
+  Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+const utf8Bytes = (/** @type {string} */ text) => new TextEncoder().encode(text);
+const ascii = (/** @type {string} */ text) => Uint8Array.from(text, (c) => c.charCodeAt(0));
 
-function utf8(bytes) {
+function utf8(/** @type {Uint8Array} */ bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
@@ -649,7 +735,7 @@ function utf8(bytes) {
   }
 }
 
-async function sha256(...parts) {
+async function sha256(/** @type {ArrayLike<number>[]} */ ...parts) {
   const joined = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
   let at = 0;
   for (const part of parts) {
@@ -659,11 +745,14 @@ async function sha256(...parts) {
   return new Uint8Array(await subtle().digest("SHA-256", joined));
 }
 
-const contentDigest = async (body) => `sha-256=:${base64(await sha256(body))}:`;
+const contentDigest = async (/** @type {Uint8Array} */ body) =>
+  `sha-256=:${base64(await sha256(body))}:`;
 
-/** The functions that `receipt.mjs` and `fetch.mjs` build on. */
+/** The functions that the package's other modules build on. */
 export const steps = {
-  ascii, base64, byteSequence, checkHead, checkLines, contentDigest, fail, isSigned, isSoundPoint,
-  number, parseCoverage, parseNote, parsePolicy, plain, requestLines, required, responseLines,
-  rootOfPath, sha256, single, toPolicy, unbase64, utf8,
+  ascii, base64, boundHeaders, byteSequence, checkBoundHeaders, checkEntry, checkHead, checkLines,
+  contentDigest, coverageOf, exchangeDigest, exchangeLines, fail, hex, isFresh, isSigned,
+  isSoundPoint, number, parseCoverage, parseNote, parsePolicy, plain, requestLines, required,
+  RESPONSE_HEADERS, responseLines, rootOfPath, sha256, single, subtle, toPolicy, unbase64, utf8,
+  utf8Bytes, valuesOf,
 };

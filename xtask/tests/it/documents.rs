@@ -161,15 +161,12 @@ fn the_programs_on_the_page_about_services_are_those_that_ci_runs() {
 }
 
 #[test]
-fn the_javascript_client_can_be_copied_with_its_verifier() {
+fn the_gateway_serves_the_verifier_of_the_javascript_package() {
     for name in ["verify.mjs", "receipt.mjs"] {
-        let ours = format!("crates/gateway/ui/{name}");
-        let copied = format!("examples/clients/javascript/{name}");
-        assert!(read(&ours) == read(&copied), "they differ: cp {ours} {copied}");
+        let served = format!("crates/gateway/ui/{name}");
+        let packaged = format!("clients/javascript/src/{name}");
+        assert!(read(&served) == read(&packaged), "they differ: cp {packaged} {served}");
     }
-    let client = read("examples/clients/javascript/client.mjs")
-        + &read("examples/clients/javascript/fetch.mjs");
-    assert!(!client.contains("\"../"), "the client imports a file outside its directory");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 // A quorum with generated keys, which certifies hand-written exchanges for tests.
 
 import { readFileSync } from "node:fs";
+import { inCheckout } from "./checkout.mjs";
 
 const { subtle } = globalThis.crypto;
 const utf8 = (text) => new TextEncoder().encode(text);
@@ -12,8 +13,8 @@ export const TIME_S = 1_763_658_123n;
 
 /** Returns the worked example as { policy, request, response }, each as bytes. */
 export function example() {
-  const folder = new URL("../../proof/testdata/example/", import.meta.url);
-  const read = (name) => new Uint8Array(readFileSync(new URL(name, folder)));
+  const read = (name) =>
+    new Uint8Array(readFileSync(inCheckout(`crates/proof/testdata/example/${name}`)));
   return {
     policy: read("policy.txt"), request: read("request.http"), response: read("response.http"),
   };

@@ -1,13 +1,13 @@
-// node --test crates/gateway/ui/verify.test.mjs
+// Tests the verifier on the worked example, and on exchanges that a generated quorum signs.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
+  NotVerified, parsePolicy, parseRequest, parseResponse, sentence, verify, verifyCheckpoint,
+} from "quorate-client";
+import {
   ORIGIN, digestOf, example, makeQuorum, named, seal, signatures,
 } from "./sealed.mjs";
-import {
-  NotVerified, parsePolicy, parseRequest, parseResponse, sentence, verify, verifyCheckpoint,
-} from "./verify.mjs";
 
 const text = (bytes) => Buffer.from(bytes).toString("latin1");
 const bytes = (text) => new Uint8Array(Buffer.from(text, "latin1"));

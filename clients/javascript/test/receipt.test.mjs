@@ -1,12 +1,13 @@
-// Tests how layer 2 receipts are checked: node --test crates/gateway/ui
+// Tests how layer 2 receipts are checked.
+
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import test from "node:test";
-import { checkExchange } from "./checker.mjs";
-import { sentence, verifyReceipt } from "./receipt.mjs";
+import { sentence, verifyReceipt } from "quorate-client";
+import { inCheckout } from "./checkout.mjs";
 
 const read = (name) =>
-  new Uint8Array(readFileSync(new URL(`../../proof/testdata/layer2/${name}`, import.meta.url)));
+  new Uint8Array(readFileSync(inCheckout(`crates/proof/testdata/layer2/${name}`)));
 const [policy, request, response] = ["policy.txt", "request.http", "response.http"].map(read);
 const latin = (bytes) => Buffer.from(bytes).toString("latin1");
 const bytes = (text) => new Uint8Array(Buffer.from(text, "latin1"));
@@ -74,16 +75,58 @@ test("a receipt is valid for only one exchange and one chain", async () => {
   assert.equal(await verdictOf({ policy: plain }), "receipt-no-layer");
 });
 
-test("the form shows a final receipt as a proof, and a soft one only as a promise", async () => {
-  const check = async (changes) => {
-    const shown = await checkExchange({ policy, request, response, ...changes });
-    return [shown.good, shown.soft ?? false, shown.text.split(":")[0]];
-  };
-  assert.deepEqual(await check(), [true, false, "verified"]);
-  assert.deepEqual(await check({ response: soft }), [false, true, "soft"]);
-  const other = bytes(latin(request).replace("/kv/", "/kv/x"));
-  for (const file of [response, soft]) {
-    const shown = await check({ request: other, response: file });
-    assert.deepEqual(shown, [false, false, "not verified"]);
+/** Returns the verdict after a replacement in the final receipt's text. */
+function verdictOfFinal(from, to) {
+  const encoded = final.split(":")[2];
+  const changed = atob(encoded).replace(from, to);
+  assert.notEqual(changed, atob(encoded), `${from}`);
+  return verdictOf({ response: bytes(latin(response).replace(encoded, btoa(changed))) });
+}
+
+test("a final receipt must be canonical, and its proof within the limits", async () => {
+  for (const [from, to, code] of [
+    ["\npath", "\npathX", "receipt-malformed"],
+    ["\npath", `\npath${` ${"A".repeat(43)}=`.repeat(33)}`, "receipt-malformed"],
+    [/\nplace \d+/, "\nplace 99999", "receipt-other"],
+    [/@v1\nindex \d+/, "@v1\nindex 99999", "index-beyond-head"],
+    [/@v1\nindex /, "@v1\nindex 0", "proof-malformed"],
+    [/$/, `\xe2\x80\x94 a ${"A".repeat(65_536)}\n`, "proof-too-long"],
+  ]) {
+    assert.equal(await verdictOfFinal(from, to), code, `${from}`);
   }
+});
+
+test("a soft receipt must be canonical, and have two different sequencers", async () => {
+  for (const [from, to, code] of [
+    ["path=(", "path=( ", "receipt-malformed"],
+    ["by=s0", "by=S0", "receipt-malformed"],
+    ["by=s0", "by=s7", "receipt-stranger"],
+    ["with=s1", "with=s0", "receipt-stranger"],
+  ]) {
+    assert.equal(await verdictOf({ response: bytes(latin(soft).replace(from, to)) }), code, to);
+  }
+});
+
+test("both receipts bind the request's other headers", async () => {
+  const other = bytes(latin(request).replace("\r\n", "\r\nx-role: admin\r\n"));
+  for (const file of [response, soft]) {
+    assert.equal(await verdictOf({ request: other, response: file }), "field-unbound");
+  }
+});
+
+test("a policy has two to eight sequencers", async () => {
+  const one = latin(policy).replace(/# quorate-layer2\/1 s1.*\n/, "");
+  assert.equal(await verdictOf({ policy: one }), "policy-layer2");
+  let many = latin(policy);
+  for (let count = 3; count <= 9; count += 1) {
+    const { publicKey } = await crypto.subtle.generateKey("Ed25519", true, ["sign", "verify"]);
+    const key = Buffer.from(await crypto.subtle.exportKey("raw", publicKey)).toString("base64");
+    many += `# quorate-layer2/1 s${count} ${key}\n`;
+    assert.match(await verdictOf({ policy: many }), count < 9 ? /^verified/ : /^policy-layer2$/);
+  }
+});
+
+test("a promise with a deadline beyond the range of numbers can be printed", async () => {
+  const verdict = await verifyReceipt({ policy, request, response: soft });
+  assert.match(sentence({ ...verdict, finalBy: 2n ** 62n }), /^soft: sequencer s0, final by /);
 });

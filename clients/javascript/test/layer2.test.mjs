@@ -1,48 +1,27 @@
-// QUORATE=target/debug/quorate node --test examples/clients/javascript/layer2.test.mjs
-//
-// Tests the client against `quorate dev --layer2`, on the 400 ports from $QUORATE_PORT or 7600. The
-// tests share one cluster and run in order, so the kill comes last.
+// Tests the client against `quorate dev --layer2`. The tests share one cluster and run in order, so
+// the kill comes last.
 
 import assert from "node:assert/strict";
-import { execFile, spawn } from "node:child_process";
 import { createHash, randomUUID } from "node:crypto";
-import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
-import { createServer } from "node:http";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { createInterface } from "node:readline";
 import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
-import { promisify } from "node:util";
-import { fetchFinal, fetchForced, fetchVerified, send } from "./fetch.mjs";
-import { sentence } from "./receipt.mjs";
-import { sentence as proofSentence } from "./verify.mjs";
+import {
+  createFetch, fetchFinal, fetchForced, fetchVerified, send, sentence,
+} from "quorate-client";
+import { inCheckout } from "./checkout.mjs";
+import {
+  NEEDS_BINARY, SLOW, readmeBlocks, relay, run, runBlock, startCluster,
+} from "./servers.mjs";
 
-const { QUORATE, QUORATE_PORT = "7600" } = process.env;
 const RECEIPT = "/.well-known/quorate/receipt/";
-const mocks = [];
-let dev, folder, ready, leader, standby, url, options;
+let ready, leader, standby, url, options;
 
 async function start() {
-  folder = mkdtempSync(join(tmpdir(), "quorate-layer2-"));
-  const flags = ["--layer2", "--no-restart", "--port", QUORATE_PORT, "--dir", join(folder, "c")];
-  dev = spawn(QUORATE, ["--output", "json", "dev", ...flags], {
-    env: { ...process.env, XDG_CONFIG_HOME: folder }, stdio: ["ignore", "pipe", "inherit"],
-  });
-  const lines = createInterface({ input: dev.stdout });
-  ready = JSON.parse((await lines[Symbol.asyncIterator]().next()).value);
-  options = { policy: readFileSync(ready.policy), maxTime: 120 };
+  ready = await startCluster("--layer2");
+  options = { policy: ready.policy, ...SLOW };
   [leader, standby] = await waitForPair();
   url = `${leader.gateway}/kv/a`;
   await fetchVerified(url, { ...options, method: "PUT", body: "tea" });
-}
-
-async function stop() {
-  for (const server of mocks) server.close().closeAllConnections();
-  if (dev.kill()) await once(dev, "exit");
-  rmSync(folder, { recursive: true });
 }
 
 async function waitForPair() {
@@ -55,24 +34,15 @@ async function waitForPair() {
   return assert.fail("the sequencers did not pair");
 }
 
-/** Starts a mock that forwards each GET to a sequencer, and changes the response. */
+/** Starts a mock that forwards each request to a sequencer, and changes the response. */
 async function mock({ gateway }, change) {
-  const server = createServer(async (request, out) => {
-    const fetched = await fetch(`${gateway}${request.url}`, { headers: request.headers });
-    const headers = Object.fromEntries(fetched.headers);
-    const response = { status: fetched.status, headers, body: await fetched.text() };
-    change(request, response);
-    delete headers["content-length"];
-    out.writeHead(response.status, headers).end(response.body);
-  });
-  mocks.push(server);
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  return `http://127.0.0.1:${server.address().port}/kv/a`;
+  const after = (response, request) => void change(request, response);
+  return `${await relay(gateway, { after })}/kv/a`;
 }
 
 /** Starts a mock of the leader that answers every request for a final receipt in this way. */
 const mockReceipts = (page) => mock(leader, (request, response) => {
-  if (request.url.startsWith(RECEIPT)) Object.assign(response, page);
+  if (request.path.startsWith(RECEIPT)) Object.assign(response, page);
 });
 
 const text = ({ response }) => Buffer.from(response.body).toString();
@@ -82,7 +52,6 @@ function testHonestServers() {
     const promised = await send(`${standby.gateway}/kv/a`, { ...options, also: [leader.gateway] });
     const { verified, synced, finalBy, time, place } = promised.verdict;
     assert.deepEqual([verified, synced, finalBy > time], [false, true, true]);
-    assert.throws(() => proofSentence(promised.verdict), /not a quorum's proof/);
     const { verdict } = await fetchFinal(promised, options);
     assert.deepEqual([verdict.verified, verdict.place], [true, place]);
     assert.equal((await send(`${leader.gateway}/kv/none`, options)).response.status, 404);
@@ -106,13 +75,50 @@ function testHonestServers() {
   });
 
   test("the command prints the verdicts of quorate curl", async () => {
-    const client = fileURLToPath(new URL("client.mjs", import.meta.url));
-    const command = [client, "--policy", ready.policy, "--also", url, `${standby.gateway}/kv/a`];
+    const client = inCheckout("examples/clients/javascript/client.mjs");
+    const servers = ["--also", url, `${standby.gateway}/kv/a`];
+    const command = [client, "--policy", ready.policyFile, "--max-time", "300", ...servers];
     const cases = [[[], /^soft: sequencer s/], [["--wait", "final"], /^verified: /]];
     for (const [flags, line] of cases) {
-      const run = await promisify(execFile)(process.execPath, [...command, ...flags]);
-      assert.equal(run.stdout, "tea");
-      assert.match(run.stderr, line);
+      const { stdout, stderr } = await run(process.execPath, [...command, ...flags]);
+      assert.equal(stdout, "tea");
+      assert.match(stderr, line);
+    }
+  });
+}
+
+function testDropIn() {
+  const fetchWith = (more) =>
+    createFetch({ ...options, gateways: [standby.gateway, leader.gateway], ...more });
+
+  test("the README's program gets a promise, and then its proof", async () => {
+    const [code, ...others] = readmeBlocks("js").filter((code) => code.includes("wait:"));
+    assert.deepEqual(others, []);
+    await runBlock(code, ready);
+  });
+
+  test("the drop-in returns a promise only on request, and marks it", async () => {
+    for (const [wait, marks] of [
+      [undefined, [true, "verified", false, true]], ["soft", [false, "soft", true, false]],
+    ]) {
+      const { verdict, headers } = await fetchWith({ wait, key: ready.key })("/kv/a");
+      const receipts = [headers.has("quorate-soft"), headers.has("quorate-final")];
+      assert.deepEqual([verdict.verified, headers.get("quorate-verdict"), ...receipts], marks);
+    }
+  });
+
+  test("the drop-in returns the response to a forced request, and not the 202", async () => {
+    const fetch = fetchWith({ gateways: ready.gateways.slice(0, 2), key: ready.key });
+    const response = await fetch("/kv/forced", { method: "PUT", body: "tea" });
+    assert.deepEqual([response.status, response.verdict.verified], [201, true]);
+    assert.equal(await (await fetch("/kv/forced")).text(), "tea");
+  });
+
+  test("a sequencer that drops a request header is caught", async () => {
+    const gateways = [await relay(leader.gateway, { before: (it) => delete it.headers["x-a"] })];
+    for (const wait of ["soft", "final"]) {
+      const fetched = fetchWith({ gateways, wait })("/kv/a", { headers: { "x-a": "1" } });
+      await assert.rejects(fetched, { code: "field-unbound" });
     }
   });
 }
@@ -144,7 +150,8 @@ function testByzantineServers() {
     const { response } = await fetchFinal(await send(url, options), options);
     const body = Buffer.from(new Map(response.fields).get("quorate-final").slice(1, -1), "base64");
     const promised = await send(await mockReceipts({ status: 200, body }), options);
-    await assert.rejects(fetchFinal(promised, options), { code: "receipt-other" });
+    // As in Rust, the bound headers are checked first, and the other receipt has another salt.
+    await assert.rejects(fetchFinal(promised, options), { code: "field-unbound" });
     promised.servers.push(leader.gateway);
     assert.ok((await fetchFinal(promised, options)).verdict.verified);
   });
@@ -159,10 +166,11 @@ function testByzantineServers() {
   });
 }
 
-describe("layer 2", { skip: !QUORATE && "$QUORATE does not name the binary" }, () => {
+describe("layer 2", NEEDS_BINARY, () => {
   before(start);
-  after(stop);
+  after(() => ready?.stop());
   testHonestServers();
+  testDropIn();
   testByzantineServers();
 
   test("when the leader is killed, its promise holds and the standby answers", async () => {

@@ -1,0 +1,206 @@
+// Gives the client the signature and the behaviour of `fetch`.
+
+import { isFault } from "./failover.mjs";
+import { BYTES_MAX, checkOptions, fetchFinal, fetchForced, sendCall } from "./fetch.mjs";
+import { loadPolicy, loadSigner } from "./files.mjs";
+import { isBrowser, toCall, toRequest, toUrl } from "./request.mjs";
+import { toResponse } from "./response.mjs";
+import { NoResponse, Unsendable, headerOf, readAll } from "./transport.mjs";
+import { NotVerified, steps } from "./verify.mjs";
+
+/** @import { Exchange, FetchOptions, Policy, SendOptions, VerifyingFetch }
+ *   from "../types/index.mjs" */
+/** @import { Call, Signer } from "../types/internal.mjs" */
+
+const REDIRECTS = [301, 302, 303, 307, 308];
+const REDIRECTS_MAX = 20;
+
+/**
+ * Creates a `fetch` that resolves only after it has verified the response.
+ *
+ * @param {FetchOptions} options
+ * @returns {VerifyingFetch}
+ */
+export function createFetch(options) {
+  checkOptions(options);
+  // The result may replace the global `fetch`, and must not call itself then.
+  const { fetch = globalThis.fetch, wait = "final", maxBytes = BYTES_MAX, key } = options;
+  const gateways = options.gateways && new Gateways(options.gateways);
+  const signing = key === undefined ? undefined : loadSigner(key);
+  const loading = Promise.all([loadPolicy(options.policy), signing]);
+  loading.catch(() => {}); // Each call reports the error.
+
+  return async (input, init) => {
+    const request = newRequest(input, init, gateways?.base);
+    const call = await readCall(request, maxBytes);
+    const [policy, signer] = await loading;
+    const settings = { ...options, policy, fetch, wait, signal: request.signal };
+    const servers = gateways ?? new Gateways([call.url.origin]);
+    if (!servers.serves(call.url, policy.authority)) {
+      // Failover would give this request, with its credentials, to the wrong service.
+      throw new Unsendable("no-gateway", `${call.url.origin} is not one of the gateways`);
+    }
+    const { exchange, last, hops } = await follow(call, request, servers, signer, settings);
+    await checkIntegrity(request.integrity, exchange.response.body);
+    request.signal.throwIfAborted();
+    return toResponse({
+      exchange, method: last.method, url: last.url.href.split("#")[0], redirected: hops > 0,
+      settle: (signal) => fetchFinal(exchange, { ...settings, signal }),
+    });
+  };
+}
+
+/**
+ * Sends a request, and follows its verified redirects within the service. A redirect to another
+ * site is the result, because the policy says nothing about that site's responses.
+ *
+ * @param {Call} call
+ * @param {Request} request
+ * @param {Gateways} servers
+ * @param {Signer | undefined} signer
+ * @param {SendOptions & { policy: Policy }} settings
+ */
+async function follow(call, { redirect }, servers, signer, settings) {
+  let firstKey;
+  try {
+    for (let [last, hops] = [call, 0]; ; hops += 1) {
+      const sent = await sendCall(last, servers.order, signer, settings);
+      firstKey ??= headerOf(sent.request, "idempotency-key");
+      servers.learn(sent);
+      const exchange = await fetchForced(sent, settings);
+      const target = redirect === "manual" ? undefined : redirectTarget(last, exchange);
+      if (target && (redirect === "error" || hops === REDIRECTS_MAX)) {
+        throw new NoResponse("answer-unexpected", `the redirect to ${target} is not allowed`);
+      }
+      if (!target || !servers.serves(target, settings.policy.authority)) {
+        return { exchange, last, hops };
+      }
+      last = await redirected(last, target, exchange.response.status, sent);
+    }
+  } catch (error) {
+    // The caller would repeat the first request, and so needs the first key.
+    if (firstKey !== undefined && isFault(error)) {
+      Object.defineProperty(error, "idempotencyKey", { value: firstKey });
+    }
+    throw error;
+  }
+}
+
+/** The gateways, in the order in which the next request tries them. */
+class Gateways {
+  /** @param {readonly (string | URL)[]} urls */
+  constructor(urls) {
+    if (!Array.isArray(urls) || urls.length === 0) {
+      throw new Unsendable("no-gateway", "`gateways` must be a list of at least one URL");
+    }
+    const parsed = urls.map((url) => toUrl(url, globalThis.location?.href));
+    if (parsed.some(({ href, origin }) => href !== `${origin}/`)) {
+      throw new Unsendable("url-authority", "a gateway's URL has only a scheme, host and port");
+    }
+    this.order = [...new Set(parsed.map(({ origin }) => origin))];
+    this.base = this.order[0];
+  }
+
+  /**
+   * Returns whether a URL names a gateway, or the service itself.
+   *
+   * @param {URL} url
+   * @param {string} authority
+   */
+  serves(url, authority) {
+    return /^https?:$/.test(url.protocol) &&
+      (this.order.includes(url.origin) || url.host === authority);
+  }
+
+  /**
+   * Moves the gateways that failed to the end, so that a silent one delays only one request.
+   *
+   * @param {Exchange} exchange
+   */
+  learn({ failures, servers }) {
+    const hasFailed = (/** @type {string} */ server) =>
+      server !== servers[0] && failures.some(({ gateway }) => gateway === server);
+    this.order = [...this.order.filter((it) => !hasFailed(it)), ...this.order.filter(hasFailed)];
+  }
+}
+
+/**
+ * Interprets the arguments as `fetch` does, but resolves a relative URL against a gateway.
+ *
+ * @param {string | URL | Request} input
+ * @param {RequestInit | undefined} init
+ * @param {string | undefined} base
+ */
+function newRequest(input, init, base = globalThis.location?.href) {
+  const request = toRequest(input instanceof Request ? input : toUrl(input, base), init ?? {});
+  if (request.credentials === "include" && isBrowser()) {
+    throw new Unsendable("request-unwritable", "a page cannot verify a request with cookies");
+  }
+  return request;
+}
+
+/**
+ * Reads the body once, so that every attempt sends the same bytes, such as a form's boundary.
+ *
+ * @param {Request} request
+ * @param {number} bytesMax
+ */
+async function readCall(request, bytesMax) {
+  const { url, method, headers, signal } = request;
+  signal.throwIfAborted();
+  // Firefox has no `Request.body`.
+  const stream = request.body === undefined ? (await request.blob()).stream() : request.body;
+  const body = await readAll(stream, bytesMax, signal);
+  if (body === undefined) {
+    throw new Unsendable("body-too-large", `the request has more than ${bytesMax} bytes`);
+  }
+  return toCall(url, { method, fields: [...headers], body });
+}
+
+/** @type {(call: Call, exchange: Exchange) => URL | undefined} */
+function redirectTarget({ url }, { response }) {
+  const location = headerOf(response, "location");
+  if (!REDIRECTS.includes(response.status) || location === "") return undefined;
+  try {
+    return new URL(location, url);
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Returns the request that follows a redirect, by the rules of the Fetch standard.
+ *
+ * @param {Call} call
+ * @param {URL} url
+ * @param {number} status
+ * @param {Exchange} previous
+ * @returns {Promise<Call>}
+ */
+async function redirected(call, url, status, previous) {
+  const becomesGet = status === 303
+    ? !["GET", "HEAD"].includes(call.method) : status < 303 && call.method === "POST";
+  const fields = call.fields.filter(([name]) =>
+    name !== "idempotency-key" && !(becomesGet && name.startsWith("content-")));
+  // Each key derives from the one before, so repeating the first request repeats none of the rest.
+  const key = headerOf(previous.request, "idempotency-key").replace(/^"(.*)"$/, "$1");
+  const next = await steps.sha256(steps.ascii(`quorate-redirect/1\n${key}`));
+  fields.push(["idempotency-key", `"${steps.hex(next.subarray(0, 16))}"`]);
+  return { ...call, url, fields, ...(becomesGet ? { method: "GET", body: new Uint8Array() } : {}) };
+}
+
+/**
+ * Checks the `integrity` option (Subresource Integrity), in which the strongest hash counts.
+ *
+ * @param {string} integrity
+ * @param {Uint8Array} body
+ */
+async function checkIntegrity(integrity, body) {
+  const stated = [...integrity.matchAll(/(?:^|\s)sha(256|384|512)-([^\s?]*)/gi)];
+  if (stated.length === 0) return;
+  const bits = Math.max(...stated.map((match) => Number(match[1])));
+  const digest = await steps.subtle().digest(`SHA-${bits}`, /** @type {BufferSource} */ (body));
+  if (!stated.some((match) => match[2] === steps.base64(new Uint8Array(digest)))) {
+    throw new NotVerified("content-digest-wrong", "the response does not match `integrity`");
+  }
+}

@@ -1,0 +1,152 @@
+// Repeats one request at a list of servers until a response verifies, by the Rust client's rules.
+//
+// A round tries each server once. A server is not tried again after a permanent refusal or a
+// response that does not verify. The others still are, because a single server is not trusted.
+
+import { FRONT_END, accept } from "./accept.mjs";
+import { hasLayer2, hasReceipt } from "./receipt.mjs";
+import { NoResponse, Refused, headerOf, sleep } from "./transport.mjs";
+import { NotVerified } from "./verify.mjs";
+
+/** @import { Exchange, Failure, ReceivedResponse, SentRequest } from "../types/index.mjs" */
+/** @import { Sending } from "../types/internal.mjs" */
+/** @typedef {Failure["error"]} Fault */
+
+/** A standby's `Retry-After` has whole seconds, which would lengthen every failover. */
+export const PAUSE_MS = 100;
+const NOT_LEADING = "layer2-not-leading";
+const NOT_CONNECTED = ["connect", "tls-handshake"];
+const ANSWER_PATH = /^\/\.well-known\/quorate-layer2\/answer\/[0-9a-f]{32}$/;
+
+/** The client gives up after this many consecutive rounds in which it reaches no gateway. */
+const SILENT_ROUNDS_MAX = 3;
+
+/** Without a deadline, no round starts after this time, so refusals cannot loop forever. */
+const RETRY_MS_MAX = 25_000;
+
+/**
+ * Returns the first verified exchange, or throws the most relevant error.
+ *
+ * @param {Sending} sending
+ * @param {string[]} servers
+ * @param {SentRequest} request
+ * @param {SentRequest} [original] The request whose key an error reports.
+ * @returns {Promise<Exchange>}
+ */
+export async function failOver(sending, servers, request, original = request) {
+  const { deadline, signal } = sending;
+  const isLayered = hasLayer2(sending.policy);
+  const end = deadline === Infinity ? performance.now() + RETRY_MS_MAX : deadline;
+  const [usable, backoff] = [new Set(servers), makeBackoff()];
+  /** @type {Failure[]} */
+  const failures = [];
+  /** @type {Exchange | undefined} */
+  let queued;
+  let hasLeaderFailed = false;
+  for (;;) {
+    const start = failures.length;
+    for (const server of usable) {
+      if (failures.length > 0 && performance.now() >= deadline) break;
+      try {
+        const checked = await accept(sending, { server, request, rivals: usable.size - 1 });
+        const forced = isLayered ? forcedPath(checked.response) : undefined;
+        const others = servers.filter((other) => other !== server);
+        const exchange = { ...checked, servers: [server, ...others], forced, failures };
+        if (forced === undefined) return exchange;
+        // A sequencer among the other servers may still give the response itself.
+        queued ??= exchange;
+        usable.delete(server);
+      } catch (error) {
+        signal?.throwIfAborted();
+        if (!isFault(error)) throw error;
+        failures.push({ gateway: server, error });
+        if (!isTemporary(error)) usable.delete(server);
+        hasLeaderFailed ||= !isTemporary(error);
+      }
+    }
+    const round = failures.slice(start);
+    const standbys = round.filter(({ error }) => error.code === NOT_LEADING);
+    const errors = round.map(({ error }) => error).filter(({ code }) => code !== NOT_LEADING);
+    if (queued !== undefined && standbys.length === 0) return queued;
+    // If the leader has given its answer, its standby is not about to take over.
+    if (hasLeaderFailed) for (const { gateway } of standbys) usable.delete(gateway);
+    const mayTakeOver = isLayered && !hasLeaderFailed &&
+      (standbys.length > 0 || (usable.size > 1 && !errors.some(isFromGateway)));
+    const pause = mayTakeOver ? PAUSE_MS : backoff(errors, usable.size);
+    if (performance.now() + pause >= end) {
+      if (queued !== undefined) return queued;
+      throw mostRelevant(failures, original);
+    }
+    await sleep(pause, signal);
+  }
+}
+
+/** Returns a function that gives the pause after each round, or Infinity to give up. */
+function makeBackoff() {
+  let [rounds, silentRounds] = [0, 0];
+  return (/** @type {Fault[]} */ errors, /** @type {number} */ servers) => {
+    const refusals = errors.filter(isFromGateway);
+    silentRounds = refusals.length > 0 ? 0 : silentRounds + 1;
+    // If the only gateway refuses connections, it is down, and waiting would only hide that.
+    const isDown = servers === 1 && errors.some(({ code }) => NOT_CONNECTED.includes(code));
+    // These gateways have already waited for a quorum.
+    const lacksQuorum = refusals.length > 0 && refusals.every(({ code }) => code === "no-quorum");
+    const isSilent = silentRounds >= SILENT_ROUNDS_MAX;
+    if (servers === 0 || isSilent || isDown || lacksQuorum) return Infinity;
+    const asked = refusals.length > 0 ? Math.min(...refusals.map((it) => it.retryAfter)) : 0;
+    return Math.max(50 << Math.min(rounds++, 5), 1000 * asked);
+  };
+}
+
+/** @type {(error: unknown) => error is Fault} */
+export const isFault = (error) =>
+  error instanceof NotVerified || error instanceof Refused || error instanceof NoResponse;
+
+/**
+ * @param {Fault} error
+ * @returns {error is Refused}
+ */
+const isFromGateway = (error) => error instanceof Refused && error.code !== FRONT_END;
+
+/**
+ * Returns whether a later attempt at the same server may succeed.
+ *
+ * @param {Fault} error
+ */
+function isTemporary(error) {
+  if (!(error instanceof Refused)) {
+    return error instanceof NoResponse && error.code !== "tls-untrusted";
+  }
+  const { status, code } = error;
+  if (code === FRONT_END) return [408, 429].includes(status) || status >= 500;
+  // A 409 means that a request with the same key is still being ordered.
+  return [409, 429, 503, 504].includes(status);
+}
+
+/**
+ * Chooses the error to report, so that a standby's refusal does not hide what the leader did.
+ *
+ * @param {Failure[]} failures
+ * @param {SentRequest} request
+ */
+export function mostRelevant(failures, request) {
+  const rank = (/** @type {Fault} */ error) => {
+    if (!(error instanceof Refused)) return error instanceof NotVerified ? 4 : 0;
+    if (error.code === NOT_LEADING) return 1;
+    return isTemporary(error) ? 2 : 3;
+  };
+  const errors = failures.map(({ error }) => error);
+  const chosen = errors.reduce((best, error) => (rank(error) >= rank(best) ? error : best));
+  // These are not enumerable, because the list has a cycle, and the key must stay out of logs.
+  return Object.defineProperties(chosen, {
+    failures: { value: failures },
+    idempotencyKey: { value: headerOf(request, "idempotency-key"), configurable: true },
+  });
+}
+
+/** @param {ReceivedResponse} response */
+function forcedPath(response) {
+  const location = headerOf(response, "location");
+  const isQueued = response.status === 202 && !hasReceipt(response);
+  return isQueued && ANSWER_PATH.test(location) ? location : undefined;
+}

@@ -1,0 +1,11 @@
+// The package's interface. types/index.d.mts documents it.
+
+export { createFetch } from "./drop-in.mjs";
+export { fetchFinal, fetchForced, fetchVerified, send } from "./fetch.mjs";
+export { loadPolicy } from "./files.mjs";
+export { sentence, verifyReceipt } from "./receipt.mjs";
+export { verdictOf } from "./response.mjs";
+export { NoResponse, Refused, Unsendable } from "./transport.mjs";
+export {
+  NotVerified, parsePolicy, parseRequest, parseResponse, verify, verifyCheckpoint,
+} from "./verify.mjs";

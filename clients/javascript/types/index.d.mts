@@ -1,0 +1,259 @@
+/** Creates a `fetch` that resolves only after it has verified the response. */
+export function createFetch(options: FetchOptions): VerifyingFetch;
+
+export interface VerifyingFetch {
+  (input: string | URL | Request, init?: RequestInit): Promise<VerifiedResponse>;
+}
+
+/** The limits of a request, and the platform's part in it. All times are in seconds. */
+export interface Limits {
+  /** The timeout of all attempts together. The default is 25, plus 4 per MiB of the request. */
+  maxTime?: number;
+  /** The timeout of one attempt, to which each MiB adds 2. The default is 15. */
+  attemptTime?: number;
+  /** The maximum size of a body, in bytes. The default is 33 MiB. */
+  maxBytes?: number;
+  /** The function that sends each attempt. The default is the platform's `fetch`. */
+  fetch?: typeof fetch;
+}
+
+export interface FetchOptions extends Limits {
+  /** The service's `policy.txt`, from a source that you trust. */
+  policy: PolicyInput;
+  /** The URLs of gateways or sequencers, the nearest first. The default is each request's own. */
+  gateways?: readonly (string | URL)[];
+  /** The key that signs every request. */
+  key?: KeyInput;
+  /** With layer 2, `"soft"` also accepts a sequencer's promise. The default is `"final"`. */
+  wait?: "soft" | "final";
+  /** The maximum age of a response. It matters only if you reuse an `Idempotency-Key`. */
+  maxAge?: number;
+}
+
+/** A response that has only the headers that its proof covers, and the proof's own. */
+export interface VerifiedResponse extends Response {
+  readonly verdict: FetchVerdict;
+  /** The gateway or sequencer that responded. */
+  readonly gateway: string;
+  /** The attempts that failed before this one. */
+  readonly failures: readonly Failure[];
+  /** Waits until a quorum has signed this response, and returns the verdict. */
+  final(options?: { signal?: AbortSignal }): Promise<FetchVerdict & { verified: true }>;
+  clone(): VerifiedResponse;
+}
+
+/** Returns the verdict of a response that passed through a library. Throws if it has none. */
+export function verdictOf(response: Response): FetchVerdict;
+
+/** Formats a verdict as the line that `quorate verify` prints. */
+export function sentence(verdict: Verdict): string;
+
+/** A number, or a BigInt above 2^53 - 1. */
+export type Count = number | bigint;
+
+/** A log head that a quorum has signed. */
+export interface Checkpoint {
+  signers: number;
+  replicas: number;
+  /** The signers' names, in the policy's order. */
+  names: string[];
+  size: Count;
+  root: string;
+}
+
+interface Signed {
+  /** Whether the request had an idempotency key, which rules out an older response. */
+  fresh: boolean;
+  /** Whether the policy's keys are for development, and protect nothing. */
+  development: boolean;
+  /** The time that the quorum agreed on, or that the sequencer signed, in Unix milliseconds. */
+  time: Count;
+  epoch: Count;
+}
+
+/** A quorum signed this exchange. */
+export interface Proof extends Signed, Checkpoint {
+  verified: true;
+  index: Count;
+  state: string;
+}
+
+/** A quorum signed the batch of layer 2 that has this exchange at position `place`. */
+export interface Final extends Signed, Checkpoint {
+  verified: true;
+  index: Count;
+  place: Count;
+}
+
+/** Only sequencers signed this exchange. It is a promise, and can become void. */
+export interface Soft extends Signed {
+  verified: false;
+  receipt: string;
+  sequencer: string;
+  /** It is undefined if the leader signed alone. */
+  standby: string | undefined;
+  place: Count;
+  finalBy: Count;
+  synced: boolean;
+}
+
+export type Verdict = Proof | Final | Soft;
+
+export type FetchVerdict = Verdict & {
+  /**
+   * The request headers that the service received, but whose values this client cannot check,
+   * because a browser, a proxy or the gateway may have written them.
+   */
+  unchecked: string[];
+};
+
+/** A parsed policy. */
+export interface Policy {
+  readonly text: string;
+  readonly origin: string;
+  /** The service's name. */
+  readonly authority: string;
+  readonly development: boolean;
+}
+
+export type PolicyInput = string | Uint8Array | Policy;
+
+/** Parses a policy file. It accepts a byte-order mark, CRLF and UTF-16, as editors write them. */
+export function loadPolicy(file: PolicyInput): Promise<Policy>;
+
+/** Parses a policy's exact text. */
+export function parsePolicy(text: string | Uint8Array): Promise<Policy>;
+
+/** A `CryptoKey`. Projects without the DOM's types lack that name. */
+export interface WebCryptoKey {
+  readonly type: string;
+  readonly extractable: boolean;
+  readonly algorithm: { name: string };
+}
+
+/** A file from `quorate keygen`, an Ed25519 key pair, or an extractable private key. */
+export type KeyInput =
+  | string
+  | Uint8Array
+  | WebCryptoKey
+  | { privateKey: WebCryptoKey; publicKey: WebCryptoKey };
+
+/** A failed attempt. */
+export interface Failure {
+  gateway: string;
+  error: NotVerified | Refused | NoResponse;
+}
+
+/** What an error has after the request was sent. */
+interface Attempted {
+  /** The stable code, for `quorate explain`. */
+  code: string;
+  /** Every attempt, in order. */
+  failures?: Failure[];
+  /** The request may have been executed. Send it again with this key to avoid a second time. */
+  idempotencyKey?: string;
+}
+
+/** A response has no valid proof, or the policy is invalid. */
+export class NotVerified extends Error {
+  constructor(code: string, message: string);
+}
+export interface NotVerified extends Attempted {}
+
+/** A gateway, a sequencer or a proxy refused the request. A refusal has no proof. */
+export class Refused extends Error {
+  constructor(status: number, code: string, detail: string, retryAfter?: number);
+  status: number;
+  /** The number of seconds to wait before a retry. */
+  retryAfter: number;
+}
+export interface Refused extends Attempted {}
+
+/** No complete response arrived. Like every network error of `fetch`, it is a `TypeError`. */
+export class NoResponse extends TypeError {
+  constructor(code: string, message: string, cause?: unknown);
+}
+export interface NoResponse extends Attempted {}
+
+/** The request, the key or a gateway's URL is invalid. */
+export class Unsendable extends TypeError {
+  constructor(code: string, message: string, cause?: unknown);
+  code: string;
+}
+
+export type Fields = [name: string, value: string][];
+
+export interface SentRequest {
+  method: string;
+  path: string;
+  /** It starts with `?`, and is just `?` if there is no query. */
+  query: string;
+  fields: Fields;
+  body: Uint8Array;
+}
+
+/** A response as it arrived. `fields` also has headers that no proof covers. */
+export interface ReceivedResponse {
+  status: number;
+  fields: Fields;
+  body: Uint8Array;
+}
+
+/** An exchange to verify. Bytes are the files of `quorate curl --save`. */
+export interface Inputs {
+  policy: PolicyInput;
+  request: SentRequest | Uint8Array;
+  response: ReceivedResponse | Uint8Array;
+}
+
+/** Checks that a quorum answered this request with this response. It uses no network. */
+export function verify(inputs: Inputs): Promise<Proof>;
+/** Checks a sequencer's final receipt, or else its soft receipt. It uses no network. */
+export function verifyReceipt(inputs: Inputs): Promise<Final | Soft>;
+/** Checks a signed log head. */
+export function verifyCheckpoint(
+  inputs: { policy: PolicyInput; checkpoint: string },
+): Promise<Checkpoint>;
+/** Parses `request.http`. */
+export function parseRequest(file: Uint8Array): SentRequest;
+/** Parses `response.http`, which is the response to a request with this method. */
+export function parseResponse(file: Uint8Array, method: string): ReceivedResponse;
+
+/** A request and its response, as the verifier saw them. */
+export interface Exchange {
+  verdict: FetchVerdict;
+  request: SentRequest;
+  response: ReceivedResponse;
+  /** The server that responded comes first. */
+  servers: string[];
+  /** The path of the response, if the replicas have only queued the request. */
+  forced: string | undefined;
+  failures: Failure[];
+}
+
+export interface WaitOptions extends Limits {
+  policy: PolicyInput;
+  signal?: AbortSignal;
+}
+
+export interface SendOptions extends WaitOptions, Pick<FetchOptions, "key" | "maxAge"> {
+  method?: string;
+  fields?: Fields;
+  body?: string | Uint8Array;
+  /** The service's other gateways or sequencers. */
+  also?: readonly (string | URL)[];
+  /** The default is `"soft"`. */
+  wait?: "soft" | "final";
+}
+
+/** Sends a request as `quorate curl` does. With layer 2, the result may be only a promise. */
+export function send(url: string | URL, options: SendOptions): Promise<Exchange>;
+/** Like `send`, but never accepts a promise. */
+export function fetchVerified(url: string | URL, options: SendOptions): Promise<Exchange>;
+/** Waits for the final receipt of a promise. */
+export function fetchFinal(exchange: Exchange, options: WaitOptions): Promise<Exchange>;
+/** Waits for the proven response to a forced request. */
+export function fetchForced(exchange: Exchange, options: WaitOptions): Promise<Exchange>;
+
+// Without this line, a declaration file also exports its private interfaces.
+export {};
