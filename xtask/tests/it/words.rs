@@ -57,7 +57,7 @@ const ALLOWED: [&str; 12] = [
 
 /// The changelog keeps the names of released versions, licences are not ours to reword, and this
 /// file lists the phrases.
-const EXEMPT_FILES: [&str; 3] = [":!CHANGELOG.md", ":!LICENSE*", ":!xtask/tests/it/words.rs"];
+const EXEMPT_FILES: [&str; 3] = [":!CHANGELOG.md", ":!*LICENSE*", ":!xtask/tests/it/words.rs"];
 
 const RULES: &str = "docs/internals/rules.md";
 
