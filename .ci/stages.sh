@@ -269,7 +269,7 @@ stage_clients() {
         echo "left out: unmodified clients, because curl is not installed"
     fi
     # These ports are below those that the tests of the other lane use.
-    QUORATE_PORT=3000 .ci/python-client "$BUILT/debug/quorate" "$LOGS/python-client" 2>&1 |
+    QUORATE_PORT=5100 .ci/python-client "$BUILT/debug/quorate" "$LOGS/python-client" 2>&1 |
         tee "$LOGS/clients.log"
     count=$(count_after passed < "$LOGS/clients.log")
     if node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null; then
