@@ -93,11 +93,15 @@ fn answer_rules_are_in_the_policy_for_clients_auditors_and_other_verifiers() {
         assert!(text.contains(rules), "{text}");
     }
 
+    // If an instance answers late, the replicas order its slot's outcome, which adds an entry.
+    let last = response.lines().find_map(|line| line.strip_prefix("quorate-index: "));
+    let last: u64 = last.unwrap().parse().unwrap();
     for i in 0..4 {
         let operations = ready["operations"][i].as_str().unwrap();
         let status = || user.run(&["--output", "json", "status", operations]).exits(0).json();
         assert_eq!(status()["copy"]["standing"], "in-step", "{}", status());
-        wait_for("every instance to execute all requests", || status()["copy"]["next"] == 4);
+        let has_executed_all = || status()["copy"]["next"].as_u64() > Some(last);
+        wait_for("every instance to execute all requests", has_executed_all);
     }
     // The fifth instance has a different ETag from the replicas' instances.
     let fresh = service.replace("{i}", "4");
