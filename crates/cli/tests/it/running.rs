@@ -58,6 +58,16 @@ pub(crate) fn instance_listeners(instances: u16) -> (String, Vec<TcpListener>) {
     }
 }
 
+/// Passes a child's piped standard error to the test harness, which shows it if the test fails.
+pub(crate) fn capture_stderr(child: &mut Child) {
+    let stderr = BufReader::new(child.stderr.take().unwrap());
+    thread::spawn(move || {
+        for line in stderr.split(b'\n').map_while(Result::ok) {
+            eprintln!("{}", String::from_utf8_lossy(&line));
+        }
+    });
+}
+
 pub(crate) fn pid(number: u64) -> Pid {
     Pid::from_raw(i32::try_from(number).unwrap()).unwrap()
 }
@@ -89,13 +99,7 @@ impl Dev {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        // The test harness captures `eprintln`, so only a failed test shows its cluster's log.
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        thread::spawn(move || {
-            for line in stderr.split(b'\n').map_while(Result::ok) {
-                eprintln!("{}", String::from_utf8_lossy(&line));
-            }
-        });
+        capture_stderr(&mut child);
         let (sender, events) = channel();
         let stdout = BufReader::new(child.stdout.take().unwrap());
         thread::spawn(move || {

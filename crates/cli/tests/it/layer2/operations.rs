@@ -5,7 +5,7 @@ use crate::{
     binary::{Run, User},
     metrics::{documented, exposed},
     programs::{SHOP, run_line},
-    running::{Dev, pid, wait_for},
+    running::{Dev, capture_stderr, pid, wait_for},
     situations::join,
 };
 use rustix::process::{Signal, kill_process};
@@ -57,7 +57,9 @@ impl Chain {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(["start", "--config", &self.user.path(&format!("{member}/quorate.toml"))]);
         command.env_clear().envs(environment.iter().copied()).stdin(Stdio::null());
-        self.running.insert(member, command.stdout(Stdio::null()).spawn().unwrap());
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        capture_stderr(&mut child);
+        self.running.insert(member, child);
     }
 
     fn start_all(&mut self) {
