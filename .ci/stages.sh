@@ -103,7 +103,7 @@ stage_scripts() {
             "$tools/node_modules/.bin/tsc" --project "$folder" \
                 --typeRoots "$tools/node_modules/@types"
             # If a folder also has untyped modules, `@ts-check` marks the typed ones.
-            typed=$({ grep -l '^// @ts-check' "$folder"/*js || true; } | wc -l)
+            typed=$({ git grep -l '^// @ts-check' -- "$folder/*js" || true; } | wc -l)
             [ "$typed" -gt 0 ] || typed=$(git ls-files "$folder/*js" | wc -l)
             count=$((count + typed))
         done
