@@ -1,4 +1,4 @@
-//! `quorate policy`: shows, pins and forgets trusted policies.
+//! `quorate policy`: shows, pins and forgets trusted policies, and derives one for a gateway.
 
 mod for_gateway;
 
