@@ -317,10 +317,12 @@ impl Program {
         self.stop_within(STOP_TIMEOUT + guard::SAVE_GRACE).await;
     }
 
+    /// The handle is kept until the guard has exited, so a later stop completes a cancelled one.
     async fn stop_within(&mut self, limit: Duration) {
-        let Some(mut running) = self.running.take() else { return };
+        let Some(running) = &mut self.running else { return };
         // If the guard hangs and is killed, the sandbox's init stops the program.
         running.guard.stop_guard(limit).await;
+        self.running = None;
     }
 
     fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {

@@ -6,7 +6,7 @@ mod site;
 
 use quorate_host::{
     agreed::{read_program_secret, save_program_secret},
-    program::{GUARD_COMMAND, run_program},
+    program::{GUARD_COMMAND, Program, ProgramPlan, run_program},
 };
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob},
@@ -21,6 +21,7 @@ use std::{
     thread::sleep,
     time::{Duration, Instant},
 };
+use tokio::{runtime::Builder, time::timeout};
 
 /// Long enough for a machine that is also compiling.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,6 +48,7 @@ fn main() {
         the_layer_goes_on_until_the_secret_arrives
         a_sequencer_copies_a_missing_version_from_a_replica
         a_sequencer_keeps_no_files_of_a_program_that_exited
+        a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled
     };
     let filters: Vec<_> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
     let matches = |name: &str| filters.is_empty() || filters.iter().any(|it| name.contains(*it));
@@ -174,4 +176,17 @@ fn a_sequencer_keeps_no_files_of_a_program_that_exited() {
     sequencer.host.submit(InstanceJob::Restart);
     sequencer.stop();
     assert!(!sequencer.site.is_program_running());
+}
+
+fn a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled() {
+    let site = Site::with_common_secret();
+    // A program that ignores `SIGTERM` outlasts the first stop.
+    let command = format!("trap '' TERM; {}", command("one"));
+    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        program.restart().await.unwrap();
+        let _ = timeout(Duration::ZERO, program.stop()).await;
+        program.stop().await;
+    });
+    assert!(!site.is_program_running());
 }
