@@ -3,10 +3,12 @@
 //! A request that a lone instance executes counts as not executed, so the instance must be
 //! restored. Meanwhile the next one returns alone, and they could take turns forever. So an
 //! instance that was alone waits until the agreed time reaches a multiple of an interval, and all
-//! waiting instances resume with the same request. The interval doubles each time, because a long
-//! log takes long to replay.
+//! waiting instances resume with the same request. The interval is at least as long as the
+//! instance's restore, so that it is back in time, and it doubles each time in case others are
+//! slower.
 
 use quorate_types::UnixMillis;
+use std::time::Duration;
 
 /// The first and the longest interval.
 const INTERVAL_MS_MIN: u64 = 250;
@@ -25,6 +27,15 @@ impl Holdback {
     /// Doubles the interval, because the instance executed a request that counts as not executed.
     pub(super) fn back_off(&mut self) {
         self.interval_ms = (self.interval_ms * 2).clamp(INTERVAL_MS_MIN, INTERVAL_MS_MAX);
+    }
+
+    /// Doubles the interval until it covers a restore of this duration, if the instance was alone.
+    pub(super) fn cover_restore(&mut self, duration: Duration) {
+        while (INTERVAL_MS_MIN..INTERVAL_MS_MAX).contains(&self.interval_ms)
+            && Duration::from_millis(self.interval_ms) < duration
+        {
+            self.back_off();
+        }
     }
 
     /// Ends the holdback, because other instances gave the same answer.
@@ -67,6 +78,46 @@ mod tests {
         assert!(!one.must_wait(at(500)) && !other.must_wait(at(500)));
         one.reset();
         assert!(!one.must_wait(at(501)));
+    }
+
+    /// Returns how many requests were executed alone before two instances executed the same one.
+    /// A request arrives every 50 ms, and the second instance first returns after `offset_ms`.
+    fn lone_requests(restores_ms: [u64; 2], offset_ms: u64) -> usize {
+        let (mut holdbacks, mut back_at) = (<[Holdback; 2]>::default(), [0, offset_ms]);
+        let mut lone = 0;
+        for time in (0..1_000_000).step_by(50) {
+            let mut executes = |i: usize| {
+                time >= back_at[i] && !holdbacks[i].must_wait(UnixMillis(1_234_567 + time))
+            };
+            let alone = match [executes(0), executes(1)] {
+                [true, true] => return lone,
+                [false, false] => continue,
+                [_, is_second] => usize::from(is_second),
+            };
+            lone += 1;
+            back_at[alone] = time + restores_ms[alone];
+            holdbacks[alone].back_off();
+            holdbacks[alone].restart_wait();
+            holdbacks[alone].cover_restore(Duration::from_millis(restores_ms[alone]));
+        }
+        panic!("the instances never meet");
+    }
+
+    #[test]
+    fn instances_with_slow_restores_meet_after_few_lone_requests() {
+        for restores_ms in [[3_000, 3_000], [3_900, 2_500], [12_000, 15_000]] {
+            for offset_ms in (100..restores_ms[0]).step_by(100) {
+                let lone = lone_requests(restores_ms, offset_ms);
+                assert!(lone <= 3, "{lone} with {restores_ms:?} and {offset_ms}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_slow_restore_does_not_hold_back_an_instance_that_was_not_alone() {
+        let mut holdback = Holdback::default();
+        holdback.cover_restore(Duration::from_secs(3));
+        assert!(!holdback.must_wait(UnixMillis(1_000_010)));
     }
 
     #[test]

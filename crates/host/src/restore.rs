@@ -26,7 +26,7 @@ use quorate_replica::{
 };
 use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
 use std::{sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
 /// How long a crashed process may take to exit after its connections broke.
@@ -356,11 +356,13 @@ impl<D: Disk> Restorer<D> {
         if self.is_served_slot_logged() {
             self.check_served();
         }
+        let began = Instant::now();
         loop {
             self.catch_up_in_version().await?;
             let Some(program) = self.program.as_mut().filter(|it| it.schedule.is_switch_due())
             else {
                 self.review.caught_up();
+                self.holdback.cover_restore(began.elapsed());
                 return Ok(());
             };
             self.instance.disconnect();
