@@ -14,6 +14,9 @@ const DETAILS_MAX: usize = 100;
 /// How many methods of later differences are named.
 const METHODS_MAX: usize = 16;
 
+/// After this many failed attempts, a difference is unlikely to come from an unready program.
+const PERSISTENT_AFTER: u32 = 2;
+
 /// A replay's first difference that is not accepted, and the progress of resolving it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct ReplayFindings {
@@ -29,6 +32,8 @@ pub(super) struct ReplayFindings {
     pub(super) quorum: usize,
     /// Whether other instances have answered a request since this replica started.
     pub(super) others_answer: bool,
+    /// Whether the program has checkpoints, so that its peers' files can replace the entry.
+    pub(super) has_checkpoints: bool,
 }
 
 /// The differences that follow the first one.
@@ -70,7 +75,13 @@ impl ReplayFindings {
             accepted_by: Vec::new(),
             quorum,
             others_answer: false,
+            has_checkpoints: false,
         }
+    }
+
+    /// Returns whether the difference has lasted long enough to ask peers for a later checkpoint.
+    pub(super) fn persists(&self) -> bool {
+        self.is_stopped || self.attempts >= PERSISTENT_AFTER
     }
 
     /// Returns the command that accepts all differences found.
@@ -118,7 +129,11 @@ impl fmt::Display for ReplayFindings {
             true => write!(f, "It does not serve, and stopped after {} attempts", self.attempts)?,
             false => write!(f, "It does not serve, and the replica retries")?,
         }
-        writeln!(f, "; {DETAILS_FILE} in the replica's data folder shows both answers.")?;
+        writeln!(f, "; {DETAILS_FILE} in the replica's data folder has the details.")?;
+        if self.has_checkpoints {
+            let fetch = "it fetches its peers' files at their next checkpoint";
+            writeln!(f, "If only this replica differs, wait: {fetch}.")?;
+        }
         writeln!(
             f,
             "If the program or its environment changed, undo that and restart the replica."
@@ -126,6 +141,7 @@ impl fmt::Display for ReplayFindings {
         let (quorum, accept_command) = (self.quorum, self.accept_command());
         write!(f, "If the difference is harmless, {quorum} operators run `{accept_command}`")?;
         write!(f, ", each with its --config (under `quorate dev`: once, with a gateway's URL)")?;
+        write!(f, "; this cannot be undone")?;
         let names: Vec<_> = self.accepted_by.iter().map(ToString::to_string).collect();
         if names.is_empty() { Ok(()) } else { write!(f, "; accepted by {}", names.join(", ")) }
     }

@@ -104,8 +104,8 @@ impl InstanceMetrics {
 
     /// Returns the entry that the replay cannot get past. A later checkpoint would replace it.
     pub fn blocked_at(&self) -> Option<Index> {
-        let stopped = self.findings().filter(|it| it.is_stopped).map(|it| it.first.entry);
-        stopped.max(locked(&self.published).missing_entry)
+        let differing = self.findings().filter(ReplayFindings::persists).map(|it| it.first.entry);
+        differing.max(locked(&self.published).missing_entry)
     }
 
     pub(super) fn publish_missing(&self, entry: Index) {

@@ -90,11 +90,11 @@ impl<D: Disk> Restorer<D> {
     /// Creates a restorer. Except at genesis, the instance's state is unknown at first.
     pub(super) fn new(parts: HostParts<D>, metrics: Arc<InstanceMetrics>) -> Self {
         let HostParts { instance, layer2, history, reset, snapshots, review, .. } = parts;
-        let review = ReplayReview::new(review, history.end(), Arc::clone(&metrics));
         let plan = match &reset {
             Some(ResetMethod::Program(plan)) => Some(ProgramPlan::clone(plan)),
             _ => None,
         };
+        let review = ReplayReview::new(review, plan.as_ref(), history.end(), Arc::clone(&metrics));
         let program = plan.map(|it| OwnProgram::new(it, layer2.is_some(), Arc::clone(&metrics)));
         let mut restorer = Self {
             instance,
@@ -142,11 +142,8 @@ impl<D: Disk> Restorer<D> {
     pub(super) async fn watch(&mut self) {
         if self.review.is_stopped() {
             self.review.tick().await;
-            let blocked = self.program.as_ref().zip(self.metrics.blocked_at());
-            let has_later_state =
-                blocked.is_some_and(|(program, entry)| program.schedule.has_state_after(entry));
             // An operator may have fixed the instance and restarted it.
-            if has_later_state || self.is_replaced() {
+            if self.review.is_superseded() || self.is_replaced() {
                 self.review.try_again();
                 self.publish();
             }
@@ -416,7 +413,7 @@ impl<D: Disk> Restorer<D> {
             let item = self.history.item(self.next)?;
             let mut found = None;
             if let Some((call, logged)) = self.history.call_at(self.next, &item)? {
-                self.review.wait_before(&logged, &self.history).await;
+                self.review.wait_before(&logged, &self.history).await?;
                 found = self.replay(&call, &logged, origin).await?.map(|it| (it, logged));
             }
             self.next = self.next.next();

@@ -7,6 +7,8 @@ use super::{
     findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
     history::CallHistory,
     metrics::InstanceMetrics,
+    program::{ProgramPlan, versions::ProgramVersions},
+    state_loss::StateLoss,
 };
 use quorate_ledger::Disk;
 use quorate_proof::Policy;
@@ -68,12 +70,20 @@ pub(super) struct ReplayReview {
     /// The path of the last difference that operators named.
     named_path: Option<String>,
     quorum: usize,
+    /// The store of the program's states, if the program has checkpoints.
+    checkpoints: Option<ProgramVersions>,
     details_path: PathBuf,
     metrics: Arc<InstanceMetrics>,
 }
 
 impl ReplayReview {
-    pub(super) fn new(plan: ReviewPlan, started: Index, metrics: Arc<InstanceMetrics>) -> Self {
+    pub(super) fn new(
+        plan: ReviewPlan,
+        program: Option<&ProgramPlan>,
+        started: Index,
+        metrics: Arc<InstanceMetrics>,
+    ) -> Self {
+        let with_checkpoints = program.filter(|it| it.checkpoint_entries.is_some());
         let details_path = plan.data_dir.join(DETAILS_FILE);
         // The file may be left from before the restart.
         let _ = fs::remove_file(&details_path);
@@ -88,6 +98,7 @@ impl ReplayReview {
             named_path: None,
             next_tick: Instant::now(),
             quorum: plan.quorum,
+            checkpoints: with_checkpoints.map(|it| ProgramVersions::beside(&it.home)),
             details_path,
             metrics,
         }
@@ -95,6 +106,12 @@ impl ReplayReview {
 
     pub(super) fn is_stopped(&self) -> bool {
         self.retries.is_over()
+    }
+
+    /// Returns whether a state that was fetched from peers replaces the differing entry.
+    pub(super) fn is_superseded(&self) -> bool {
+        let differing = self.checkpoints.as_ref().zip(self.unaccepted.as_ref());
+        differing.is_some_and(|(versions, (it, _))| versions.keeps_state_after(it.first.entry))
     }
 
     /// Returns whether the current attempt continues after a difference, to list the later ones.
@@ -117,25 +134,35 @@ impl ReplayReview {
     /// Begins an attempt, just before the instance is started or reset.
     pub(super) async fn begin_attempt<D: Disk>(&mut self, history: &CallHistory<D>) {
         self.refresh(history).await;
+        if self.is_superseded() {
+            self.try_again();
+        }
         self.must_wait = true;
     }
 
     /// Gives the instance time to get ready, once per attempt. A leading 503 in the log was
     /// answered by a program that was not ready either, so it is replayed at once.
+    ///
+    /// # Errors
+    /// [`StateLoss::Superseded`] if the attempt should begin again, from a fetched state.
     pub(super) async fn wait_before<D: Disk>(
         &mut self,
         logged: &Exchange,
         history: &CallHistory<D>,
-    ) {
+    ) -> Result<(), StateLoss> {
         if logged.response.status == 503 || !std::mem::take(&mut self.must_wait) {
-            return;
+            return Ok(());
         }
         let began = Instant::now();
         // An acceptance resets the attempts, which ends the wait.
         while began.elapsed() < self.retries.wait() {
             sleep(POLL_PERIOD.min(self.retries.wait())).await;
             self.refresh(history).await;
+            if self.is_superseded() {
+                return Err(StateLoss::Superseded);
+            }
         }
+        Ok(())
     }
 
     /// Returns whether a quorum has accepted that these parts of an entry's answer differ.
@@ -210,6 +237,7 @@ impl ReplayReview {
         findings.accepted_by = self.acceptances.accepted_by(entry, request, parts);
         (findings.attempts, findings.is_stopped) = (self.retries.failed(), self.retries.is_over());
         (findings.checked_before, findings.others_answer) = (self.searched.end, self.others_answer);
+        findings.has_checkpoints = self.checkpoints.is_some();
         self.metrics.publish_findings(Some(findings.clone()));
     }
 

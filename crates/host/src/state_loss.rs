@@ -46,6 +46,9 @@ pub(super) enum StateLoss {
     /// The replay would skip an entry, but the instance may not have been ready.
     #[error("skipping entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
     MaybeUnready(Index),
+    /// A later state was fetched while the instance was being restored.
+    #[error("the instance restarts from a later state, which was fetched from other replicas")]
+    Superseded,
     /// The instance executed a request that counts as not executed.
     #[error("the instance executed a request that too few other instances answered")]
     ExecutedAlone,
@@ -83,7 +86,7 @@ impl StateLoss {
             Self::NotStarted => "program-starting",
             Self::Program(error) | Self::Crashed { error, .. } => error.code(),
             Self::MissingVersion(_) => DEPLOY_MISSING,
-            Self::ReplicaRestarted | Self::MaybeUnready(_) => "copy-unknown",
+            Self::ReplicaRestarted | Self::MaybeUnready(_) | Self::Superseded => "copy-unknown",
             Self::Replaced => "copy-replaced",
             Self::Differs | Self::DiffersAfterLag(_) => "copy-differs",
             Self::ReplayDiffers(_) => REPLAY_DIFFERS,

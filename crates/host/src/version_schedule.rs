@@ -87,11 +87,6 @@ impl VersionSchedule {
         self.due.is_some()
     }
 
-    /// Returns whether a packed state replaces this entry, such as one fetched from other replicas.
-    pub(super) fn has_state_after(&self, entry: Index) -> bool {
-        self.versions.states().last().is_some_and(|state| state.next > entry)
-    }
-
     /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
         let since = self.start.as_ref().map_or(FIRST_INDEX, |start| start.next);
@@ -199,8 +194,8 @@ impl VersionSchedule {
         let (versions, home) = (self.versions.clone(), self.plan.home.clone());
         run_blocking(move || versions.switch(&home, &start, has_executed, &state)).await?;
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
-        self.start = Some(run_blocking(move || versions.start_point(&plan)).await?);
-        Ok(())
+        let start = self.start.insert(run_blocking(move || versions.start_point(&plan)).await?);
+        if start.next == self.scanned { Ok(()) } else { Err(StateLoss::Superseded) }
     }
 }
 

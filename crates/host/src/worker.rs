@@ -225,7 +225,7 @@ impl<D: Disk> Worker<D> {
             if !self.restorer.can_restore() || self.restorer.is_stopped() {
                 return Ok(());
             }
-            if matches!(loss, StateLoss::ReplayDiffers(_)) {
+            if matches!(loss, StateLoss::ReplayDiffers(_) | StateLoss::Superseded) {
                 // The next attempt backs off after it has started the instance.
                 pause = PAUSE_MIN;
             }

@@ -285,6 +285,11 @@ impl ProgramVersions {
         newest == start.kept.as_ref().map(|kept| (start.next, kept.folder.clone()))
     }
 
+    /// Returns whether the kept state replaces this entry.
+    pub(crate) fn keeps_state_after(&self, entry: Index) -> bool {
+        self.newest().is_some_and(|(manifest, _)| manifest.next > entry)
+    }
+
     /// Returns the position at which a sequencer's kept files end, or 0 if it has none.
     pub(crate) fn kept_position(&self) -> Position {
         Position(self.newest().map_or(0, |(manifest, _)| manifest.next.0))
@@ -354,7 +359,8 @@ impl ProgramVersions {
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         kept_layer::remove_others(&folder, next).map_err(&to_error)?;
-        self.all_kept().filter(|other| *other != folder).try_for_each(|other| remove(&other))
+        // A later state may have been fetched meanwhile.
+        self.remove_older_states()
     }
 
     /// Removes every kept state except for the newest, and those that were never committed.

@@ -156,6 +156,44 @@ fn a_quorum_of_organisations_accepts_differing_clocks_in_a_chain_of_the_last_rel
 }
 
 #[test]
+fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() {
+    let (user, Some(line)) = (User::new(), run_line()) else { return };
+    fs::create_dir(user.home.path().join("app")).unwrap();
+    user.write("app/counter.py", COUNTER);
+    let base = free_ports().to_string();
+    let program = ["--run", &line, "--files", "app", "--checkpoint-entries", "10"];
+    user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
+    // The last attempt of this replica outlasts the test.
+    let text = fs::read_to_string(user.path("cluster/r3/quorate.toml")).unwrap();
+    let text = text.replace("start_timeout_ms = 30000", "start_timeout_ms = 600000");
+    user.write("cluster/r3/quorate.toml", text);
+    let dev = Dev::start(&user, &["--dir", "cluster"]);
+    let fixture = Fixture { ready: dev.event("ready"), user, line };
+    let instance = || fixture.status(3).unwrap_or_default()["copy"].clone();
+    let count = || wait_for("a write", || fixture.count(0).exit == 0);
+
+    // The instance counts wrongly, and so does each replay until the next checkpoint.
+    let kept = || {
+        let folders = fs::read_dir(fixture.data(3).join("versions")).unwrap().flatten();
+        folders.map(|it| it.path().join("work/count")).filter(|it| it.exists())
+    };
+    wait_for("a difference", || {
+        for path in kept().chain([fixture.data(3).join("program/work/count")]) {
+            // A checkpoint may have moved the file.
+            let _ = fs::OpenOptions::new().write(true).open(path).map(|mut it| it.write(b"9000"));
+        }
+        count();
+        !instance()["difference"].is_null()
+    });
+    wait_for("the instance to serve", || {
+        count();
+        instance()["standing"] == "in-step"
+    });
+    let log = fs::read_to_string(fixture.user.path("cluster/r3/replica.log")).unwrap();
+    assert!(log.contains("fetched the instance's state"), "{log}");
+}
+
+#[test]
 fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() {
     let (user, Some(line)) = (User::new(), run_line()) else { return };
     fs::create_dir(user.home.path().join("app")).unwrap();
