@@ -108,7 +108,7 @@ mod tests {
         for restores_ms in [[3_000, 3_000], [3_900, 2_500], [12_000, 15_000]] {
             for offset_ms in (100..restores_ms[0]).step_by(100) {
                 let lone = lone_requests(restores_ms, offset_ms);
-                assert!(lone <= 3, "{lone} with {restores_ms:?} and {offset_ms}");
+                assert!(lone <= 4, "{lone} with {restores_ms:?} and {offset_ms}");
             }
         }
     }

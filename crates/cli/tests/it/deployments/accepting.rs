@@ -170,23 +170,22 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
     let dev = Dev::start(&user, &["--dir", "cluster"]);
     let fixture = Fixture { ready: dev.event("ready"), user, line };
     let instance = || fixture.status(3).unwrap_or_default()["copy"].clone();
-    let count = || wait_for("a write", || fixture.count(0).exit == 0);
-
-    // The instance counts wrongly, and so does each replay until the next checkpoint.
-    let kept = || {
+    let kept_count = || {
         let folders = fs::read_dir(fixture.data(3).join("versions")).unwrap().flatten();
-        folders.map(|it| it.path().join("work/count")).filter(|it| it.exists())
+        let kept = folders.filter(|it| it.file_name().to_string_lossy().starts_with("kept-"));
+        kept.map(|it| it.path().join("work/count")).find(|it| it.exists())
     };
-    wait_for("a difference", || {
-        for path in kept().chain([fixture.data(3).join("program/work/count")]) {
-            // A checkpoint may have moved the file.
-            let _ = fs::OpenOptions::new().write(true).open(path).map(|mut it| it.write(b"9000"));
-        }
-        count();
-        !instance()["difference"].is_null()
+    let path = (1..).find_map(|count| {
+        fixture.count(0).exits(0);
+        fixture.wait_for_count(count);
+        kept_count()
     });
+    fs::write(path.unwrap(), "9000").unwrap();
+    fixture.kill(3);
+    fixture.count(0).exits(0);
+    wait_for("a difference", || !instance()["difference"].is_null());
     wait_for("the instance to serve", || {
-        count();
+        fixture.count(0);
         instance()["standing"] == "in-step"
     });
     let log = fs::read_to_string(fixture.user.path("cluster/r3/replica.log")).unwrap();
