@@ -2,15 +2,14 @@
 
 use super::{
     FIRST_INDEX,
+    batch_answers::BatchAnswers,
     instance::{NoAnswer, ServiceInstance},
     program::{Program, kept_layer::KeptLayer},
 };
 use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
 use quorate_replica::{deploy, was_called};
 use quorate_rollup::{
-    derive::executed_batch,
     layered::{PendingEntry, ProgramLayer, Switch},
-    record::{Record, RecordRequest},
     units::Position,
 };
 use quorate_types::{Call, Exchange, Index, Request, Response, UnixMillis};
@@ -18,9 +17,6 @@ use std::sync::Arc;
 
 /// The number of consecutive unanswered entries after which an overdue request is given up.
 const UNANSWERED_MAX: u32 = 3;
-
-/// How many requests of a differing batch are listed for the operator.
-const NAMED_MAX: usize = 20;
 
 /// How many times a sequencer's call timeout a replica's instance gets. A request with a soft
 /// receipt must not fail because it narrowly times out there.
@@ -111,7 +107,8 @@ impl Unbatcher {
         program: Option<&mut Program>,
         timeout_factor: u32,
     ) -> Result<Response, NoAnswer> {
-        finish_entry(self.begin(call), instance, program, timeout_factor).await
+        let answers = &mut BatchAnswers::default();
+        finish_entry(self.begin(call), instance, program, timeout_factor, answers).await
     }
 
     /// Executes the part of an entry that needs no program.
@@ -121,31 +118,23 @@ impl Unbatcher {
     }
 }
 
-/// Sends an entry's calls to the instance, and returns the entry's answer.
+/// Sends an entry's calls to the instance, and returns the entry's answer. `answers` gets the
+/// instance's own answers.
 pub(super) async fn finish_entry(
     mut entry: PendingEntry<'_>,
     instance: &mut ServiceInstance,
     mut program: Option<&mut Program>,
     timeout_factor: u32,
+    answers: &mut BatchAnswers,
 ) -> Result<Response, NoAnswer> {
+    answers.clear();
     while let Some(call) = entry.next_call() {
         if let Some(program) = &mut program {
             program.begin_request(call.time);
         }
         let answer = instance.call_for_layer2(call, timeout_factor).await?;
+        answers.add(call, &answer);
         entry.add_answer(answer);
     }
     Ok(entry.finish())
-}
-
-/// Lists the clients' requests in an entry's batch, for an operator who judges a difference.
-pub(super) fn describe_batch(exchange: &Exchange) -> String {
-    let Some(batch) = executed_batch(exchange) else { return String::new() };
-    let records = batch.records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
-    let named = records.take(NAMED_MAX).map(|(record, _)| match record.request {
-        RecordRequest::Inline(request) => format!("{} {:.120}", request.method, request.path),
-        RecordRequest::Forced(entry) => format!("the request of entry {entry}"),
-    });
-    let named = named.collect::<Vec<_>>().join(", ");
-    format!("; a batch of {}, which begins with: {named}", batch.records.len())
 }

@@ -35,6 +35,7 @@
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
 //! | `layer2` | puts layer 2 in front of the instance, on a chain with sequencers |
+//! | `batch_answers` | describes the requests of a batch that the instance answers differently |
 //! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
@@ -43,6 +44,7 @@
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
 
 pub mod agreed;
+mod batch_answers;
 mod call_queue;
 mod coding;
 mod connection;

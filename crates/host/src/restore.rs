@@ -3,11 +3,12 @@
 
 use super::{
     FIRST_INDEX,
+    batch_answers::BatchAnswers,
     crashing_requests::CrashingRequests,
     history::{CallHistory, is_read_only},
     holdback::Holdback,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
-    layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, describe_batch, finish_entry},
+    layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, finish_entry},
     metrics::{InstanceMetrics, InstanceState},
     own_program::OwnProgram,
     program::ProgramPlan,
@@ -37,6 +38,7 @@ pub(super) struct Restorer<D> {
     instance: ServiceInstance,
     /// With a layer 2, every request moves the clock, so even a read changes the state.
     layer2: Option<Unbatcher>,
+    batch_answers: BatchAnswers,
     history: CallHistory<D>,
     reset: Option<ResetMethod>,
     /// The program, if this replica runs it itself.
@@ -99,6 +101,7 @@ impl<D: Disk> Restorer<D> {
         let mut restorer = Self {
             instance,
             layer2,
+            batch_answers: BatchAnswers::default(),
             history,
             reset,
             program,
@@ -445,9 +448,13 @@ impl<D: Disk> Restorer<D> {
                 return Ok(None);
             }
         }
-        let mut difference = match self.execute(call, REPLAY_TIMEOUT_FACTOR).await {
+        let difference = match self.execute(call, REPLAY_TIMEOUT_FACTOR).await {
             Ok(answer) => match differing_answer(&self.history.rules, answer, logged) {
-                Some(answer) => Difference::between(index, logged, &answer),
+                Some(answer) => {
+                    let mut difference = Difference::between(index, logged, &answer);
+                    difference.detail += &self.batch_answers.describe(&logged.response, &answer);
+                    difference
+                }
                 None => return Ok(None),
             },
             // An instance that only lagged has kept its state, so a read may time out harmlessly.
@@ -462,9 +469,6 @@ impl<D: Disk> Restorer<D> {
             Err(loss) if !loss.is_caused_by_request() || self.layer2.is_some() => return Err(loss),
             Err(loss) => return self.count_crash(call, logged, loss).await.map(Some),
         };
-        if self.layer2.is_some() {
-            difference.detail += &describe_batch(logged);
-        }
         if !self.review.is_accepted(index, logged, difference.parts, &self.history).await {
             return Ok(Some(difference));
         }
@@ -687,7 +691,8 @@ impl<D: Disk> Restorer<D> {
                     prepared.inspect_err(|_| _ = self.metrics.failures.inc())?;
                 }
                 let process = program.map(|program| &mut program.process);
-                finish_entry(entry, &mut self.instance, process, factor).await
+                let answers = &mut self.batch_answers;
+                finish_entry(entry, &mut self.instance, process, factor, answers).await
             }
         };
         match result {

@@ -1,0 +1,84 @@
+//! Tells an operator which requests of a layer 2 batch an instance answers differently.
+//!
+//! The log holds only the hashes of a batch's responses. So the instance's own response is all that
+//! can be shown, and the client that sent the request has the other one.
+
+use quorate_rollup::message::BaseAnswer;
+use quorate_types::{Call, Response};
+use std::collections::BTreeSet;
+
+/// How many requests of a batch are described.
+const DESCRIBED_MAX: usize = 20;
+
+/// How many characters of a path, and bytes of a body, are shown.
+const PATH_CHARS_MAX: usize = 120;
+const BODY_BYTES_MAX: usize = 200;
+
+/// An excerpt of each answer that the instance gave for the last entry, by position.
+#[derive(Debug, Default)]
+pub(super) struct BatchAnswers(Vec<(u64, String)>);
+
+impl BatchAnswers {
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+
+    pub(super) fn add(&mut self, call: &Call, answer: &Response) {
+        let (method, path, bytes) = (&call.request.method, &call.request.path, answer.body.len());
+        let shown = String::from_utf8_lossy(&answer.body[..bytes.min(BODY_BYTES_MAX)]);
+        let (status, request) = (answer.status, format!("{method} {path:.PATH_CHARS_MAX$}"));
+        self.0.push((call.index.0, format!("{request} got {status} with {bytes} bytes {shown:?}")));
+    }
+
+    /// Returns one line per request that only the log or only the replay confirms. If there is
+    /// none, a forced request differs, and every request is described.
+    pub(super) fn describe(&self, logged: &Response, replayed: &Response) -> String {
+        let differing = &unconfirmed(logged) ^ &unconfirmed(replayed);
+        let is_shown = |position: &u64| differing.is_empty() || differing.contains(position);
+        let shown = self.0.iter().filter(|(position, _)| is_shown(position)).take(DESCRIBED_MAX);
+        shown.map(|(position, text)| format!("\n  position {position}: {text}")).collect()
+    }
+}
+
+fn unconfirmed(response: &Response) -> BTreeSet<u64> {
+    let answer = BaseAnswer::parse(&String::from_utf8_lossy(&response.body));
+    answer.and_then(|it| it.unconfirmed).into_iter().flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_types::{Digest, Index, Request, Salt, UnixMillis};
+
+    fn batch(unconfirmed: &[u64]) -> Response {
+        let unconfirmed = Some(unconfirmed.to_vec());
+        let answer = BaseAnswer { first: 7, count: 3, unconfirmed, ..BaseAnswer::default() };
+        Response::new(200).with_body("text/plain", answer.text())
+    }
+
+    #[test]
+    fn the_requests_that_differ_are_shown_with_the_instances_response() {
+        let mut answers = BatchAnswers::default();
+        for (position, body) in [(7, "tea"), (8, "milk\nentry 9"), (9, &"x".repeat(999))] {
+            let request = Request {
+                method: "POST".to_owned(),
+                path: format!("/orders/{position}"),
+                query: "?".to_owned(),
+                fields: Vec::new(),
+                body: "".into(),
+                salt: Salt([0; 16]),
+                signature: None,
+            };
+            let (index, time, seed) = (Index(position), UnixMillis(0), Digest::ZERO);
+            let answer = Response::new(201).with_body("text/plain", body.to_owned());
+            answers.add(&Call { index, time, seed, request: request.into() }, &answer);
+        }
+        assert_eq!(
+            answers.describe(&batch(&[7]), &batch(&[7, 8])),
+            "\n  position 8: POST /orders/8 got 201 with 12 bytes \"milk\\nentry 9\""
+        );
+        let all = answers.describe(&batch(&[]), &batch(&[]));
+        assert_eq!(all.matches("position").count(), 3);
+        assert_eq!(all.matches('x').count(), BODY_BYTES_MAX);
+    }
+}
