@@ -1,6 +1,6 @@
 //! Sends requests to the sequencers of layer 2, and fails over between them.
 
-use super::{Call, Client, Round, with_other_key_form};
+use super::{Call, Client, Round, fetch_from, with_other_key_form};
 use crate::{
     answer::{SendError, Unsendable},
     receipt::{
@@ -12,10 +12,18 @@ use crate::{
 };
 use quorate_proof::{ReceivedResponse, SentRequest};
 use std::time::{Duration, Instant};
+use tokio::time::sleep;
 
 /// The pause between two rounds while no sequencer leads. A standby's `Retry-After` has whole
 /// seconds, which would lengthen every failover.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long an attempt runs before the client asks the other sequencers whether they lead. It is
+/// also the timeout of each such question.
+const ASK_OTHERS_AFTER: Duration = Duration::from_secs(1);
+
+/// The pause between two rounds of these questions.
+const ASK_OTHERS_PAUSE: Duration = Duration::from_millis(250);
 
 impl Client {
     /// Whether the policy names sequencers.
@@ -47,6 +55,9 @@ impl Client {
     /// repeats the request with the same `Idempotency-Key` until the deadline. It stops waiting for
     /// a failover once a server has refused permanently or sent an unacceptable response.
     ///
+    /// An attempt that hangs ends as soon as another sequencer says that it leads. That claim is
+    /// not trusted, so each sequencer can end only one attempt.
+    ///
     /// # Errors
     /// The error of each attempt, in order. It is empty only if there was no endpoint or no time.
     pub async fn ask_layered(
@@ -75,7 +86,7 @@ impl Client {
         let (start, mut gateways) = (Instant::now(), 0);
         let remaining = || self.options.deadline.saturating_sub(start.elapsed());
         let (mut usable, mut passed_over) = (endpoints.to_vec(), Vec::new());
-        let mut round = Round::default();
+        let (mut round, mut may_claim) = (Round::default(), endpoints.to_vec());
         loop {
             let mut standbys = Vec::new();
             for endpoint in usable.clone() {
@@ -83,7 +94,13 @@ impl Client {
                     return Err(passed_over);
                 }
                 let timeout = self.attempt_timeout(sent.body.len(), remaining(), usable.len());
-                let error = match self.attempt_layered(&endpoint, &sent, timeout).await {
+                may_claim.retain(|other| usable.contains(other));
+                let result = tokio::select! {
+                    biased;
+                    result = self.attempt_layered(&endpoint, &sent, timeout) => result,
+                    error = self.wait_for_other_leader(&endpoint, &mut may_claim) => Err(error),
+                };
+                let error = match result {
                     Ok(answer) if usable.len() > 1 && is_forced(&answer) => {
                         usable.retain(|other| *other != endpoint);
                         gateways += 1;
@@ -92,11 +109,8 @@ impl Client {
                         continue;
                     }
                     Ok(answer) => {
-                        return Ok(LayeredAnswer {
-                            elapsed: start.elapsed(),
-                            passed_over,
-                            ..answer
-                        });
+                        let elapsed = start.elapsed();
+                        return Ok(LayeredAnswer { elapsed, passed_over, ..answer });
                     }
                     Err(error) => error,
                 };
@@ -128,10 +142,40 @@ impl Client {
                 round.pause(usable.len())
             };
             match pause {
-                Some(pause) if pause < remaining() => tokio::time::sleep(pause).await,
+                Some(pause) if pause < remaining() => sleep(pause).await,
                 _ => return Err(passed_over),
             }
         }
+    }
+
+    /// Waits until one of `candidates` other than `asked` says that it leads, and removes it.
+    /// Returns the error for the attempt at `asked`.
+    async fn wait_for_other_leader(
+        &self,
+        asked: &Endpoint,
+        candidates: &mut Vec<Endpoint>,
+    ) -> LayeredError {
+        let start = Instant::now();
+        sleep(ASK_OTHERS_AFTER).await;
+        loop {
+            for (index, other) in candidates.iter().enumerate() {
+                if other != asked && self.says_that_it_leads(other).await {
+                    candidates.remove(index);
+                    let waited = Duration::from_secs(start.elapsed().as_secs());
+                    return SendError::from(TransportError::TimedOut(waited)).into();
+                }
+            }
+            sleep(ASK_OTHERS_PAUSE).await;
+        }
+    }
+
+    /// A replica's gateway has a status too, but without this role.
+    async fn says_that_it_leads(&self, endpoint: &Endpoint) -> bool {
+        let (path, timeout) = ("/.well-known/quorate/status", ASK_OTHERS_AFTER.into());
+        fetch_from(&self.transport, endpoint, path, timeout).await.is_ok_and(|response| {
+            let status = serde_json::from_slice::<serde_json::Value>(&response.body);
+            response.status == 200 && status.is_ok_and(|it| it["role"] == "leading")
+        })
     }
 
     /// Makes one attempt at a sequencer or a replica's gateway.
@@ -211,3 +255,6 @@ fn relevance(error: &LayeredError) -> u8 {
         _ => 0,
     }
 }
+
+#[cfg(test)]
+mod tests;
