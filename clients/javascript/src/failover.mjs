@@ -2,14 +2,18 @@
 //
 // A round tries each server once. A server is not tried again after a permanent refusal or a
 // response that does not verify. The others still are, because a single server is not trusted.
+//
+// A paused sequencer accepts connections and then hangs. So while an attempt is slow, the client
+// asks the other usable servers for their status, and gives up the attempt if one of them leads. A
+// status has no proof, so each server's claim ends at most one attempt per request.
 
-import { FRONT_END, accept } from "./accept.mjs";
+import { FRONT_END, accept, problemOf } from "./accept.mjs";
 import { hasLayer2, hasReceipt } from "./receipt.mjs";
-import { NoResponse, Refused, headerOf, sleep } from "./transport.mjs";
+import { NoResponse, Refused, ask, headerOf, resource, sleep } from "./transport.mjs";
 import { NotVerified } from "./verify.mjs";
 
 /** @import { Exchange, Failure, ReceivedResponse, SentRequest } from "../types/index.mjs" */
-/** @import { Sending } from "../types/internal.mjs" */
+/** @import { Attempt, Sending } from "../types/internal.mjs" */
 /** @typedef {Failure["error"]} Fault */
 
 /** A standby's `Retry-After` has whole seconds, which would lengthen every failover. */
@@ -23,6 +27,11 @@ const SILENT_ROUNDS_MAX = 3;
 
 /** Without a deadline, no round starts after this time, so refusals cannot loop forever. */
 const RETRY_MS_MAX = 25_000;
+
+const ASK_AFTER_MS = 1000;
+const ASK_PAUSE_MS = 250;
+const STATUS_TIMEOUT_MS = 1000;
+const STATUS_BYTES_MAX = 1 << 16;
 
 /**
  * Returns the first verified exchange, or throws the most relevant error.
@@ -38,6 +47,7 @@ export async function failOver(sending, servers, request, original = request) {
   const isLayered = hasLayer2(sending.policy);
   const end = deadline === Infinity ? performance.now() + RETRY_MS_MAX : deadline;
   const [usable, backoff] = [new Set(servers), makeBackoff()];
+  const acceptWatched = makeWatchedAccept(sending, isLayered ? servers : [], usable);
   /** @type {Failure[]} */
   const failures = [];
   /** @type {Exchange | undefined} */
@@ -48,7 +58,7 @@ export async function failOver(sending, servers, request, original = request) {
     for (const server of usable) {
       if (failures.length > 0 && performance.now() >= deadline) break;
       try {
-        const checked = await accept(sending, { server, request, rivals: usable.size - 1 });
+        const checked = await acceptWatched({ server, request, rivals: usable.size - 1 });
         const forced = isLayered ? forcedPath(checked.response) : undefined;
         const others = servers.filter((other) => other !== server);
         const exchange = { ...checked, servers: [server, ...others], forced, failures };
@@ -78,6 +88,60 @@ export async function failOver(sending, servers, request, original = request) {
       throw mostRelevant(failures, original);
     }
     await sleep(pause, signal);
+  }
+}
+
+/**
+ * Returns a function that makes one attempt, and gives it up if another server claims to lead.
+ *
+ * @param {Sending} sending
+ * @param {string[]} servers The servers whose claim can end an attempt.
+ * @param {Set<string>} usable
+ */
+function makeWatchedAccept(sending, servers, usable) {
+  const candidates = new Set(servers);
+  return async (/** @type {Attempt} */ attempt) => {
+    const others = [...usable].filter((it) => it !== attempt.server && candidates.has(it));
+    if (others.length === 0) return await accept(sending, attempt);
+    sending.signal?.throwIfAborted();
+    const abort = new AbortController();
+    const stop = () => abort.abort(sending.signal?.reason);
+    sending.signal?.addEventListener("abort", stop);
+    const watched = { ...sending, signal: abort.signal };
+    waitForLeader(watched, others).then((leader) => {
+      candidates.delete(leader);
+      const message = `${attempt.server} did not respond, and ${leader} says that it leads`;
+      abort.abort(new NoResponse("timed-out", message));
+    }, () => {}); // It rejects only after the attempt has ended.
+    try {
+      return await accept(watched, attempt);
+    } catch (error) {
+      // An interrupted fetch of a linked proof must not count as a permanent failure.
+      abort.signal.throwIfAborted();
+      throw error;
+    } finally {
+      sending.signal?.removeEventListener("abort", stop);
+      abort.abort();
+    }
+  };
+}
+
+/**
+ * Returns the first server that claims to lead, unless the signal aborts first.
+ *
+ * @param {Sending} sending
+ * @param {string[]} servers
+ */
+async function waitForLeader(sending, servers) {
+  const limits = { attemptMs: STATUS_TIMEOUT_MS, bytesMax: STATUS_BYTES_MAX };
+  for (let pause = ASK_AFTER_MS; ; pause = ASK_PAUSE_MS) {
+    await sleep(pause, sending.signal);
+    for (const server of servers) {
+      const asking = { ...sending, ...limits, deadline: performance.now() + STATUS_TIMEOUT_MS };
+      const attempt = { server, request: resource("status"), rivals: 0 };
+      const page = await ask(asking, attempt).catch(() => undefined);
+      if (page?.status === 200 && problemOf(page.body).role === "leading") return server;
+    }
   }
 }
 

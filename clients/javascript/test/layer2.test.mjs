@@ -126,7 +126,8 @@ function testDropIn() {
 function testByzantineServers() {
   test("a forged response is rejected, and the next server gets the same key", async () => {
     const keys = [];
-    const note = (request) => keys.push(request.headers["idempotency-key"]);
+    // On a slow machine, the client also asks for the status.
+    const note = ({ path, headers }) => path === "/kv/a" && keys.push(headers["idempotency-key"]);
     const forging = await mock(leader, (request, response) => {
       note(request);
       const digest = createHash("sha256").update((response.body = "rum")).digest("base64");
