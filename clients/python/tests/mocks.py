@@ -15,6 +15,7 @@ from quorate_client.verifier import digest, every, has_content
 Change = Callable[[str, Response], None]
 # Nothing listens on the last of the mocks' ports.
 CLOSED = f"http://127.0.0.1:{PORT + 499}"
+STATUS = b"/.well-known/quorate/status"
 
 
 class Server(socketserver.ThreadingTCPServer):
@@ -31,7 +32,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
         request, mock = Request(self.command.encode(), path, b"?" + query, fields, body), self.mock
         mock.requests.append(request)
-        mock.keys.append(self.headers.get("idempotency-key", ""))
+        # On a slow machine, a client of layer 2 may ask for the status during any attempt.
+        if path != STATUS:
+            mock.keys.append(self.headers.get("idempotency-key", ""))
         mock.peers.add(self.client_address)
         response = mock.answer(request)
         self.close_connection = not isinstance(response, Response)

@@ -2,9 +2,11 @@
 
 import base64
 import json
+import re
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from cluster import CHECKOUT
 from quorate_client import Policy, Response
 from quorate_client.verifier import digest, exchange, exchange_lines, joined, sha256, wrapped
 
@@ -32,6 +34,8 @@ for position, witness in enumerate(WITNESSES):
     TEXT += b"witness r%d %s\n" % (position, vkey(b"r%d" % position, 4, public(witness))[1])
 TEXT += b"group replicas 3 r0 r1 r2 r3\nquorum replicas\n"
 POLICY = Policy(TEXT)
+SEQUENCERS = (CHECKOUT / "crates/proof/testdata/layer2/policy.txt").read_bytes()
+LAYER2 = Policy(TEXT + b"".join(re.findall(rb"# quorate-layer2/.*\n", SEQUENCERS)))
 
 
 def line(name, data):

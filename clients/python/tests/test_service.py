@@ -1,20 +1,16 @@
 """Tests the decisions in virtual time, without sockets."""
 
 import json
-import re
 
 import pytest
 
-from cluster import CHECKOUT
 from mocks import header, without
-from quorate_client import NoResponse, Policy, QuorateError, Request, Response, Service, Signer
-from quorate_client.steps import Clock, Sleep
+from quorate_client import NoResponse, QuorateError, Request, Response, Service, Signer
+from quorate_client.steps import Clock, Sleep, Watched
 from quorate_client.verifier import byte_sequence
-from quorum import POLICY, TEXT, TIME_MS, new_key, prove, public, refuse
+from quorum import LAYER2, POLICY, TIME_MS, new_key, prove, public, refuse
 
 A, B = "http://a", "http://b"
-SEQUENCERS = (CHECKOUT / "crates/proof/testdata/layer2/policy.txt").read_bytes()
-LAYER2 = Policy(TEXT + b"".join(re.findall(rb"# quorate-layer2/.*\n", SEQUENCERS)))
 DOWN, BROKEN = NoResponse("connect", "refused"), NoResponse("connection-broken", "reset")
 STANDBY, BUSY = refuse(503, "layer2-not-leading", 1), refuse(503, "overloaded", 2)
 FORGED = Response(200, [], b"rum")
@@ -43,6 +39,8 @@ class World:
         if isinstance(step, Sleep):
             self.now += step.seconds
             return None
+        if isinstance(step, Watched):
+            return self.perform(step.send)
         self.sent.append(step)
         answers = self.answers[step.server]
         answer = answers.pop(0) if len(answers) > 1 else answers[0]
@@ -85,6 +83,28 @@ def test_servers_are_tried_in_the_rust_clients_order_under_one_key(policy, a, b,
     world = World({A: list(a), B: list(b)}, policy)
     assert (world.call(), world.order()) == (result, order)
     assert len(set(world.keys())) == 1
+
+
+def first_step(policy, servers):
+    return next(Service(policy, servers).call(A, Request(b"GET", b"/", b"?", [])))
+
+
+def test_an_attempt_is_watched_only_with_layer_2_and_another_server():
+    steps = first_step(LAYER2, [A, B]), first_step(LAYER2, [A]), first_step(POLICY, [A, B])
+    assert [isinstance(step, Watched) for step in steps] == [True, False, False]
+
+
+def test_only_a_status_with_the_role_leading_ends_an_attempt():
+    watch, leading = first_step(LAYER2, [A, B]).watch, b'{"role":"leading"}'
+    bodies = b'{"role":"standby"}', b'{"view":0}', b'["role"]', b"null", b"\xff"
+    assert next(watch) == Sleep(1)
+    for outcome in DOWN, Response(503, [], leading), *(Response(200, [], it) for it in bodies):
+        asked = next(watch)
+        assert (asked.server, asked.timeout_s_max, watch.send(outcome)) == (B, 1, Sleep(0.25))
+    next(watch)
+    with pytest.raises(StopIteration) as end:
+        watch.send(Response(200, [], leading))
+    assert end.value.value.code == "timed-out"
 
 
 def test_retries_obey_retry_after_and_end_at_the_deadline_with_the_key():

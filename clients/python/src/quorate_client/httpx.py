@@ -19,7 +19,7 @@ from .answer import Exchange
 from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response
 from .request import append, collect, from_library, target_of
 from .service import Service
-from .steps import Download, Outcome, Send, Sleep, Steps
+from .steps import Download, Outcome, Send, Sleep, Steps, Watch, Watched
 from .verifier import NotVerified, QuorateError, Request, Response
 
 __all__ = ["AsyncQuorateTransport", "QuorateTransport", "exchange_of"]
@@ -102,9 +102,44 @@ class AsyncQuorateTransport(httpx.AsyncBaseTransport):
                 outcome = None
                 continue
             try:
-                outcome = await self._transmit(step, original)
+                if isinstance(step, Watched):
+                    outcome = await self._transmit_watched(step, original)
+                else:
+                    outcome = await self._transmit(step, original)
             except QuorateError as error:
                 outcome = error
+
+    async def _transmit_watched(self, step: Watched, original: httpx.Request) -> Response:
+        results: list[Response | Exception] = []
+
+        async def watch() -> None:
+            results.append(await self._watch(step.watch, original))
+            tasks.cancel_scope.cancel()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(watch)
+            try:
+                results.append(await self._transmit(step.send, original))
+            except Exception as error:  # noqa: BLE001, because the task group would wrap it.
+                results.append(error)
+            tasks.cancel_scope.cancel()
+        if isinstance(results[0], Exception):
+            raise results[0]
+        return results[0]
+
+    async def _watch(self, watch: Watch, original: httpx.Request) -> QuorateError:
+        outcome: Outcome = None
+        while True:
+            try:
+                step = watch.send(outcome)
+            except StopIteration as end:
+                return cast(QuorateError, end.value)
+            outcome = None
+            if isinstance(step, Sleep):
+                await anyio.sleep(step.seconds)
+                continue
+            with contextlib.suppress(Exception):
+                outcome = await self._transmit(step, original)
 
     async def _transmit(self, step: Send, original: httpx.Request) -> Response:
         download = Download(step)

@@ -172,3 +172,8 @@ class Redirects:
             return request
         derived = sha256(b"\n".join([b"quorate-redirect/1", key.strip(b'"'), *line]))[:16]
         return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())
+
+
+def page(name: str) -> Request:
+    path = f"/.well-known/quorate/{name}".encode()
+    return Request(b"GET", path, b"?", [(b"Accept-Encoding", b"identity")])

@@ -10,10 +10,11 @@ from dataclasses import replace
 from .answer import Exchange, check, is_refusal, linked_index, problem_in, refusal_in
 from .errors import NOT_FINAL, NoResponse, Refused, Unsendable, refusal, relevance
 from .receipt import Promise, members_of, verify_receipt
-from .request import Redirects, check_wait, key_of, origin_of, with_key, with_wait
+from .request import Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
 from .rounds import PAUSE_S, Rounds
 from .signing import Signer
-from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, perform
+from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, Watched, perform
+from .takeover import Takeover
 from .verifier import NotVerified, Policy, QuorateError, Request, Response, wrapped
 
 MAX_TIME_S = 30.0
@@ -114,13 +115,15 @@ class Service:
     ) -> Steps[Exchange]:
         """Sends the same request to the servers in turn. With `base_only`, no receipt counts."""
         rounds = Rounds(servers, self.has_layer2 and not base_only)
+        takeover = Takeover(servers if self.has_layer2 else [])
         failures: list[tuple[str, QuorateError]] = []
         queued = None
         while True:
             for server in list(rounds.usable):
                 if failures and self.clock.monotonic() >= deadline:
                     break
-                step = self.step(server, request, deadline, len(rounds.usable))
+                send = self.step(server, request, deadline, len(rounds.usable))
+                step = takeover.watched(send, rounds.usable)
                 try:
                     exchange = yield from self.attempt(step, deadline, rounds.has_layer2)
                 except (NotVerified, Refused, NoResponse) as error:
@@ -149,17 +152,20 @@ class Service:
         limits = timeouts(self.attempt_time, len(request.body), remaining_s, servers)
         return Send(server, request, *limits, self.response_bytes_max)
 
-    def attempt(self, step: Send, deadline: float, allows_receipt: bool) -> Steps[Exchange]:
+    def attempt(
+        self, step: Send | Watched, deadline: float, allows_receipt: bool
+    ) -> Steps[Exchange]:
+        send = step.send if isinstance(step, Watched) else step
         response = yield from perform(step)
         if len(response.fields) > HEADERS_MAX:
             raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
         if refused := refusal_in(response):
             raise refused
         if (index := linked_index(response)) is not None:
-            proof = yield from self.fetch_proof(step.server, index, deadline)
+            proof = yield from self.fetch_proof(send.server, index, deadline)
             response.fields.append((b"quorate-proof", wrapped(proof)))
-        verdict, sent = check(self.policy_for(response), step.request, response, allows_receipt)
-        return Exchange(verdict, sent, response, [step.server])
+        verdict, sent = check(self.policy_for(response), send.request, response, allows_receipt)
+        return Exchange(verdict, sent, response, [send.server])
 
     def fetch_proof(self, server: str, index: int, deadline: float) -> Steps[bytes]:
         """Uses a fixed path instead of the link, so that a gateway cannot redirect the client."""
@@ -241,11 +247,6 @@ def timeouts(
     share_s = max(attempt_s, remaining_s / 2) if servers > 1 else remaining_s
     timeout_s_max = min(share_s, remaining_s)
     return min(attempt_s + EXTRA_S_PER_MEBIBYTE * (body_bytes >> 20), timeout_s_max), timeout_s_max
-
-
-def page(name: str) -> Request:
-    path = f"/.well-known/quorate/{name}".encode()
-    return Request(b"GET", path, b"?", [(b"Accept-Encoding", b"identity")])
 
 
 def is_outside_window(response: Response) -> bool:

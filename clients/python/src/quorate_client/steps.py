@@ -1,7 +1,7 @@
 """The interface between the decisions and the drivers.
 
 A decision is a generator that yields steps. A driver performs each step. It answers a `Send` with
-the raw response or with the error, and a `Sleep` with None.
+the raw response or with the error, a `Watched` in the same way, and a `Sleep` with None.
 """
 
 from __future__ import annotations
@@ -44,10 +44,24 @@ class Sleep:
 
 
 Outcome = Union[Response, QuorateError, None]
-Steps = Generator[Union[Send, Sleep], Outcome, T]
+Watch = Generator[Union[Send, Sleep], Outcome, QuorateError]
 
 
-def perform(step: Send) -> Steps[Response]:
+@dataclass(frozen=True)
+class Watched:
+    """Perform `send` and the steps of `watch` at the same time, until either has an outcome.
+
+    No exception of a step of `watch` reaches the caller.
+    """
+
+    send: Send
+    watch: Watch
+
+
+Steps = Generator[Union[Send, Watched, Sleep], Outcome, T]
+
+
+def perform(step: Send | Watched) -> Steps[Response]:
     """Yields the step. Returns its response, or raises its error."""
     outcome = yield step
     if isinstance(outcome, QuorateError):
@@ -61,6 +75,7 @@ class Download:
 
     def __init__(self, step: Send) -> None:
         self.step, self.started, self.body = step, time.monotonic(), bytearray()
+        self.is_abandoned = False
 
     @property
     def timeout_s(self) -> float:
@@ -78,5 +93,5 @@ class Download:
             too_large = f"the response has more than {self.step.bytes_max} bytes"
             raise NoResponse("answer-too-large", too_large)
         self.body += chunk
-        if self.remaining_s() <= 0:
+        if self.is_abandoned or self.remaining_s() <= 0:
             raise self.timed_out()
