@@ -39,7 +39,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Flag::new("state-mib", Kind::AtLeast(1), "500", "for `saving`: the size of the state"),
         connection_rows("1,100,200"),
         PAYLOAD,
-        rounds("1"),
+        rounds("3"),
         seconds("5"),
     ],
     run,
@@ -101,12 +101,13 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
         if has("distance") {
             measure_distance(runner, &mut results)?;
         }
-        if has("age") {
-            bounds::measure_age(runner, &mut results)?;
-        }
-        if has("saving") {
-            bounds::measure_saving(runner, &mut results)?;
-        }
+    }
+    // These take most of the time and vary least, so they have no rounds.
+    if has("age") {
+        bounds::measure_age(runner, &mut results)?;
+    }
+    if has("saving") {
+        bounds::measure_saving(runner, &mut results)?;
     }
     let Results { ratios, speed, age, saving } = results;
     notes.extend(ratios.misses());
