@@ -275,7 +275,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The replica's instance replayed the log and answered a request differently, so its state \
          may lack a write and it does not serve. The replica tries again with longer waits, up to \
          `start_timeout_ms`, and then stops. `quorate status` names the entry, and \
-         data/differences.txt shows both answers. If the program or its environment changed, undo \
+         data/differences.txt has the details. If the program or its environment changed, undo \
          that and restart the replica. If the difference is harmless, a quorum of operators runs \
          `quorate accept-difference`. As a 502 it replaces `copies-silent`, and has no proof.";
     "difference-malformed":

@@ -27,7 +27,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(250);
     --differs headers,body --later GET,HEAD --path /clock\n\n\
     An instance that answers a replayed request differently from the log does not serve\n\
     requests. `quorate status` names the entry and prints this command; data/differences.txt\n\
-    shows both responses. Accept a difference only if it is harmless, such as a clock in a\n\
+    shows what differs. Accept a difference only if it is harmless, such as a clock in a\n\
     page: the service continues from the replayed state, and an acceptance cannot be undone.\n\n\
     A local cluster (`quorate dev`) accepts at once. With several organisations, each runs the\n\
     command with --config. The acceptance takes effect once a quorum has run it, and the log\n\

@@ -108,9 +108,15 @@ impl ProgramVersions {
     pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(false) };
         let file = self.0.join(FETCH_FILE);
+        // The instance may have recovered during the fetch, and be starting from its own state.
+        if self.has_reached(manifest.next) {
+            fs::remove_file(&file).map_err(FilesError::at(&file))?;
+            return remove(&folder).map(|()| true);
+        }
         File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
-        self.commit_file(&file, manifest.next, &state.digest)?;
+        // A missing file is packed again after a crash, but a missing folder is not fetched again.
         self.commit_folder(&folder, &manifest)?;
+        self.commit_file(&file, manifest.next, &state.digest)?;
         Ok(true)
     }
 
@@ -214,6 +220,32 @@ mod tests {
         let (manifest, kept) = target.newest().unwrap();
         assert_eq!(manifest.next, Index(9));
         assert_eq!(fs::read_to_string(kept.join("work/shop.db")).unwrap(), "tea");
+    }
+
+    #[test]
+    fn of_a_fetched_state_and_a_switch_the_first_to_reach_an_entry_is_kept() {
+        let peer = tempfile::tempdir().unwrap();
+        let source = with_checkpoint(&peer, 9, "tea");
+        let state = source.states()[0];
+        let adopt = |target: &ProgramVersions| {
+            let bytes = source.read_part(&state, 0, state.bytes).unwrap();
+            target.write_fetched_part(0, &bytes).unwrap();
+            assert!(target.adopt_fetched(&state).unwrap());
+        };
+        let kept = |versions: &ProgramVersions| {
+            let (manifest, folder) = versions.newest().unwrap();
+            (manifest.next.0, fs::read_to_string(folder.join("work/shop.db")).unwrap())
+        };
+        for switch_at in [7, 9] {
+            let replica = tempfile::tempdir().unwrap();
+            adopt(&with_checkpoint(&replica, 5, "milk"));
+            assert_eq!(kept(&with_checkpoint(&replica, switch_at, "milk")), (9, "tea".to_owned()));
+        }
+        let replica = tempfile::tempdir().unwrap();
+        let recovered = with_checkpoint(&replica, 9, "milk");
+        adopt(&recovered);
+        assert_eq!(kept(&recovered), (9, "milk".to_owned()));
+        assert!(!recovered.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
     }
 
     #[test]

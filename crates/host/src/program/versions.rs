@@ -285,9 +285,9 @@ impl ProgramVersions {
         newest == start.kept.as_ref().map(|kept| (start.next, kept.folder.clone()))
     }
 
-    /// Returns whether the kept state replaces this entry.
-    pub(crate) fn keeps_state_after(&self, entry: Index) -> bool {
-        self.newest().is_some_and(|(manifest, _)| manifest.next > entry)
+    /// Returns whether the kept state replaces every entry before `next`.
+    pub(crate) fn has_reached(&self, next: Index) -> bool {
+        self.newest().is_some_and(|(manifest, _)| manifest.next >= next)
     }
 
     /// Returns the position at which a sequencer's kept files end, or 0 if it has none.
@@ -334,6 +334,10 @@ impl ProgramVersions {
         state: &NextState,
     ) -> Result<(), FilesError> {
         let NextState { next, time, version, ref layer } = *state;
+        // This state or a later one was fetched while the instance was catching up.
+        if self.has_reached(next) {
+            return self.remove_older_states();
+        }
         let folder = match &start.kept {
             Some(kept) if !has_executed => kept.folder.clone(),
             _ => self.0.join(format!("{KEPT_PREFIX}{next}")),
@@ -359,14 +363,15 @@ impl ProgramVersions {
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         kept_layer::remove_others(&folder, next).map_err(&to_error)?;
-        // A later state may have been fetched meanwhile.
         self.remove_older_states()
     }
 
     /// Removes every kept state except for the newest, and those that were never committed.
     pub(super) fn remove_older_states(&self) -> Result<(), FilesError> {
+        // The list is made first, so that it cannot hold a state that is fetched afterwards.
+        let folders: Vec<_> = self.all_kept().collect();
         let Some((_, newest)) = self.newest() else { return Ok(()) };
-        self.all_kept().filter(|other| *other != newest).try_for_each(|other| remove(&other))
+        folders.iter().filter(|other| **other != newest).try_for_each(|other| remove(other))
     }
 
     /// Returns the version that the configuration names. Once another version exists, the first one
