@@ -119,6 +119,11 @@ impl Transport {
         Self { pool, bytes_max }
     }
 
+    /// Returns a transport with the same connections, and another limit for response bodies.
+    pub(crate) fn limited_to(&self, bytes_max: usize) -> Self {
+        Self { pool: self.pool.clone(), bytes_max }
+    }
+
     /// Sends a request and reads the whole response.
     pub(crate) async fn exchange(
         &self,

@@ -25,6 +25,9 @@ const ASK_OTHERS_AFTER: Duration = Duration::from_secs(1);
 /// The pause between two rounds of these questions.
 const ASK_OTHERS_PAUSE: Duration = Duration::from_millis(250);
 
+/// The largest status that the client reads.
+const STATUS_BYTES_MAX: usize = 1 << 16;
+
 impl Client {
     /// Whether the policy names sequencers.
     #[must_use]
@@ -172,7 +175,8 @@ impl Client {
     /// A replica's gateway has a status too, but without this role.
     async fn says_that_it_leads(&self, endpoint: &Endpoint) -> bool {
         let (path, timeout) = ("/.well-known/quorate/status", ASK_OTHERS_AFTER.into());
-        fetch_from(&self.transport, endpoint, path, timeout).await.is_ok_and(|response| {
+        let transport = self.transport.limited_to(STATUS_BYTES_MAX);
+        fetch_from(&transport, endpoint, path, timeout).await.is_ok_and(|response| {
             let status = serde_json::from_slice::<serde_json::Value>(&response.body);
             response.status == 200 && status.is_ok_and(|it| it["role"] == "leading")
         })
