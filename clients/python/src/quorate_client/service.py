@@ -187,6 +187,7 @@ class Service:
         request = page(f"receipt/{exchange.verdict.receipt}")
         deadline, usable = self.deadline(max_time), list(exchange.servers)
         rejected: list[QuorateError] = []
+        was_pending = False
         while True:
             is_pending = False
             errors: list[QuorateError] = []
@@ -195,18 +196,19 @@ class Service:
                     receipt = yield from perform(self.step(server, request, deadline, len(usable)))
                     if receipt.status != 202:
                         return self.settled(exchange, receipt)
-                    is_pending = True
+                    is_pending = was_pending = True
                 except NotVerified as error:
                     # One Byzantine sequencer must not hide the other's valid receipt.
                     rejected.append(error)
                     usable.remove(server)
                 except (Refused, NoResponse) as error:
                     errors.append(error)
-            if not is_pending:
-                raise max([*errors, *rejected], key=relevance)
-            if self.clock.monotonic() + PAUSE_S >= deadline:
+            # The deadline may have cut the last poll short, which is no fault of the server.
+            if was_pending and self.clock.monotonic() + PAUSE_S >= deadline:
                 late = refusal(504, NOT_FINAL, "the final receipt is not ready")
                 raise rejected[0] if rejected else late
+            if not is_pending:
+                raise max([*errors, *rejected], key=relevance)
             yield Sleep(PAUSE_S)
 
     def settled(self, exchange: Exchange, receipt: Response) -> Exchange:
