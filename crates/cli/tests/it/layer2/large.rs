@@ -15,8 +15,11 @@ fn restart_standby(members: &mut Members, standby: usize) {
     members.start_one(standby);
 }
 
+/// Beside other tests, unoptimised processes cannot hash such a body within the finality window.
+/// The tests of `quorate-rollup` run the same story on virtual time.
 #[test]
-fn bodies_of_32_mib_and_small_ones_become_final_while_the_standby_restarts() {
+#[ignore = "slow"]
+fn bodies_of_32_mib_and_small_ones_become_final_while_the_standby_restarts_slow() {
     let mut members = Members::start(User::new(), &[], "");
     let pages = (0..BODY_BYTES / 4096).map(|page| format!("{page:>8}").repeat(512));
     let body = pages.collect::<String>().into_bytes();
