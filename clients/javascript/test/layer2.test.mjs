@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { createHash, randomUUID } from "node:crypto";
-import { after, before, describe, test } from "node:test";
+import { after, before, beforeEach, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import {
   createFetch, fetchFinal, fetchForced, fetchVerified, send, sentence,
@@ -19,9 +19,14 @@ let ready, leader, standby, url, options;
 async function start() {
   ready = await startCluster("--layer2");
   options = { policy: ready.policy, ...SLOW };
+  await findLeader();
+  await fetchVerified(url, { ...options, method: "PUT", body: "tea", also: [standby.gateway] });
+}
+
+/** Runs before each test, because the roles can change on a busy machine. */
+async function findLeader() {
   [leader, standby] = await waitForPair();
   url = `${leader.gateway}/kv/a`;
-  await fetchVerified(url, { ...options, method: "PUT", body: "tea" });
 }
 
 async function waitForPair() {
@@ -169,16 +174,17 @@ function testByzantineServers() {
 
 describe("layer 2", NEEDS_BINARY, () => {
   before(start);
+  beforeEach(findLeader);
   after(() => ready?.stop());
   testHonestServers();
   testDropIn();
   testByzantineServers();
 
   test("when the leader is killed, its promise holds and the standby answers", async () => {
-    const both = { ...options, also: [standby.gateway] };
-    let first;
-    while (first?.verdict.standby === undefined) {
-      await waitForPair();
+    let first, both;
+    while (first?.verdict.standby !== standby.name) {
+      await findLeader();
+      both = { ...options, also: [standby.gateway] };
       first = await send(url, { ...both, method: "PUT", body: "milk" });
     }
     process.kill(leader.pid, "SIGKILL");

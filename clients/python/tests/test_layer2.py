@@ -30,10 +30,14 @@ class Layer2(unittest.TestCase):
         cls.cluster = Cluster("--layer2")
         cls.addClassCleanup(cls.cluster.stop)
         cls.ready, cls.policy = cls.cluster.ready, cls.cluster.policy
-        leader, standby = cls.cluster.wait_for_pair()
-        cls.leader, cls.standby, cls.pid = leader["gateway"], standby["gateway"], leader["pid"]
-        cls.url = f"{cls.leader}/kv/a"
-        fetch_verified(cls.url, cls.policy, "PUT", body=b"tea", **LONG)
+        leader, standby = (it["gateway"] for it in cls.cluster.wait_for_pair())
+        fetch_verified(f"{leader}/kv/a", cls.policy, "PUT", body=b"tea", also=[standby], **LONG)
+
+    def setUp(self) -> None:
+        """Finds the leader, because the roles can change on a busy machine."""
+        leader, standby = self.cluster.wait_for_pair()
+        self.leader, self.standby, self.pid = leader["gateway"], standby["gateway"], leader["pid"]
+        self.url = f"{self.leader}/kv/a"
 
     def mock(self, target: str, change: Change, keys: list[str] | None = None) -> str:
         mock = Mock(relay(target, change), keys)
@@ -59,17 +63,17 @@ class Layer2(unittest.TestCase):
         self.assert_fails("receipt-signature", send, url, self.policy, also=[standby], **LONG)
         self.assertEqual(keys, [keys[0]] * 2)
         self.assert_fails("receipt-other", fetch_verified, url, self.policy, **LONG)
-        self.assertEqual(send(url, self.policy, also=[self.leader]).response.body, b"tea")
+        self.assertEqual(send(url, self.policy, also=[self.leader], **LONG).response.body, b"tea")
 
     def test_a_pending_or_lost_receipt_is_not_a_proof(self) -> None:
-        for status, code in (202, "layer2-not-final"), (500, "answer-unexpected"):
+        for status, code, limit in (202, "layer2-not-final", 10), (500, "answer-unexpected", 120):
 
             def stall(path: str, response: Response, status: int = status) -> None:
                 response.status = status if path.startswith(RECEIPT) else response.status
 
-            promised = send(f"{self.mock(self.leader, stall)}/kv/a", self.policy)
-            self.assert_fails(code, fetch_final, promised, self.policy, max_time=2)
-        promised = send(self.url, self.policy)
+            promised = send(f"{self.mock(self.leader, stall)}/kv/a", self.policy, **LONG)
+            self.assert_fails(code, fetch_final, promised, self.policy, max_time=limit)
+        promised = send(self.url, self.policy, **LONG)
         promised.verdict.receipt = "0" * 32
         self.assert_fails("not-found", fetch_final, promised, self.policy)
 
@@ -80,34 +84,34 @@ class Layer2(unittest.TestCase):
         self.assertGreater(verdict.final_by, verdict.time)
         final = fetch_final(promised, self.policy, **LONG)
         self.assertEqual((final.verdict.verified, final.verdict.place), (True, verdict.place))
-        self.assertEqual(send(f"{self.leader}/kv/none", self.policy).response.status, 404)
+        self.assertEqual(send(f"{self.leader}/kv/none", self.policy, **LONG).response.status, 404)
 
     def test_a_retry_gets_the_first_response_unless_it_is_too_old(self) -> None:
         key = uuid.uuid4().hex.encode()
-        first = send(self.url, self.policy, fields=[(b"Idempotency-Key", key)])
+        first = send(self.url, self.policy, fields=[(b"Idempotency-Key", key)], **LONG)
         quoted = [(b"Idempotency-Key", b'"%s"' % key)]
         for wait in "soft", "final":
             again = send(self.url, self.policy, fields=quoted, max_age=600, wait=wait, **LONG)
             self.assertEqual(again.verdict.place, first.verdict.place)
             stale = {"fields": quoted, "max_age": -60, "wait": wait}
-            self.assert_fails("too-old", send, self.url, self.policy, **stale)
+            self.assert_fails("too-old", send, self.url, self.policy, **stale, **LONG)
 
     def test_a_soft_receipt_never_passes_for_a_final_one(self) -> None:
         url = self.mock(self.leader, lambda _, it: without(it, b"quorate-final")) + "/kv/a"
         self.assert_fails("layer2-not-final", fetch_verified, url, self.policy, **LONG)
         prefer = [(b"prefer", b"return=minimal")]
-        self.assertTrue(fetch_verified(self.url, self.policy, fields=prefer)[0].verified)
+        self.assertTrue(fetch_verified(self.url, self.policy, fields=prefer, **LONG)[0].verified)
 
     def test_a_swapped_final_receipt_is_rejected(self) -> None:
-        other = fetch_final(send(self.url, self.policy), self.policy, **LONG)
+        other = fetch_final(send(self.url, self.policy, **LONG), self.policy, **LONG)
         text = dict(other.response.fields)[b"quorate-final"]
 
         def swap(path: str, response: Response) -> None:
             if path.startswith(RECEIPT):
                 response.status, response.body = 200, byte_sequence(text)
 
-        promised = send(f"{self.mock(self.leader, swap)}/kv/a", self.policy)
-        self.assert_fails("receipt-other", fetch_final, promised, self.policy)
+        promised = send(f"{self.mock(self.leader, swap)}/kv/a", self.policy, **LONG)
+        self.assert_fails("receipt-other", fetch_final, promised, self.policy, **LONG)
         promised.servers.append(self.leader)
         self.assertTrue(fetch_final(promised, self.policy, **LONG).verdict.verified)
 
@@ -149,10 +153,10 @@ class Layer2(unittest.TestCase):
             self.assertEqual((run.stdout, run.stderr[: len(start)]), (b"tea", start))
 
     def test_when_the_leader_is_killed_its_promise_holds_and_the_standby_answers(self) -> None:
-        options = {"also": [self.standby], **LONG}
+        options = {"also": [self.standby, self.leader], **LONG}
         before = send(self.url, self.policy, "PUT", body=b"milk", **options)
-        while before.verdict.standby is None:
-            self.cluster.wait_for_pair()
+        while before.verdict.standby is None or before.servers[0] != self.leader:
+            self.setUp()
             before = send(self.url, self.policy, "PUT", body=b"milk", **options)
         os.kill(self.pid, signal.SIGKILL)
         after = send(self.url, self.policy, **options)

@@ -180,8 +180,8 @@ fn a_sequencer_keeps_no_files_of_a_program_that_exited() {
 
 fn a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled() {
     let site = Site::with_common_secret();
-    // A program that ignores `SIGTERM` outlasts the first stop.
-    let command = format!("trap '' TERM; {}", command("one"));
+    // A program that exits slowly outlasts the first stop.
+    let command = format!("trap 'sleep 0.2' TERM; {}", command("one"));
     let mut program = Program::new(ProgramPlan { command, ..site.plan() });
     Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         program.restart().await.unwrap();

@@ -166,6 +166,7 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
     // The last attempt of this replica outlasts the test.
     let text = fs::read_to_string(user.path("cluster/r3/quorate.toml")).unwrap();
     let text = text.replace("start_timeout_ms = 30000", "start_timeout_ms = 600000");
+    assert!(text.contains("start_timeout_ms = 600000"));
     user.write("cluster/r3/quorate.toml", text);
     let dev = Dev::start(&user, &["--dir", "cluster"]);
     let fixture = Fixture { ready: dev.event("ready"), user, line };
@@ -173,7 +174,8 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
     let kept_count = || {
         let folders = fs::read_dir(fixture.data(3).join("versions")).unwrap().flatten();
         let kept = folders.filter(|it| it.file_name().to_string_lossy().starts_with("kept-"));
-        kept.map(|it| it.path().join("work/count")).find(|it| it.exists())
+        let committed = kept.map(|it| it.path()).find(|it| it.join("note").exists());
+        committed.map(|it| it.join("work/count"))
     };
     let path = (1..).find_map(|count| {
         fixture.count(0).exits(0);
