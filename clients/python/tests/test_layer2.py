@@ -155,7 +155,7 @@ class Layer2(unittest.TestCase):
     def test_when_the_leader_is_killed_its_promise_holds_and_the_standby_answers(self) -> None:
         options = {"also": [self.standby, self.leader], **LONG}
         before = send(self.url, self.policy, "PUT", body=b"milk", **options)
-        while before.verdict.standby is None or before.servers[0] != self.leader:
+        while before.verdict.standby is None or before.servers[0] != self.url:
             self.setUp()
             before = send(self.url, self.policy, "PUT", body=b"milk", **options)
         os.kill(self.pid, signal.SIGKILL)
