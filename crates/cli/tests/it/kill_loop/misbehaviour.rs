@@ -224,7 +224,7 @@ impl Episode {
         &self,
         instances: &mut Instances,
         victims: &mut Victims,
-        missing: impl Fn(&Self, &Instances, &Victims) -> Vec<String>,
+        missing: impl Fn(&Self, &Instances, &mut Victims) -> Vec<String>,
     ) {
         let start = Instant::now();
         loop {
@@ -253,18 +253,26 @@ impl Episode {
     }
 
     /// Returns the events that have not occurred yet.
-    fn missing(&self, instances: &Instances, victims: &Victims, shared: &LoadState) -> Vec<String> {
+    fn missing(
+        &self,
+        instances: &Instances,
+        victims: &mut Victims,
+        shared: &LoadState,
+    ) -> Vec<String> {
         let mut missing = Vec::new();
         let variants = self.variants(instances);
         if variants.len() < self.misbehaviour.variant_count() {
             missing.push(format!("a variant besides {variants:?}"));
         }
         let own_log = &self.logs(victims)[self.instance];
-        // An instance that replays the log has ten times the timeout, so it may not time out.
+        // An instance that replays the log has ten times the timeout, so it may not time out. One
+        // that only lags replays too, which its replica shows in the status but does not log.
         let waits = matches!(self.misbehaviour, Misbehaviour::Slow | Misbehaviour::Hang);
-        let lags = || own_log.contains("code=\"copy-busy\"");
-        let has_long_timeout =
-            waits && (lags() || is_being_restored(&victims.logs()[self.instance]));
+        let mut replays = || {
+            let status = victims.status(self.instance).unwrap_or_default();
+            status["copy"]["standing"] == "restoring" || own_log.contains("code=\"copy-busy\"")
+        };
+        let has_long_timeout = waits && replays();
         let is_unlogged =
             |code: &&&str| !has_long_timeout && !own_log.contains(&format!("code=\"{code}\""));
         missing.extend(
