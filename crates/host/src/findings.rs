@@ -125,6 +125,9 @@ impl fmt::Display for ReplayFindings {
             1 => writeln!(f, "1 later entry differs too.")?,
             count => writeln!(f, "{count} later entries differ too.")?,
         }
+        if self.later.methods.iter().any(|it| !matches!(it.as_str(), "GET" | "HEAD")) {
+            writeln!(f, "Later writes that differ often mean that the instance has lost one.")?;
+        }
         match self.is_stopped {
             true => write!(f, "It does not serve, and stopped after {} attempts", self.attempts)?,
             false => write!(f, "It does not serve, and the replica retries")?,
@@ -132,7 +135,7 @@ impl fmt::Display for ReplayFindings {
         writeln!(f, "; {DETAILS_FILE} in the replica's data folder has the details.")?;
         if self.has_checkpoints {
             let fetch = "it fetches its peers' files at their next checkpoint";
-            writeln!(f, "If only this replica differs, wait: {fetch}.")?;
+            writeln!(f, "If other replicas serve, wait: {fetch}.")?;
         }
         writeln!(
             f,

@@ -20,6 +20,7 @@
 //! | `output` | keeps the end of the program's output |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `descendants` | finds and kills every process that the program started |
+//! | `idle` | waits until the program has finished its work, before its files are kept |
 //! | `file_times` | gives written files the agreed time |
 //! | `sandbox` | limits what the program can reach |
 
@@ -28,6 +29,7 @@ mod environment;
 mod file_times;
 mod files;
 mod guard;
+mod idle;
 pub(crate) mod kept_layer;
 mod output;
 mod packed;
@@ -72,6 +74,9 @@ const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// How long the guard may take to stop the program before the replica kills both.
 const STOP_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long a program whose files are kept may go on working before it gets `SIGTERM`.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The running binary, even if its file has been replaced.
 const THIS_BINARY: &str = "/proc/self/exe";
@@ -311,6 +316,9 @@ impl Program {
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged.
     pub async fn stop_after_saving(&mut self) {
         if let Some(running) = &mut self.running {
+            if let Some(guard) = running.guard.pid() {
+                idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
+            }
             // The write fails only if the guard has exited already.
             let _ = running.guard.write_input(guard::SAVE_REQUEST).await;
         }

@@ -72,10 +72,21 @@ pub(super) fn group_of(process: i32) -> Option<i32> {
 }
 
 fn stat_column(process: i32, column: usize) -> Option<i32> {
-    let bytes = fs::read(format!("/proc/{process}/stat")).ok()?;
+    stat_word(&format!("/proc/{process}/stat"), column)?.parse().ok().filter(|id| *id > 0)
+}
+
+/// Returns a column of a process's or a thread's `stat` file. Column 0 is the state.
+pub(super) fn stat_word(path: &str, column: usize) -> Option<String> {
+    let bytes = fs::read(path).ok()?;
     // The process name is in parentheses, and may contain any byte.
     let rest = bytes.rsplit(|byte| *byte == b')').next()?;
-    str::from_utf8(rest).ok()?.split_whitespace().nth(column)?.parse().ok().filter(|id| *id > 0)
+    str::from_utf8(rest).ok()?.split_whitespace().nth(column).map(str::to_owned)
+}
+
+/// Returns the process or thread ids that a folder below `/proc` lists.
+pub(super) fn ids_in(folder: &str) -> impl Iterator<Item = i32> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 fn children() -> Vec<i32> {
@@ -83,7 +94,5 @@ fn children() -> Vec<i32> {
     if let Ok(list) = fs::read_to_string("/proc/thread-self/children") {
         return list.split_whitespace().filter_map(|id| id.parse().ok()).collect();
     }
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let all = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    all.filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
+    ids_in("/proc").filter(|id| parent_of(*id) == Some(getpid().as_raw_pid())).collect()
 }

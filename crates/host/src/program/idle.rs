@@ -1,0 +1,73 @@
+//! Waits until a program has finished the work that follows its last response.
+//!
+//! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
+//! instances get that signal just after the same request, so several could lose the same write.
+
+use super::descendants::{ids_in, parent_of, stat_word};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{Instant, sleep};
+
+/// How many consecutive samples must be idle. One sample can miss work that moves between threads.
+const IDLE_SAMPLES: u32 = 5;
+
+const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
+
+/// Waits until no process below `root` computes or waits for a disk, but at most for `limit`.
+pub(super) async fn wait_until_idle(root: u32, limit: Duration) {
+    let (deadline, mut idle) = (Instant::now() + limit, 0);
+    while idle < IDLE_SAMPLES && Instant::now() < deadline {
+        sleep(SAMPLE_PERIOD).await;
+        idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };
+    }
+}
+
+/// Returns a process and all its descendants.
+fn process_tree(root: i32) -> Vec<i32> {
+    let mut children = BTreeMap::<_, Vec<_>>::new();
+    for process in ids_in("/proc") {
+        children.entry(parent_of(process)).or_default().push(process);
+    }
+    let (mut tree, mut next) = (vec![root], 0);
+    while let Some(parent) = tree.get(next).copied() {
+        tree.extend(children.remove(&Some(parent)).unwrap_or_default());
+        next += 1;
+    }
+    tree
+}
+
+/// Returns whether a thread of the process is runnable (`R`) or waits for a disk (`D`).
+fn is_busy(process: i32) -> bool {
+    let threads = format!("/proc/{process}/task");
+    ids_in(&threads).any(|thread| {
+        matches!(stat_word(&format!("{threads}/{thread}/stat"), 0).as_deref(), Some("R" | "D"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_system::Child;
+    use tokio::process::Command;
+
+    /// Runs a script in a child of a sleeping shell. Returns whether it had made `done` in time.
+    async fn is_done_after_waiting(script: &str, limit: Duration) -> bool {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("({script}; : > done; exec sleep 600) & wait"));
+        let child = Child::start_guard(command.current_dir(&folder)).unwrap();
+        wait_until_idle(child.pid().unwrap(), limit).await;
+        child.kill_group();
+        folder.path().join("done").exists()
+    }
+
+    #[tokio::test]
+    async fn the_wait_lasts_until_a_busy_descendant_has_written_its_file() {
+        let work = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done";
+        assert!(is_done_after_waiting(work, Duration::from_secs(120)).await);
+    }
+
+    #[tokio::test]
+    async fn the_wait_for_a_program_that_never_rests_is_limited() {
+        assert!(!is_done_after_waiting("while :; do :; done", Duration::from_millis(100)).await);
+    }
+}
