@@ -333,9 +333,11 @@ fn a_standalone_counter_outlives_its_replica_and_serves_no_other_user_or_chain()
     fixture.init(&[]);
     fixture.configure(|text| format!("counter_socket = {socket:?}\n{text}"));
     let start = "start --config cluster/r0/quorate.toml";
-    for signal in [Signal::TERM, Signal::KILL, Signal::TERM] {
+    for (starts, signal) in (1..).zip([Signal::TERM, Signal::KILL, Signal::TERM]) {
         let replica = fixture.spawn(&mut fixture.quorate(start));
         wait_for("a status", || !fixture.status("json").is_empty());
+        // A kill loses the lines that the replica has not written yet.
+        wait_for("the counter's key", || fixture.log().matches(" key=").count() == starts);
         kill_process(pid(replica.into()), signal).unwrap();
         fixture.children.pop().unwrap().wait().unwrap();
     }
