@@ -108,14 +108,14 @@ impl ProgramVersions {
     pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(false) };
         let file = self.0.join(FETCH_FILE);
+        File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
         // The instance may have recovered during the fetch, and be starting from its own state.
         if self.has_reached(manifest.next) {
-            fs::remove_file(&file).map_err(FilesError::at(&file))?;
-            return remove(&folder).map(|()| true);
+            remove(&folder)?;
+        } else {
+            self.commit_folder(&folder, &manifest)?;
         }
-        File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
-        // A missing file is packed again after a crash, but a missing folder is not fetched again.
-        self.commit_folder(&folder, &manifest)?;
+        // The file comes last, because a replica that has it does not fetch the state again.
         self.commit_file(&file, manifest.next, &state.digest)?;
         Ok(true)
     }
@@ -245,6 +245,7 @@ mod tests {
         let recovered = with_checkpoint(&replica, 9, "milk");
         adopt(&recovered);
         assert_eq!(kept(&recovered), (9, "milk".to_owned()));
+        assert!(recovered.states().contains(&state), "it is not fetched again");
         assert!(!recovered.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
     }
 
