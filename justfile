@@ -21,7 +21,7 @@ check:
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
-# check the repository's conventions: crates, file sizes, names, links
+# check the repository's conventions: crates, names, links
 rules:
     cargo test --package xtask
 

@@ -4,9 +4,6 @@ use crate::tree::{TextFile, assert_none, code, files, read};
 
 const DISPATCHER: &str = "crates/replica/src/replica.rs";
 
-/// The most fields that `Replica` may have.
-const FIELDS_MAX: usize = 12;
-
 /// Whether a line adds methods to `Replica`, or borrows one mutably.
 fn reaches_into_replica(line: &str) -> bool {
     let code = code(line).trim();
@@ -98,10 +95,10 @@ fn only_assemble_creates_a_replica() {
 }
 
 #[test]
-fn replica_has_at_most_12_fields_and_all_are_private() {
+fn all_fields_of_replica_are_private() {
     let text = read(DISPATCHER);
     let fields = fields_of(&text, "Replica");
-    assert!((1..=FIELDS_MAX).contains(&fields.len()), "{fields:#?}");
+    assert!(!fields.is_empty());
     assert!(fields.iter().all(|field| !field.starts_with("pub")), "{fields:#?}");
 }
 

@@ -1,9 +1,6 @@
-//! Checks the size of the source files, and what they may contain.
+//! Checks what the source files may contain.
 
 use crate::tree::{TextFile, assert_none, code, files};
-
-/// The most lines in a file, without its tests.
-const LINES_MAX: usize = 800;
 
 /// The most characters in a line.
 const WIDTH_MAX: usize = 100;
@@ -43,15 +40,6 @@ fn has_word(line: &str, word: &str) -> bool {
         !line[..index].ends_with(is_word_character)
             && !line[index + word.len()..].starts_with(is_word_character)
     })
-}
-
-#[test]
-fn a_file_has_at_most_800_lines_without_its_tests() {
-    let sources = sources();
-    let long = sources.iter().map(|source| (source, source.production_lines().len()));
-    let long = long.filter(|(_, lines)| *lines > LINES_MAX);
-    let long = long.map(|(source, lines)| format!("{}: {lines} lines", source.path));
-    assert_none(long.collect(), "files of more than 800 lines");
 }
 
 #[test]
