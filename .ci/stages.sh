@@ -4,6 +4,9 @@
 executed() { echo "executed: $1 $2"; }
 skipped() { echo "skipped: $1"; exit 0; }
 
+# sample SMALL FULL: prints the size of a stage's sample, which is full only before a release.
+sample() { if [ "${ALL:-no}" = yes ]; then echo "$2"; else echo "$1"; fi; }
+
 # Runs a cargo command that builds. Sets ARTIFACTS to the number of units, including those that
 # were up to date, and SEEDED to the number of units with seeded bugs. The message format must come
 # before any `--`, because the arguments after it go to rustc.
@@ -409,9 +412,11 @@ stage_swarm() {
 # Simulates twins (replicas that run twice), faulty disks and Byzantine service instances more
 # often than the default mix does.
 stage_twins() {
-    local mix passed count=0
+    local mix passed count=0 MAY_MISS
+    MAY_MISS=$(sample yes no) # A small sample need not reach every rare situation.
     for mix in twins disks copies; do
-        passed=$(run_seeds --mix $mix --seeds 250 | tee -a /dev/stderr | count_after executed)
+        passed=$(run_seeds --mix $mix --seeds "$(sample 60 250)" |
+            tee -a /dev/stderr | count_after executed)
         count=$((count + passed))
     done
     executed $count "seeds with twins, faulty disks or Byzantine instances"
@@ -444,7 +449,9 @@ run_simulator() {
         tee "$LOGS/seeds.json" | grep -v '"event":"progress"' ||
         { cat "$LOGS/seeds.stderr"; return 1; }
     cat "$LOGS/seeds.stderr"
-    if grep -q "^warning: no seed reached" "$LOGS/seeds.stderr"; then return 1; fi
+    if grep -q "^warning: no seed reached" "$LOGS/seeds.stderr"; then
+        [ "${MAY_MISS:-no}" = yes ] || return 1
+    fi
     executed "$(sed -n '/"event":"done"/s/.*"seeds":\([0-9]*\).*/\1/p' "$LOGS/seeds.json")" "seeds"
 }
 
@@ -456,9 +463,10 @@ swarm_hash() { sed -n 's/.*"event":"done".*"hash":"\([0-9a-f]*\)".*/\1/p'; }
 
 # Crashes one replica after each of its steps, once as a process crash and once as a power failure.
 stage_crashes() {
-    "$TARGET/release/quorate" sim crash-points --output json | tee "$LOGS/crashes.json"
-    "$TARGET/release/quorate" sim crash-points --engine dqpbft --one-in 10 --output json |
-        tee -a "$LOGS/crashes.json"
+    "$TARGET/release/quorate" sim crash-points --one-in "$(sample 10 1)" --output json |
+        tee "$LOGS/crashes.json"
+    "$TARGET/release/quorate" sim crash-points --engine dqpbft --one-in "$(sample 50 10)" \
+        --output json | tee -a "$LOGS/crashes.json"
     executed "$(sed -n 's/.*"crashes":\([0-9]*\),"event":"done".*/\1/p' "$LOGS/crashes.json" |
         awk '{sum += $1} END {print sum}')" "crashes recovered from"
 }
