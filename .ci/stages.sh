@@ -56,7 +56,7 @@ stage_form() {
 
 stage_build() {
     run_cargo test --locked --workspace --no-run
-    # Build xtask now, so that the stages of other lanes need not wait for cargo's lock.
+    # Build xtask now, so that no compiler runs beside real processes.
     cargo xtask help > /dev/null
     executed "$ARTIFACTS" "units built for the tests"
 }
@@ -271,7 +271,6 @@ stage_clients() {
     else
         echo "left out: unmodified clients, because curl is not installed"
     fi
-    # These ports are below those that the tests of the other lane use.
     QUORATE_PORT=5100 .ci/python-client "$BUILT/debug/quorate" "$LOGS/python-client" 2>&1 |
         tee "$LOGS/clients.log"
     count=$(count_after passed < "$LOGS/clients.log")
@@ -370,13 +369,25 @@ build_cometbft() {
         go install github.com/cometbft/cometbft/cmd/cometbft@v0.38.27
 }
 
+# Installs the programs that later stages run, so that nothing is compiled beside real processes.
+stage_peers() {
+    local count=0
+    ! has_postgres || count=$((count + 1))
+    if has_go; then
+        build_cometbft
+        count=$((count + 1))
+    fi
+    [ $count -gt 0 ] || skipped "neither PostgreSQL nor Go is available"
+    executed $count "programs installed"
+}
+
 # Runs whole clusters with CometBFT, which is a separate program, and kills their processes.
 stage_comet() {
     has_go || skipped "Go is not installed"
     build_cometbft
     QUORATE_COMETBFT=$COMETBFT QUORATE_COMETBFT_TESTS=required \
         cargo test --locked --workspace --test it cometbft 2>&1 | tee "$LOGS/comet-passed.log"
-    QUORATE_COMETBFT=$COMETBFT .ci/six-organisations "$BUILT/debug/examples/counter" 4420 \
+    QUORATE_COMETBFT=$COMETBFT .ci/six-organisations "$BUILT/debug/examples/counter" 9000 \
         cometbft counter
     executed "$(count_passed "$LOGS/comet-passed.log")" "tests with CometBFT"
 }
@@ -387,7 +398,6 @@ stage_situations() {
     local required=(--required)
     if has_go; then build_cometbft; else required=(); fi
     { has_postgres && unshare --mount true; } || required=()
-    # These ports are below those that the tests of the other lane use.
     QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
         --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
     executed "$(count_after situations < "$LOGS/situations-passed.log")" "matrix cells passed"
