@@ -15,11 +15,9 @@ test:
 slow *OPTIONS:
     cargo xtask slow {{OPTIONS}}
 
-# run the quick checks before a merge: formatting, lints, documentation
+# run the lints, and the tests that start no cluster
 check:
-    cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+    .ci/run --quick
 
 # check the repository's conventions: crates, names, links
 rules:

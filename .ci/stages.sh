@@ -124,6 +124,19 @@ stage_tests() {
     executed "$(count_passed "$LOGS/passed.log")" "tests passed"
 }
 
+# Runs the tests that start no cluster. A runner selects them, because selecting packages would
+# change the features of their dependencies, and so build them again.
+stage_units() {
+    cargo test --workspace --tests --config "target.'cfg(unix)'.runner='$PWD/.ci/without-clusters'" \
+        2>&1 | tee "$LOGS/units-passed.log"
+    executed "$(count_passed "$LOGS/units-passed.log")" "tests without a cluster passed"
+}
+
+stage_answer() {
+    check_serves "$BUILT/debug/quorate" PUT /kv/tea
+    executed 1 "cluster gave a verified answer"
+}
+
 # Checks every state of a small committee, and prints the number of states.
 stage_model() {
     cargo xtask model 2>&1 | tee "$LOGS/model-passed.log"
