@@ -32,7 +32,8 @@ struct KeyedWrite {
     headers: Vec<(String, String)>,
     body: String,
     status: u16,
-    index: u64,
+    /// A response of layer 2 has no index.
+    index: Option<u64>,
 }
 
 /// Unpacks a stored cluster into `cluster`, and moves it to free ports.
@@ -45,6 +46,9 @@ fn unpack(user: &User, dir: &str) {
         let name = format!("cluster/r{replica}/quorate.toml");
         let mut config = fs::read_to_string(user.path(&name)).unwrap().parse().unwrap();
         move_ports(&mut config, replica, port);
+        if let Some(sequencers) = config.get_mut("sequencers") {
+            *sequencers = [4, 5].map(|i| format!("http://127.0.0.1:{}", port + i)).to_vec().into();
+        }
         user.write(&name, config.to_string());
     }
 }
@@ -55,15 +59,16 @@ async fn check_responses(client: Client, expected: Expected) {
     let KeyedWrite { path, headers, body, status, index } = expected.keyed;
     let method = "PUT".to_owned();
     let retry = Call { method, fields: headers, body: body.into(), ..Call::get(path, "?") };
-    let first = client.send(retry).await.unwrap();
-    assert_eq!((first.response.status, first.verdict.facts.index.0), (status, index));
+    let first = client.send_layered(retry).await.unwrap();
+    let logged = first.proven().map(|it| it.facts.index.0);
+    assert_eq!((first.response.status, logged), (status, index));
 
     let read = |(key, value): (String, String)| {
         let client = client.clone();
         async move {
             let encoded: String = key.bytes().map(percent_encode).collect();
             let call = Call::get(format!("/kv/{encoded}"), "?");
-            let response = client.send(call).await.unwrap().response;
+            let response = client.send_layered(call).await.unwrap().response;
             assert_eq!((response.status, response.body), (200, value.into()), "{key}");
         }
     };
@@ -86,6 +91,27 @@ fn audit(user: &User, source: &str) -> Value {
     report
 }
 
+/// Starts an unpacked cluster, checks its values, and returns the audit report from a gateway.
+fn check_cluster(user: &User, dir: &str, arguments: &[&str]) -> Value {
+    let mut dev = Dev::start(user, &[&["--dir", "cluster"], arguments].concat());
+    let ready = dev.event("ready");
+    let policy = Arc::new(read_policy(Path::new(&user.path(POLICY))).unwrap());
+    let urls: Vec<_> = match ready["sequencers"].as_array().filter(|it| !it.is_empty()) {
+        Some(all) => all.iter().map(|it| it["gateway"].as_str().unwrap().to_owned()).collect(),
+        None => (0..4).map(|i| gateway(&ready, i)).collect(),
+    };
+    let gateways = urls.iter().map(|url| Url::parse(url).unwrap().endpoint).collect();
+    let options = Options { deadline: EVENT_TIMEOUT, ..Options::default() };
+    let expected = fs::read(format!("{dir}/expected.json")).unwrap();
+    Runtime::new().unwrap().block_on(async {
+        let client = Client::new(policy, gateways, options);
+        check_responses(client, serde_json::from_slice(&expected).unwrap()).await;
+    });
+    let report = audit(user, &gateway(&ready, 2));
+    assert_eq!(dev.stop(), Some(0));
+    report
+}
+
 /// Starts the stored cluster of a data format, and checks its values, its log and its saved
 /// exchange. Returns the stopped cluster's user, and the audit report from a gateway.
 fn check_format(format: u8) -> (User, Value) {
@@ -95,18 +121,7 @@ fn check_format(format: u8) -> (User, Value) {
     let mark = fs::read(user.path("cluster/r0/data/log/log-mark")).unwrap();
     assert_eq!(mark[6..8], [format, 0]);
 
-    let mut dev = Dev::start(&user, &["--dir", "cluster"]);
-    let ready = dev.event("ready");
-    let policy = Arc::new(read_policy(Path::new(&user.path(POLICY))).unwrap());
-    let gateways = (0..4).map(|i| Url::parse(&gateway(&ready, i)).unwrap().endpoint).collect();
-    let options = Options { deadline: EVENT_TIMEOUT, ..Options::default() };
-    let expected = fs::read(format!("{dir}/expected.json")).unwrap();
-    Runtime::new().unwrap().block_on(async {
-        let client = Client::new(policy, gateways, options);
-        check_responses(client, serde_json::from_slice(&expected).unwrap()).await;
-    });
-    let report = audit(&user, &gateway(&ready, 2));
-    assert_eq!(dev.stop(), Some(0));
+    let report = check_cluster(&user, &dir, &[]);
 
     let [policy, request, response] =
         ["policy.txt", "request.http", "response.http"].map(|name| format!("{dir}/{name}"));
@@ -129,6 +144,20 @@ fn a_cluster_in_format_3_starts_with_all_its_data() {
     user.run(&["archive", "--config", "cluster/r2/quorate.toml", "--out", archive]).exits(0);
     let report = audit(&user, archive);
     assert_eq!(report["re_executed"], true, "{report}");
+}
+
+#[test]
+fn a_program_of_the_third_release_starts_with_all_its_data() {
+    let (user, dir) = (User::new(), format!("{STORED}/program-0.3.0"));
+    unpack(&user, &dir);
+    check_cluster(&user, &dir, &[]);
+}
+
+#[test]
+fn layer_2_of_the_third_release_starts_with_all_its_data() {
+    let (user, dir) = (User::new(), format!("{STORED}/layer2-0.3.0"));
+    unpack(&user, &dir);
+    check_cluster(&user, &dir, &["--layer2"]);
 }
 
 #[test]
