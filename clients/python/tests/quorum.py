@@ -51,14 +51,16 @@ def cosignature_lines(signatures):
 def binding(request):
     """Binds the headers that these tests expect to reach the service."""
     sent = joined(request.fields).items()
-    return b", ".join(
-        name + b"=" + wrapped(sha256(SALT + name + b": " + value)[:16])
-        for name, value in sent if name.startswith(b"x-") or name == b"user-agent"
-    )
+    return digests(it for it in sent if it[0].startswith(b"x-") or it[0] == b"user-agent")
+
+
+def digests(headers):
+    return b", ".join(n + b"=" + wrapped(sha256(SALT + n + b": " + v)[:16]) for n, v in headers)
 
 
 def prove(request, status=200, fields=(), body=b"tea", cosign=cosignature_lines, bind=True):
     """Returns a response that is the only entry of a log."""
+    body = b"" if request.method == b"HEAD" else body
     headers = [*fields, (b"content-digest", digest(body))]
     if bind and binding(request):
         headers += [(b"bound-request-fields", binding(request))]

@@ -10,7 +10,8 @@ import pytest
 
 from cluster import Cluster
 from mocks import forward, without
-from quorate_client import NotVerified, Signer
+from quorate_client import NoResponse, NotVerified, Signer
+from quorate_client.request import with_header
 
 
 @pytest.fixture(scope="module")
@@ -62,3 +63,41 @@ def test_each_redirect_is_signed_again_and_a_repeated_chain_executes_once(cluste
     assert texts == ["1", "1"]
     assert driver.request("POST", f"{gateway}/307/{name}", body=b"a").text == "2"
     assert driver.request("POST", f"{gateway}/303/{name}", body=b"a").text == "2"
+
+
+@pytest.mark.parametrize("has_own_key", [False, True])
+@pytest.mark.parametrize("status", [303, 307])
+def test_an_error_after_redirects_has_the_first_key(cluster, connect, mock, status, has_own_key):
+    gateway, name = cluster.gateways[0], uuid.uuid4().hex
+
+    def lose_last(request):
+        response = forward(gateway, request)
+        return [] if response.status == 200 else response
+
+    lossy, path = mock(lose_last), f"/307/{status}/{name}"
+    headers = {"Idempotency-Key": name} if has_own_key else {}
+    with pytest.raises(NoResponse) as caught:
+        connect(cluster.service([lossy.url])).request("POST", lossy.url + path, headers)
+    assert caught.value.idempotency_key == lossy.keys[0]
+    again = {"Idempotency-Key": caught.value.idempotency_key}
+    response = connect(cluster.service()).request("POST", gateway + path, again)
+    counts = [it.text for it in (*response.history, response)]
+    assert counts == ["1", "1", "1" if status == 307 else "0"]
+
+
+def test_a_gateway_cannot_alter_a_signed_header(cluster, connect, mock):
+    def alter(request):
+        return forward(cluster.gateways[0], with_header(request, b"x-colour", b"blue"))
+
+    byzantine = mock(alter).url
+    service = cluster.service([byzantine, *cluster.gateways], signer=Signer.from_file(cluster.key))
+    headers = {"X-Colour": "red", "X-Empty": "", "Prefer": "a", "Cookie": "a=1;b=2"}
+    response = connect(service).request("POST", f"{byzantine}/{uuid.uuid4()}", headers)
+    assert (response.headers["x-colour"], response.text) == ("red", "1")
+
+
+def test_a_retry_may_change_incidental_headers(cluster, connect):
+    driver, name = connect(cluster.service()), uuid.uuid4().hex
+    for attempt in "01":
+        headers = {"Idempotency-Key": name, "User-Agent": attempt, "X-Retry-Count": attempt}
+        assert driver.request("POST", f"{cluster.gateways[0]}/{name}", headers).text == "1"

@@ -25,7 +25,10 @@ class World:
         self.service = Service(policy, list(answers), clock=clock, **options)
 
     def call(self, url=A, method=b"PUT", path=b"/", fields=()):
-        steps, outcome = self.service.call(url, Request(method, path, b"?", list(fields))), None
+        return self.run(self.service.call(url, Request(method, path, b"?", list(fields))))
+
+    def run(self, steps):
+        outcome = None
         try:
             while True:
                 outcome = self.perform(steps.send(outcome))

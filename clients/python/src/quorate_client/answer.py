@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
-from .errors import FRONT_END, NOT_FINAL, Refused, refusal
-from .receipt import Promise, verify_receipt
-from .request import waits_for_final, with_other_key_form
+from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
+from .errors import FRONT_END, KEY_REUSED, NOT_FINAL, Inconclusive, Refused, refusal
+from .receipt import Promise, members_of, salt_of_receipt, verify_receipt
+from .request import Redirect, key_of, waits_for_final, with_other_key_form
 from .verifier import (
     RESPONSE_FIELDS,
     Headers,
@@ -21,12 +22,31 @@ from .verifier import (
     every,
     has_content,
     number,
+    required,
+    sized,
     verify,
 )
 
 ANSWER_PATH = re.compile(rb"/\.well-known/quorate-layer2/answer/[0-9a-f]{32}")
 PROOF_HEADERS = [b"quorate-" + name for name in b"index epoch time state salt proof".split()]
 PROBLEM_BYTES_MAX = 1 << 16
+DEFAULT_TOLERANCE = Tolerance()
+# A gateway can earn these proven refusals with a copy of a request that was executed.
+INCONCLUSIVE = {
+    401: ["signature-wrong", "signature-outside-window"],
+    409: ["answered-before"],
+    422: [KEY_REUSED],
+    503: ["replay-table-full", "layer2-behind", "forced-queue-full"],
+}
+# Only layer 2 proves its refusal of a malformed request.
+MALFORMED = {
+    400: [
+        "request-method", "request-path", "request-query", "field-uncovered", "field-repeated",
+        "field-value", "key-form", "key-too-long", "key-too-short",
+    ],
+    414: ["target-too-long"],
+    431: ["fields-too-long"],
+}
 
 
 @dataclass
@@ -37,6 +57,13 @@ class Exchange:
     request: Request
     response: Response  # as it was received, including headers that nothing covers
     servers: list[str]  # the servers that were given, starting with the one that responded
+    first_key: bytes | None = field(default=None, repr=False)  # the key before any redirect
+    redirect: Redirect | None = None  # A driver passes it on with the request that follows.
+
+    @property
+    def retry_key(self) -> bytes | None:
+        """The key with which the caller can repeat its request."""
+        return self.first_key or key_of(self.request)
 
     @property
     def forced(self) -> str | None:
@@ -61,23 +88,73 @@ class Exchange:
 
 
 def check(
-    policy: Policy, request: Request, response: Response, allows_receipt: bool
+    policy: Policy, request: Request, response: Response, allows_receipt: bool,
+    tolerance: Tolerance = DEFAULT_TOLERANCE, is_key_generated: bool = False,
 ) -> tuple[Verdict | Promise, Request]:
-    """Verifies a proof or a receipt. Also returns the request as it is covered."""
-    verifier = verify_receipt if allows_receipt and has_receipt(response) else verify
+    """Verifies a proof or a receipt of the request as sent. Also returns the request as covered."""
+    is_receipt = allows_receipt and has_receipt(response)
+    verifier = verify_receipt if is_receipt else verify
+    essential = without_incidental(request, response, tolerance)
     try:
-        verdict = verifier(policy, request, response)
+        verdict = verifier(policy, essential, response)
     except NotVerified as error:
+        if error.code == "field-unbound" and "`quorate-signer`" not in error.message:
+            error.message += INCIDENTAL_HINT
         # A retry gets the first response, which covers the key in the form of the first attempt.
         request = with_other_key_form(request)
         try:
-            verdict = verifier(policy, request, response)
-        except NotVerified:
-            raise error from None
+            verdict = verifier(policy, with_other_key_form(essential), response)
+        except NotVerified as other:
+            is_closer = other.code == "field-unbound" and error.code != other.code
+            raise (other if is_closer else error) from None
+    code = inconclusive_code(policy, request, response)
+    if code is not None and (code != KEY_REUSED or is_key_generated):
+        raise inconclusive(code, response, verdict)
+    if is_key_generated:
+        tolerance = replace(tolerance, accept_first_answer=False)
+    salt = salt_of_receipt(response) if is_receipt else salt_of_proof(response)
+    check_as_sent(policy, request, response, salt, tolerance)
     if waits_for_final(request) and not verdict.verified:
         message = "the response has only a soft receipt, but the request asked for a final one"
         raise NotVerified(NOT_FINAL, message)
-    return verdict, request
+    return verdict, without_incidental(request, response, tolerance, salt)
+
+
+def salt_of_proof(response: Response) -> bytes:
+    return sized(required(response.fields, b"quorate-salt"), 16, "quorate-salt")
+
+
+def inconclusive_code(policy: Policy, request: Request, response: Response) -> str | None:
+    """Returns the code of a verified refusal that may answer a copy of the request."""
+    status = response.status
+    is_malformed = status in MALFORMED and members_of(policy.text)
+    codes = MALFORMED[status] if is_malformed else INCONCLUSIVE.get(status)
+    if codes is None:
+        return None
+    if request.method != b"HEAD":
+        code = problem_in(response).get("code")
+        return str(code) if code in codes else None
+    # Without a body, only the headers can show that the refusal is the service's own.
+    is_problem = every(response.fields, b"content-type") == [b"application/problem+json"]
+    has_own_challenge = covered_values(response, b"www-authenticate") not in ([], [b"Signature"])
+    if not is_problem or has_own_challenge or status == 409:  # Our 409 has `First-Answer`.
+        return None
+    return KEY_REUSED if status == 422 else "answer-unexpected"
+
+
+def inconclusive(code: str, response: Response, verdict: Verdict | Promise) -> Inconclusive:
+    message = (
+        f"[{code}]: {response.status}, this refusal may answer a copy of the request, so the "
+        "outcome is unknown; repeat a write only with the same idempotency key"
+    )
+    error = Inconclusive(message, response.status, code, retry_after_of(response))
+    error.agreed_s = verdict.time // 1000 if verdict.verified else None
+    return error
+
+
+def retry_after_of(response: Response) -> int:
+    after = b",".join(every(response.fields, b"retry-after"))
+    return int(after) if re.fullmatch(rb"[0-9]{1,9}", after) else 0
 
 
 def has_receipt(response: Response) -> bool:
@@ -116,8 +193,7 @@ def is_from_front_end(response: Response) -> bool:
 
 def refusal_in(response: Response) -> Refused | None:
     """Returns the error if a gateway, or a proxy in front of it, refused the request."""
-    after = b",".join(every(response.fields, b"retry-after"))
-    retry_after_s = int(after) if re.fullmatch(rb"[0-9]{1,9}", after) else 0
+    retry_after_s = retry_after_of(response)
     if is_refusal(response):
         problem = problem_in(response)
         return refusal(response.status, str(problem["code"]), problem.get("detail"), retry_after_s)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ssl
 from collections.abc import Iterator
 
@@ -10,17 +11,24 @@ from .verifier import NotVerified, QuorateError
 NOT_LEADING = "layer2-not-leading"
 NOT_FINAL = "layer2-not-final"
 FRONT_END = "front-end"
+KEY_REUSED = "idempotency-key-reused"
 UNWRITABLE = "request-unwritable"
 PERMANENT = "tls-untrusted", "tls-authorities"
 COMBINED: dict[tuple[type, type], type[Exception]] = {}
 
 
 class Refused(QuorateError):
-    """A gateway or sequencer refused the request. The refusal has no proof."""
+    """A gateway or sequencer refused the request. Nothing proves that it had no effect."""
 
     def __init__(self, message: str, status: int = 0, code: str = "", retry_after_s: int = 0):
         QuorateError.__init__(self, code, message)
         self.status, self.retry_after_s = status, retry_after_s
+
+
+class Inconclusive(Refused):
+    """A refusal that has a proof or a receipt, but may answer a copy of the request."""
+
+    agreed_s: int | None = None  # the time of the refusal, if a quorum signed it
 
 
 class NoResponse(QuorateError):
@@ -67,6 +75,8 @@ def is_temporary(error: Exception) -> bool:
         # An untrusted certificate is both an OSError and a ValueError.
         is_permanent = isinstance(error, (NotVerified, Unsendable, ValueError))
         return not is_permanent and getattr(error, "code", "") not in PERMANENT
+    if isinstance(error, Inconclusive):
+        return error.code in ("replay-table-full", "layer2-behind")
     if error.code == FRONT_END:
         return error.status in (408, 429) or error.status >= 500
     # A 409 means that a request with the same key is still being ordered.
@@ -78,6 +88,17 @@ def relevance(error: Exception) -> int:
     if not isinstance(error, Refused):
         return 4 if isinstance(error, NotVerified) else 0
     return 1 if error.code == NOT_LEADING else 2 if is_temporary(error) else 3
+
+
+@contextlib.contextmanager
+def reporting_key(key: bytes | None) -> Iterator[None]:
+    """Gives every error the key with which the caller can repeat its request, if there is one."""
+    try:
+        yield
+    except QuorateError as error:
+        if key is not None:
+            error.idempotency_key = key.decode("latin-1")
+        raise
 
 
 def also_a(kind: type[Exception], error: QuorateError, **attributes: object) -> Exception:

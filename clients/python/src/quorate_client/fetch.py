@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from . import blocking
 from .answer import Exchange, is_refusal, refusal_in
 from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response
-from .request import origin_of, target_of, with_key, with_wait
+from .request import KEY_HEADER, origin_of, target_of, with_key, with_wait
 from .service import MAX_TIME_S, Service
 from .steps import Download, Send, Steps, perform
 from .verifier import Policy, Request, Response, Verdict, every
@@ -34,25 +34,32 @@ NO_RESPONSE = (OSError, http.client.HTTPException)
 def send(
     url: str, policy: Policy, method: str = "GET", fields: Headers = (), body: bytes = b"",
     max_age: float | None = None, *, also: Sequence[str] = (), wait: str = "soft",
-    max_time: float | None = None,
+    max_time: float | None = None, incidental: Sequence[str] = (),
+    accept_first_answer: bool = False,
 ) -> Exchange:
     """Sends a request as `quorate curl` does. The verdict may be a Promise, unless wait="final".
 
-    `also` are other servers of the service. All attempts use one `Idempotency-Key`, and take at
-    most `max_time` seconds together.
+    `also` are other servers of the service. All attempts of a write use one `Idempotency-Key`. They
+    take at most `max_time` seconds together. `Service` explains the other options.
     """
     with standard_errors():
-        service = Service(policy, [url, *also], wait=wait, max_age=max_age, max_time=max_time)
-    return run(service.send([url, *also], prepare(url, method, fields, body, "soft")))
+        service = Service(
+            policy, [url, *also], wait=wait, max_age=max_age, max_time=max_time,
+            incidental=incidental, accept_first_answer=accept_first_answer,
+        )
+    request = prepare(url, method, fields, body, "soft")
+    return run(service.send([url, *also], request, not every(list(fields), KEY_HEADER)))
 
 
 def fetch_verified(
     url: str, policy: Policy, method: str = "GET", fields: Headers = (), body: bytes = b"",
     max_age: float | None = None, *, also: Sequence[str] = (), max_time: float | None = None,
+    incidental: Sequence[str] = (), accept_first_answer: bool = False,
 ) -> tuple[Verdict, Response]:
     """Like `send`, but never accepts a promise. Returns the verdict and the response."""
     sent = send(
-        url, policy, method, fields, body, max_age, also=also, wait="final", max_time=max_time
+        url, policy, method, fields, body, max_age, also=also, wait="final", max_time=max_time,
+        incidental=incidental, accept_first_answer=accept_first_answer,
     )
     assert isinstance(sent.verdict, Verdict)
     return sent.verdict, sent.response
@@ -66,9 +73,13 @@ def fetch_final(exchange: Exchange, policy: Policy, max_time: float = MAX_TIME_S
     return run(Service(policy, exchange.servers).fetch_final(exchange, max_time))
 
 
-def fetch_forced(exchange: Exchange, policy: Policy, max_time: float = MAX_TIME_S) -> Exchange:
+def fetch_forced(
+    exchange: Exchange, policy: Policy, max_time: float = MAX_TIME_S, *,
+    incidental: Sequence[str] = (),
+) -> Exchange:
     """Waits for the proven response to a forced request. Any other exchange is returned as is."""
-    return run(Service(policy, exchange.servers).fetch_forced(exchange, max_time))
+    service = Service(policy, exchange.servers, incidental=incidental)
+    return run(service.fetch_forced(exchange, max_time))
 
 
 def prepare(url: str, method: str, fields: Headers, body: bytes, wait: str) -> Request:

@@ -26,6 +26,7 @@ __all__ = ["AsyncQuorateTransport", "QuorateTransport", "exchange_of"]
 
 # All gateways share the pool, so one that holds its connections open must not be able to fill it.
 LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
+REDIRECT = "quorate_redirect"
 
 
 class QuorateTransport(httpx.BaseTransport):
@@ -37,7 +38,7 @@ class QuorateTransport(httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         with httpx_errors(request):
             body = collect(cast(httpx.SyncByteStream, request.stream))
-            return self._run(self.service.call(str(request.url), take(request, body)), request)
+            return self._run(call(self.service, request, body), request)
 
     def settle(self, response: httpx.Response, max_time: float | None = None) -> httpx.Response:
         """Waits until a quorum has proven the response to a promised or forced request."""
@@ -74,8 +75,7 @@ class AsyncQuorateTransport(httpx.AsyncBaseTransport):
             body = bytearray()
             async for chunk in cast(httpx.AsyncByteStream, request.stream):
                 append(body, chunk)
-            steps = self.service.call(str(request.url), take(request, bytes(body)))
-            return await self._run(steps, request)
+            return await self._run(call(self.service, request, bytes(body)), request)
 
     async def settle(
         self, response: httpx.Response, max_time: float | None = None
@@ -161,6 +161,15 @@ def exchange_of(response: httpx.Response) -> Exchange:
     exchange = response.extensions.get("quorate")
     if not isinstance(exchange, Exchange):
         raise NotVerified("field-missing", "the response did not pass through a Quorate transport")
+    return exchange
+
+
+def call(service: Service, request: httpx.Request, body: bytes) -> Steps[Exchange]:
+    after = request.extensions.get(REDIRECT)
+    exchange = yield from service.call(str(request.url), take(request, body), after)
+    if after or exchange.redirect:
+        # httpx copies the extensions to the request that follows a redirect.
+        request.extensions = {**request.extensions, REDIRECT: exchange.redirect}
     return exchange
 
 

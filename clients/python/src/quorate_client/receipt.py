@@ -98,6 +98,16 @@ def verify_receipt(text: bytes | Policy, request: Request, response: Response) -
     return verify_soft(policy, sequencers, soft, request, response)
 
 
+def salt_of_receipt(response: Response) -> bytes:
+    """Returns the request's salt from the receipt that `verify_receipt` has accepted."""
+    final = single(response.fields, b"quorate-final")
+    if final is not None:
+        line = parsed(byte_sequence(final), "quorate-final").split(b"\n")[3]
+        return parsed(unbase64(line.removeprefix(b"salt "), 16), "salt")
+    member = required(response.fields, b"quorate-soft").split(b", ")[SOFT.index(b"salt")]
+    return parsed(byte_sequence(member.removeprefix(b"salt="), 16), "salt")
+
+
 def members_of(text: bytes) -> dict[bytes, bytes]:
     """Parses the sequencers' names and keys from the policy's comments."""
     sequencers: dict[bytes, bytes] = {}

@@ -7,7 +7,7 @@ import secrets
 import threading
 import urllib.parse
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
 from .errors import UNWRITABLE, Unsendable
 from .verifier import (
@@ -104,7 +104,11 @@ def with_key(request: Request) -> Request:
     """Adds an idempotency key of 128 random bits, unless the request has a key."""
     if key_of(request) is not None:
         return request
-    return with_header(request, b"Idempotency-Key", b'"%s"' % secrets.token_hex(16).encode())
+    return with_header(request, b"Idempotency-Key", new_key())
+
+
+def new_key() -> bytes:
+    return b'"%s"' % secrets.token_hex(16).encode()
 
 
 def with_other_key_form(request: Request) -> Request:
@@ -138,6 +142,40 @@ def check_wait(wait: str) -> None:
         raise ValueError(f"wait must be soft or final, not {wait}")
 
 
+@dataclass(frozen=True)
+class Redirect:
+    """Links the request that follows a redirect to the first request of its chain."""
+
+    key: bytes = field(repr=False)  # of the first request
+    first: tuple[bytes, bytes]  # its method and target
+    target: bytes  # of the next request, without percent-encoding
+
+    @classmethod
+    def after(
+        cls, previous: Redirect | None, key: bytes, request: Request, response: Response
+    ) -> Redirect | None:
+        """Starts or continues a chain, if the response is a redirect."""
+        location = every(response.fields, b"location")
+        if not location or response.status not in (301, 302, 303, 307, 308):
+            return None
+        try:
+            parts = urllib.parse.urlsplit(urllib.parse.urljoin(target_of(request), location[0]))
+        except ValueError:
+            return None
+        target = (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")
+        first = previous.first if previous else (request.method, target_of(request))
+        return cls(key, first, urllib.parse.unquote_to_bytes(target))
+
+    def leads_to(self, request: Request) -> bool:
+        line = request.method, target_of(request)
+        return line != self.first and urllib.parse.unquote_to_bytes(line[1]) == self.target
+
+    def rekeyed(self, request: Request) -> Request:
+        parts = b"quorate-redirect/1", self.key.strip(b'"'), request.method, target_of(request)
+        derived = sha256(b"\n".join(parts))[:16]
+        return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())
+
+
 class Redirects:
     """Gives a redirected request its own idempotency key, if the caller chose the first one.
 
@@ -147,31 +185,21 @@ class Redirects:
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
-        # This maps a key to the method and target of its first request, and to the next target.
-        self.chains: dict[bytes, tuple[tuple[bytes, bytes], bytes]] = {}
+        self.chains: dict[bytes, Redirect] = {}  # by the caller's key
 
     def record(self, request: Request, response: Response) -> None:
-        key, location = key_of(request), every(response.fields, b"location")
-        if key is None or not location or response.status not in (301, 302, 303, 307, 308):
+        if (key := key_of(request)) is None:
             return
-        try:
-            parts = urllib.parse.urlsplit(urllib.parse.urljoin(target_of(request), location[0]))
-        except ValueError:
-            return
-        target = (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")
         with self.lock:
-            first, _ = self.chains.pop(key, ((request.method, target_of(request)), b""))
-            self.chains[key] = first, urllib.parse.unquote_to_bytes(target)
+            if redirect := Redirect.after(self.chains.get(key), key, request, response):
+                self.chains.pop(key, None)
+                self.chains[key] = redirect
             if len(self.chains) > REDIRECTS_MAX:
                 del self.chains[next(iter(self.chains))]
 
     def rekeyed(self, request: Request) -> Request:
-        key, line = key_of(request) or b"", (request.method, target_of(request))
-        first, expected = self.chains.get(key, (line, b""))
-        if line == first or urllib.parse.unquote_to_bytes(line[1]) != expected:
-            return request
-        derived = sha256(b"\n".join([b"quorate-redirect/1", key.strip(b'"'), *line]))[:16]
-        return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())
+        redirect = self.chains.get(key_of(request) or b"")
+        return redirect.rekeyed(request) if redirect and redirect.leads_to(request) else request
 
 
 def page(name: str) -> Request:

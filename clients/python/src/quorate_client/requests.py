@@ -25,7 +25,7 @@ from requests.structures import CaseInsensitiveDict
 from . import blocking
 from .answer import Exchange
 from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, causes, no_response
-from .request import collect, from_library, target_of
+from .request import Redirect, collect, from_library, target_of
 from .service import Service
 from .steps import Download, Send, Steps
 from .verifier import Headers, NotVerified, QuorateError, Request, Response, joined
@@ -59,7 +59,7 @@ class QuorateAdapter(HTTPAdapter):
             target = wire_target(self.request_url(request, {}))
             method, body = (request.method or "").encode(), collect(chunks_of(request.body))
             sent = from_library(method, target, headers_of(request), body)
-            return self._run(self.service.call(request.url or "", sent), request, settings)
+            return self._run(call(self.service, request, sent), request, settings)
 
     def settle(
         self, response: requests.Response, max_time: float | None = None
@@ -85,6 +85,21 @@ class QuorateAdapter(HTTPAdapter):
         headers = received.raw.headers.items()
         fields = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
         return Response(received.status_code, fields, bytes(download.body))
+
+
+class Hooks(dict[str, Any]):
+    """Carries a redirect to the next request, with which requests shares the hooks."""
+
+    redirect: Redirect | None = None
+
+
+def call(service: Service, original: requests.PreparedRequest, sent: Request) -> Steps[Exchange]:
+    after = original.hooks.redirect if isinstance(original.hooks, Hooks) else None
+    exchange = yield from service.call(original.url or "", sent, after)
+    if after or exchange.redirect:
+        original.hooks = hooks = Hooks(original.hooks)
+        hooks.redirect = exchange.redirect
+    return exchange
 
 
 class ProvenBody(urllib3.HTTPResponse):

@@ -7,11 +7,13 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from .answer import Exchange, check, is_refusal, linked_index, problem_in, refusal_in
-from .errors import NOT_FINAL, NoResponse, Refused, Unsendable, refusal, relevance
+from .answer import Exchange, check, is_refusal, linked_index, refusal_in
+from .as_sent import Tolerance, headers_to_sign
+from .errors import NOT_FINAL, NoResponse, Refused, Unsendable, refusal, relevance, reporting_key
 from .receipt import Promise, members_of, verify_receipt
-from .request import Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
+from .request import Redirect, Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
 from .rounds import PAUSE_S, Rounds
+from .sending import READS, Sending
 from .signing import Signer
 from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, Watched, perform
 from .takeover import Takeover
@@ -36,6 +38,8 @@ class Service:
     - `max_time` limits all attempts together. The default is 30 s, plus 4 s per MiB sent.
     - `attempt_time` limits one attempt. Each MiB that is sent or received adds 2 s.
     - `response_bytes_max` limits the body of a response.
+    - `incidental` names more headers that may be added, dropped or changed. `*` matches any text.
+    - `accept_first_answer` lets a retry under the caller's own key change its credentials.
     """
 
     def __init__(
@@ -43,8 +47,10 @@ class Service:
         signer: Signer | None = None, wait: str = "soft", max_age: float | None = None,
         max_time: float | None = None, attempt_time: float = ATTEMPT_S,
         response_bytes_max: int = 33 << 20, clock: Clock = SYSTEM_CLOCK,
+        incidental: Sequence[str] = (), accept_first_answer: bool = False,
     ) -> None:
         check_wait(wait)
+        self.tolerance = Tolerance(incidental, accept_first_answer)
         self.policy = policy if isinstance(policy, Policy) else read_policy(policy)
         self.has_layer2 = bool(members_of(self.policy.text))
         urls = [gateways] if isinstance(gateways, str) else gateways
@@ -72,37 +78,51 @@ class Service:
             self.gateways, key=lambda it: (self.demoted_until.get(it, now) > now, it != origin)
         )
 
-    def call(self, url: str, request: Request) -> Steps[Exchange]:
-        """Sends a request of a library that may follow redirects."""
-        exchange = yield from self.send(self.servers_for(url), self.redirects.rekeyed(request))
+    def call(self, url: str, request: Request, after: Redirect | None = None) -> Steps[Exchange]:
+        """Sends a request of a library that may follow redirects.
+
+        `after` is the `redirect` of the exchange from whose request the library copied this one.
+        """
+        own_key, sent = key_of(request), self.redirects.rekeyed(request)
+        after = after if own_key is None and after and after.leads_to(request) else None
+        if after and request.method not in READS:
+            # A retry with the first key must arrive at the same key here.
+            sent = after.rekeyed(request)
+        first_key = after.key if after else own_key
+        with reporting_key(first_key):
+            exchange = yield from self.send(self.servers_for(url), sent, own_key is None)
         self.redirects.record(request, exchange.response)
+        exchange.first_key = first_key or key_of(exchange.request) or b""
+        exchange.redirect = Redirect.after(after, exchange.first_key, request, exchange.response)
         return exchange
 
-    def send(self, servers: list[str], request: Request) -> Steps[Exchange]:
+    def send(
+        self, servers: list[str], request: Request, is_key_generated: bool = False
+    ) -> Steps[Exchange]:
         """Completes a request, and sends it until a response verifies or retrying is useless."""
         request = with_wait(request, self.wait if self.has_layer2 else "soft")
         deadline = self.deadline(None, len(request.body))
-        sent = self.completed(request, self.clock.unix())
-        try:
-            exchange = yield from self.fail_over(servers, sent, deadline)
-            if self.signer and not self.has_layer2 and is_outside_window(exchange.response):
-                # A quorum has confirmed its time, and that it executed nothing.
-                sent = self.completed(request, exchange.verdict.time / 1000)
-                exchange = yield from self.fail_over(servers, sent, deadline)
+        sending = self.start(request, is_key_generated or key_of(request) is None)
+        with reporting_key(sending.key):
+            exchange = yield from self.fail_over(servers, sending, deadline)
             agreed_s = exchange.verdict.time / 1000
             if self.max_age is not None and self.clock.unix() - agreed_s > self.max_age:
                 too_old = f"the response is too old: it is from {time.ctime(agreed_s)}"
                 raise NotVerified("too-old", too_old)
-        except QuorateError as error:
-            error.idempotency_key = (key_of(sent) or b"").decode("latin-1")
-            raise
         return exchange
+
+    def start(self, request: Request, is_key_generated: bool) -> Sending:
+        sign = self.completed if self.signer else None
+        return Sending(request, is_key_generated, sign, self.clock.unix())
 
     def completed(self, request: Request, now_s: float) -> Request:
         request = with_key(request)
         if self.signer is None:
             return request
-        return self.signer.signed(request, self.policy.authority, int(now_s))
+        return self.signer.signed(
+            request, self.policy.authority, int(now_s), is_complete=self.policy.binds_signer,
+            headers=headers_to_sign(self.policy, request, self.tolerance),
+        )
 
     def deadline(self, max_time: float | None, body_bytes: int = 0) -> float:
         max_time = self.max_time if max_time is None else max_time
@@ -111,9 +131,11 @@ class Service:
         return self.clock.monotonic() + max_time
 
     def fail_over(
-        self, servers: list[str], request: Request, deadline: float, base_only: bool = False
+        self, servers: list[str], request: Request | Sending, deadline: float,
+        base_only: bool = False,
     ) -> Steps[Exchange]:
         """Sends the same request to the servers in turn. With `base_only`, no receipt counts."""
+        sending = request if isinstance(request, Sending) else Sending(request)
         rounds = Rounds(servers, self.has_layer2 and not base_only)
         takeover = Takeover(servers if self.has_layer2 else [])
         failures: list[tuple[str, QuorateError]] = []
@@ -122,10 +144,8 @@ class Service:
             for server in list(rounds.usable):
                 if failures and self.clock.monotonic() >= deadline:
                     break
-                send = self.step(server, request, deadline, len(rounds.usable))
-                step = takeover.watched(send, rounds.usable)
                 try:
-                    exchange = yield from self.attempt(step, deadline, rounds.has_layer2)
+                    exchange = yield from self.ask(server, sending, deadline, rounds, takeover)
                 except (NotVerified, Refused, NoResponse) as error:
                     failures.append((server, error))
                     rounds.failed(server, error)
@@ -147,13 +167,27 @@ class Service:
                 raise max((error for _, error in reversed(failures)), key=relevance)
             yield Sleep(pause_s)
 
+    def ask(
+        self, server: str, sending: Sending, deadline: float, rounds: Rounds, takeover: Takeover
+    ) -> Steps[Exchange]:
+        """Makes an attempt, and repeats it if a new signature or key can help."""
+        while True:
+            send = self.step(server, sending.request, deadline, len(rounds.usable))
+            step, is_generated = takeover.watched(send, rounds.usable), sending.is_key_generated
+            try:
+                return (yield from self.attempt(step, deadline, rounds.has_layer2, is_generated))
+            except QuorateError as error:
+                if not sending.recover(server, error) or self.clock.monotonic() >= deadline:
+                    raise
+
     def step(self, server: str, request: Request, deadline: float, servers: int = 1) -> Send:
         remaining_s = deadline - self.clock.monotonic()
         limits = timeouts(self.attempt_time, len(request.body), remaining_s, servers)
         return Send(server, request, *limits, self.response_bytes_max)
 
     def attempt(
-        self, step: Send | Watched, deadline: float, allows_receipt: bool
+        self, step: Send | Watched, deadline: float, allows_receipt: bool,
+        is_key_generated: bool = False,
     ) -> Steps[Exchange]:
         send = step.send if isinstance(step, Watched) else step
         response = yield from perform(step)
@@ -164,7 +198,10 @@ class Service:
         if (index := linked_index(response)) is not None:
             proof = yield from self.fetch_proof(send.server, index, deadline)
             response.fields.append((b"quorate-proof", wrapped(proof)))
-        verdict, sent = check(self.policy_for(response), send.request, response, allows_receipt)
+        verdict, sent = check(
+            self.policy_for(response), send.request, response, allows_receipt, self.tolerance,
+            is_key_generated,
+        )
         return Exchange(verdict, sent, response, [send.server])
 
     def fetch_proof(self, server: str, index: int, deadline: float) -> Steps[bytes]:
@@ -185,7 +222,13 @@ class Service:
         if not isinstance(exchange.verdict, Promise):
             return exchange
         request = page(f"receipt/{exchange.verdict.receipt}")
-        deadline, usable = self.deadline(max_time), list(exchange.servers)
+        with reporting_key(exchange.retry_key):
+            return (yield from self.poll_receipt(exchange, request, self.deadline(max_time)))
+
+    def poll_receipt(
+        self, exchange: Exchange, request: Request, deadline: float
+    ) -> Steps[Exchange]:
+        usable = list(exchange.servers)
         rejected: list[QuorateError] = []
         was_pending = False
         while True:
@@ -225,10 +268,14 @@ class Service:
         path, deadline = exchange.forced, self.deadline(max_time)
         if path is None:
             return exchange
+        with reporting_key(exchange.retry_key):
+            return (yield from self.poll_forced(exchange.servers, path, deadline))
+
+    def poll_forced(self, servers: list[str], path: str, deadline: float) -> Steps[Exchange]:
         while True:
             # Each poll needs a new key, because a retry would get the first poll's response.
-            poll = self.completed(Request(b"GET", path.encode(), b"?", []), self.clock.unix())
-            answer = yield from self.fail_over(exchange.servers, poll, deadline, base_only=True)
+            poll = self.start(Request(b"GET", path.encode(), b"?", []), is_key_generated=True)
+            answer = yield from self.fail_over(servers, poll, deadline, base_only=True)
             if (answer.response.status, answer.response.body) != (202, STILL_FORCED):
                 return answer
             if self.clock.monotonic() + PAUSE_S >= deadline:
@@ -249,10 +296,6 @@ def timeouts(
     share_s = max(attempt_s, remaining_s / 2) if servers > 1 else remaining_s
     timeout_s_max = min(share_s, remaining_s)
     return min(attempt_s + EXTRA_S_PER_MEBIBYTE * (body_bytes >> 20), timeout_s_max), timeout_s_max
-
-
-def is_outside_window(response: Response) -> bool:
-    return response.status == 401 and problem_in(response).get("code") == "signature-outside-window"
 
 
 def read_policy(path: str | os.PathLike[str]) -> Policy:

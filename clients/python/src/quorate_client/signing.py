@@ -6,13 +6,13 @@ import base64
 import os
 import re
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from .errors import Unsendable
-from .verifier import NotVerified, Request, digest, every, plain_text, required, wrapped
+from .verifier import NotVerified, Request, digest, every, joined, plain_text, required, wrapped
 
 KEY_FILE = re.compile(
     rb"quorate-key/1\nrole (.*)\npublic ([0-9a-fA-F]{64})\nsecret ([0-9a-fA-F]{64})\n"
@@ -45,18 +45,29 @@ class Signer:
             raise Unsendable("key-mismatch", f"the public key in {path} does not match its secret")
         return cls(public_key, secret.sign)
 
-    def signed(self, request: Request, authority: bytes, created_s: int) -> Request:
-        """Adds a signature with the label `quorate` to a request that has an idempotency key."""
+    def signed(
+        self, request: Request, authority: bytes, created_s: int, *,
+        headers: Iterable[bytes] = (), is_complete: bool = False,
+    ) -> Request:
+        """Adds a signature with the label `quorate` to a request that has an idempotency key.
+
+        It also covers `headers`, which are names in lower case. With `is_complete`, it forbids
+        unsigned headers.
+        """
         body = digest(request.body)
         lines = [
             (b"@method", request.method), (b"@authority", authority), (b"@path", request.path),
             (b"@query", request.query), (b"content-digest", body),
             (b"idempotency-key", required(request.fields, b"idempotency-key")),
         ]
+        values = joined(request.fields)
+        lines += [(name, values[name]) for name in headers if name != b"idempotency-key"]
         params = b'(%s);created=%d;keyid="%s";alg="ed25519"' % (
             b" ".join(b'"%s"' % name for name, _ in lines), created_s,
             base64.b64encode(self.public_key),
         )
+        if is_complete:
+            params += b';tag="quorate-complete"'
         base = b"".join(b'"%s": %s\n' % line for line in lines) + b'"@signature-params": ' + params
         added = [] if every(request.fields, b"content-digest") else [(b"Content-Digest", body)]
         added.append((b"Signature-Input", b"quorate=" + params))

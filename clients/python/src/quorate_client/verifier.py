@@ -42,6 +42,9 @@ NEVER_PASSES = re.compile(
     rb"|(proxy|quorate|x-forwarded|access-control-request)-.*"
 )
 BOUND = b"bound-request-fields"
+SIGNER = b"quorate-signer"
+# Every client signature covers these components.
+COMPONENTS = b"@method", b"@authority", b"@path", b"@query", b"content-digest", b"idempotency-key"
 CERTIFICATE = b"quorate-certificate/1"
 PRINTABLE = re.compile(rb"[\t -~]*")
 KEY = re.compile(rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"')
@@ -259,20 +262,65 @@ def check_bound_headers(
     """Checks that the request headers without a line in the exchange reached the service."""
     if not policy.binds_headers:
         return
-    extra_request, extra_response = coverage_of(response)
+    bound = bindings_of(response)
+    for name, value in sorted(extra_headers(request, response).items()):
+        text = f"the request header `{name.decode()}` did not reach the service unchanged"
+        # A proxy may add its own preferences to `Prefer`.
+        valid = name == b"prefer" or bound.get(name) == binding(salt, name, value)
+        need(valid, "field-unbound", text)
+    if policy.binds_signer:
+        valid = bound.get(SIGNER) == binding(salt, SIGNER, signer_of(request))
+        text = "`quorate-signer` differs: a signature was added, removed or replaced on the way"
+        need(valid, "field-unbound", text)
+
+
+def bindings_of(response: Response) -> dict[bytes, bytes]:
+    """Maps the name of each request header that the response binds to its digest."""
     # Anybody can add a header that the exchange does not cover, so such a list binds nothing.
-    bound = single(response.fields, BOUND) if BOUND in extra_response else None
-    digests = set((bound or b"").split(b", "))
+    bound = single(response.fields, BOUND) if BOUND in coverage_of(response)[1] else None
+    members = [member.partition(b"=") for member in bound.split(b", ")] if bound else []
+    return {name: value for name, _, value in members}
+
+
+def binding(salt: bytes, name: bytes, value: Optional[bytes]) -> Optional[bytes]:
+    """Returns the digest that binds a header. An absent header has none."""
+    return None if value is None else wrapped(sha256(salt + name + b": " + value)[:16])
+
+
+def passing_headers(request: Request) -> dict[bytes, bytes]:
+    """Returns the joined headers that reach every service under rules 2."""
     sent = joined(request.fields)
     options = [name.strip().lower() for name in sent.get(b"connection", b"").split(b",")]
-    # A proxy may add its own preferences to `Prefer`.
-    exempt = {*REQUEST_FIELDS, *extra_request, *options, b"prefer"}
-    for name, value in sorted(sent.items()):
-        passes = re.fullmatch(rb"[a-z][a-z0-9-]*", name) and not NEVER_PASSES.fullmatch(name)
-        if passes and name not in exempt and PRINTABLE.fullmatch(value):
-            expected = name + b"=" + wrapped(sha256(salt + name + b": " + value)[:16])
-            text = f"the request header `{name.decode()}` did not reach the service unchanged"
-            need(expected in digests, "field-unbound", text)
+    return {
+        name: value for name, value in sent.items()
+        if re.fullmatch(rb"[a-z][a-z0-9-]*", name) and not NEVER_PASSES.fullmatch(name)
+        and name not in options and PRINTABLE.fullmatch(value)
+    }
+
+
+def extra_headers(request: Request, response: Response) -> dict[bytes, bytes]:
+    """Returns the passing headers that rules 2 bind by their digest, and not by their value."""
+    by_value = {*REQUEST_FIELDS, *coverage_of(response)[0]}
+    return {name: value for name, value in passing_headers(request).items() if name not in by_value}
+
+
+def signer_of(request: Request) -> Optional[bytes]:
+    """Returns the `keyid` of the signature labelled `quorate`, or else of the first in our form."""
+    lines = every(request.fields, b"signature-input")
+    members = [member for line in lines for member in split_unquoted(line, b",")]
+    for member in [it for it in members if it.startswith(b"quorate=")] or members:
+        components, _, parameters = member.partition(b")")
+        if all(b'"%s"' % name in components for name in COMPONENTS):
+            for parameter in split_unquoted(parameters, b";"):
+                if (key := re.fullmatch(rb'keyid="(.*)"', parameter)) and unbase64(key[1], 32):
+                    return key[1]
+    return None
+
+
+def split_unquoted(text: bytes, separator: bytes) -> list[bytes]:
+    """Splits at the separators outside quoted strings, and trims the parts."""
+    parts = re.findall(rb'(?:"(?:[^"\\]|\\.)*"?|[^"%s])+' % separator, text)
+    return [part.strip(b" \t") for part in parts]
 
 
 # The proof
@@ -465,6 +513,7 @@ class Policy:
         need(b"quorum" in self.count, "policy-quorum", "the policy names no quorum")
         # Unknown rules may bind headers in another way, so they count as rules 1.
         self.binds_headers = re.findall(rb"(?m)^# quorate-rules/(.*)$", text) == [b"2"]
+        self.binds_signer = self.binds_headers and b"# quorate-requests/1" in text.split(b"\n")
 
     @classmethod
     def from_saved(cls, file: bytes) -> "Policy":
