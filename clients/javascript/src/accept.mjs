@@ -1,6 +1,7 @@
 // Decides what one server's response is: a refusal, a verified response, or neither.
 
-import { hasReceipt, verifyReceipt } from "./receipt.mjs";
+import { INCIDENTAL_HINT, checkAsSent, withoutIncidental } from "./as-sent.mjs";
+import { hasLayer2, hasReceipt, saltOfReceipt, verifyReceipt } from "./receipt.mjs";
 import { isBrowser, withBrowserHeaders } from "./request.mjs";
 import { NoResponse, Refused, ask, headerOf, resource } from "./transport.mjs";
 import { NotVerified, steps, verify } from "./verify.mjs";
@@ -10,32 +11,112 @@ import { NotVerified, steps, verify } from "./verify.mjs";
 
 export const FRONT_END = "front-end";
 export const NOT_FINAL = "layer2-not-final";
+export const KEY_REUSED = "idempotency-key-reused";
 const WAITS_FOR_FINAL = /(^|,)\s*(proof|wait)\s*=\s*"?final"?\s*($|[,;])/i;
 const PROOF_BYTES_MAX = 1 << 20;
-const BOUND = "bound-request-fields";
+
+/** A gateway can earn these proven refusals with a copy of a request that was executed. */
+const INCONCLUSIVE = new Map([
+  [401, ["signature-wrong", "signature-outside-window"]],
+  [409, ["answered-before"]],
+  [422, [KEY_REUSED]],
+  [503, ["replay-table-full", "layer2-behind", "forced-queue-full"]],
+]);
+
+/** Only layer 2 proves its refusal of a malformed request. */
+const MALFORMED = new Map([
+  [400, [
+    "request-method", "request-path", "request-query", "field-uncovered", "field-repeated",
+    "field-value", "key-form", "key-too-long", "key-too-short",
+  ]],
+  [414, ["target-too-long"]],
+  [431, ["fields-too-long"]],
+]);
+
+/** A refusal that has a proof or a receipt, but may answer a copy of the request. */
+export class Inconclusive extends Refused {
+  /**
+   * @param {string} code
+   * @param {ReceivedResponse} response
+   * @param {FetchVerdict} verdict
+   */
+  constructor(code, response, { verified, time }) {
+    const message = `the refusal \`${code}\` may answer a copy of the request, so the outcome is ` +
+      "unknown; repeat a write only with the same idempotency key";
+    super(response.status, code, message, retryAfterOf(response));
+    /** The time of the refusal, if a quorum signed it. */
+    this.agreedS = verified ? Math.floor(Number(time) / 1000) : undefined;
+    this.isTemporary = ["replay-table-full", "layer2-behind"].includes(code);
+  }
+}
 
 /**
  * Makes one attempt. Returns the verdict, with the request and the response that it covers.
  *
  * @param {Sending} sending
  * @param {Attempt} attempt
+ * @param {boolean} isKeyGenerated
  */
-export async function accept(sending, attempt) {
+export async function accept(sending, attempt, isKeyGenerated) {
   const received = await ask(sending, attempt);
   throwIfRefused(received);
   const response = await withLinkedProof(sending, attempt, received);
   const covered = steps.coverageOf(response).request;
   const sent = withBrowserHeaders(attempt.request, attempt.server, covered);
-  const verifyAs = async (/** @type {SentRequest} */ request) =>
-    ({ request, response, verdict: await verifyExchange(sending, request, response) });
-  // A retry gets the first response, which covers the key in the form of the first attempt.
-  const checked = await verifyAs(sent).catch((error) =>
-    verifyAs(withOtherKeyForm(sent)).catch(() => Promise.reject(withBrowserHint(error))));
-  if (!checked.verdict.verified && WAITS_FOR_FINAL.test(headerOf(sent, "prefer"))) {
+  const { request, verdict } = await verifyEssential(sending, sent, response);
+  const code = inconclusiveCode(sending, request, response);
+  if (code !== undefined && (code !== KEY_REUSED || isKeyGenerated)) {
+    throw new Inconclusive(code, response, verdict);
+  }
+  const tolerance = { ...sending.tolerance, ...(isKeyGenerated && { acceptFirstAnswer: false }) };
+  const isReceipt = "place" in verdict;
+  const salt = isReceipt ? saltOfReceipt(response) : steps.entryFacts(response.fields).salt;
+  await checkAsSent(sending.policy, request, response, salt, tolerance);
+  if (!verdict.verified && WAITS_FOR_FINAL.test(headerOf(sent, "prefer"))) {
     const message = "the response has only a soft receipt, but the request asked for a final one";
     throw new NotVerified(NOT_FINAL, message);
   }
-  return checked;
+  const arrived = await withoutIncidental(request, response, tolerance, salt);
+  const unchecked = steps.uncheckedHeaders(arrived, response);
+  return { request: arrived, response, verdict: { ...verdict, unchecked } };
+}
+
+/**
+ * Verifies all but the incidental headers. Also returns the request with its key as it is covered.
+ *
+ * @param {Sending} sending
+ * @param {SentRequest} sent
+ * @param {ReceivedResponse} response
+ */
+async function verifyEssential(sending, sent, response) {
+  const verifyAs = async (/** @type {SentRequest} */ request) => {
+    const essential = await withoutIncidental(request, response, sending.tolerance);
+    return { request, verdict: await verifyExchange(sending, essential, response) };
+  };
+  // A retry gets the first response, which covers the key in the form of the first attempt.
+  return await verifyAs(sent).catch((error) => verifyAs(withOtherKeyForm(sent)).catch((other) =>
+    Promise.reject(withHint(other.code === "field-unbound" ? other : error))));
+}
+
+/**
+ * Returns the code of a verified refusal that may answer a copy of the request.
+ *
+ * @param {Sending} sending
+ * @param {SentRequest} request
+ * @param {ReceivedResponse} response
+ */
+function inconclusiveCode({ policy }, { method }, response) {
+  const { status, body } = response;
+  const codes = (MALFORMED.has(status) && hasLayer2(policy) ? MALFORMED : INCONCLUSIVE).get(status);
+  if (codes === undefined) return undefined;
+  const { code } = problemOf(body);
+  if (method !== "HEAD") return codes.find((known) => known === code);
+  // Without a body, only the headers can show that the refusal is the service's own.
+  const isProblem = headerOf(response, "content-type") === "application/problem+json";
+  const challenge = steps.coveredValue(response, "www-authenticate") ?? "Signature";
+  // Our 409 has `First-Answer`.
+  if (!isProblem || challenge !== "Signature" || status === 409) return undefined;
+  return status === 422 ? KEY_REUSED : "answer-unexpected";
 }
 
 /**
@@ -49,12 +130,11 @@ export async function accept(sending, attempt) {
 export async function verifyExchange({ policy, acceptsReceipts }, request, response) {
   const verifier = acceptsReceipts && hasReceipt(response) ? verifyReceipt : verify;
   const verdict = await verifier({ policy, request, response });
-  const isBound = steps.coverageOf(response).response.includes(BOUND);
-  const bound = isBound ? headerOf(response, BOUND).split(", ") : [];
-  const checked = steps.boundHeaders(request, response).map(([name]) => name);
-  const names = bound.map((member) => member.split("=")[0]);
-  return { ...verdict, unchecked: names.filter((name) => !checked.includes(name)) };
+  return { ...verdict, unchecked: steps.uncheckedHeaders(request, response) };
 }
+
+const retryAfterOf = (/** @type {ReceivedResponse} */ response) =>
+  Number(/^\d{1,9}$/.exec(headerOf(response, "retry-after")) ?? 0);
 
 /**
  * Throws `Refused` for an error that names no log entry. A gateway gains nothing by disguising a
@@ -66,7 +146,7 @@ export function throwIfRefused(response) {
   const { status, fields, body } = response;
   if (status < 400 || headerOf(response, "quorate-index") !== "" || hasReceipt(response)) return;
   const { proven, code, detail } = problemOf(body);
-  const retryAfter = Number(/^\d{1,9}$/.exec(headerOf(response, "retry-after")) ?? 0);
+  const retryAfter = retryAfterOf(response);
   if (typeof proven === "boolean" && typeof code === "string") {
     const message = typeof detail === "string" ? detail : "";
     if (!proven) throw new Refused(status, code, message, retryAfter);
@@ -130,13 +210,16 @@ function withOtherKeyForm(request) {
 }
 
 /**
- * A page cannot tell a forged response from one whose covered `Set-Cookie` the browser has hidden.
+ * Adds the harmless explanation of a failure, if it has one.
  *
  * @param {unknown} error
  */
-function withBrowserHint(error) {
-  const mismatches = ["not-in-log", "receipt-other", "receipt-signature"];
-  if (error instanceof NotVerified && mismatches.includes(error.code) && isBrowser()) {
+function withHint(error) {
+  if (!(error instanceof NotVerified)) return error;
+  if (error.code === "field-unbound" && !error.message.includes(`\`${steps.SIGNER}\``)) {
+    error.message += INCIDENTAL_HINT;
+  }
+  if (["not-in-log", "receipt-other", "receipt-signature"].includes(error.code) && isBrowser()) {
     error.message += " (or it has Set-Cookie, which browsers hide)";
   }
   return error;

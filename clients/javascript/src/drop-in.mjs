@@ -1,6 +1,7 @@
 // Gives the client the signature and the behaviour of `fetch`.
 
-import { isFault } from "./failover.mjs";
+import { toTolerance } from "./as-sent.mjs";
+import { withKeyOf } from "./failover.mjs";
 import { BYTES_MAX, checkOptions, fetchFinal, fetchForced, sendCall } from "./fetch.mjs";
 import { loadPolicy, loadSigner } from "./files.mjs";
 import { isBrowser, toCall, toRequest, toUrl } from "./request.mjs";
@@ -23,6 +24,7 @@ const REDIRECTS_MAX = 20;
  */
 export function createFetch(options) {
   checkOptions(options);
+  toTolerance(options); // An invalid option throws now, and not at the first call.
   // The result may replace the global `fetch`, and must not call itself then.
   const { fetch = globalThis.fetch, wait = "final", maxBytes = BYTES_MAX, key } = options;
   const gateways = options.gateways && new Gateways(options.gateways);
@@ -40,12 +42,13 @@ export function createFetch(options) {
       // Failover would give this request, with its credentials, to the wrong service.
       throw new Unsendable("no-gateway", `${call.url.origin} is not one of the gateways`);
     }
-    const { exchange, last, hops } = await follow(call, request, servers, signer, settings);
-    await checkIntegrity(request.integrity, exchange.response.body);
+    const { exchange, first, last, hops } = await follow(call, request, servers, signer, settings);
+    const reject = (/** @type {unknown} */ error) => Promise.reject(withKeyOf(first, error));
+    await checkIntegrity(request.integrity, exchange.response.body).catch(reject);
     request.signal.throwIfAborted();
     return toResponse({
       exchange, method: last.method, url: last.url.href.split("#")[0], redirected: hops > 0,
-      settle: (signal) => fetchFinal(exchange, { ...settings, signal }),
+      settle: (signal) => fetchFinal(exchange, { ...settings, signal }).catch(reject),
     });
   };
 }
@@ -61,11 +64,11 @@ export function createFetch(options) {
  * @param {SendOptions & { policy: Policy }} settings
  */
 async function follow(call, { redirect }, servers, signer, settings) {
-  let firstKey;
+  let first;
   try {
     for (let [last, hops] = [call, 0]; ; hops += 1) {
       const sent = await sendCall(last, servers.order, signer, settings);
-      firstKey ??= headerOf(sent.request, "idempotency-key");
+      first ??= sent.request;
       servers.learn(sent);
       const exchange = await fetchForced(sent, settings);
       const target = redirect === "manual" ? undefined : redirectTarget(last, exchange);
@@ -73,16 +76,13 @@ async function follow(call, { redirect }, servers, signer, settings) {
         throw new NoResponse("answer-unexpected", `the redirect to ${target} is not allowed`);
       }
       if (!target || !servers.serves(target, settings.policy.authority)) {
-        return { exchange, last, hops };
+        return { exchange, first, last, hops };
       }
       last = await redirected(last, target, exchange.response.status, sent);
     }
   } catch (error) {
     // The caller would repeat the first request, and so needs the first key.
-    if (firstKey !== undefined && isFault(error)) {
-      Object.defineProperty(error, "idempotencyKey", { value: firstKey });
-    }
-    throw error;
+    throw first === undefined ? error : withKeyOf(first, error);
   }
 }
 

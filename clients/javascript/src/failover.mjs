@@ -7,13 +7,14 @@
 // asks the other usable servers for their status, and gives up the attempt if one of them leads. A
 // status has no proof, so each server's claim ends at most one attempt per request.
 
-import { FRONT_END, accept, problemOf } from "./accept.mjs";
+import { FRONT_END, Inconclusive, accept, problemOf } from "./accept.mjs";
 import { hasLayer2, hasReceipt } from "./receipt.mjs";
 import { NoResponse, Refused, ask, headerOf, resource, sleep } from "./transport.mjs";
 import { NotVerified } from "./verify.mjs";
 
 /** @import { Exchange, Failure, ReceivedResponse, SentRequest } from "../types/index.mjs" */
 /** @import { Attempt, Sending } from "../types/internal.mjs" */
+/** @import { Outgoing } from "./outgoing.mjs" */
 /** @typedef {Failure["error"]} Fault */
 
 /** A standby's `Retry-After` has whole seconds, which would lengthen every failover. */
@@ -38,11 +39,11 @@ const STATUS_BYTES_MAX = 1 << 16;
  *
  * @param {Sending} sending
  * @param {string[]} servers
- * @param {SentRequest} request
- * @param {SentRequest} [original] The request whose key an error reports.
+ * @param {Outgoing} outgoing
+ * @param {SentRequest} original The request whose key an error reports.
  * @returns {Promise<Exchange>}
  */
-export async function failOver(sending, servers, request, original = request) {
+export async function failOver(sending, servers, outgoing, original) {
   const { deadline, signal } = sending;
   const isLayered = hasLayer2(sending.policy);
   const end = deadline === Infinity ? performance.now() + RETRY_MS_MAX : deadline;
@@ -58,7 +59,8 @@ export async function failOver(sending, servers, request, original = request) {
     for (const server of usable) {
       if (failures.length > 0 && performance.now() >= deadline) break;
       try {
-        const checked = await acceptWatched({ server, request, rivals: usable.size - 1 });
+        const checked = await acceptRecovering(sending, outgoing, server, (request) =>
+          acceptWatched({ server, request, rivals: usable.size - 1 }, outgoing.isKeyGenerated));
         const forced = isLayered ? forcedPath(checked.response) : undefined;
         const others = servers.filter((other) => other !== server);
         const exchange = { ...checked, servers: [server, ...others], forced, failures };
@@ -92,6 +94,25 @@ export async function failOver(sending, servers, request, original = request) {
 }
 
 /**
+ * Makes an attempt, and repeats it if a new signature or key can help.
+ *
+ * @param {Sending} sending
+ * @param {Outgoing} outgoing
+ * @param {string} gateway
+ * @param {(request: SentRequest) => ReturnType<typeof accept>} attempt
+ */
+async function acceptRecovering({ deadline }, outgoing, gateway, attempt) {
+  for (;;) {
+    try {
+      return await attempt(await outgoing.request());
+    } catch (error) {
+      const mayHelp = isFault(error) && outgoing.recover({ gateway, error });
+      if (!mayHelp || performance.now() >= deadline) throw error;
+    }
+  }
+}
+
+/**
  * Returns a function that makes one attempt, and gives it up if another server claims to lead.
  *
  * @param {Sending} sending
@@ -100,9 +121,9 @@ export async function failOver(sending, servers, request, original = request) {
  */
 function makeWatchedAccept(sending, servers, usable) {
   const candidates = new Set(servers);
-  return async (/** @type {Attempt} */ attempt) => {
+  return async (/** @type {Attempt} */ attempt, /** @type {boolean} */ isKeyGenerated) => {
     const others = [...usable].filter((it) => it !== attempt.server && candidates.has(it));
-    if (others.length === 0) return await accept(sending, attempt);
+    if (others.length === 0) return await accept(sending, attempt, isKeyGenerated);
     sending.signal?.throwIfAborted();
     const abort = new AbortController();
     const stop = () => abort.abort(sending.signal?.reason);
@@ -114,7 +135,7 @@ function makeWatchedAccept(sending, servers, usable) {
       abort.abort(new NoResponse("timed-out", message));
     }, () => {}); // It rejects only after the attempt has ended.
     try {
-      return await accept(watched, attempt);
+      return await accept(watched, attempt, isKeyGenerated);
     } catch (error) {
       // An interrupted fetch of a linked proof must not count as a permanent failure.
       abort.signal.throwIfAborted();
@@ -178,6 +199,7 @@ const isFromGateway = (error) => error instanceof Refused && error.code !== FRON
  * @param {Fault} error
  */
 function isTemporary(error) {
+  if (error instanceof Inconclusive) return error.isTemporary;
   if (!(error instanceof Refused)) {
     return error instanceof NoResponse && error.code !== "tls-untrusted";
   }
@@ -201,11 +223,19 @@ export function mostRelevant(failures, request) {
   };
   const errors = failures.map(({ error }) => error);
   const chosen = errors.reduce((best, error) => (rank(error) >= rank(best) ? error : best));
-  // These are not enumerable, because the list has a cycle, and the key must stay out of logs.
-  return Object.defineProperties(chosen, {
-    failures: { value: failures },
-    idempotencyKey: { value: headerOf(request, "idempotency-key"), configurable: true },
-  });
+  // The list is not enumerable, because it has a cycle.
+  return withKeyOf(request, Object.defineProperty(chosen, "failures", { value: failures }));
+}
+
+/**
+ * Gives an error the key with which the caller can repeat its request. The key is not enumerable,
+ * because it must stay out of logs.
+ *
+ * @type {<T>(request: SentRequest, error: T) => T}
+ */
+export function withKeyOf(request, error) {
+  const key = { value: headerOf(request, "idempotency-key"), configurable: true };
+  return isFault(error) ? Object.defineProperty(error, "idempotencyKey", key) : error;
 }
 
 /** @param {ReceivedResponse} response */

@@ -6,11 +6,13 @@
 //   let exchange = await send(url, { policy, also: [standby] }); // may be only a promise
 //   if (!exchange.verdict.verified) exchange = await fetchFinal(exchange, { policy });
 
-import { NOT_FINAL, problemOf, throwIfRefused, verifyExchange, withHeader } from "./accept.mjs";
-import { PAUSE_MS, failOver, isFault, mostRelevant } from "./failover.mjs";
+import { NOT_FINAL, throwIfRefused, verifyExchange, withHeader } from "./accept.mjs";
+import { toTolerance } from "./as-sent.mjs";
+import { PAUSE_MS, failOver, isFault, mostRelevant, withKeyOf } from "./failover.mjs";
 import { loadPolicy, loadSigner } from "./files.mjs";
+import { Outgoing } from "./outgoing.mjs";
 import { hasLayer2 } from "./receipt.mjs";
-import { prepare, sign, toCall, toUrl } from "./request.mjs";
+import { isBrowser, prepare, sign, toCall, toUrl } from "./request.mjs";
 import { Refused, ask, resource, sleep } from "./transport.mjs";
 import { NotVerified, steps } from "./verify.mjs";
 
@@ -27,7 +29,7 @@ const STILL_FORCED = '{"state":"forced"}\n';
 
 /**
  * Sends a request as `quorate curl` does. `verdict.verified` is false for a sequencer's promise,
- * which `wait: "final"` rules out. All attempts use one `Idempotency-Key`.
+ * which `wait: "final"` rules out. All attempts of a write use one `Idempotency-Key`.
  *
  * @param {string | URL} url
  * @param {SendOptions} options
@@ -67,19 +69,15 @@ export async function fetchVerified(url, options) {
 export async function sendCall(call, servers, signer, options) {
   checkOptions(options);
   const sending = await startSending(options, call.body.length);
-  const { policy } = sending;
-  const sendAt = async (/** @type {number} */ timeMs) => {
-    const request = prepare(call, options.wait === "final" && hasLayer2(policy));
-    const signed = signer ? await sign(request, signer, policy.authority, timeMs) : request;
-    return await failOver(sending, servers, signed);
-  };
-  let exchange = await sendAt(Date.now());
-  // A quorum has confirmed its time, and that it executed nothing. So the local clock is wrong.
-  if (signer && isOutsideWindow(exchange)) exchange = await sendAt(Number(exchange.verdict.time));
+  const request = prepare(call, options.wait === "final" && hasLayer2(sending.policy));
+  const outgoing = new Outgoing(request, call.isKeyGenerated,
+    signer && ((unsigned, timeMs) => sign(unsigned, signer, sending, timeMs)));
+  const exchange = await failOver(sending, servers, outgoing, request);
   const time = Number(exchange.verdict.time);
   if (options.maxAge !== undefined && Date.now() - time > options.maxAge * 1000) {
     const agreed = new Date(time).toISOString();
-    throw new NotVerified("too-old", `the response is too old: it is from ${agreed}`);
+    const error = new NotVerified("too-old", `the response is too old: it is from ${agreed}`);
+    throw withKeyOf(request, error);
   }
   return exchange;
 }
@@ -143,7 +141,8 @@ export async function fetchForced(exchange, options) {
   const call = toCall(new URL(forced, servers[0]), {});
   for (;;) {
     // Each poll needs a new key, because a retry would get the first poll's response.
-    const answer = await failOver(sending, servers, prepare(call, false), request);
+    const poll = new Outgoing(prepare(call, false), call.isKeyGenerated);
+    const answer = await failOver(sending, servers, poll, request);
     const { status, body } = answer.response;
     if (status !== 202 || steps.utf8(body) !== STILL_FORCED) return answer;
     if (performance.now() + PAUSE_MS >= sending.deadline) {
@@ -189,9 +188,6 @@ async function startSending(options, requestBytes = 0) {
     attemptMs: attemptTime * 1000,
     bytesMax: options.maxBytes ?? BYTES_MAX,
     acceptsReceipts: hasLayer2(policy),
+    tolerance: toTolerance(options, isBrowser() ? globalThis.origin : undefined),
   };
 }
-
-/** @param {Exchange} exchange */
-const isOutsideWindow = ({ verdict, response }) => verdict.verified && response.status === 401 &&
-  problemOf(response.body).code === "signature-outside-window";

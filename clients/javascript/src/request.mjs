@@ -1,10 +1,11 @@
 // Completes a request, so that the verifier knows exactly what the platform sends.
 
+import { headersToSign } from "./as-sent.mjs";
 import { Unsendable, headerOf } from "./transport.mjs";
 import { steps } from "./verify.mjs";
 
 /** @import { Fields, SentRequest } from "../types/index.mjs" */
-/** @import { Call, Signer } from "../types/internal.mjs" */
+/** @import { Call, Sending, Signer } from "../types/internal.mjs" */
 
 /** The headers that the platform writes itself, whatever the caller says. */
 const PLATFORM_HEADERS = [
@@ -42,7 +43,10 @@ export function toCall(url, { method = "GET", fields = [], body }) {
     const code = request.headers.has("content-range") ? "content-partial" : "content-coded";
     throw new Unsendable(code, "a request with an encoded or partial body cannot be verified");
   }
-  return { method: request.method, url: toUrl(request.url), fields: kept, body: bytes };
+  return {
+    method: request.method, url: toUrl(request.url), fields: kept, body: bytes,
+    isKeyGenerated: !request.headers.has("idempotency-key"),
+  };
 }
 
 /**
@@ -87,7 +91,7 @@ export function prepare({ method, url, fields, body }, waitsForFinal) {
   const headers = {
     "accept": "*/*",
     "accept-language": "*",
-    "idempotency-key": `"${steps.hex(crypto.getRandomValues(new Uint8Array(16)))}"`,
+    "idempotency-key": newKey(),
     ...(isBrowser() ? {} : NODE_DEFAULTS),
     ...Object.fromEntries(fields),
     "prefer": preferences.join(", "),
@@ -96,24 +100,35 @@ export function prepare({ method, url, fields, body }, waitsForFinal) {
   return { method, ...target, fields: Object.entries(headers), body };
 }
 
+const newKey = () => `"${steps.hex(crypto.getRandomValues(new Uint8Array(16)))}"`;
+
+/** @type {(request: SentRequest) => SentRequest} */
+export function withNewKey(request) {
+  const others = request.fields.filter(([name]) => name !== "idempotency-key");
+  return { ...request, fields: [...others, ["idempotency-key", newKey()]] };
+}
+
 /**
- * Signs a request (RFC 9421), so that no gateway can alter its method, target, body or key.
+ * Signs a request (RFC 9421), so that no gateway can alter its method, target, body or headers.
  *
  * @param {SentRequest} request
  * @param {Signer} signer
- * @param {string} authority
+ * @param {Sending} sending
  * @param {number} timeMs
  * @returns {Promise<SentRequest>}
  */
-export async function sign(request, { privateKey, keyId }, authority, timeMs) {
+export async function sign(request, { privateKey, keyId }, { policy, tolerance }, timeMs) {
   const digest = await steps.contentDigest(request.body);
   const components = Object.entries({
-    "@method": request.method, "@authority": authority, "@path": request.path,
+    "@method": request.method, "@authority": policy.authority, "@path": request.path,
     "@query": request.query, "content-digest": digest,
     "idempotency-key": headerOf(request, "idempotency-key"),
+    ...Object.fromEntries(headersToSign(policy, request, tolerance)),
   });
+  // The tag forbids unsigned headers, and a page cannot sign those that the browser adds.
+  const tag = steps.bindsSigner(policy) && !isBrowser() ? ';tag="quorate-complete"' : "";
   const params = `(${components.map(([name]) => `"${name}"`).join(" ")})` +
-    `;created=${Math.floor(timeMs / 1000)};keyid="${keyId}";alg="ed25519"`;
+    `;created=${Math.floor(timeMs / 1000)};keyid="${keyId}";alg="ed25519"${tag}`;
   const lines = [...components, ["@signature-params", params]];
   const base = steps.ascii(lines.map(([name, value]) => `"${name}": ${value}`).join("\n"));
   const signature = new Uint8Array(await steps.subtle().sign("Ed25519", privateKey, base));

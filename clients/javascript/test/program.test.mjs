@@ -109,22 +109,23 @@ function testRetries() {
 }
 
 function testBinding() {
-  test("a gateway that changes or drops a request header is caught", async () => {
+  test("a gateway that adds, changes or drops a request header is caught", async () => {
     for (const before of [
       ({ headers }) => (headers["x-a"] = "2"),
       ({ headers }) => delete headers["x-a"],
-      ({ headers }) => (headers["user-agent"] = "other"),
+      ({ headers }) => (headers.range = "bytes=0-1"),
     ]) {
       const changing = fetchAt(await relay(gateway, { before }));
       await assert.rejects(changing("/", { headers: { "x-a": "1" } }), { code: "field-unbound" });
     }
   });
 
-  test("the verdict names a request header that a gateway added", async () => {
-    const adding = await relay(gateway, { before: ({ headers }) => (headers["x-b"] = "1") });
+  test("the verdict names an incidental header that a gateway added", async () => {
+    const before = ({ headers }) => (headers["x-request-id"] = "1");
+    const adding = await relay(gateway, { before });
     const { verdict } = await fetchAt(adding)("/", { headers: { "x-a": "1" } });
     const unchecked = verdict.unchecked.filter((name) => !["forwarded", "prefer"].includes(name));
-    assert.deepEqual(unchecked, ["x-b"]);
+    assert.deepEqual(unchecked, ["x-request-id"]);
   });
 
   test("a response header that no proof covers does not reach the caller", async () => {
@@ -258,7 +259,10 @@ function testBrowser() {
     assert.ok(!unchecked.includes("x-a"));
     assert.deepEqual(outcomes,
       ["not-in-log", 200, 304, "redirect-hidden", "not-in-log", "request-unwritable"]);
-    await assert.rejects(page.run(call(gateways[1])), /`x-a` did not reach the service unchanged/);
+    // The signature keeps the altered request from running, so the next gateway can answer.
+    const stripped = await page.run(call(gateways[1]));
+    assert.deepEqual([stripped.failures.length, stripped.request.headers["x-a"]], [1, "1"]);
+    assert.equal(stripped.outcomes[0], "field-unbound");
   });
 }
 

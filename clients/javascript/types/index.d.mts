@@ -17,7 +17,15 @@ export interface Limits {
   fetch?: typeof fetch;
 }
 
-export interface FetchOptions extends Limits {
+/** How the executed request may differ from the one that was sent. */
+export interface ToleranceOptions {
+  /** More request headers that may be added, dropped or changed. `*` matches any text. */
+  incidental?: readonly string[];
+  /** Whether a retry under your own `Idempotency-Key` may change its credentials. */
+  acceptFirstAnswer?: boolean;
+}
+
+export interface FetchOptions extends Limits, ToleranceOptions {
   /** The service's `policy.txt`, from a source that you trust. */
   policy: PolicyInput;
   /** The URLs of gateways or sequencers, the nearest first. The default is each request's own. */
@@ -101,8 +109,8 @@ export type Verdict = Proof | Final | Soft;
 
 export type FetchVerdict = Verdict & {
   /**
-   * The request headers that the service received, but whose values this client cannot check,
-   * because a browser, a proxy or the gateway may have written them.
+   * The request headers that the service received, and that a browser, a proxy or the gateway may
+   * have written: incidental ones, a page's `Origin`, and `Prefer`.
    */
   unchecked: string[];
 };
@@ -160,7 +168,7 @@ export class NotVerified extends Error {
 }
 export interface NotVerified extends Attempted {}
 
-/** A gateway, a sequencer or a proxy refused the request. A refusal has no proof. */
+/** A gateway, a sequencer or a proxy refused the request. Nothing proves that it had no effect. */
 export class Refused extends Error {
   constructor(status: number, code: string, detail: string, retryAfter?: number);
   status: number;
@@ -231,7 +239,7 @@ export interface Exchange {
   failures: Failure[];
 }
 
-export interface WaitOptions extends Limits {
+export interface WaitOptions extends Limits, ToleranceOptions {
   policy: PolicyInput;
   signal?: AbortSignal;
 }

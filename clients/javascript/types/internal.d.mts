@@ -32,7 +32,21 @@ export interface Seen {
 export type Signer = { privateKey: CryptoKey; keyId: string };
 
 /** A request before the client has added its own headers. */
-export type Call = { method: string; url: URL; fields: Fields; body: Uint8Array };
+export interface Call {
+  method: string;
+  url: URL;
+  fields: Fields;
+  body: Uint8Array;
+  /** Whether the client chooses the key, or chose the one that a redirect's key derives from. */
+  isKeyGenerated: boolean;
+}
+
+/** How the executed request may differ from the one that was sent. */
+export interface Tolerance {
+  isIncidental(name: string): boolean;
+  acceptFirstAnswer: boolean;
+  pageOrigin: string | undefined;
+}
 
 /** What all attempts of one request share. `deadline` is a time of `performance.now()`. */
 export interface Sending {
@@ -43,6 +57,7 @@ export interface Sending {
   attemptMs: number;
   bytesMax: number;
   acceptsReceipts: boolean;
+  tolerance: Tolerance;
 }
 
 /** One request to one server. `rivals` is the number of other servers that need time too. */

@@ -1,7 +1,7 @@
 // The form that verifies an exchange from pasted text or from files.
 
 import { hasReceipt, sentence, verifyReceipt } from "./receipt.mjs";
-import { NotVerified, parseRequest, parseResponse, verify } from "./verify.mjs";
+import { NotVerified, parseRequest, parseResponse, steps, verify } from "./verify.mjs";
 
 /**
  * Restores the bytes of a saved message from pasted text. A text area turns every line ending into
@@ -47,11 +47,25 @@ export async function checkExchange({ policy, request, response }) {
     const verifier = hasReceipt(received) ? verifyReceipt : verify;
     const verdict = await verifier({ policy, request: sent, response: received });
     const details = verdict.verified ? describeProof(verdict, received) : describePromise(verdict);
+    details.push(...describeGaps(sent, received));
     return { good: verdict.verified, soft: !verdict.verified, text: sentence(verdict), details };
   } catch (error) {
     if (!(error instanceof NotVerified)) throw error;
     return { good: false, text: `not verified: ${error.message}`, details: [["code", error.code]] };
   }
+}
+
+/** A saved request may be incomplete, so these are warnings and not failures. */
+function describeGaps(sent, received) {
+  // The gateway adds `Forwarded` to every request.
+  const names = steps.uncheckedHeaders(sent, received).filter((name) => name !== "forwarded");
+  const first = steps.coveredValue(received, "first-answer");
+  const gaps = [];
+  if (names.length > 0) gaps.push(["unchecked headers", `the service got ${names.join(", ")}`]);
+  if (first !== undefined) {
+    gaps.push(["first answer", `${first}: this proof does not cover the executed request`]);
+  }
+  return gaps;
 }
 
 function describeProof({ names, time, state, size, place }, { status, fields }) {

@@ -61,6 +61,17 @@ export async function verifyReceipt({ policy, request, response }) {
 }
 
 /**
+ * Returns the request's salt from the receipt that `verifyReceipt` has accepted.
+ *
+ * @param {ReceivedResponse} response
+ */
+export function saltOfReceipt({ fields }) {
+  const final = single(fields, "quorate-final");
+  if (final !== undefined) return parseFinal(final).salt;
+  return parseSoft(required(fields, "quorate-soft")).salt;
+}
+
+/**
  * Returns whether a parsed policy names sequencers.
  *
  * @param {Policy} policy

@@ -35,14 +35,19 @@ const REQUEST_HEADERS = [
 const RESPONSE_HEADERS = [
   "content-type", "etag", "location", "cache-control", "set-cookie", "quorate-covers",
 ];
-/** The request headers that never reach the service, and `Prefer`, which a proxy may extend. */
-const NEVER_BOUND = new RegExp(`^(${[
+/** The request headers that never reach the service. */
+const NEVER_PASSES = new RegExp(`^(${[
   "accept-encoding|content-(digest|encoding|length|range)|date|expect|host|signature(-input)?",
-  "cdn-loop|(true-|x-|x-cluster-)?client-ip|forwarded|front-end-https|via|baggage|prefer",
+  "cdn-loop|(true-|x-|x-cluster-)?client-ip|forwarded|front-end-https|via|baggage",
   "x-(host|original-(host|url)|real-ip|rewrite-url|scheme|url-scheme)|trace(parent|state)",
   "connection|http2-settings|keep-alive|proxy|te|trailer|transfer-encoding|upgrade",
   "(proxy|quorate|x-forwarded|access-control-request)-.*",
 ].join("|")})$`);
+const SIGNER = "quorate-signer";
+/** Every client signature covers these components. */
+const COMPONENTS = [
+  "@method", "@authority", "@path", "@query", "content-digest", "idempotency-key",
+];
 const TOKEN = /^[A-Za-z0-9!#$%&'*+.^_`|~-]+$/;
 const COVERED_VALUE = /^(?![\t ])[\t -~]*(?<![\t ])$/;
 const MAX = {
@@ -214,31 +219,96 @@ const coverageOf = ({ fields }) => parseCoverage(single(fields, "quorate-covers"
 const isFresh = ({ fields }) =>
   /^([!#-[\]-~]+|"([ !#-[\]-~]|\\["\\])*")$/.test(single(fields, "idempotency-key") ?? "");
 
-/** Returns the request's headers that rules 2 bind by their digest, and not by their value.
- * @type {(sent: SentRequest, received: ReceivedResponse) => Fields} */
-function boundHeaders({ fields }, received) {
-  const perHop = valuesOf(fields, "connection").flatMap((value) => lowerAscii(value).split(","));
-  const skipped = [...REQUEST_HEADERS, ...coverageOf(received).request, ...perHop.map(trimmed)];
+// ---- Bound headers ---------------------------------------------------------------------------
+
+/** @type {(policy: Policy, sent: SentRequest, got: ReceivedResponse, salt: Uint8Array) => Done} */
+async function checkBoundHeaders(policy, sent, received, salt) {
+  if (!bindsHeaders(policy)) return;
+  const bound = bindingsOf(received);
+  for (const [name, value] of boundHeaders(sent, received)) {
+    bound.get(name) === (await binding(salt, name, value)) ||
+      fail("field-unbound", `the request header \`${name}\` did not reach the service unchanged`);
+  }
+  if (bindsSigner(policy) && bound.get(SIGNER) !== (await binding(salt, SIGNER, signerOf(sent)))) {
+    const cause = "a signature was added, removed or replaced on the way";
+    fail("field-unbound", `\`${SIGNER}\` differs: ${cause}`);
+  }
+}
+
+/** Unknown rules may bind headers in another way, so they count as rules 1. */
+function bindsHeaders(/** @type {{ text: string }} */ { text }) {
+  const rules = text.split("\n").filter((line) => line.startsWith("# quorate-rules/"));
+  return rules.length === 1 && rules[0] === "# quorate-rules/2";
+}
+
+const bindsSigner = (/** @type {{ text: string }} */ policy) =>
+  bindsHeaders(policy) && policy.text.split("\n").includes("# quorate-requests/1");
+
+/** Returns a header that `Quorate-Covers` names. A gateway can write anything into the others.
+ * @type {(received: ReceivedResponse, name: string) => string | undefined} */
+const coveredValue = (received, name) =>
+  (coverageOf(received).response.includes(name) ? single(received.fields, name) : undefined);
+
+/** Maps the name of each request header that the response binds to its digest. */
+function bindingsOf(/** @type {ReceivedResponse} */ received) {
+  const members = coveredValue(received, "bound-request-fields")?.split(", ") ?? [];
+  const pairs = members.filter(Boolean).map((member) => splitOnce(member, "="));
+  return new Map(pairs.map(([name, digest = ""]) => [name, digest]));
+}
+
+/** Returns the digest that binds a header. An absent header has none.
+ * @type {(salt: Uint8Array, name: string, value?: string) => Promise<string | undefined>} */
+async function binding(salt, name, value) {
+  if (value === undefined) return undefined;
+  return `:${base64((await sha256(salt, ascii(`${name}: ${value}`))).subarray(0, 16))}:`;
+}
+
+/** Returns the joined headers that reach every service under rules 2, sorted by name.
+ * @type {(sent: SentRequest) => Fields} */
+function passingHeaders({ fields }) {
+  const perHop = lowerAscii(valuesOf(fields, "connection").join()).split(",").map(trimmed);
   return [...new Set(fields.map(([name]) => lowerAscii(name)).sort())].flatMap((name) => {
     const value = valuesOf(fields, name).filter((part) => part !== "").join(", ");
     const passes = /^[a-z][a-z0-9-]*$/.test(name) && COVERED_VALUE.test(value);
-    return passes && !NEVER_BOUND.test(name) && !skipped.includes(name) ? [[name, value]] : [];
+    return passes && !NEVER_PASSES.test(name) && !perHop.includes(name) ? [[name, value]] : [];
   });
 }
 
-/** @type {(policy: Policy, sent: SentRequest, got: ReceivedResponse, salt: Uint8Array) => Done} */
-async function checkBoundHeaders({ text }, sent, received, salt) {
-  // Unknown rules may bind headers in another way, so they count as rules 1.
-  const rules = text.split("\n").filter((line) => line.startsWith("# quorate-rules/"));
-  if (rules.length !== 1 || rules[0] !== "# quorate-rules/2") return;
-  // A gateway can write anything into a header that the proof does not cover.
-  const isCovered = coverageOf(received).response.includes("bound-request-fields");
-  const bound = isCovered ? single(received.fields, "bound-request-fields")?.split(", ") : [];
-  for (const [name, value] of boundHeaders(sent, received)) {
-    const digest = (await sha256(salt, ascii(`${name}: ${value}`))).subarray(0, 16);
-    bound?.includes(`${name}=:${base64(digest)}:`) ||
-      fail("field-unbound", `the request header \`${name}\` did not reach the service unchanged`);
-  }
+/** Returns the passing headers that rules 2 bind by their digest, and not by their value.
+ * @type {(sent: SentRequest, received: ReceivedResponse) => Fields} */
+function extraHeaders(sent, received) {
+  const byValue = [...REQUEST_HEADERS, ...coverageOf(received).request];
+  return passingHeaders(sent).filter(([name]) => !byValue.includes(name));
+}
+
+/** Returns the extra headers that must be unchanged. A proxy may extend `Prefer`.
+ * @type {(sent: SentRequest, received: ReceivedResponse) => Fields} */
+const boundHeaders = (sent, received) =>
+  extraHeaders(sent, received).filter(([name]) => name !== "prefer");
+
+/** Names the headers that the service got, and whose values `verify` does not check.
+ * @type {(sent: SentRequest, received: ReceivedResponse) => string[]} */
+function uncheckedHeaders(sent, received) {
+  const checked = [SIGNER, ...boundHeaders(sent, received).map(([name]) => name)];
+  return [...bindingsOf(received).keys()].filter((name) => !checked.includes(name));
+}
+
+/** Returns the `keyid` of the signature labelled `quorate`, or else of the first in our form. */
+function signerOf(/** @type {SentRequest} */ { fields }) {
+  const members = valuesOf(fields, "signature-input").flatMap((line) => splitUnquoted(line, ","));
+  const labelled = members.filter((member) => member.startsWith("quorate="));
+  return (labelled.length > 0 ? labelled : members).flatMap((member) => {
+    const [components, parameters = ""] = splitOnce(member, ")");
+    if (!COMPONENTS.every((name) => components.includes(`"${name}"`))) return [];
+    return splitUnquoted(parameters, ";").map((it) => /^keyid="(.*)"$/.exec(it)?.[1] ?? "");
+  }).find((keyId) => unbase64(keyId)?.length === 32);
+}
+
+/** Splits at the separators outside quoted strings, and trims the parts.
+ * @type {(text: string, separator: string) => string[]} */
+function splitUnquoted(text, separator) {
+  const part = new RegExp(String.raw`(?:"(?:[^"\\]|\\.)*"?|[^"${separator}])+`, "g");
+  return (text.match(part) ?? []).map(trimmed);
 }
 
 // ---- The entry and its proof -----------------------------------------------------------------
@@ -750,9 +820,10 @@ const contentDigest = async (/** @type {Uint8Array} */ body) =>
 
 /** The functions that the package's other modules build on. */
 export const steps = {
-  ascii, base64, boundHeaders, byteSequence, checkBoundHeaders, checkEntry, checkHead, checkLines,
-  contentDigest, coverageOf, exchangeDigest, exchangeLines, fail, hex, isFresh, isSigned,
-  isSoundPoint, number, parseCoverage, parseNote, parsePolicy, plain, requestLines, required,
-  RESPONSE_HEADERS, responseLines, rootOfPath, sha256, single, subtle, toPolicy, unbase64, utf8,
-  utf8Bytes, valuesOf,
+  ascii, base64, binding, bindingsOf, bindsHeaders, bindsSigner, boundHeaders, byteSequence,
+  checkBoundHeaders, checkEntry, checkHead, checkLines, contentDigest, coverageOf, coveredValue,
+  entryFacts, exchangeDigest, exchangeLines, extraHeaders, fail, hex, isFresh, isSigned,
+  isSoundPoint, number, parseCoverage, parseNote, parsePolicy, passingHeaders, plain,
+  REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS, responseLines, rootOfPath, sha256,
+  SIGNER, single, subtle, TOKEN, toPolicy, unbase64, uncheckedHeaders, utf8, utf8Bytes, valuesOf,
 };
