@@ -101,13 +101,6 @@ fn is_in(list: &str, word: &str) -> bool {
     list.split(' ').any(|it| it == word)
 }
 
-/// Whether a text may read the database, directly or through a function.
-pub(super) fn may_read(script: &Script) -> bool {
-    let is_constant = |name: &String| is_in(CONSTANT_FUNCTIONS, name) || is_in(KEYWORDS, name);
-    script.reads_tables()
-        || script.has_form(&[SqlForm::Query]) && !script.calls.iter().all(is_constant)
-}
-
 /// Whether a text contains one of these names. Also searches unparsed code, such as a `DO` block.
 fn mentions(script: &Script, names: &HashSet<String>) -> bool {
     let code = if script.has_code() { script.text.to_lowercase() } else { String::new() };

@@ -5,14 +5,16 @@
 
 use super::{
     connection::{Connection, Disconnect},
+    guard::run_guarded,
     operation::{Action, Batch, Outcome, Sql},
+    pieces::needs_guard,
     private::with_sync,
     sql::SqlForm,
     upstream::Upstream,
     wire::{BodyReader, Frame, Malformed, Value, error_message, format_at, frames, put, put_value},
 };
 use bytes::{BufMut as _, Bytes, BytesMut};
-use std::{future::pending, io, sync::Arc};
+use std::{io, sync::Arc};
 
 /// How much is converted at once, unless one row is larger. A query may have 1,664 columns.
 const VALUES_MAX: usize = 1_000;
@@ -100,7 +102,7 @@ impl Connection {
         // A reset cannot remove the name of a custom setting, so do not reuse the connection.
         upstream.must_discard |= sets;
         for batch in history.iter().filter(|it| sets && !it.forms().is_empty()) {
-            upstream.run(&with_sync(batch), pending()).await?;
+            run_guarded(upstream, &with_sync(batch)).await?;
         }
         Ok(())
     }
@@ -108,8 +110,12 @@ impl Connection {
     async fn convert_rows(&self, reply: &Bytes, changes: &[FormatChange]) -> io::Result<Bytes> {
         let (mut rest, mut out) = (frames(reply).peekable(), BytesMut::new());
         let rows_max = (VALUES_MAX / changes.len()).max(1);
-        let mut pooled = self.core.private_pool(self.replica, false).take(&self.settings).await?;
-        if !changes.iter().all(|it| PLAIN_TYPES.contains(&it.type_oid)) {
+        let needs_settings = !changes.iter().all(|it| PLAIN_TYPES.contains(&it.type_oid));
+        // The values come from the database, so only the history is the instance's own work.
+        let replays_code =
+            needs_settings && self.transaction.history.iter().any(|it| needs_guard(it));
+        let mut pooled = self.take_private(replays_code, &self.settings).await?;
+        if needs_settings {
             self.replay_settings(&mut pooled.upstream).await?;
         }
         loop {
@@ -125,7 +131,7 @@ impl Connection {
                 out.extend_from_slice(other.bytes());
                 continue;
             }
-            let outcome = pooled.upstream.run(&echo_batch(&rows, changes), pending()).await?;
+            let outcome = run_guarded(&mut pooled.upstream, &echo_batch(&rows, changes)).await?;
             let mut replies = outcome.parts.iter().flat_map(frames);
             let reply = replies.find(|it| matches!(it.tag(), b'D' | b'E')).ok_or(Malformed)?;
             if reply.tag() == b'E' {

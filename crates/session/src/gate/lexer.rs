@@ -75,7 +75,7 @@ fn next_token(first: u8, rest: &[u8]) -> Option<(TokenKind, usize)> {
         b'e' | b'E' if next == b'\'' => (TokenKind::StringLiteral, string_length(rest, 2, true)?),
         b'u' | b'U' if next == b'&' => return None,
         b'"' => (TokenKind::QuotedName, name_length(rest)?),
-        b'$' if next.is_ascii_digit() => (TokenKind::Parameter, 1 + number_length(&rest[1..])?),
+        b'$' if next.is_ascii_digit() => (TokenKind::Parameter, parameter_length(rest)?),
         b'$' => (TokenKind::StringLiteral, dollar_quote_length(rest)?),
         b'0'..=b'9' => (TokenKind::Number, number_length(rest)?),
         _ if is_in_word(first) => (TokenKind::Word, length_until(rest, |byte| !is_in_word(byte))),
@@ -95,6 +95,12 @@ fn length_until(bytes: &[u8], ends: impl Fn(u8) -> bool) -> usize {
 
 fn line_length(rest: &[u8]) -> usize {
     length_until(rest, |byte| matches!(byte, b'\n' | b'\r'))
+}
+
+/// A parameter ends after its digits, because `$1.f` calls `f($1)`.
+fn parameter_length(rest: &[u8]) -> Option<usize> {
+    let length = 1 + length_until(&rest[1..], |byte| !byte.is_ascii_digit());
+    (!rest.get(length).copied().is_some_and(is_in_word)).then_some(length)
 }
 
 /// Letters directly after a number are a word, an error or more digits, depending on the version.

@@ -29,6 +29,7 @@
 //! | `class`, `transaction`, `route` | the kind of a batch, its transaction, and where it runs |
 //! | `vote`, `requests` | the vote, without I/O; the requests that are remembered |
 //! | `execute`, `owned`, `state` | running each operation once, on an owned connection |
+//! | `guard`, `pieces` | how PostgreSQL keeps work without a vote from writing |
 //! | `private`, `maintenance` | statements without a vote; periodic cleanup and lock checks |
 //! | `commit`, `audit_log`, `idempotency_keys` | the audit log; one effect per `Idempotency-Key` |
 //! | `signed`, `relay` | signatures on votes, and the relay that creates them |
@@ -47,6 +48,7 @@ mod core;
 mod database;
 mod execute;
 mod format;
+mod guard;
 mod handshake;
 mod idempotency_keys;
 mod lexer;
@@ -54,6 +56,7 @@ mod listen;
 mod maintenance;
 mod operation;
 mod owned;
+mod pieces;
 mod plan;
 mod pool;
 mod private;

@@ -2,8 +2,8 @@
 //!
 //! They run on the instance's private connections, under the read-only login if there is one. Three
 //! checks keep a statement from changing the database: its form, the catalog's entry for every name
-//! in it, and a read-only transaction. That transaction is never `SERIALIZABLE`, so it cannot abort
-//! another one, and the gate ends it if another connection waits for one of its locks.
+//! in it, and the [guard](super::guard). A read of tables is never `SERIALIZABLE`, so it cannot
+//! abort another transaction, and the gate ends it if another connection waits for its locks.
 //!
 //! A read inside a voted transaction has to see that transaction's writes. PostgreSQL's locks show
 //! whether it reads a table that the transaction wrote. If so, the read borrows the owned
@@ -11,11 +11,14 @@
 //! soon as a voted operation needs the connection.
 
 use super::{
-    catalog::{Catalog, Risk, may_read},
+    catalog::{Catalog, Risk},
     class::BatchClass,
     connection::Connection,
+    guard::{Guard, GuardOptions, OPEN_SAVEPOINT, OPEN_TRANSACTION, UNDO_SAVEPOINT, run_guarded},
     operation::{Action, Batch, Outcome, Phase},
+    pieces::{controls_transaction, needs_guard, splits_exactly},
     pool::PooledConnection,
+    settings::Settings,
     sql::{Namespace, Script, SqlForm, WRITING_FORMS},
     upstream::Upstream,
     vote::TransactionState,
@@ -33,14 +36,6 @@ use tokio::time::timeout;
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 const BORROW_TIMEOUT: Duration = Duration::from_secs(2);
 
-const SAVEPOINT: &str = "SAVEPOINT quorate";
-const READ_ONLY: &str = "SET LOCAL transaction_read_only = on";
-const SET: &str = "SELECT pg_catalog.set_config($1, $2, false)";
-
-/// The settings that make the next transaction read-only and not serializable.
-const DEFAULTS: [(&str, &str); 2] =
-    [("default_transaction_read_only", "on"), ("default_transaction_isolation", "repeatable read")];
-
 /// Returns a row if process `$1` wrote to a relation that this one read, or changed the schema.
 const OVERLAPS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_locks) \
     SELECT FROM locks WHERE pid = $1::int AND mode NOT IN ('AccessShareLock', 'RowShareLock') \
@@ -52,10 +47,7 @@ pub(super) struct PrivateConnection {
     pooled: PooledConnection,
     is_reader: bool,
     custom: Option<BTreeSet<String>>,
-    /// Whether [`DEFAULTS`] are set.
-    has_defaults: bool,
-    /// `Some` while the gate keeps it read-only, until the next Sync; `true` if by a savepoint.
-    guard: Option<bool>,
+    guard: Guard,
 }
 
 /// Whether a batch has no statement that writes, or that could switch off read-only mode.
@@ -90,6 +82,7 @@ impl PrivateConnection {
     async fn run(
         &mut self,
         batch: &Arc<Batch>,
+        options: GuardOptions,
         interrupt: impl Future<Output = ()>,
     ) -> io::Result<Outcome> {
         let upstream = &mut self.pooled.upstream;
@@ -98,45 +91,13 @@ impl PrivateConnection {
         if batch.any(|it| it.assigns || it.sets && has_values) {
             upstream.track_custom_settings(batch, self.custom.get_or_insert_default());
         }
-        upstream.run(batch, interrupt).await
+        self.guard.run(upstream, batch, options, interrupt).await
     }
 
-    async fn make_read_only(&mut self, is_serializable: bool) -> io::Result<()> {
-        let upstream = &mut self.pooled.upstream;
-        if upstream.is_idle() {
-            for (name, value) in &DEFAULTS[..1 + usize::from(is_serializable)] {
-                upstream.put_internal(SET, &[Some(name), Some(value)])?;
-            }
-            (self.has_defaults, self.guard) = (true, Some(false));
-            return upstream.sync().await.map(drop);
-        }
-        let lower = is_serializable.then_some("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
-        self.guard = Some(true);
-        upstream.execute(&lower.into_iter().chain([SAVEPOINT, READ_ONLY]).collect::<Vec<_>>()).await
-    }
-
-    /// Ends read-only mode after a Sync, and queries the settings after a transaction.
-    async fn finish(&mut self, outcome: &mut Outcome, is_kept: bool) -> io::Result<()> {
-        let upstream = &mut self.pooled.upstream;
-        if outcome.phase == Phase::Ready
-            && self.guard.take() == Some(true)
-            && outcome.status == b'T'
-        {
-            upstream.execute(&["RELEASE quorate"]).await?;
-        }
-        if !outcome.is_idle() || self.custom.is_none() && !is_kept {
-            return Ok(());
-        }
-        if std::mem::take(&mut self.has_defaults) {
-            let settings = Arc::clone(&upstream.settings);
-            for (name, _) in DEFAULTS {
-                let value = settings.values.get(name).map(String::as_str);
-                upstream.put_internal(SET, &[Some(name), value])?;
-            }
-            upstream.sync().await?;
-        }
-        if let Some(custom) = self.custom.take() {
-            outcome.state = Some(upstream.query_state(&custom).await?);
+    /// Queries the settings after a transaction that may have changed them.
+    async fn finish(&mut self, outcome: &mut Outcome) -> io::Result<()> {
+        if let Some(custom) = self.custom.take_if(|_| outcome.is_idle()) {
+            outcome.state = Some(self.pooled.upstream.query_state(&custom).await?);
         }
         Ok(())
     }
@@ -155,25 +116,50 @@ impl Connection {
         }
     }
 
+    /// Takes a connection from the instance's pool. Code runs under the read-only login, if any.
+    pub(super) async fn take_private(
+        &self,
+        runs_code: bool,
+        settings: &Settings,
+    ) -> io::Result<PooledConnection> {
+        let is_reader = runs_code && self.core.has_reader();
+        let pool = self.core.private_pool(self.replica, is_reader);
+        pool.take(&self.core.settings_for(settings, is_reader)).await
+    }
+
+    fn guard_options(&self, batch: &Batch) -> GuardOptions {
+        let lowers_isolation = self.transaction.is_serializable && batch.any(Script::reads_tables);
+        GuardOptions { lowers_isolation, keeps_locks: false }
+    }
+
     /// Runs a batch on a new private connection, outside of the driver's transaction.
     pub(super) async fn run_separately(
         &mut self,
         batch: &Arc<Batch>,
         before: &[Arc<Batch>],
     ) -> io::Result<Outcome> {
-        let mut pooled = self.core.private_pool(self.replica, false).take(&self.settings).await?;
+        let mut pooled = match self.take_private(needs_guard(batch), &self.settings).await {
+            // The read-only login may lack the driver's role, on which these replies do not depend.
+            Err(_) if self.core.has_reader() => {
+                self.take_private(true, &Settings::default()).await?
+            }
+            pooled => pooled?,
+        };
         for batch in before {
-            pooled.upstream.run(batch, pending()).await?;
+            run_guarded(&mut pooled.upstream, batch).await?;
         }
-        let outcome = pooled.upstream.run(&with_sync(batch), pending()).await?;
+        let outcome = run_guarded(&mut pooled.upstream, &with_sync(batch)).await?;
         pooled.release().await;
         Ok(without_sync(outcome, batch))
     }
 
     /// Returns a private connection in the state of the driver's transaction.
-    async fn acquire_private(&mut self, reads: bool) -> io::Result<PrivateConnection> {
-        let is_reader = reads && self.core.has_reader();
-        self.transaction.has_read_unvoted |= reads;
+    async fn acquire_private(&mut self, batch: &Batch) -> io::Result<PrivateConnection> {
+        let history = &self.transaction.history;
+        let is_reader = self.core.has_reader()
+            && (needs_guard(batch) || history.iter().any(|it| needs_guard(it)));
+        self.transaction.has_read_unvoted |=
+            batch.any(Script::reads_tables) && !self.transaction.refuses(batch);
         let held = self.private.as_mut();
         if held.is_some_and(|it| is_reader && !it.is_reader || it.pooled.upstream.is_closed()) {
             self.release_private().await;
@@ -184,30 +170,48 @@ impl Connection {
         if let Some(private) = self.private.take() {
             return Ok(private);
         }
-        let pool = self.core.private_pool(self.replica, is_reader);
-        let pooled = pool.take(&self.core.settings_for(&self.settings, is_reader)).await?;
+        let pooled = self.take_private(is_reader, &self.settings).await?;
         let mut private =
-            PrivateConnection { pooled, is_reader, custom: None, has_defaults: false, guard: None };
+            PrivateConnection { pooled, is_reader, custom: None, guard: Guard::default() };
+        let mut status = b'I';
         for batch in &self.transaction.history {
-            private.run(batch, pending()).await?;
+            status = private.run(batch, GuardOptions::default(), pending()).await?.status;
         }
-        match private.pooled.upstream.status == self.transaction.status {
+        match status == self.transaction.status {
             true => Ok(private),
             false => Err(io::Error::other("could not replay the start of the transaction")),
         }
     }
 
+    /// Whether a query's result would show the read-only login.
+    fn shows_login(&self, batch: &Batch) -> bool {
+        let words = ["current_user", "session_user", "user", "current_role"];
+        self.core.has_reader() && batch.any(|it| it.has_form(&[SqlForm::Query]) && it.has(&words))
+    }
+
+    /// Whether a batch would behave differently under the guard.
+    fn may_notice_guard(&self, batch: &Batch) -> bool {
+        let is_open = self.private.as_ref().is_some_and(|it| it.guard.is_open());
+        let is_unsynced = self.transaction.phase != Phase::Ready;
+        if !needs_guard(batch) {
+            let follows_code = self.transaction.history.iter().any(|it| needs_guard(it));
+            return is_unsynced && follows_code && controls_transaction(batch);
+        }
+        let names_mode = |it: &Script| it.text.to_ascii_lowercase().contains("transaction_");
+        !splits_exactly(batch) || batch.any(names_mode) || is_unsynced && !is_open
+    }
+
     /// Whether a batch may run without a vote. Queries the catalog again unless the cache suffices.
     async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
         let is_lowered = self.transaction.is_serializable
-            && (self.transaction.has_read_unvoted || batch.any(may_read));
+            && (self.transaction.has_read_unvoted || batch.any(Script::reads_tables));
         let shows_level = |it: &Script| {
             it.has_form(&[SqlForm::Query, SqlForm::Show])
                 && it.text.to_lowercase().contains("isolation")
                 || it.has_form(&[SqlForm::Show]) && it.has(&["all"])
         };
         // Without a vote, the query would show the level to which the gate lowered the isolation.
-        if is_lowered && batch.any(shows_level) {
+        if is_lowered && batch.any(shows_level) || self.shows_login(batch) {
             return Ok(false);
         }
         let cached = self.core.catalog();
@@ -221,15 +225,9 @@ impl Connection {
         let mut pooled = self.core.catalog_connection().await?;
         let catalog = Catalog::load(&mut pooled.upstream, Some(words)).await?;
         pooled.release().await;
-        let shows_login = |it: &Script| {
-            self.core.has_reader()
-                && it.reads_tables()
-                && it.has(&["current_user", "session_user", "user", "current_role"])
-        };
         Ok(!batch.any(|it| {
             catalog.risk(it) > Risk::Unknown
                 || it.sets_unknown
-                || shows_login(it)
                 || is_lookup && !catalog.is_lookup(it)
         }))
     }
@@ -241,37 +239,38 @@ impl Connection {
         class: BatchClass,
         is_refused: bool,
     ) -> io::Result<Option<Outcome>> {
-        let is_ready = self.transaction.phase == Phase::Ready;
-        let is_guarded = self.private.as_ref().is_some_and(|it| it.guard.is_some());
-        let prepares = batch.0.iter().any(|it| matches!(it, Action::Prepare(_)));
-        let reads = batch.any(may_read);
-        let needs_guard = !is_refused
-            && (reads
-                || prepares && is_ready && self.transaction.status != b'E' && !class.is_session);
-        let is_checked = is_refused || class.is_session && !is_guarded;
-        if !is_checked {
-            let is_allowed = (is_ready || is_guarded || !needs_guard)
-                && (class.is_session && !reads && batch.forms().is_empty()
-                    || stays_read_only(batch, self.transaction.is_idle())
-                    || !reads && !is_guarded && !batch.has_form(WRITING_FORMS));
-            if !is_allowed || !self.is_harmless(batch, false).await? {
-                return Ok(None);
-            }
+        let may_vote = self.request.is_some() && !is_refused;
+        let is_allowed = if class.is_session {
+            !(self.shows_login(batch) || may_vote && self.may_notice_guard(batch))
+        } else {
+            let is_plain = !batch.any(Script::reads_tables) && !batch.has_form(WRITING_FORMS);
+            !is_refused
+                && (is_plain || stays_read_only(batch, self.transaction.is_idle()))
+                && self.is_harmless(batch, false).await?
+        };
+        if !is_allowed && !is_refused {
+            return Ok(None);
         }
-        let mut private = self.acquire_private(reads && !is_refused).await?;
+        // The read-only login may lack a right that the gate's login has.
+        let votes_on_error = may_vote && self.core.has_reader() && needs_guard(batch);
+        let mut private = match self.acquire_private(batch).await {
+            Err(_) if votes_on_error => return Ok(None),
+            private => private?,
+        };
         if !is_read_as_sent(batch, &private.pooled.upstream) {
             return Ok(None);
         }
-        if needs_guard && private.guard.is_none() {
-            private.make_read_only(reads && self.transaction.is_serializable).await?;
-        }
         self.core.counters.private.fetch_add(1, Ordering::Relaxed);
+        let options = self.guard_options(batch);
         let interrupt = async { drop(timeout(RUN_TIMEOUT, self.cancel.requested()).await) };
-        let mut outcome = private.run(batch, interrupt).await?;
+        let mut outcome = private.run(batch, options, interrupt).await?;
+        if may_vote && private.is_reader && outcome.failed.is_some() && !batch.forms().is_empty() {
+            return Ok(None);
+        }
         let has_cursors = self.request.is_none()
             && self.leftovers.is_empty()
             && self.names.aliases.values().any(|it| it.1);
-        private.finish(&mut outcome, has_cursors).await?;
+        private.finish(&mut outcome).await?;
         if let Some(state) = outcome.state.as_mut().filter(|_| private.is_reader) {
             Arc::make_mut(&mut state.settings).startup.clone_from(&self.settings.startup);
         }
@@ -336,8 +335,8 @@ impl Connection {
         batch: &Arc<Batch>,
         state: Option<TransactionState>,
     ) -> io::Result<Option<Outcome>> {
-        let reads = batch.any(may_read);
-        let mut private = self.acquire_private(reads).await?;
+        let reads = batch.any(Script::reads_tables);
+        let mut private = self.acquire_private(batch).await?;
         if private.pooled.upstream.phase != Phase::Ready {
             return Ok(None);
         }
@@ -347,15 +346,13 @@ impl Connection {
         if is_checked && private.pooled.upstream.is_idle() {
             private.pooled.upstream.execute(&["BEGIN"]).await?;
         }
-        if reads || batch.only_prepares() {
-            private.make_read_only(reads && self.transaction.is_serializable).await?;
-        }
-        if state == Some(TransactionState::Open) && private.guard == Some(true) {
+        if state == Some(TransactionState::Open) && private.pooled.upstream.status == b'T' {
             // Limit the wait for locks: the driver's own voted transaction may hold them.
             private.pooled.upstream.execute(&["SET LOCAL lock_timeout = 200"]).await?;
         }
+        let options = GuardOptions { keeps_locks: is_checked, ..self.guard_options(batch) };
         let interrupt = async { drop(timeout(RUN_TIMEOUT, self.cancel.requested()).await) };
-        let mut outcome = private.run(&with_sync(batch), interrupt).await?;
+        let mut outcome = private.run(&with_sync(batch), options, interrupt).await?;
         let mut is_valid = true;
         if let Some(process) = process.filter(|_| is_checked && outcome.failed.is_none()) {
             let process = process.to_string();
@@ -367,7 +364,7 @@ impl Connection {
         // At `REPEATABLE READ` and above, keep the connection: later reads need the same snapshot.
         let is_kept = self.transaction.is_isolated && state.is_none() && outcome.status == b'T';
         if is_kept {
-            private.finish(&mut outcome, false).await?;
+            private.finish(&mut outcome).await?;
         }
         self.private = Some(private);
         if !is_kept {
@@ -394,12 +391,12 @@ impl Connection {
         let upstream = &mut owned.pooled.upstream;
         let (before, after): (&[&str], &[&str]) = match (upstream.status, upstream.phase) {
             (b'T', Phase::Ready) if is_open && (only_prepares || !owned.has_portal) => {
-                (&[SAVEPOINT, READ_ONLY], &["ROLLBACK TO quorate", "RELEASE quorate"])
+                (&OPEN_SAVEPOINT, &UNDO_SAVEPOINT)
             }
             (b'I', Phase::Ready)
                 if !is_open && upstream.settings.values == self.settings.values =>
             {
-                (&["BEGIN READ ONLY"], &["ROLLBACK"])
+                (&OPEN_TRANSACTION, &["ROLLBACK"])
             }
             _ => {
                 self.core.owned.park(owned).await;

@@ -88,7 +88,10 @@ impl Connection {
             && !fixes_snapshot
             && !has_limit
             && let Some(outcome) = self.read_unvoted(batch, class).await
-            && (outcome.failed.is_none() || self.transaction.is_idle() && self.leftovers.is_empty())
+            && (outcome.failed.is_none()
+                || self.transaction.is_idle()
+                    && self.leftovers.is_empty()
+                    && !self.core.has_reader())
         {
             return Ok(Ok(self.finish_unvoted_read(outcome, class).await));
         }
@@ -203,6 +206,9 @@ impl Connection {
         let is_begin = batch.forms() == [SqlForm::Begin] && self.transaction.is_idle();
         let outcome = match self.run_private(batch, class, is_refused).await {
             Ok(Some(outcome)) => Arc::new(outcome),
+            Ok(None) if self.request.is_some() => {
+                return Box::pin(self.vote(batch, class, false)).await;
+            }
             Ok(None) => {
                 let message = "the statement belongs to no request, so instances cannot vote on it";
                 let hint = "run it directly on the database, as for migrations; a program that \

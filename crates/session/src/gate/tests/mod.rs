@@ -1,5 +1,6 @@
 //! Tests of the gate with a real database.
 
+mod alone;
 mod caches;
 mod differential;
 mod drivers;

@@ -137,10 +137,23 @@ async fn a_read_without_a_vote_uses_the_read_only_login() {
     let options = GateOptions { reader: Some(reader), ..options(&plain.postgres, &folder) };
     let gate = Gate::open(options).await.unwrap();
     let database = Database::parse(&gate.url(0).unwrap()).unwrap();
+    let other = Database::parse(&gate.url(1).unwrap()).unwrap();
     tokio::spawn(gate.run());
     let mut alone = Upstream::connect(&database).await.unwrap();
     assert_eq!(value(&mut alone, "SELECT count(*) FROM accounts").await, "0");
     assert!(value(&mut alone, "TABLE secrets").await.contains("permission denied"));
+    let login = "SELECT current_setting('session_authorization')";
+    assert_eq!(value(&mut alone, login).await, "reader");
+
+    // In a request, the instances vote on what that login cannot answer.
+    let mut both = [alone, Upstream::connect(&other).await.unwrap()];
+    let user = plain.postgres.database().user;
+    run_on_all(&mut both, "SET quorate.session TO 'r'").await;
+    for sql in ["SELECT current_user", &format!("SELECT set_config('role', '{user}', false)")] {
+        assert_eq!(run_on_all(&mut both, sql).await, all_ok(&user)[..2], "{sql}");
+    }
+    let naming = "SELECT set_config('quorate.session', 'next', false)";
+    assert_eq!(value(&mut both[0], naming).await, "next");
 }
 
 #[tokio::test(flavor = "multi_thread")]
