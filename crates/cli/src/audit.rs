@@ -30,7 +30,7 @@ use folder::DataFolder;
 use indicatif::ProgressBar;
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
-use quorate_proof::{ChainRules, Coverage, Policy};
+use quorate_proof::{ChainRules, Coverage, Policy, RequestRules};
 use quorate_replica::ExecutionRules;
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
@@ -218,6 +218,7 @@ fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> 
         authority: policy.origin().name.clone(),
         chain: policy.origin().chain,
         version,
+        requests: RequestRules::of_policy(policy.text()),
         coverage,
         policy: policy.digest(),
         genesis,

@@ -38,6 +38,7 @@ mod runtime;
 mod session;
 mod setup;
 mod status;
+mod tolerance;
 mod trust;
 mod verdict;
 mod wait;

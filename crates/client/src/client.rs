@@ -1,6 +1,9 @@
 //! A client of one service behind any number of gateways.
 
 mod layered;
+mod one_key;
+
+pub use one_key::Unanswered;
 
 use crate::{
     answer::{
@@ -15,8 +18,9 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_proof::{
-    Policy, ReceivedResponse, SentRequest, Strict, content_digest, idempotency,
-    receipt::layer_members, signature_base, signature_params, verify,
+    ChainRules, Policy, ReceivedResponse, RequestRules, SentRequest, Strict, Tolerance,
+    as_sent::salt_of, check_as_sent, client_signature::signature_params_covering, content_digest,
+    idempotency, receipt::layer_members, signature_base, verify,
 };
 use quorate_types::{ClientSignature, Request, Salt, Signature};
 use std::{
@@ -96,6 +100,7 @@ pub struct Client {
     options: Options,
     per_mebibyte: Duration,
     has_layer2: bool,
+    tolerance: Tolerance,
 }
 
 impl Client {
@@ -106,7 +111,16 @@ impl Client {
             Transport::new(&options.authorities, options.http2, options.answer_bytes_max);
         let has_layer2 = layer_members(policy.text()).is_ok_and(|it| !it.is_empty());
         let per_mebibyte = Duration::ZERO;
-        Self { policy, endpoints, transport, signer: None, options, per_mebibyte, has_layer2 }
+        Self {
+            policy,
+            endpoints,
+            transport,
+            signer: None,
+            options,
+            per_mebibyte,
+            has_layer2,
+            tolerance: Tolerance::default(),
+        }
     }
 
     /// Signs every request (RFC 9421), so that no gateway can alter it before it is ordered.
@@ -114,6 +128,12 @@ impl Client {
     pub fn signing_as(mut self, signer: RequestSigner) -> Self {
         self.signer = Some(signer);
         self
+    }
+
+    /// Sets how an executed request may differ from the one that was sent.
+    #[must_use]
+    pub fn tolerating(self, tolerance: Tolerance) -> Self {
+        Self { tolerance, ..self }
     }
 
     /// Extends [`Options::attempt`] by `extra` for each whole MiB of the request, and for each
@@ -152,21 +172,21 @@ impl Client {
     /// The client gives up if all refusals in a round report a missing quorum, because those
     /// gateways have already waited for one.
     ///
+    /// A gateway can earn some proven errors with an altered copy of the request, so they count as
+    /// refusals: see [`Self::call`].
+    ///
     /// # Errors
     /// The most relevant [`SendError`]: the last unverified response, or else the last refusal, or
     /// else the last other error. If the deadline allows no attempt, the error is a timeout.
     pub async fn send(&self, call: Call) -> Result<Answer, SendError> {
-        let answer = self.send_prepared(self.prepare(call.clone())?).await?;
-        if self.signer.is_none() || !is_outside_window(&answer) {
-            return Ok(answer);
-        }
-        // A quorum has confirmed its time, and that it executed nothing. Either its clocks were set
-        // back or the local clock is wrong, so sign again with the quorum's time.
-        let agreed_s = answer.verdict.facts.time.seconds();
-        self.send_prepared(self.prepare_at(call, agreed_s)?).await
+        let ask = |client: Self, sent| async move { client.ask(&client.endpoints, sent).await };
+        one_key::send(self, &self.endpoints, call, ask).await.map_err(|unanswered| {
+            most_relevant_error(unanswered.failures).unwrap_or_else(|| self.no_attempt())
+        })
     }
 
     /// Like [`Self::send`], for a complete request that was saved or comes from [`Self::prepare`].
+    /// It returns every proven response, also those that [`Self::call`] counts as refusals.
     ///
     /// # Errors
     /// As for [`Self::send`].
@@ -235,8 +255,7 @@ impl Client {
     /// # Errors
     /// [`Unsendable`] if no random key is available, or if the request cannot be signed.
     pub fn prepare(&self, call: Call) -> Result<SentRequest, Unsendable> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.prepare_at(call, now.as_secs())
+        self.prepare_at(call, now_s())
     }
 
     fn prepare_at(&self, call: Call, now_s: u64) -> Result<SentRequest, Unsendable> {
@@ -247,7 +266,7 @@ impl Client {
         }
         let mut sent = SentRequest { method, path, query, fields, body };
         if let Some(signer) = &self.signer {
-            sign(&mut sent, signer, &self.policy.origin().name, now_s)?;
+            sign(&mut sent, signer, &self.policy, &self.tolerance, now_s)?;
         }
         Ok(sent)
     }
@@ -302,22 +321,51 @@ impl Client {
         if let Some(refused) = parse_refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
         }
-        let verdict = match self.add_linked_proof(endpoint, &mut response).await {
-            Ok(()) => verify(&self.policy, &Strict, sent, &response).map_err(Reason::Verify),
-            Err(reason) => Err(reason),
-        };
-        match verdict {
-            Ok(verdict) => Ok((verdict, response, None)),
+        let checked = self.add_linked_proof(endpoint, &mut response).await.and_then(|()| {
+            let verify = |sent: &SentRequest| verify(&self.policy, &Strict, sent, &response);
+            let (verdict, executed) = self.verify_any_form(sent, &response, verify)?;
+            self.check_as_sent(sent, &response, &verdict.facts.salt)?;
+            Ok((verdict, executed))
+        });
+        match checked {
+            Ok((verdict, executed)) => Ok((verdict, response, executed)),
             Err(reason) => {
-                if let Some(first) = with_other_key_form(sent)
-                    && let Ok(verdict) = verify(&self.policy, &Strict, &first, &response)
-                {
-                    return Ok((verdict, response, Some(first)));
-                }
                 let sent = sent.clone();
                 Err(SendError::NotVerified(Box::new(NotVerified { reason, sent, response })))
             }
         }
+    }
+
+    /// Verifies a response for the request, or for a form of it that differs only in incidental
+    /// headers and in the quotes of its key. The second value is that form.
+    fn verify_any_form<T, E>(
+        &self,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+        verify: impl Fn(&SentRequest) -> Result<T, E>,
+    ) -> Result<(T, Option<SentRequest>), E> {
+        let executed =
+            salt_of(response).and_then(|it| self.tolerance.as_executed(sent, response, &it));
+        let sent = executed.as_ref().unwrap_or(sent);
+        match verify(sent) {
+            Ok(verdict) => Ok((verdict, executed)),
+            Err(error) => with_other_key_form(sent)
+                .and_then(|first| Some((verify(&first).ok()?, Some(first))))
+                .ok_or(error),
+        }
+    }
+
+    fn check_as_sent(
+        &self,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+        salt: &Salt,
+    ) -> Result<(), quorate_proof::VerifyError> {
+        // This refusal names the first answer without repeating it.
+        if one_key::proven_refusal(sent, response, self.has_layer2) == Some("answered-before") {
+            return Ok(());
+        }
+        check_as_sent(&self.policy, sent, response, salt, &self.tolerance)
     }
 
     /// Fetches the proof that a response links to, and adds it to the response. The client uses a
@@ -354,11 +402,8 @@ pub fn with_other_key_form(sent: &SentRequest) -> Option<SentRequest> {
     Some(other)
 }
 
-/// Whether a quorum refused the request because of the time in its signature.
-fn is_outside_window(answer: &Answer) -> bool {
-    answer.response.status == 401
-        && serde_json::from_slice::<serde_json::Value>(&answer.response.body)
-            .is_ok_and(|problem| problem["code"] == "signature-outside-window")
+fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 /// The results of one round of attempts, in which the client tries each gateway once.
@@ -425,23 +470,30 @@ fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> Option<SendEr
 fn sign(
     sent: &mut SentRequest,
     signer: &RequestSigner,
-    authority: &str,
+    policy: &Policy,
+    tolerance: &Tolerance,
     now_s: u64,
 ) -> Result<(), Unsendable> {
-    let lower = |(name, value): &(String, String)| (name.to_ascii_lowercase(), value.clone());
+    let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
     let request = Request {
         method: sent.method.clone(),
         path: sent.path.clone(),
         query: sent.query.clone(),
-        fields: sent.fields.iter().map(lower).collect(),
+        fields: tolerance.headers_to_sign(chain, sent),
         body: sent.body.clone(),
         salt: Salt([0; 16]),
         signature: None,
     };
-    let params = signature_params(now_s, &signer.key());
+    let names = request.fields.iter().map(|(name, _)| name.as_str());
+    let params = signature_params_covering(
+        now_s,
+        &signer.key(),
+        names,
+        RequestRules::of_policy(policy.text()),
+    );
     let unsigned =
         ClientSignature { key: signer.key(), params, signature: Signature([0; Signature::SIZE]) };
-    let base = signature_base(&request, authority, &unsigned)?;
+    let base = signature_base(&request, &policy.origin().name, &unsigned)?;
     let signature = STANDARD.encode(signer.sign(base.as_bytes()).0);
     let has_digest =
         sent.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-digest"));

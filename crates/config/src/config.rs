@@ -39,7 +39,7 @@ use quorate_host::{
     program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_ledger::Owner;
-use quorate_proof::{ChainRules, Policy, PublicUrl, receipt::LayerMember};
+use quorate_proof::{ChainRules, Policy, PublicUrl, RequestRules, receipt::LayerMember};
 use quorate_protocol::EngineKind;
 use quorate_replica::bodies::BODY_BYTES_MAX;
 use quorate_rollup::thresholds::Thresholds;
@@ -76,6 +76,9 @@ pub struct ConfigFile {
     /// The version of the rules for admitting, executing and logging requests: 1 or 2. Fixed.
     #[serde(default = "default_rules", skip_serializing_if = "is_default_rules")]
     pub rules: u32,
+    /// With 1, the service and the proof name a request's signer, and a signature can forbid
+    /// unsigned headers. Chains created by 0.3.0 or earlier lack it. Fixed.
+    pub request_rules: Option<u32>,
     /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.
     pub replica: Option<u16>,
     /// Only in a sequencer's file, in place of `replica`: its position in `layer2`, 0 or 1.
@@ -460,6 +463,11 @@ impl Config {
     /// Returns the rules that the chain follows.
     pub fn rules(&self) -> ChainRules {
         self.rules
+    }
+
+    /// Returns the chain's rules for signed requests.
+    pub fn request_rules(&self) -> RequestRules {
+        RequestRules::of_policy(self.policy.text())
     }
 
     /// Returns this replica's id.

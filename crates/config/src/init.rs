@@ -347,6 +347,7 @@ pub(crate) fn config_file(
         name: plan.name.clone(),
         genesis_ms: cluster.genesis_ms,
         rules: ChainRules::NEWEST.number(),
+        request_rules: Some(1),
         replica: Some(replica),
         sequencer: None,
         synced: None,

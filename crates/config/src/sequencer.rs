@@ -141,6 +141,7 @@ impl SequencerConfig {
                 aliases: file.aliases.clone(),
                 public_urls: config.public_urls().to_vec(),
                 chain: config.rules(),
+                requests: config.request_rules(),
                 cors_origins: file.cors_origins.clone(),
                 limits: file.limits.clone(),
                 ..GatewayConfig::new(&file.name)

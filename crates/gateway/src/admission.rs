@@ -22,7 +22,7 @@ use http::{
     request::Parts,
 };
 use quorate_proof::{
-    ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, joined_fields,
+    ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, RequestRules, joined_fields,
     public_url::FORWARDED, split_target,
 };
 use quorate_types::{Refusal, Request, Salt};
@@ -68,6 +68,7 @@ pub(crate) struct Admission {
     authorities: Vec<String>,
     public_urls: Vec<PublicUrl>,
     chain: ChainRules,
+    requests: RequestRules,
     coverage: Coverage,
     /// The names of the covered request headers, in the order of coverage.
     covered_names: Vec<HeaderName>,
@@ -96,6 +97,7 @@ impl Admission {
                 .collect(),
             public_urls: config.public_urls.clone(),
             chain: config.chain,
+            requests: config.requests,
             coverage: config.coverage.clone(),
             internal_paths: config.internal_paths.clone(),
             head_bytes_max: config.limits.head_bytes_max,
@@ -146,7 +148,8 @@ impl Admission {
             additional.extend(self.forwarded_header(head)?);
             request.fields.extend(additional);
         }
-        rules.check_request(&request).map_err(|fault| refusal_for(&fault))?;
+        self.requests.complete(rules, &mut request);
+        self.requests.check(rules, &request).map_err(|fault| refusal_for(&fault))?;
         if self.header_filter == HeaderFilter::EndToEnd {
             request.fields.extend(self.relayed_headers(headers)?);
         }

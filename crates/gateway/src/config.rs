@@ -2,7 +2,7 @@
 
 use crate::limits::{HEADER_LINES_MAX, Limits};
 use http::HeaderValue;
-use quorate_proof::{ChainRules, Coverage, PublicUrl};
+use quorate_proof::{ChainRules, Coverage, PublicUrl, RequestRules};
 use std::{fmt::Display, ops::RangeInclusive};
 use thiserror::Error;
 
@@ -18,6 +18,8 @@ pub struct GatewayConfig {
     pub public_urls: Vec<PublicUrl>,
     /// The chain's rules, which decide which headers reach the service and the client.
     pub chain: ChainRules,
+    /// The chain's rules for signed requests. A relay leaves them to the gateways behind it.
+    pub requests: RequestRules,
     /// The additional headers that proofs cover for this service.
     pub coverage: Coverage,
     /// The paths of the service that only the replica may call. Clients get 403.
@@ -42,6 +44,7 @@ impl GatewayConfig {
             aliases: Vec::new(),
             public_urls: Vec::new(),
             chain: ChainRules::default(),
+            requests: RequestRules::None,
             coverage: Coverage::default(),
             internal_paths: Vec::new(),
             cors_origins: vec!["*".to_owned()],

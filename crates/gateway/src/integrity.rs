@@ -9,13 +9,11 @@ use crate::{codes, coding};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::HeaderMap;
 use quorate_proof::{
-    SignatureCheck as _, Strict, client_signature::COMPONENTS, content_digest, parse_signature,
-    signature_base,
+    SignatureCheck as _, Strict,
+    client_signature::{COMPONENTS, OWN_LABEL, split_members},
+    content_digest, parse_signature, signature_base,
 };
 use quorate_types::{ClientSignature, Refusal, Request};
-
-/// The label of the signatures by Quorate's own clients.
-const OWN_LABEL: &str = "quorate";
 
 /// The prefix of the member whose digest a proof uses.
 const SHA_256: &str = "sha-256=";
@@ -114,21 +112,6 @@ fn members(headers: &HeaderMap, name: &str) -> Option<Vec<String>> {
     let lines = headers.get_all(name).iter().map(|line| String::from_utf8_lossy(line.as_bytes()));
     let members: Vec<_> = lines.flat_map(|line| split_members(&line)).collect();
     (!members.is_empty()).then_some(members)
-}
-
-/// Splits a line at the commas outside quoted strings.
-fn split_members(line: &str) -> Vec<String> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
-    let is_separator = |character: char| {
-        match character {
-            _ if is_escaped => is_escaped = false,
-            '\\' if is_quoted => is_escaped = true,
-            '"' => is_quoted = !is_quoted,
-            _ => return character == ',' && !is_quoted,
-        }
-        false
-    };
-    line.split(is_separator).map(|member| member.trim_matches([' ', '\t']).to_owned()).collect()
 }
 
 #[cfg(test)]

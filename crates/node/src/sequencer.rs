@@ -161,9 +161,9 @@ fn executor(
             let sandbox = KernelFeatures::get()
                 .and_then(|kernel| Ok(Some(kernel.status(&plan.exceptions.with_environment()?))));
             check_confinement(sandbox, name, "sequencer")?;
-            Ok(Executor::for_program(rules.coverage.clone(), name))
+            Ok(Executor::for_program(rules.coverage.clone(), name).under(&config.policy))
         }
-        (None, Some(service)) => Ok(Executor::new(service, name)),
+        (None, Some(service)) => Ok(Executor::new(service, name).under(&config.policy)),
         (None, None) => {
             let message = format!("this program has no service `{}`", config.service);
             Err(RunError::new("config-unknown-service", message))

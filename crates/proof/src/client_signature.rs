@@ -11,7 +11,9 @@ use crate::{
     chain_rules::ChainRules,
     exchange::content_digest,
     request_check::quoted_string,
+    request_rules::{COMPLETE, RequestRules},
     text::{base64_array, byte_sequence, is_lower_token, number, push_base64, push_number},
+    verify::{SentRequest, header_values},
 };
 use quorate_types::{ClientSignature, PublicKey, Request, Signature};
 use std::borrow::Cow;
@@ -21,11 +23,15 @@ use thiserror::Error;
 pub const COMPONENTS: [&str; 6] =
     ["@method", "@authority", "@path", "@query", "content-digest", "idempotency-key"];
 
+/// The label of the signatures by Quorate's own clients.
+pub const OWN_LABEL: &str = "quorate";
+
 /// The start of the default parameters, which cover only [`COMPONENTS`].
 const DEFAULT_BEFORE_CREATED: &str = concat!(
     "(\"@method\" \"@authority\" \"@path\" \"@query\" ",
     "\"content-digest\" \"idempotency-key\");created=",
 );
+const COMPLETE_TAG: &str = ";tag=\"quorate-complete\"";
 const DEFAULT_BEFORE_KEY: &str = ";keyid=\"";
 const DEFAULT_AFTER_KEY: &str = "\";alg=\"ed25519\"";
 
@@ -184,12 +190,67 @@ pub fn signature_params(created_s: u64, key: &PublicKey) -> String {
     out
 }
 
+/// Like [`signature_params`], but also covers these headers. Where the chain's rules allow it, the
+/// signature then forbids all others.
+#[must_use]
+pub fn signature_params_covering<'a>(
+    created_s: u64,
+    key: &PublicKey,
+    headers: impl Iterator<Item = &'a str>,
+    rules: RequestRules,
+) -> String {
+    let further: String =
+        headers.filter(|it| !COMPONENTS.contains(it)).flat_map(|it| [" \"", it, "\""]).collect();
+    let params = signature_params(created_s, key).replacen(')', &(further + ")"), 1);
+    if rules == RequestRules::None { params } else { params + COMPLETE_TAG }
+}
+
+/// Whether a signature covers a header.
+#[must_use]
+pub fn signs_header(signature: &ClientSignature, name: &str) -> bool {
+    Params::read(&signature.params).is_ok_and(|it| it.components.contains(&name))
+}
+
+/// Returns the components of a signature, if its tag forbids all other headers.
+#[must_use]
+pub fn complete_components(signature: &ClientSignature) -> Option<Cow<'_, [&str]>> {
+    Params::read(&signature.params).ok().filter(|it| it.is_complete).map(|it| it.components)
+}
+
+/// Returns the key of the signature that a gateway selects: the one with our label, or else the
+/// first that has our profile.
+pub(crate) fn signer_of(sent: &SentRequest) -> Option<PublicKey> {
+    let members: Vec<_> =
+        header_values(&sent.fields, "signature-input").flat_map(split_members).collect();
+    let inputs = members.iter().filter_map(|it| it.split_once('='));
+    let is_labelled = inputs.clone().any(|(label, _)| label == OWN_LABEL);
+    let mut ours = inputs.filter(|(label, _)| !is_labelled || *label == OWN_LABEL);
+    ours.find_map(|(_, params)| Some(Params::read(params).ok()?.key))
+}
+
+/// Splits a line of a dictionary (RFC 8941) at the commas outside quoted strings.
+#[must_use]
+pub fn split_members(line: &str) -> Vec<String> {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let is_separator = |character: char| {
+        match character {
+            _ if is_escaped => is_escaped = false,
+            '\\' if is_quoted => is_escaped = true,
+            '"' => is_quoted = !is_quoted,
+            _ => return character == ',' && !is_quoted,
+        }
+        false
+    };
+    line.split(is_separator).map(|member| member.trim_matches([' ', '\t']).to_owned()).collect()
+}
+
 /// The parsed value of `@signature-params`. Only the canonical form is accepted.
 struct Params<'a> {
     components: Cow<'a, [&'a str]>,
     created_s: u64,
     expires_s: Option<u64>,
     has_algorithm: bool,
+    is_complete: bool,
     key: PublicKey,
 }
 
@@ -212,7 +273,11 @@ impl<'a> Params<'a> {
     /// The fast path for the text that [`signature_params`] writes. Every replica reads the
     /// parameters of every signed request. Returns `None` for any other text, even a valid one.
     fn read_default(text: &str) -> Option<Self> {
-        let text = text.strip_prefix(DEFAULT_BEFORE_CREATED)?.strip_suffix(DEFAULT_AFTER_KEY)?;
+        let untagged = text.strip_suffix(COMPLETE_TAG);
+        let text = untagged
+            .unwrap_or(text)
+            .strip_prefix(DEFAULT_BEFORE_CREATED)?
+            .strip_suffix(DEFAULT_AFTER_KEY)?;
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (created_s, rest) = text.split_at_checked(digits)?;
         let key = base64_array(rest.strip_prefix(DEFAULT_BEFORE_KEY)?)?;
@@ -221,6 +286,7 @@ impl<'a> Params<'a> {
             created_s: number(created_s)?,
             expires_s: None,
             has_algorithm: true,
+            is_complete: untagged.is_some(),
             key: PublicKey(key),
         })
     }
@@ -251,6 +317,7 @@ fn parse_components(list: &str) -> Result<Vec<&str>, ClientSignatureError> {
 fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureError> {
     let malformed = || ClientSignatureError::Parameters;
     let (mut created_s, mut expires_s, mut key, mut algorithm) = (None, None, None, None);
+    let mut is_complete = false;
     let mut seen: Vec<&str> = Vec::with_capacity(6);
     while !rest.is_empty() {
         let (name, after) =
@@ -271,6 +338,7 @@ fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureErr
                 key = Some(PublicKey(bytes));
             }
             "alg" => algorithm = Some(quoted_string(value).ok_or_else(invalid)?),
+            "tag" if quoted_string(value) == Some(COMPLETE) => is_complete = true,
             "nonce" | "tag" if quoted_string(value).is_some() => {}
             _ => return Err(invalid()),
         }
@@ -284,6 +352,7 @@ fn parse_parameters<'a>(mut rest: &str) -> Result<Params<'a>, ClientSignatureErr
         created_s: created_s.ok_or(ClientSignatureError::Missing("created"))?,
         expires_s,
         has_algorithm: algorithm.is_some(),
+        is_complete,
         key: key.ok_or(ClientSignatureError::Missing("keyid"))?,
     })
 }

@@ -12,6 +12,7 @@
 //! | [`passing`] | the headers that pass between clients and the service |
 //! | [`public_url`] | the URL at which a client reached the service |
 //! | [`request_check`] | the form that replicas require of a request |
+//! | [`request_rules`] | how a request names its signer, and excludes unsigned headers |
 //! | [`entry`] | the short public text that represents an exchange in the log |
 //! | [`origin`], [`key`] | the log's name, and C2SP verifier keys |
 //! | [`head`], [`cosignature`], [`checkpoint`] | the head, its signed message, the signed note |
@@ -21,6 +22,7 @@
 //! | [`chain_rules`] | the version of the rules that a chain follows |
 //! | [`strict`] | strict Ed25519 verification, which all proofs use |
 //! | [`mod@verify`] | the verifier for responses and stable certificates |
+//! | [`as_sent`] | the check that a verified response answers the request as it was sent |
 //! | [`saved`] | the files `request.http` and `response.http` |
 //! | [`resaved`] | the repair of these files after an editor has saved them |
 //! | [`client_signature`] | a client's RFC 9421 signature |
@@ -28,6 +30,7 @@
 //! | [`idempotency`] | the two forms of an `Idempotency-Key` |
 //! | [`identity`] | client identities and request fingerprints, for at-most-once execution |
 
+pub mod as_sent;
 pub mod certificate;
 pub mod chain_rules;
 pub mod checkpoint;
@@ -46,6 +49,7 @@ pub mod policy;
 pub mod public_url;
 pub mod receipt;
 pub mod request_check;
+pub mod request_rules;
 pub mod resaved;
 pub mod saved;
 pub mod strict;
@@ -54,6 +58,7 @@ pub mod tlog_proof;
 pub mod tree;
 pub mod verify;
 
+pub use as_sent::{Tolerance, check_as_sent};
 pub use chain_rules::{ChainRules, ChainRulesError};
 pub use checkpoint::{Checkpoint, CheckpointError, NoteSignature, checkpoint_text};
 pub use client_signature::{
@@ -73,6 +78,7 @@ pub use passing::{FieldRules, joined_fields};
 pub use policy::{Policy, PolicyError, flat_policy};
 pub use public_url::PublicUrl;
 pub use request_check::{RequestFault, check_request, split_target};
+pub use request_rules::RequestRules;
 pub use saved::{SavedError, parse_request, parse_response, write_request, write_response};
 pub use strict::{SignatureCheck, SoundKey, Strict, is_sound_key};
 pub use text::{digest_value, salt_value};

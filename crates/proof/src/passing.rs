@@ -21,6 +21,7 @@ use crate::{
     identity::fingerprint_with,
     public_url::{FORWARDED, PublicUrl},
     request_check::{RequestFault, check_request_under},
+    request_rules::RequestRules,
     text::{is_covered_value, is_lower_token, push_byte_sequence, trimmed},
 };
 use quorate_types::{Digest, Request, Response, Salt};
@@ -77,7 +78,7 @@ impl FieldRules<'_> {
     /// # Errors
     /// [`RequestFault`], with the status for the client and a stable code.
     pub fn check_request(self, request: &Request) -> Result<(), RequestFault> {
-        check_request_under(request, self)
+        check_request_under(request, self, RequestRules::None)
     }
 
     /// Like [`Self::check_request`], but refuses an idempotency key without quotes. It is needed to
@@ -220,20 +221,50 @@ pub(crate) fn find_unbound_header(
     salt: &Salt,
     bound: Option<&str>,
 ) -> Option<String> {
-    let given = joined_fields(sent.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    let connection = given.get("connection").cloned().unwrap_or_default();
-    let is_connection_option =
-        |name: &str| connection.split(',').any(|it| it.trim().eq_ignore_ascii_case(name));
-    let extra =
-        given.into_iter().filter(|(name, _)| rules.is_further(name) && !is_connection_option(name));
+    let bound = Bindings::parse(bound, salt);
     // A proxy may add its own preferences to `Prefer`.
-    let mut extra = extra.filter(|(name, value)| name != "prefer" && is_covered_value(value));
-    let is_bound = |name: &str, value: &str| {
-        let mut expected = format!("{name}=");
-        push_byte_sequence(&mut expected, &header_digest(salt, name, value));
-        bound.is_some_and(|bound| bound.split(", ").any(|bound| bound == expected))
-    };
-    extra.find(|(name, value)| !is_bound(name, value)).map(|(name, _)| name)
+    let mut extra =
+        passing_headers(sent).filter(|(name, _)| rules.is_further(name) && name != "prefer");
+    extra.find(|(name, value)| !bound.has(name, Some(value))).map(|(name, _)| name)
+}
+
+/// Returns the headers that a gateway passes on under version 2, joined and sorted by name.
+pub(crate) fn passing_headers(sent: &[(String, String)]) -> impl Iterator<Item = (String, String)> {
+    let lines = sent.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let given = joined_fields(lines);
+    let connection = given.get("connection").cloned().unwrap_or_default();
+    given.into_iter().filter(move |(name, value)| {
+        request_header_passes(name)
+            && is_covered_value(value)
+            && !connection.split(',').any(|it| it.trim().eq_ignore_ascii_case(name))
+    })
+}
+
+/// The digests in a response's [`BOUND`].
+pub(crate) struct Bindings<'a> {
+    digests: BTreeMap<&'a str, &'a str>,
+    salt: &'a Salt,
+}
+
+impl<'a> Bindings<'a> {
+    pub(crate) fn parse(bound: Option<&'a str>, salt: &'a Salt) -> Self {
+        let members = bound.into_iter().flat_map(|it| it.split(", "));
+        Self { digests: members.filter_map(|it| it.split_once('=')).collect(), salt }
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'a str> {
+        self.digests.keys().copied()
+    }
+
+    /// Whether the service saw this value, or for `None`, no such header.
+    pub(crate) fn has(&self, name: &str, value: Option<&str>) -> bool {
+        let expected = value.map(|value| {
+            let mut digest = String::new();
+            push_byte_sequence(&mut digest, &header_digest(self.salt, name, value));
+            digest
+        });
+        self.digests.get(name).copied() == expected.as_deref()
+    }
 }
 
 /// Maps each lower-case header name to its values, joined with `, ` (RFC 9110 section 5.3).
@@ -280,7 +311,7 @@ fn is_tracing(name: &str) -> bool {
 
 /// Whether a request header passes. Its name may contain only letters, digits and hyphens, because
 /// CGI, WSGI and similar interfaces treat `X_Forwarded_For` as `X-Forwarded-For`.
-fn request_header_passes(name: &str) -> bool {
+pub(crate) fn request_header_passes(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_stripped = matches!(
         name,

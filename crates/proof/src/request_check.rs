@@ -7,6 +7,7 @@ use crate::{
     idempotency::key_text,
     identity::{Client, client_of},
     passing::{BINDING_OVERHEAD_BYTES, FieldRules},
+    request_rules::{RequestRules, SIGNER},
     text::{is_covered_value, is_token},
 };
 use quorate_types::Request;
@@ -117,16 +118,17 @@ pub fn split_target(target: &str) -> Option<(&str, &str)> {
 /// # Errors
 /// [`RequestFault`], with the status for the client and a stable code.
 pub fn check_request(request: &Request, coverage: &Coverage) -> Result<(), RequestFault> {
-    check_request_under(request, FieldRules { chain: ChainRules::V1, coverage })
+    check_request_under(request, FieldRules { chain: ChainRules::V1, coverage }, RequestRules::None)
 }
 
 /// Like [`check_request`], for any version of the chain rules.
 pub(crate) fn check_request_under(
     request: &Request,
     rules: FieldRules<'_>,
+    requests: RequestRules,
 ) -> Result<(), RequestFault> {
     check_target(&request.method, &request.path, &request.query)?;
-    check_headers(request, rules)?;
+    check_headers(request, rules, requests)?;
     check_key(request)?;
     check_length(request, rules)
 }
@@ -156,13 +158,20 @@ fn is_target_byte(byte: u8) -> bool {
 
 /// Checks that the covered headers come first, in coverage order, followed by the extra headers,
 /// sorted by name. Each must appear once and have a trimmed ASCII value.
-fn check_headers(request: &Request, rules: FieldRules<'_>) -> Result<(), RequestFault> {
+fn check_headers(
+    request: &Request,
+    rules: FieldRules<'_>,
+    requests: RequestRules,
+) -> Result<(), RequestFault> {
     let coverage = rules.coverage;
     let mut order = coverage.request_fields();
     let mut previous = "";
     for (name, value) in &request.fields {
         let is_next = order.any(|covered| covered == name);
-        let is_extra = !is_next && (rules.is_further(name) || rules.is_forwarded(name, value));
+        let is_extra = !is_next
+            && (rules.is_further(name)
+                || rules.is_forwarded(name, value)
+                || requests != RequestRules::None && name == SIGNER);
         if is_extra && name.as_str() > previous {
             previous = name;
         } else if !is_next {

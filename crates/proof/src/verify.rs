@@ -10,9 +10,10 @@ use crate::{
     exchange::{ExchangeError, content_digest, exchange_base, exchange_digest, has_body},
     head::head_text,
     idempotency::key_text,
-    passing::{self, FieldRules},
+    passing::{self, Bindings, FieldRules},
     policy::Policy,
     request_check::{RequestFault, check_target},
+    request_rules::{RequestRules, SIGNER},
     strict::SignatureCheck,
     text::{base64_array, byte_sequence, byte_sequence_text, number, parse_digest, trimmed},
     tlog_proof::{TlogProof, TlogProofError},
@@ -114,8 +115,8 @@ pub enum VerifyError {
     /// The response's `Content-Digest` does not match its body.
     #[error("the response's Content-Digest does not match its body")]
     ResponseDigest,
-    /// A request header did not reach the service unchanged.
-    #[error("the request header `{0}` did not reach the service unchanged")]
+    /// A request header was added, dropped or changed on its way to the service.
+    #[error("{}", describe_unbound(.0))]
     Unbound(String),
     /// `Quorate-Covers` is invalid.
     #[error("invalid Quorate-Covers: {0}")]
@@ -160,6 +161,18 @@ pub enum VerifyError {
     /// The named part of a stable certificate is inconsistent with the rest.
     #[error("the certificate's {0} is inconsistent")]
     Certificate(&'static str),
+}
+
+fn describe_unbound(name: &str) -> String {
+    match name {
+        passing::FIRST_ANSWER => {
+            format!("the response has `{name}`: it answers a request with other credentials")
+        }
+        SIGNER => format!("the service saw another `{name}` than the request's signer"),
+        _ => {
+            format!("the request header `{name}` did not reach the service unchanged, or was added")
+        }
+    }
 }
 
 impl VerifyError {
@@ -255,7 +268,9 @@ impl CoveredExchange {
         let bound = self.response.field(passing::BOUND);
         match passing::find_unbound_header(rules, &sent.fields, salt, bound) {
             Some(name) => Err(VerifyError::Unbound(name)),
-            None => Ok(()),
+            None if chain == ChainRules::V1 => Ok(()),
+            None => RequestRules::of_policy(policy.text())
+                .check_signer(sent, &Bindings::parse(bound, salt)),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::bodies::BODY_BYTES_MAX;
 use quorate_crypto::Domain;
-use quorate_proof::{ChainRules, Coverage};
+use quorate_proof::{ChainRules, Coverage, RequestRules};
 use quorate_types::{Chain, Committee, Digest, ReplicaId, UnixMillis};
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub struct Config {
     pub genesis: UnixMillis,
     /// The rules that the chain follows.
     pub rules: ChainRules,
+    /// The chain's rules for signed requests.
+    pub requests: RequestRules,
     /// The additional headers that proofs cover for this service.
     pub coverage: Coverage,
     /// Whether the service runs as one instance beside each replica. The replicas then agree on the

@@ -7,8 +7,8 @@ use crate::{
     thresholds::BODY_BYTES_MAX,
 };
 use quorate_proof::{
-    ChainRules, Coverage, FieldRules, client_signature::expires_s, created_s, exchange_digest,
-    passing::FIRST_ANSWER, receipt::Outcome, sha256,
+    ChainRules, Coverage, FieldRules, Policy, RequestRules, client_signature::expires_s, created_s,
+    exchange_digest, passing::FIRST_ANSWER, receipt::Outcome, sha256,
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{Acceptance, Call, Digest, Index, Request, Response, UnixMillis};
@@ -32,6 +32,7 @@ pub struct Executor {
     service: Option<Box<dyn Service>>,
     authority: String,
     coverage: Coverage,
+    requests: RequestRules,
     signatures: ClientSignatures,
 }
 
@@ -63,7 +64,19 @@ impl Executor {
     /// instance.
     pub fn for_program(coverage: Coverage, authority: &str) -> Self {
         let signatures = ClientSignatures::new(authority);
-        Self { service: None, authority: authority.to_owned(), coverage, signatures }
+        Self {
+            service: None,
+            authority: authority.to_owned(),
+            coverage,
+            requests: RequestRules::None,
+            signatures,
+        }
+    }
+
+    /// Applies the rules for signed requests that a chain's policy names.
+    #[must_use]
+    pub fn under(self, policy: &Policy) -> Self {
+        Self { requests: RequestRules::of_policy(policy.text()), ..self }
     }
 
     /// Whether the service is a program, which runs in another process.
@@ -73,7 +86,10 @@ impl Executor {
 
     /// Returns another executor for the same program.
     pub(crate) fn for_same_program(&self) -> Self {
-        Self::for_program(self.coverage.clone(), &self.authority)
+        Self {
+            requests: self.requests,
+            ..Self::for_program(self.coverage.clone(), &self.authority)
+        }
     }
 
     /// Returns the version of the program that a forced request deploys, if it is such a decision.
@@ -166,8 +182,10 @@ impl Executor {
         keys: &KeyTable,
     ) -> Option<Response> {
         let checked = match version {
-            1 => self.header_rules().check_request_quoted(request),
-            _ => self.header_rules().check_request(request),
+            1 if self.requests == RequestRules::None => {
+                self.header_rules().check_request_quoted(request)
+            }
+            _ => self.requests.check(self.header_rules(), request),
         };
         if let Err(error) = checked {
             return Some(Response::problem(error.status(), error.code(), &error.to_string()));

@@ -77,6 +77,7 @@ impl Layered {
     }
 
     fn with(executor: Executor, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
+        let executor = executor.under(&policy);
         Self { executor, sequencers, rules: LayerRules::of(&policy), policy, keys: None }
     }
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
 use quorate_ledger::Owner;
-use quorate_proof::{ChainRules, Coverage, Origin, Policy};
+use quorate_proof::{ChainRules, Coverage, Origin, Policy, RequestRules};
 use quorate_protocol::{Engine, EngineKind, To};
 use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
 use quorate_service::{Elsewhere, Kv, Service};
@@ -231,6 +231,7 @@ impl Cluster {
             policy: self.policy.digest(),
             genesis: GENESIS,
             rules: ChainRules::NEWEST,
+            requests: RequestRules::of_policy(self.policy.text()),
             coverage: Coverage::default(),
             has_instances: self.instances,
             has_lanes: self.engine.has_lanes(),

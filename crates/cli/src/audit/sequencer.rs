@@ -104,6 +104,7 @@ impl SequencerFolder {
                 .map(|service| Executor::new(service, name))
                 .map_err(|error| Failure::usage(error.code(), error))?,
         };
+        let executor = executor.under(&policy);
         let mut read = read_folder(&data, owner(&config));
         for _ in 1..ATTEMPTS_MAX {
             read = read.or_else(|_| read_folder(&data, owner(&config)));

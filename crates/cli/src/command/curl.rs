@@ -7,6 +7,7 @@ use crate::{
     http::TIMEOUT_PER_MEBIBYTE,
     keys,
     runtime::block_on,
+    tolerance::{self, ToleranceArguments},
     trust,
     verdict::{AnyReport, check_age, unverified},
     wait::Wait,
@@ -86,6 +87,8 @@ pub(crate) struct Curl {
     /// The receipt to wait for, if a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
+    #[command(flatten)]
+    tolerance: ToleranceArguments,
     /// The URL to request
     url: String,
 }
@@ -123,8 +126,9 @@ impl Curl {
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
         let policy = trusted.policy.clone().into();
-        let mut client =
-            Client::new(policy, endpoints, options).allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
+        let mut client = Client::new(policy, endpoints, options)
+            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
+            .tolerating(self.tolerance.tolerance());
         if let Some(path) = &self.sign {
             client = client.signing_as(keys::request_signer(path)?);
         }
@@ -256,6 +260,7 @@ impl Curl {
         };
         let failure = match self.changed_policy(url, trusted).await {
             Some(changed) => changed,
+            None if failure.code == "field-unbound" => failure.hint(tolerance::HINT),
             None => failure.hint(
                 "the response is not shown, because it has no valid proof; try another gateway, \
                  and check `quorate status`",

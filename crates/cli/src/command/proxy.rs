@@ -13,6 +13,7 @@ use crate::{
     http::TIMEOUT_PER_MEBIBYTE,
     log::LogArgument,
     runtime::{end_signal, listen, multi_threaded},
+    tolerance::ToleranceArguments,
     trust,
     wait::Wait,
 };
@@ -64,6 +65,8 @@ pub(crate) struct Proxy {
     /// The receipt to wait for, if a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
+    #[command(flatten)]
+    tolerance: ToleranceArguments,
     /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
@@ -124,7 +127,8 @@ impl Proxy {
         };
         let health = Arc::new(GatewayHealth::new(endpoints.clone(), options.attempt));
         let client = Client::new(policy.clone(), endpoints.clone(), options)
-            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE);
+            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
+            .tolerating(self.tolerance.tolerance());
         // Without `--max-time`, allow enough time for two attempts with a large body.
         let per_mebibyte =
             if self.max_time.is_none() { TIMEOUT_PER_MEBIBYTE * 2 } else { Duration::ZERO };

@@ -9,7 +9,9 @@ use crate::{
     verdict::{AnyReport, VerdictReport, check_age, unverified},
 };
 use quorate_proof::{
-    Policy, SavedError, Strict, parse_request, parse_response,
+    Policy, SavedError, Strict, Tolerance,
+    as_sent::salt_of,
+    check_as_sent, parse_request, parse_response,
     resaved::{Edit, restored},
     verify,
 };
@@ -68,17 +70,22 @@ impl Verify {
         let (Some(request), Some(response)) = (&self.request, &self.response) else {
             return Err(Failure::usage("arguments", "no exchange, evidence or archive was given"));
         };
-        let report = self.verdict(request, response);
+        let report = self.verdict(request, response, console);
         let report = report.inspect_err(|failure| print_unverified(console, failure))?;
         console.result(&report, report.line());
         Ok(Exit::Done)
     }
 
-    fn verdict(&self, request: &Path, response: &Path) -> Result<AnyReport, Failure> {
+    fn verdict(
+        &self,
+        request: &Path,
+        response: &Path,
+        console: &Console,
+    ) -> Result<AnyReport, Failure> {
         let policy = self.policy.read()?;
         let (saved_request, saved_response) =
             (SavedMessage::read(request)?, SavedMessage::read(response)?);
-        let report = self.check(&policy, &saved_request, &saved_response);
+        let report = self.check(&policy, &saved_request, &saved_response, console);
         report.map_err(|failure| match saved_request.edit_hint().or(saved_response.edit_hint()) {
             Some(hint) if failure.hint.is_none() => failure.hint(hint),
             _ => failure,
@@ -90,6 +97,7 @@ impl Verify {
         policy: &Policy,
         saved_request: &SavedMessage,
         saved_response: &SavedMessage,
+        console: &Console,
     ) -> Result<AnyReport, Failure> {
         let malformed = |saved: &SavedMessage, error: SavedError| {
             Failure::not_verified(error.code(), format!("{}: {error}", saved.path.display()))
@@ -109,6 +117,13 @@ impl Verify {
             AnyReport::Proven(VerdictReport::new(&verdict, policy.origin_text(), false))
         };
         check_age(report.time(), self.max_age)?;
+        // A saved request may lack headers that its client added, so this is no error.
+        if let Some(salt) = salt_of(&received)
+            && let Err(error) =
+                check_as_sent(policy, &sent, &received, &salt, &Tolerance::default())
+        {
+            console.note(format_args!("warning: {error}"));
+        }
         Ok(report)
     }
 }
@@ -165,7 +180,12 @@ mod tests {
         let response = SavedMessage { path: PathBuf::new(), bytes, edit: None };
         let check = |max_age: u64| {
             let line = format!("verify --request a --response b --max-age {max_age}");
-            parse(&line).unwrap().check(&policy, &request, &response)
+            parse(&line).unwrap().check(
+                &policy,
+                &request,
+                &response,
+                &Console::new(crate::console::OutputFormat::Json),
+            )
         };
         assert_eq!(check(60).unwrap_err().code, "too-old");
         assert!(matches!(check(u64::MAX), Ok(AnyReport::Soft(_))));

@@ -30,7 +30,7 @@ fn interpreter_path(command: &[&str]) -> Option<String> {
     path.map(|output| String::from_utf8(output.stdout).unwrap().trim().to_owned())
 }
 
-fn python() -> Option<String> {
+pub(crate) fn python() -> Option<String> {
     let code = "import sys; assert sys.version_info >= (3, 8); print(sys.executable)";
     interpreter_path(&["python3", "-c", code])
 }

@@ -369,7 +369,7 @@ fn a_signed_request_names_the_service_and_verifies_as_replicas_check_it() {
         method: request.method.clone(),
         path: request.path.clone(),
         query: request.query.clone(),
-        fields: vec![("idempotency-key".into(), value("idempotency-key").into())],
+        fields: ["content-type", "idempotency-key"].map(|it| (it.into(), value(it).into())).into(),
         body: request.body.clone(),
         salt: quorate_types::Salt([0; 16]),
         signature: Some(signature.clone()),

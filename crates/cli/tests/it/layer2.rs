@@ -1,6 +1,6 @@
 //! Layer 2 with real processes, including kills at critical moments.
 
-mod clients;
+pub(crate) mod clients;
 mod deploy;
 mod faults;
 mod forced;
@@ -35,7 +35,7 @@ use std::{
 };
 
 /// Returns the first port of a free range for four replicas and two sequencers.
-fn free_ports() -> String {
+pub(crate) fn free_ports() -> String {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let process = u16::try_from(std::process::id() % 4).unwrap();
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -48,12 +48,12 @@ fn free_ports() -> String {
     free.next().unwrap().to_string()
 }
 
-fn sequencer(ready: &Value, i: usize) -> String {
+pub(crate) fn sequencer(ready: &Value, i: usize) -> String {
     ready["sequencers"][i]["gateway"].as_str().unwrap().to_owned()
 }
 
 /// Waits until a sequencer leads with a standby, and returns its number.
-fn paired_leader(ready: &Value) -> usize {
+pub(crate) fn paired_leader(ready: &Value) -> usize {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let leads = |i: &usize| {
         let endpoint = Url::parse(&sequencer(ready, *i)).unwrap().endpoint;

@@ -23,6 +23,7 @@ mod kill_loop;
 mod layer2;
 mod metrics;
 mod mounts;
+mod mutating;
 mod organisations;
 mod output;
 mod programs;

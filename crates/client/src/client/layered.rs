@@ -1,6 +1,6 @@
 //! Sends requests to the sequencers of layer 2, and fails over between them.
 
-use super::{Call, Client, Round, fetch_from, with_other_key_form};
+use super::{Call, Client, Round, Unanswered, fetch_from, one_key};
 use crate::{
     answer::{SendError, Unsendable},
     receipt::{
@@ -10,7 +10,9 @@ use crate::{
     transport::{ExchangeTimeout, TransportError},
     url::Endpoint,
 };
-use quorate_proof::{ReceivedResponse, SentRequest};
+use quorate_proof::{
+    ReceivedResponse, SentRequest, VerifyError, as_sent::salt_of, receipt::ReceiptError,
+};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -45,11 +47,28 @@ impl Client {
         if !self.has_layer2 {
             return Ok(self.send(call).await?.into());
         }
-        let sent = self.prepare(call).map_err(SendError::from)?;
-        self.ask_layered(&self.endpoints, sent).await.map_err(|failures| {
+        self.call(&self.endpoints, call).await.map_err(|Unanswered { failures, .. }| {
             let errors = failures.into_iter().map(|(_, error)| error);
             errors.max_by_key(relevance).unwrap_or_else(|| self.no_attempt().into())
         })
+    }
+
+    /// Like [`Self::send_layered`], but tries the given servers, and returns every error.
+    ///
+    /// A write keeps one key. A proven error about its signature, its form, a full table or a
+    /// generated key counts as a refusal, because another copy of the request may have been
+    /// executed. Only `GET` and `HEAD` replace a generated key that a gateway has spoiled.
+    ///
+    /// # Errors
+    /// [`Unanswered`], with the key under which the request may have been executed.
+    pub async fn call(
+        &self,
+        endpoints: &[Endpoint],
+        call: Call,
+    ) -> Result<LayeredAnswer, Unanswered<LayeredError>> {
+        let ask =
+            |client: Self, sent| async move { client.ask_layered(&client.endpoints, sent).await };
+        one_key::send(self, endpoints, call, ask).await
     }
 
     /// Like [`Self::ask`], but also accepts a sequencer's receipt.
@@ -221,12 +240,9 @@ impl Client {
         response: &ReceivedResponse,
     ) -> Result<(Assurance, Option<SentRequest>), Rejection> {
         let verify = |sent: &SentRequest| Assurance::of_receipt(&self.policy, sent, response);
-        let (assurance, first_form) = match verify(sent) {
-            Ok(assurance) => (assurance, None),
-            Err(error) => with_other_key_form(sent)
-                .and_then(|first| Some((verify(&first).ok()?, Some(first))))
-                .ok_or(error)?,
-        };
+        let (assurance, first_form) = self.verify_any_form(sent, response, verify)?;
+        let salt = salt_of(response).ok_or(VerifyError::Malformed("quorate-soft"));
+        salt.and_then(|it| self.check_as_sent(sent, response, &it)).map_err(ReceiptError::from)?;
         if assurance.verdict().is_none() && waits_for_final(sent) {
             return Err(Rejection::OnlySoft);
         }

@@ -1,9 +1,9 @@
 //! Derives the policy from a configuration, and explains how it differs from the chain's.
 
-use super::{Config, ConfigError, ConfigFile, layer2, read_text, replay_table};
+use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_table};
 use crate::{answers::AnswerRules, member::Member};
 use quorate_proof::{
-    ChainRules, Origin, Policy, digest_value, flat_policy,
+    ChainRules, Origin, Policy, RequestRules, digest_value, flat_policy,
     receipt::{LayerMember, layer_lines},
     sha256,
 };
@@ -86,6 +86,16 @@ impl Config {
     }
 }
 
+fn request_rules(file: &ConfigFile, rules: ChainRules) -> Result<RequestRules, ConfigError> {
+    match file.request_rules {
+        None => Ok(RequestRules::None),
+        Some(1) if rules >= ChainRules::V2 => Ok(RequestRules::V1),
+        Some(other) => {
+            Err(invalid("request_rules", other.to_string(), "expected 1, with `rules` of 2"))
+        }
+    }
+}
+
 /// Builds a cluster's flat policy, with comment lines for the answer rules, the chain's rules,
 /// layer 2 and the replay table.
 pub(super) fn build_policy(
@@ -104,6 +114,7 @@ pub(super) fn build_policy(
         file.instance.answers().policy_lines() + rules.policy_line() + &layer_lines(layer2);
     let comments = comments + &layer2::rules(file).lines();
     let comments = comments + &replay_table::policy_line(file, rules)?;
+    let comments = comments + request_rules(file, rules)?.policy_line();
     let text = comments + &flat_policy(&origin, &keys, committee.quorum());
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
 }

@@ -11,7 +11,7 @@ use crate::{
 use quorate_client::{Url, read_policy};
 use quorate_gateway::{GatewayConfig, Limits};
 use quorate_proof::{
-    ChainRules, Policy,
+    ChainRules, Policy, RequestRules,
     receipt::{LayerMember, layer_members},
 };
 use quorate_replica::bodies::BODY_BYTES_MAX;
@@ -195,6 +195,7 @@ impl SequencerFile {
                 format!("{name}:{port}"),
             ],
             chain: ChainRules::of_policy(policy.text()).unwrap_or_default(),
+            requests: RequestRules::of_policy(policy.text()),
             limits: Limits {
                 in_flight_per_client_max: limits.in_flight_max,
                 body_bytes_max: BODY_BYTES_MAX,

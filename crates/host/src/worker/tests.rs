@@ -40,6 +40,7 @@ fn replica_rules() -> quorate_replica::ExecutionRules {
         authority: "shop.example".to_owned(),
         chain: chain(),
         version: quorate_proof::ChainRules::NEWEST,
+        requests: quorate_proof::RequestRules::None,
         coverage: Coverage::default(),
         policy: Digest([3; 32]),
         genesis: TIME,

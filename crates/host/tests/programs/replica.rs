@@ -73,6 +73,7 @@ fn rules() -> ExecutionRules {
         authority: NAME.to_owned(),
         chain: chain(),
         version: ChainRules::NEWEST,
+        requests: quorate_proof::RequestRules::None,
         coverage: Coverage::default(),
         policy: Digest([3; 32]),
         genesis: GENESIS,

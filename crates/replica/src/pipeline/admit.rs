@@ -84,8 +84,9 @@ impl Admission {
             let detail = format!("the request body is larger than {} bytes", limits.body_max);
             return Err(Refusal::new(413, "body-too-large", detail));
         }
-        FieldRules { chain: *rules, coverage }
-            .check_request(request)
+        self.config
+            .requests
+            .check(FieldRules { chain: *rules, coverage }, request)
             .map_err(|fault| Refusal::new(fault.status(), fault.code(), fault.to_string()))?;
         let is_deployment = self.config.has_instances && deploy::is_deployment(*rules, request);
         if is_deployment && Acceptance::in_request(request).is_none() {

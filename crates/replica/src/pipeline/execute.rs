@@ -18,7 +18,7 @@ use crate::{
     },
 };
 use quorate_proof::{
-    ChainRules, Entry, EntryKind, FieldRules,
+    ChainRules, Entry, EntryKind, FieldRules, RequestRules,
     client_signature::expires_s,
     created_s, engine_digest, exchange_digest,
     passing::{CREDENTIALS, FIRST_ANSWER},
@@ -51,6 +51,8 @@ pub struct ExecutionRules {
     pub chain: Chain,
     /// The rules that the chain follows.
     pub version: ChainRules,
+    /// The chain's rules for signed requests.
+    pub requests: RequestRules,
     /// The additional headers that proofs cover for this service.
     pub coverage: quorate_proof::Coverage,
     /// SHA-256 of the policy text.
@@ -75,6 +77,7 @@ impl From<&Config> for ExecutionRules {
             authority: config.domain.authority().to_owned(),
             chain: config.chain,
             version: config.rules,
+            requests: config.requests,
             coverage: config.coverage.clone(),
             policy: config.policy,
             genesis: config.genesis,
@@ -117,7 +120,7 @@ impl ExecutionRules {
             answers::is_reserved(request, response)
                 || equals_error(request, response, &uncoverable())
         };
-        self.headers().check_request(request).is_ok()
+        self.requests.check(self.headers(), request).is_ok()
             && self.headers().response(request, response.clone()) == *response
             && (covered || self.version == ChainRules::V1 && request.method == "HEAD" && is_own())
     }

@@ -12,6 +12,7 @@ mod outcomes;
 mod pruned;
 mod rejoining;
 mod replaying;
+mod signer;
 mod signing;
 mod transfer;
 
@@ -67,6 +68,7 @@ fn config() -> Config {
         policy: policy().digest(),
         genesis: GENESIS,
         rules: quorate_proof::ChainRules::NEWEST,
+        requests: quorate_proof::RequestRules::None,
         coverage: Coverage::default(),
         has_instances: false,
         has_lanes: false,

@@ -11,12 +11,13 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{
-    Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, SendError,
+    Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, SendError, Unanswered,
     receipt::{NOT_FINAL, NOT_LEADING},
 };
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
 use quorate_proof::{
-    PublicUrl, SentRequest, Strict,
+    PublicUrl, RequestRules, SentRequest, Strict, Tolerance,
+    client_signature::{complete_components, signs_header},
     receipt::{FinalReceipt, ReceiptError, verify_final, verify_soft},
 };
 use quorate_types::{Refusal, Request};
@@ -24,9 +25,6 @@ use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
-
-/// The maximum number of idempotency keys for one request, if gateways use them up on others.
-const KEYS_MAX: u32 = 3;
 
 /// The sequencers' error codes, which the gateway's table does not have.
 const SEQUENCER_CODES: [&str; 5] =
@@ -79,23 +77,7 @@ impl VerifyingUpstream {
 
 impl Upstream for VerifyingUpstream {
     async fn send(&self, request: Request) -> Result<Relayed, Refusal> {
-        let is_key_generated = request.field("idempotency-key").is_none();
-        let mut keys = 0;
-        loop {
-            keys += 1;
-            let answer = self.0.ask(request.clone()).await?;
-            // A mere promise that the key is spent could make the request take effect twice.
-            if let Some(verdict) = answer.assurance.verdict()
-                && is_key_generated
-                && keys < KEYS_MAX
-                && is_key_spent(&answer)
-            {
-                let index = verdict.facts.index.0;
-                tracing::warn!(index, "a gateway used this request's key for another request");
-                continue;
-            }
-            return self.0.accept(&answer);
-        }
+        self.0.accept(&self.0.ask(request).await?)
     }
 
     async fn receipt(&self, id: &str) -> Result<Option<String>, Refusal> {
@@ -130,15 +112,18 @@ impl Upstream for VerifyingUpstream {
 
 impl Inner {
     /// Tries the gateways with one idempotency key until a response verifies.
-    async fn ask(&self, request: Request) -> Result<LayeredAnswer, Refusal> {
-        let call = call(request, &self.client.policy().origin().name);
-        let sent = self.client.prepare(self.wait.apply(call));
-        let sent = sent.map_err(|error| codes::RANDOMNESS.refusal(error.to_string()))?;
+    async fn ask(&self, mut request: Request) -> Result<LayeredAnswer, Refusal> {
+        let policy = self.client.policy();
+        if RequestRules::of_policy(policy.text()) != RequestRules::None {
+            drop_forbidden_headers(&mut request);
+        }
+        let is_write = !matches!(request.method.as_str(), "GET" | "HEAD");
+        let call = call(request, &policy.origin().name, self.wait);
         let order = self.health.order(Instant::now());
-        let mebibytes = u32::try_from(sent.body.len() >> 20).unwrap_or(u32::MAX);
+        let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0)
             .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
-        match extended.as_ref().unwrap_or(&self.client).ask_layered(&order, sent).await {
+        match extended.as_ref().unwrap_or(&self.client).call(&order, call).await {
             Ok(answer) => {
                 self.record_failures(&answer.passed_over, true);
                 let outcome =
@@ -147,9 +132,13 @@ impl Inner {
                 self.health.record_latency(answer.elapsed);
                 Ok(answer)
             }
-            Err(failures) => {
+            Err(Unanswered { key, failures, .. }) => {
                 self.record_failures(&failures, false);
-                Err(refusal(&failures))
+                let mut refusal = refusal(&failures);
+                if is_write {
+                    refusal.detail += &format!("; the outcome is unknown, and the key is {key}");
+                }
+                Err(refusal)
             }
         }
     }
@@ -163,6 +152,10 @@ impl Inner {
         let receipt_headers = match &answer.assurance {
             Assurance::Proof(_) => {
                 return answer.proven().map(Relayed::Proven).ok_or_else(malformed);
+            }
+            Assurance::Soft(_) if self.wait == Wait::Final => {
+                let detail = "the response is only a promise; add proof=final to the signed Prefer";
+                return Err(Refusal::new(504, NOT_FINAL, detail));
             }
             Assurance::Soft(soft) => {
                 self.promises.remember(&soft.receipt.id, sent, response);
@@ -265,23 +258,25 @@ impl Inner {
     }
 }
 
-/// Whether the quorum reports that another request already used the key. The proxy never reuses a
-/// key, so a gateway altered this request. The original has not taken effect, and never will under
-/// this key.
-fn is_key_spent(answer: &LayeredAnswer) -> bool {
-    let problem = || serde_json::from_slice::<serde_json::Value>(&answer.response.body);
-    answer.response.status == codes::KEY_REUSED.status
-        && problem().is_ok_and(|problem| problem["code"] == codes::KEY_REUSED.name)
+/// Drops the headers that a client's signature forbids, as the gateways would.
+fn drop_forbidden_headers(request: &mut Request) {
+    if let Some(signed) = request.signature.as_ref().and_then(complete_components) {
+        request.fields.retain(|(name, value)| {
+            signed.contains(&name.as_str()) || !Tolerance::default().is_essential(name, value)
+        });
+    }
 }
 
 /// Builds the request for the gateways. `Host` is the service's name, which every gateway accepts.
-/// The request asks for an inline proof, so that one round trip is enough.
-fn call(request: Request, authority: &str) -> Call {
+/// The request asks for an inline proof, so that one round trip is enough. A signed `Prefer` has to
+/// stay as it is.
+fn call(request: Request, authority: &str, wait: Wait) -> Call {
     let Request { method, path, query, fields: client_headers, body, salt: _, signature } = request;
+    let may_prefer = !signature.as_ref().is_some_and(|it| signs_header(it, "prefer"));
     let mut preference = "proof=inline".to_owned();
     let mut headers = vec![("host".to_owned(), authority.to_owned())];
     for (name, value) in client_headers {
-        if name == "prefer" {
+        if name == "prefer" && may_prefer {
             // The first `proof` preference wins.
             preference.push_str(", ");
             preference.push_str(&value);
@@ -289,13 +284,14 @@ fn call(request: Request, authority: &str) -> Call {
             headers.push((name, value));
         }
     }
-    headers.push(("prefer".to_owned(), preference));
+    headers.extend(may_prefer.then(|| ("prefer".to_owned(), preference)));
     if let Some(signature) = signature {
         let bytes = STANDARD.encode(signature.signature.0);
         headers.push(("signature-input".to_owned(), format!("quorate={}", signature.params)));
         headers.push(("signature".to_owned(), format!("quorate=:{bytes}:")));
     }
-    Call { method, path, query, fields: headers, body }
+    let call = Call { method, path, query, fields: headers, body };
+    if may_prefer { wait.apply(call) } else { call }
 }
 
 /// Turns the errors from all gateways into one refusal. It never keeps a gateway's status, because
@@ -312,7 +308,12 @@ fn refusal(failures: &[(Endpoint, LayeredError)]) -> Refusal {
         matches!(error, LayeredError::Send(SendError::Refused(_))) && !standby(error)
     };
     let by_priority = [
-        (&codes::GATEWAYS_BUSY, last(&|error| refused(error) && error.is_passing())),
+        (
+            &codes::GATEWAYS_BUSY,
+            last(&|error| {
+                refused(error) && error.is_passing() && error.code() != "answered-before"
+            }),
+        ),
         (&codes::ANSWER_UNVERIFIED, last(&LayeredError::is_unverified)),
         (&codes::GATEWAYS_REFUSED, last(&refused)),
         (&codes::GATEWAYS_SILENT, last(&unanswered)),
@@ -331,6 +332,9 @@ fn describe(error: &LayeredError) -> String {
     match error {
         LayeredError::Send(SendError::Refused(refused)) => {
             format!("status {}, {}", refused.status, known_code(&refused.code))
+        }
+        error if error.code() == "field-unbound" => {
+            format!("{}: {error}; {}", error.code(), crate::tolerance::HINT)
         }
         error => format!("{}: {error}", error.code()),
     }
@@ -411,7 +415,7 @@ mod tests {
                 signature: quorate_types::Signature([0; 64]),
             }),
         };
-        let headers = call(request, "shop.example").fields;
+        let headers = call(request, "shop.example", Wait::Soft).fields;
         let value = |name: &str| {
             let mut same = headers.iter().filter(|(header, _)| header == name);
             let value = same.next().map(|(_, value)| value.as_str());

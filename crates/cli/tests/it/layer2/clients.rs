@@ -18,8 +18,8 @@ use std::{fs, path::Path};
 
 const RECEIPT: &str = "/.well-known/quorate/receipt";
 
-/// Sends a request to a real sequencer.
-fn forward(url: &str, request: &SentRequest) -> ReceivedResponse {
+/// Sends a request to a real gateway or sequencer.
+pub(crate) fn forward(url: &str, request: &SentRequest) -> ReceivedResponse {
     let SentRequest { method, path, query, mut fields, body } = request.clone();
     let own = ["host", "content-length"];
     fields.retain(|(name, _)| !own.iter().any(|it| name.eq_ignore_ascii_case(it)));
@@ -27,6 +27,12 @@ fn forward(url: &str, request: &SentRequest) -> ReceivedResponse {
         (Url::parse(url).unwrap().endpoint, Call { method, path, query, fields, body });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(plain(&endpoint, call, EVENT_TIMEOUT)).unwrap()
+}
+
+pub(crate) fn on_the_wire(response: &ReceivedResponse) -> Vec<u8> {
+    let headers = response.fields.iter().filter(|(name, _)| name != "content-length");
+    let headers: Vec<_> = headers.map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    plain_response(response.status, &headers.concat(), &response.body)
 }
 
 /// Starts a mock that forwards each request to a sequencer, and changes the response.
@@ -38,9 +44,7 @@ fn altering(
     MockGateway::start(move |request| {
         let mut response = forward(&url, request);
         change(request, &mut response);
-        let headers = response.fields.iter().filter(|(name, _)| name != "content-length");
-        let headers: Vec<_> = headers.map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-        plain_response(response.status, &headers.concat(), &response.body)
+        on_the_wire(&response)
     })
 }
 

@@ -2,9 +2,10 @@
 
 use crate::base::wire::ProvenEntry;
 use quorate_proof::{
-    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, RequestFault, Strict,
-    TlogProof, exchange_base, exchange_digest, receipt::BatchProof, response_content,
-    root_from_path, verify_checkpoint, verify_stable, with_defaults,
+    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, RequestFault,
+    RequestRules, Strict, TlogProof, exchange_base, exchange_digest, receipt::BatchProof,
+    request_rules::SIGNER, response_content, root_from_path, verify_checkpoint, verify_stable,
+    with_defaults,
 };
 use quorate_types::{
     EntryFacts, Exchange, Index, Proven, Request, Response, Salt, StableCertificate,
@@ -129,9 +130,11 @@ impl Checker {
 pub(super) fn covers_request(Exchange { request, response }: &Exchange) -> bool {
     let Some(coverage) = coverage(response) else { return false };
     let rules = FieldRules { chain: ChainRules::NEWEST, coverage: &coverage };
+    // The response binds this header, and only a chain with these rules orders it.
+    let requests = request.field(SIGNER).map_or(RequestRules::None, |_| RequestRules::V1);
     // The length is checked last, and the replicas measured it without the response's headers.
     let has_form = matches!(
-        rules.check_request(request),
+        requests.check(rules, request),
         Ok(()) | Err(RequestFault::TargetTooLong | RequestFault::FieldsTooLong)
     );
     has_form && rules.response(request, response.clone()).fields == response.fields

@@ -1,0 +1,242 @@
+//! Keeps a write under one idempotency key, whatever proven errors a gateway shows.
+//!
+//! A proof shows that one copy of a request got this response. For a few of the replicas' own
+//! errors, a gateway can submit an altered copy, show its error, and still have the request
+//! executed. A caller that took such an error for the outcome would repeat the write.
+
+use super::{Call, Client, now_s};
+use crate::{
+    answer::{Answer, Refused, SendError, Unsendable, header},
+    key::idempotency_key,
+    receipt::{LayeredAnswer, LayeredError},
+    url::Endpoint,
+};
+use quorate_proof::{ReceivedResponse, SentRequest, Verdict, idempotency};
+use std::time::{Duration, Instant};
+
+const KEY_REUSED: &str = "idempotency-key-reused";
+const OUTSIDE_WINDOW: &str = "signature-outside-window";
+
+/// How far a signature's time may be from the agreed time.
+const WINDOW_S: u64 = 300;
+
+/// The fewest keys that a read may try. With more gateways, each comes first once.
+const KEYS_MIN: usize = 3;
+
+const BUSY_PAUSE_S: u32 = 1;
+
+/// The proven errors that do not show a request's outcome.
+const REFUSALS: [(u16, &str); 7] = [
+    (401, OUTSIDE_WINDOW),
+    (401, "signature-wrong"),
+    (409, "answered-before"),
+    (422, KEY_REUSED),
+    (503, "forced-queue-full"),
+    (503, "layer2-behind"),
+    (503, "replay-table-full"),
+];
+
+/// Only layer 2 proves that a request was malformed.
+const LAYER2_REFUSALS: [(u16, &str); 11] = [
+    (400, "request-method"),
+    (400, "request-path"),
+    (400, "request-query"),
+    (400, "field-uncovered"),
+    (400, "field-repeated"),
+    (400, "field-value"),
+    (400, "key-form"),
+    (400, "key-too-long"),
+    (400, "key-too-short"),
+    (414, "target-too-long"),
+    (431, "fields-too-long"),
+];
+
+/// A request that got no acceptable response. It may have been executed.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Unanswered<E> {
+    /// The `Idempotency-Key` under which a retry is safe.
+    pub key: String,
+    /// The error of each attempt, in order. It is empty only if there was no server or no time.
+    pub failures: Vec<(Endpoint, E)>,
+}
+
+/// Returns the code of a verified response that does not show its request's outcome.
+pub(super) fn proven_refusal(
+    sent: &SentRequest,
+    response: &ReceivedResponse,
+    has_layer2: bool,
+) -> Option<&'static str> {
+    let known = REFUSALS.iter().chain(LAYER2_REFUSALS.iter().filter(|_| has_layer2));
+    let mut codes = known.filter(|it| it.0 == response.status).map(|it| it.1).peekable();
+    codes.peek()?;
+    if sent.method == "HEAD" {
+        // There is no body to name the code. A read has no outcome, so only a spent key matters.
+        let is_problem = header(response, "content-type") == Some("application/problem+json");
+        return codes.find(|code| is_problem && *code == KEY_REUSED);
+    }
+    let problem: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
+    codes.find(|code| problem["code"] == *code)
+}
+
+/// A verified response, with a proof or with a receipt.
+pub(super) trait Verified {
+    type Error: From<SendError> + Clone + Into<LayeredError>;
+    fn exchange(&self) -> (&Endpoint, &SentRequest, &ReceivedResponse, Option<&Verdict>);
+    fn history(&mut self) -> (&mut Vec<(Endpoint, Self::Error)>, &mut Duration);
+}
+
+impl Verified for Answer {
+    type Error = SendError;
+
+    fn exchange(&self) -> (&Endpoint, &SentRequest, &ReceivedResponse, Option<&Verdict>) {
+        (&self.endpoint, &self.sent, &self.response, Some(&self.verdict))
+    }
+
+    fn history(&mut self) -> (&mut Vec<(Endpoint, SendError)>, &mut Duration) {
+        (&mut self.passed_over, &mut self.elapsed)
+    }
+}
+
+impl Verified for LayeredAnswer {
+    type Error = LayeredError;
+
+    fn exchange(&self) -> (&Endpoint, &SentRequest, &ReceivedResponse, Option<&Verdict>) {
+        (&self.endpoint, &self.sent, &self.response, self.assurance.verdict())
+    }
+
+    fn history(&mut self) -> (&mut Vec<(Endpoint, LayeredError)>, &mut Duration) {
+        (&mut self.passed_over, &mut self.elapsed)
+    }
+}
+
+/// What the next attempts of one call use.
+struct Attempts {
+    call: Call,
+    endpoints: Vec<Endpoint>,
+    /// The generated key; `None` until one is needed.
+    generated: Option<String>,
+    given: Option<String>,
+    keys_left: usize,
+    created_s: u64,
+    has_signed_again: bool,
+}
+
+impl Attempts {
+    fn new(call: Call, endpoints: &[Endpoint]) -> Self {
+        let given = call.fields.iter().find(|it| it.0.eq_ignore_ascii_case(idempotency::HEADER));
+        let given = given.map(|(_, value)| value.clone());
+        let may_replace = given.is_none() && matches!(call.method.as_str(), "GET" | "HEAD");
+        Self {
+            call,
+            endpoints: endpoints.to_vec(),
+            generated: None,
+            given,
+            keys_left: if may_replace { endpoints.len().max(KEYS_MIN) - 1 } else { 0 },
+            created_s: now_s(),
+            has_signed_again: false,
+        }
+    }
+
+    fn key(&self) -> String {
+        self.given.clone().or_else(|| self.generated.clone()).unwrap_or_default()
+    }
+
+    fn prepare(&mut self, client: &Client) -> Result<SentRequest, Unsendable> {
+        if self.given.is_none() && self.generated.is_none() {
+            self.generated = Some(idempotency_key().map_err(Unsendable::Randomness)?);
+        }
+        let mut call = self.call.clone();
+        call.fields.extend(self.generated.clone().map(|it| (idempotency::HEADER.to_owned(), it)));
+        client.prepare_at(call, self.created_s)
+    }
+
+    /// Lets a read start again at the next server. Returns `false` if the key has to stay.
+    fn replace_key(&mut self) -> bool {
+        let Some(keys_left) = self.keys_left.checked_sub(1) else { return false };
+        (self.keys_left, self.generated) = (keys_left, None);
+        self.endpoints.rotate_left(1);
+        true
+    }
+
+    /// Adopts the quorum's time, once, if the local clock explains why a signature was refused.
+    fn correct_clock(&mut self, verdict: Option<&Verdict>) -> bool {
+        let agreed_s = verdict.map_or(self.created_s, |it| it.facts.time.seconds());
+        let is_wrong = !self.has_signed_again && agreed_s.abs_diff(self.created_s) > WINDOW_S;
+        if is_wrong {
+            (self.created_s, self.has_signed_again) = (agreed_s, true);
+        }
+        is_wrong
+    }
+
+    fn refusal(&self, code: &str, response: &ReceivedResponse) -> Refused {
+        let detail = format!(
+            "one copy of the request was refused, so its outcome is unknown; \
+             its Idempotency-Key is {}",
+            self.key()
+        );
+        let is_busy = matches!(code, "layer2-behind" | "replay-table-full");
+        let (status, retry_after_s) = (response.status, is_busy.then_some(BUSY_PAUSE_S));
+        Refused { status, code: code.to_owned(), detail, retry_after_s, response: response.clone() }
+    }
+}
+
+/// Repeats `ask` until its response shows the request's outcome. `ask` gets a client with the
+/// servers and the time that are left.
+pub(super) async fn send<A: Verified, F>(
+    client: &Client,
+    endpoints: &[Endpoint],
+    call: Call,
+    ask: impl Fn(Client, SentRequest) -> F,
+) -> Result<A, Unanswered<A::Error>>
+where
+    F: Future<Output = Result<A, Vec<(Endpoint, A::Error)>>>,
+{
+    let (start, mut attempts, mut failures) =
+        (Instant::now(), Attempts::new(call, endpoints), Vec::new());
+    let remaining = || client.options.deadline.saturating_sub(start.elapsed());
+    while let Some(first) = attempts.endpoints.first().cloned() {
+        let mut next = Client { endpoints: attempts.endpoints.clone(), ..client.clone() };
+        next.options.deadline = remaining();
+        if attempts.given.is_none() {
+            next.tolerance = next.tolerance.accepting_first_answer(false);
+        }
+        let result = match attempts.prepare(client) {
+            Ok(sent) => ask(next, sent).await,
+            Err(error) => Err(vec![(first, SendError::from(error).into())]),
+        };
+        let mut answer = match result {
+            Ok(answer) => answer,
+            Err(errors) => {
+                let is_spoiled = errors.iter().any(|(_, error)| {
+                    matches!(error.clone().into().code(), "field-unbound" | KEY_REUSED)
+                });
+                failures.extend(errors);
+                if is_spoiled && attempts.replace_key() { continue } else { break }
+            }
+        };
+        failures.append(answer.history().0);
+        let (endpoint, sent, response, verdict) = answer.exchange();
+        let code = proven_refusal(sent, response, client.has_layer2);
+        let Some(code) = code.filter(|it| *it != KEY_REUSED || attempts.given.is_none()) else {
+            let (passed_over, elapsed) = answer.history();
+            (*passed_over, *elapsed) = (failures, start.elapsed());
+            return Ok(answer);
+        };
+        if code == OUTSIDE_WINDOW && client.signer.is_some() && attempts.correct_clock(verdict) {
+            continue;
+        }
+        let refused = attempts.refusal(code, response);
+        let pause = refused.retry_after_s.map(|it| Duration::from_secs(it.into()));
+        failures.push((endpoint.clone(), SendError::Refused(Box::new(refused)).into()));
+        if let Some(pause) = pause.filter(|it| *it < remaining()) {
+            attempts.endpoints.rotate_left(1);
+            tokio::time::sleep(pause).await;
+        } else if !attempts.replace_key() {
+            // With layer 2, the leader has answered, and its standby would only let the client wait.
+            let has_failed = |it: &Endpoint| failures.iter().any(|(failed, _)| failed == it);
+            attempts.endpoints.retain(|it| !client.has_layer2 && !has_failed(it));
+        }
+    }
+    Err(Unanswered { key: attempts.key(), failures })
+}
