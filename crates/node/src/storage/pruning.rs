@@ -16,9 +16,9 @@ use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
 use quorate_config::Config;
 use quorate_ledger::{
     DiskError, FileDisk, LogError, LogReader,
-    archive::{self, ArchiveError},
+    archive::{self, ArchiveError, ArchiveReader},
 };
-use quorate_proof::Entry;
+use quorate_proof::{Entry, Policy};
 use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
 use quorate_system::{clock::since_epoch, locked};
 use quorate_types::{Index, UnixMillis};
@@ -78,6 +78,7 @@ pub(crate) struct Pruner {
     entries_min: u64,
     age_min: Duration,
     archive: Option<PathBuf>,
+    policy: Policy,
     writer: String,
     status: Arc<PruningStatus>,
     /// The checkpoints that replace old requests for service instances.
@@ -121,6 +122,7 @@ impl Pruner {
             entries_min: entries.max(lag),
             age_min,
             archive: config.archive(),
+            policy: config.policy().clone(),
             writer: config.me().to_string(),
             status,
             checkpoints,
@@ -287,8 +289,11 @@ impl Pruner {
         let disk = FileDisk::open(folder)?;
         let mut archived = pruned;
         for part in archive::parts(&disk)? {
-            if part.first <= archived {
-                archived = archived.max(part.end);
+            if (part.first..part.end).contains(&archived) && archived < wanted {
+                // A file with this name may be damaged, or belong to another chain.
+                let file = ArchiveReader::open(FileDisk::open(folder)?, part, &self.policy)?;
+                file.items().try_for_each(|item| item.map(drop))?;
+                archived = part.end;
             }
         }
         if archived >= wanted {

@@ -135,6 +135,18 @@ fn nothing_is_pruned_before_it_is_archived() {
 }
 
 #[test]
+fn the_archive_of_another_chain_neither_counts_nor_is_overwritten() {
+    let folder = tempfile::tempdir().unwrap();
+    let table = LogTable { archive: Some(folder.path().to_owned()), ..table(Some(1), None) };
+    assert_eq!(Fixture::new(table.clone(), "kv").prune([90, 95]), 50);
+    let read = || fs::read(fs::read_dir(&folder).unwrap().next().unwrap().unwrap().path()).unwrap();
+    let (before, mut other) = (read(), Fixture::new(table, "kv"));
+    assert_eq!(other.prune([90, 95]), 0);
+    assert_eq!(other.pruner.status().obstacle().unwrap().code, "archive-failed");
+    assert_eq!(read(), before);
+}
+
+#[test]
 fn a_log_that_fresh_instances_replay_is_not_pruned_and_the_status_says_why() {
     let mut fixture = Fixture::new(table(Some(1), None), "http://127.0.0.1:900{i}");
     assert_eq!(fixture.prune([90, 95]), 0);
