@@ -321,7 +321,8 @@ fn replay_restores_the_instance_of_a_restarted_replica_and_a_byzantine_instance(
     assert_eq!(fixture.evidence(0, 1).as_deref(), Some("differs"));
     fixture.instances.set(1, Behaviour::Correct);
     wait_for("the Byzantine instance to be reset", || {
-        *fixture.instances.all[1].resets.lock().unwrap() == 1
+        // A replay that began before the instance was correct again needs a second reset.
+        *fixture.instances.all[1].resets.lock().unwrap() >= 1
     });
     wait_for("it to be in step", || fixture.instance_status(1) == "in-step");
     assert_eq!(fixture.post(1, "/count"), "9");
