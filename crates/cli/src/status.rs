@@ -39,6 +39,7 @@ pub(crate) struct SequencerInstance {
     pub(crate) reason: Option<String>,
     /// Whether the replicas have decided on a version that has not begun here.
     pub(crate) deployment_pending: bool,
+    pub(crate) rules: Option<quorate_gateway::ProgramRules>,
 }
 
 /// The difference between a sequencer's replay and the log.

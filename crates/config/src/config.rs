@@ -523,7 +523,8 @@ impl Config {
         Some(ProgramPlan { home, ..ProgramVersions::beside(&plan.home).first_plan(plan) })
     }
 
-    pub(crate) fn program(&self) -> Option<&ProgramPlan> {
+    /// Returns the program as it is configured, if the replica runs one.
+    pub fn program(&self) -> Option<&ProgramPlan> {
         let ResetMethod::Program(plan) = self.instance.as_ref()?.reset.as_ref()? else {
             return None;
         };

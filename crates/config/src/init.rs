@@ -25,7 +25,7 @@ use crate::{
 };
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
-use quorate_host::program::{FilesError, Readiness, copy_files};
+use quorate_host::program::{FilesError, Preamble, Readiness, copy_files};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
@@ -394,6 +394,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     let files = program.files.as_ref().and(files);
     InstanceTable {
         run: Some(program.run.clone()),
+        agree: Preamble::NEWEST.names(),
         files,
         call_timeout_ms: PROGRAM_CALL_TIMEOUT_MS,
         checkpoint_entries: program.checkpoint_entries,

@@ -286,6 +286,33 @@ pub struct InstanceStatus {
     /// The status of the program's sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<SandboxStatus>,
+    /// The rules of the program's version. Releases that know no such rules omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rules: Option<ProgramRules>,
+}
+
+/// The rules under which a program runs, and what its checkpoints may lose.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ProgramRules {
+    /// The names of the rules, as in `quorate deploy --agree`.
+    pub agree: Vec<String>,
+    /// What the operator should fix.
+    pub warnings: Vec<ProgramWarning>,
+}
+
+/// A problem of a program that does not keep it from serving.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ProgramWarning {
+    /// The code, for `quorate explain`.
+    pub code: String,
+    /// One sentence.
+    pub reason: String,
+}
+
+impl std::fmt::Display for ProgramWarning {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.code, self.reason)
+    }
 }
 
 /// The protections that the sandbox of a replica's program enforces on this system.

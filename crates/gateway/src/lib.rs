@@ -64,8 +64,8 @@ mod well_known;
 pub use backend::{
     AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, DivergentReplica,
     InstanceStatus, LaneSummary, LastHead, Layer2Status, LogStatus, NewAcceptance, NewVersion,
-    PeerStatus, RecordedAcceptance, Resource, ResourceBody, SandboxGap, SandboxStatus,
-    SequencerStatus, StagedVersion, Status, TimedResponse, Timing,
+    PeerStatus, ProgramRules, ProgramWarning, RecordedAcceptance, Resource, ResourceBody,
+    SandboxGap, SandboxStatus, SequencerStatus, StagedVersion, Status, TimedResponse, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;

@@ -14,6 +14,8 @@
 //! | `environment` | lists the program's environment variables |
 //! | `files` | recreates the program's folder for each start |
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
+//! | `preamble` | names the rules under which a version runs |
+//! | `folder` | keeps deletions, times, modes and hard links across a switch |
 //! | `kept_layer` | stores what such a state holds of layer 2 |
 //! | [`states`] | stores a kept state as one packed state, which replicas compare and fetch |
 //! | `packed` | defines the format of a packed state |
@@ -28,12 +30,14 @@ mod descendants;
 mod environment;
 mod file_times;
 mod files;
+mod folder;
 mod guard;
 mod idle;
 pub(crate) mod kept_layer;
 mod output;
 mod packed;
 mod port;
+mod preamble;
 mod readiness;
 mod sandbox;
 pub mod states;
@@ -45,6 +49,7 @@ pub use files::{FilesError, copy_files};
 pub use guard::{guarded_command, run_program};
 pub use output::ProgramOutput;
 pub use port::Port;
+pub use preamble::{Preamble, PreambleError};
 pub use readiness::Readiness;
 pub use sandbox::{Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, port_range};
 pub use versions::InheritedFiles;
@@ -87,7 +92,8 @@ pub const GUARD_COMMAND: &str = "run-program";
 /// Which program to run, and how.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ProgramPlan {
-    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced.
+    /// A command line for `sh`. `{port}`, `{i}` and `{dir}` in it are replaced. It may begin with
+    /// a [`Preamble`].
     pub command: String,
     /// The value of `{i}`.
     pub number: u16,
@@ -120,14 +126,32 @@ pub struct ProgramPlan {
 impl ProgramPlan {
     /// Recreates the program's folder, and returns how to start the program in it.
     fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
+        let (_, line) = Preamble::split(&self.command).map_err(|error| ProgramError::Start {
+            command: self.command.clone(),
+            reason: error.to_string(),
+        })?;
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
         self.create_folder(time)?;
         match &self.agreed {
-            Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), &self.command)?),
-            None => Ok(PreparedCommand { command: self.command.clone(), variables: Vec::new() }),
+            Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), line)?),
+            None => Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() }),
         }
+    }
+
+    fn rules(&self) -> Preamble {
+        Preamble::of(&self.command)
+    }
+
+    /// Returns the command line as the operator wrote it.
+    fn line(&self) -> &str {
+        Preamble::split(&self.command).map_or(&self.command, |it| it.1)
+    }
+
+    fn watch_times(&self, start: Option<SystemTime>) -> io::Result<FileTimes> {
+        let times = FileTimes::watch(&self.home, start)?;
+        Ok(if self.rules().folder { times.with_user_home(&self.home) } else { times })
     }
 
     /// Replaces the placeholders in a command line.
@@ -143,9 +167,16 @@ impl ProgramPlan {
         match (&self.inherits, &self.files) {
             (Some(inherits), Some(files)) => {
                 files::recreate(&self.home, None, time)?;
-                inherits.install(&self.home, files, time)
+                inherits.install(&self.home, files, time, self.rules())
             }
-            _ => files::recreate(&self.home, self.files.as_deref(), time),
+            _ => {
+                files::recreate(&self.home, self.files.as_deref(), time)?;
+                if self.rules().folder {
+                    folder::normalise(&self.home, None, time)
+                        .map_err(FilesError::at(&self.home))?;
+                }
+                Ok(())
+            }
         }
     }
 }
@@ -236,6 +267,15 @@ impl ProgramError {
     }
 }
 
+/// How a program ended that was asked to save its state.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Stopped {
+    /// It exited in time.
+    Clean,
+    /// It had to be killed, so its files may lack writes that it has acknowledged.
+    Killed,
+}
+
 /// The handle of a program, which may or may not be running. Dropping it stops the program.
 #[derive(Debug)]
 pub struct Program {
@@ -313,16 +353,23 @@ impl Program {
         self.stop_within(STOP_TIMEOUT).await;
     }
 
-    /// Stops a program whose files are kept. It gets time to save what it has acknowledged.
-    pub async fn stop_after_saving(&mut self) {
-        if let Some(running) = &mut self.running {
-            if let Some(guard) = running.guard.pid() {
-                idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
-            }
-            // The write fails only if the guard has exited already.
-            let _ = running.guard.write_input(guard::SAVE_REQUEST).await;
+    /// Stops a program whose files are kept. It gets time to save what it has acknowledged, and the
+    /// files that it writes meanwhile get `time`.
+    pub async fn stop_after_saving(&mut self, time: UnixMillis) -> Stopped {
+        let Some(running) = &mut self.running else { return Stopped::Clean };
+        if let Some(guard) = running.guard.pid() {
+            idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
         }
+        let (mut file_times, time) = (running.file_times.take(), Duration::from_millis(time.0));
+        file_times.iter_mut().for_each(|it| it.begin_request(time));
+        // The write fails only if the guard has exited already.
+        let _ = running.guard.write_input(guard::SAVE_REQUEST).await;
         self.stop_within(STOP_TIMEOUT + guard::SAVE_GRACE).await;
+        file_times.iter_mut().for_each(|it| it.begin_request(time));
+        match std::fs::read(files::lock(&self.plan.home)) {
+            Ok(note) if note == guard::CLEAN_STOP => Stopped::Clean,
+            _ => Stopped::Killed,
+        }
     }
 
     /// The handle is kept until the guard has exited, so a later stop completes a cancelled one.
@@ -334,16 +381,17 @@ impl Program {
     }
 
     fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {
-        ProgramError::Start { command: self.plan.command.clone(), reason: reason.to_string() }
+        ProgramError::Start { command: self.plan.line().to_owned(), reason: reason.to_string() }
     }
 
     fn spawn(&self, prepared: &PreparedCommand, claimed: Port) -> io::Result<RunningProgram> {
         let (plan, port) = (&self.plan, claimed.number());
         let line = plan.expand(&prepared.command, port);
-        let job = GuardedJob { line, lock: files::lock(&plan.home) };
+        let umask = plan.rules().folder.then_some(folder::UMASK);
+        let job = GuardedJob { line, lock: files::lock(&plan.home), umask };
         let role = ProcessRole::Guard(job, Sandbox::of(plan, port)?);
         let start = plan.agreed.as_ref().map(AgreedValues::start_time);
-        let file_times = FileTimes::watch(&plan.home, start);
+        let file_times = plan.watch_times(start);
         let file_times = file_times
             .inspect_err(|error| info!(%error, "written files keep their real times"))
             .ok();
@@ -360,7 +408,7 @@ impl Program {
         let guard = Child::start_guard(&mut command)?;
         let text = plan.readiness.output.as_deref().unwrap_or_default();
         let output = ProgramOutput::follow_and_search(reader, files::log(&plan.home), text)?;
-        let command = plan.expand(&plan.command, port);
+        let command = plan.expand(plan.line(), port);
         Ok(RunningProgram { command, guard, output, _port: claimed, file_times })
     }
 
@@ -408,7 +456,7 @@ impl Program {
     async fn give_up(&mut self) -> (String, Duration, String) {
         let output = self.running.as_ref().map(|it| it.output.last_lines()).unwrap_or_default();
         self.stop().await;
-        (self.plan.command.clone(), self.plan.start_timeout, output)
+        (self.plan.line().to_owned(), self.plan.start_timeout, output)
     }
 }
 

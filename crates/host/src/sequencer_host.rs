@@ -310,8 +310,12 @@ impl SequencerInstance {
         self.next_start = Instant::now() + START_INTERVAL;
         let (versions, source) = (self.versions.clone(), self.source.clone());
         let (plan, previous) = (self.plan.clone(), self.start.take());
+        let is_first = previous.is_none();
         let find = move || find_start(&versions, source.as_ref(), &plan, previous);
         let start = self.start.insert(run_blocking(find).await?);
+        if is_first {
+            self.versions.warn_of_old_rules(&start.version);
+        }
         self.files = Files::Unused;
         let plan = self.versions.plan(start, &self.plan);
         self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
@@ -348,7 +352,8 @@ impl SequencerInstance {
     ) -> Result<(), StateLoss> {
         self.check_running();
         self.client = None;
-        self.process.stop_after_saving().await;
+        let stopped = self.process.stop_after_saving(time).await;
+        self.versions.note_stop(stopped, &format!("position {next}"));
         let files = std::mem::replace(&mut self.files, Files::Unknown);
         // An adopted checkpoint may have replaced the state from which the program started.
         let start = self.start.clone().filter(|start| self.versions.is_newest(start));

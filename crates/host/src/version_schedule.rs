@@ -17,7 +17,7 @@ use super::{
     history::CallHistory,
     layer2::Unbatcher,
     program::{
-        FilesError, ProgramError, ProgramPlan,
+        FilesError, Program, ProgramError, ProgramPlan,
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
@@ -167,7 +167,9 @@ impl VersionSchedule {
             let reason = format!("it ends before the kept state at entry {}", start.next);
             return Err(StateLoss::Log(reason));
         }
-        self.start = Some(start.clone());
+        if self.start.replace(start.clone()).is_none() {
+            self.versions.warn_of_old_rules(&start.version);
+        }
         if let Some(layer2) = layer2 {
             // The program need not start if the replay lacks its first request.
             (start.next < history.end()).then(|| history.item(start.next)).transpose()?;
@@ -179,6 +181,13 @@ impl VersionSchedule {
             self.scan_ahead(history)?;
         }
         Ok(())
+    }
+
+    /// Stops the program for the switch that is due.
+    pub(super) async fn stop_for_switch(&self, program: &mut Program) {
+        let time = self.due.as_ref().map(|due| due.time).unwrap_or_default();
+        let stopped = program.stop_after_saving(time).await;
+        self.versions.note_stop(stopped, &format!("entry {}", self.scanned));
     }
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the

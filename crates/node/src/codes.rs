@@ -220,6 +220,15 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-busy":
         "An earlier program still runs in this replica's data folder. Stop it, or wait: the \
          replica tries again.";
+    "program-not-saved":
+        "At a checkpoint or deployment, the program did not exit within 5 s of SIGTERM, and was \
+         killed. Writes that it had acknowledged and not saved are lost, possibly at all \
+         replicas. Make it save before it responds, or save and exit on SIGTERM.";
+    "program-old-folder-rules":
+        "This version of the program lacks the rule `folder`. So each checkpoint and deployment \
+         revives shipped files that the program deleted, resets file times, and splits hard \
+         links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
+         --agree folder` with the command line and the files.";
     "program-unconfined":
         "This system cannot keep the service's program from reading the replica's private keys. \
          That needs Linux 5.13 or later with Landlock, and a system call filter that allows \

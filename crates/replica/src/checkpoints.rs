@@ -7,9 +7,11 @@ mod fetch;
 mod sync;
 #[cfg(test)]
 mod tests;
+mod times;
 
 pub use fetch::{FetchEffect, FetchInput, Fetcher};
 pub use sync::{CheckpointSync, PERIOD_MS, StateMessage, SyncEffect, SyncInput, Vouched};
+pub use times::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index};
@@ -26,7 +28,7 @@ pub const ANNOUNCED_MAX: usize = 8;
 pub struct PackedState {
     /// The instance had executed everything before this entry.
     pub next: Index,
-    /// The file's hash.
+    /// The file's hash, without the times at its end.
     pub digest: Digest,
     /// The file's length.
     pub bytes: u64,

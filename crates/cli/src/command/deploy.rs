@@ -1,5 +1,6 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
+mod rules;
 mod sequencer;
 
 use crate::{
@@ -12,6 +13,7 @@ use crate::{
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
+use quorate_host::program::Preamble;
 use quorate_node::sign_version;
 use serde_json::json;
 use std::{
@@ -49,6 +51,10 @@ pub(crate) struct Deploy {
     /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
+    /// Add a rule that all later versions keep. With `folder`, checkpoints and deployments keep
+    /// deletions, file times, modes and hard links. Upgrade all members first
+    #[arg(long, value_name = "RULE", value_parser = ["folder"], value_delimiter = ',')]
+    agree: Vec<String>,
     /// The text that this version prints once it is ready; '' for none [default: as configured]
     #[arg(long, value_name = "TEXT")]
     ready_output: Option<String>,
@@ -82,6 +88,14 @@ impl Deploy {
             }
             let target = self.target.replicas().await?;
             let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
+            let authorities = self.target.cacert.authorities();
+            rules::check_replicas(
+                &target.operations,
+                &authorities,
+                !self.agree.is_empty(),
+                console,
+            )
+            .await?;
             let (StagedVersion { version, is_running, .. }, reached) =
                 propose(&target, request, console).await?;
             if !console.is_json() {
@@ -91,7 +105,6 @@ impl Deploy {
             let sequencers = sequencers_of(&reached).await;
             let is_local = target.keys.is_none();
             if is_local && matches!(progress, Progress::Running(_)) {
-                let authorities = self.target.cacert.authorities();
                 sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
                     .await?;
             }
@@ -109,7 +122,7 @@ impl Deploy {
 
     fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
         Ok(NewVersion {
-            run: self.run.clone(),
+            run: Preamble { folder: !self.agree.is_empty() }.join(&self.run),
             files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,

@@ -94,12 +94,13 @@ fn text(status: &Status) -> String {
     if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
-    if let Some(InstanceStatus { url, state, next, reason, .. }) = &status.instance {
+    if let Some(InstanceStatus { url, state, next, reason, rules, .. }) = &status.instance {
         let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
         line("instance", format!("{url}, {state}{next}"));
         for reason in reason.iter().flat_map(|reason| reason.lines()) {
             line("", reason.to_owned());
         }
+        rules.iter().flat_map(|it| &it.warnings).for_each(|it| line("warning", it.to_string()));
     }
     sandbox::lines(status).into_iter().for_each(|(name, value)| line(name, value));
     let layer2 = status.layer2.iter().flat_map(layer2_lines);

@@ -38,6 +38,10 @@ pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
     /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
     pub run: Option<String>,
+    /// The rules of the program's first version: `["folder"]` lets [checkpoints change
+    /// nothing](../operate/programs.md#checkpoints). Fixed; `deploy --agree` adds rules later.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub agree: Vec<String>,
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
@@ -107,6 +111,7 @@ impl Default for InstanceTable {
     fn default() -> Self {
         Self {
             run: None,
+            agree: Vec::new(),
             files: None,
             start_timeout_ms: 30_000,
             ready_output: None,
@@ -246,6 +251,10 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     if command.trim().is_empty() {
         return Err(invalid("copy.run", command, "expected the program's command line"));
     }
+    let rules = quorate_host::program::Preamble::of_names(&table.agree);
+    let rules =
+        rules.map_err(|_| invalid("copy.agree", table.agree.join(", "), "expected `folder`"))?;
+    let command = rules.join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
         || [&table.reset_url, &table.save_url, &table.load_url].iter().any(|url| url.is_some());

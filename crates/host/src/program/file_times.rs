@@ -43,6 +43,12 @@ impl FileTimes {
         Ok(file_times)
     }
 
+    /// Also watches the program's `$HOME`.
+    pub(super) fn with_user_home(mut self, home: &Path) -> Self {
+        self.add(files::user_home(home), &mut BTreeSet::new());
+        self
+    }
+
     /// Dates the files of the previous request, and notes the agreed time of the next one.
     pub(super) fn begin_request(&mut self, time: Duration) {
         let paths = self.take_changed();

@@ -156,7 +156,7 @@ pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
 }
 
 /// Restores the owner's permissions. A program that removed them could never start again.
-fn restore_permissions(path: &Path, required: u32) {
+pub(super) fn restore_permissions(path: &Path, required: u32) {
     let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
     let mode = metadata.map(|it| it.permissions().mode());
     if let Some(mode) = mode.filter(|mode| mode & required != required) {
@@ -248,7 +248,12 @@ pub(super) fn is_python(path: &Path) -> bool {
 pub(super) fn set_time(path: &Path, time: SystemTime) -> io::Result<()> {
     let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let seconds = i64::try_from(time.as_secs()).map_err(io::Error::other)?;
-    let time = Timespec { tv_sec: seconds, tv_nsec: time.subsec_nanos().into() };
+    set_exact_time(path, (seconds, time.subsec_nanos().into()))
+}
+
+/// Like [`set_time`], with seconds and nanoseconds. The time may be before 1970.
+pub(super) fn set_exact_time(path: &Path, (tv_sec, tv_nsec): (i64, i64)) -> io::Result<()> {
+    let time = Timespec { tv_sec, tv_nsec };
     // Both times are set, because inotify reports a change of one alone as a write.
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)

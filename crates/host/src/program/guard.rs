@@ -16,8 +16,8 @@ use super::{
     sandbox::{Probe, Sandbox},
 };
 use rustix::{
-    fs::{FlockOperation, flock},
-    process::{Pid, Signal, kill_current_process_group, setpgid, setsid},
+    fs::{FlockOperation, Mode, flock},
+    process::{Pid, Signal, kill_current_process_group, setpgid, setsid, umask},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -34,7 +34,7 @@ use tokio::{
     net::unix::pipe::Receiver,
     runtime::Builder,
     signal::unix::{SignalKind, signal},
-    time::timeout,
+    time::{Instant, timeout_at},
 };
 
 /// How long a program may take to exit after `SIGTERM`.
@@ -46,6 +46,18 @@ pub(super) const SAVE_REQUEST: &[u8] = b"s";
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
+
+/// What the guard writes to its lock file if it did not have to kill the program.
+pub(super) const CLEAN_STOP: &[u8] = b"clean";
+
+/// How a supervised command ended.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Ended {
+    ByItself(ExitStatus),
+    /// It and all its descendants exited within the grace period.
+    OnRequest(ExitStatus),
+    Killed,
+}
 
 /// The job of a helper process that runs this binary.
 #[derive(Debug, Deserialize, Serialize)]
@@ -65,6 +77,8 @@ pub(super) struct GuardedJob {
     pub(super) line: String,
     /// The file that is locked while any process of the program runs.
     pub(super) lock: PathBuf,
+    /// The program's umask, unless it gets the operator's.
+    pub(super) umask: Option<u32>,
 }
 
 impl ProcessRole {
@@ -80,7 +94,7 @@ impl ProcessRole {
 /// Returns a command for [`quorate_system::Child::start_guard`] that runs `line` below a guard,
 /// without a sandbox. Nothing else may use the file `lock`.
 pub fn guarded_command(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
-    Ok(ProcessRole::Guard(GuardedJob { line, lock }, None).command()?.into())
+    Ok(ProcessRole::Guard(GuardedJob { line, lock, umask: None }, None).command()?.into())
 }
 
 /// Runs this process in a role that a replica encoded as JSON. It exits with the program.
@@ -104,19 +118,29 @@ pub fn run_program(role: &str) -> Result<Infallible, String> {
 fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     // If a user typed this command, the process may be in another program's group.
     let _ = setpgid(None, None);
-    let lock = File::create(&job.lock)?;
+    let mut lock = File::create(&job.lock)?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)
         .map_err(|error| io::Error::other(format!("{}: {error}", job.lock.display())))?;
     // Init holds the lock too, because either process may exit last.
     flock(&lock, FlockOperation::LockShared)?;
-    match sandbox {
+    if let Some(mask) = job.umask {
+        umask(Mode::from_raw_mode(mask));
+    }
+    let is_clean = match sandbox {
         Some(sandbox) => {
             sandbox.prepare().map_err(sandbox_error)?;
             let ended = supervise(ProcessRole::Init(job, sandbox).command()?, INIT_GRACE)?;
             // Unless a signal killed it, init has already printed the program's exit status.
-            print_exit(ended.filter(|status| status.code().is_none()));
+            if matches!(ended, Ended::ByItself(status) if status.code().is_none()) {
+                print_exit(ended);
+            }
+            matches!(ended, Ended::ByItself(it) | Ended::OnRequest(it) if it.success())
         }
-        None => print_exit(supervise(shell(&job.line), Duration::ZERO)?),
+        None => run_shell(&job.line)? != Ended::Killed,
+    };
+    if is_clean {
+        // The guard kills itself, so it has no exit code. A failed write counts as a kill.
+        let _ = lock.write_all(CLEAN_STOP);
     }
     kill_current_process_group(Signal::KILL)?;
     Err(io::Error::other("the program's processes cannot be killed"))
@@ -128,18 +152,17 @@ fn init(job: &GuardedJob, sandbox: &Sandbox) -> io::Result<Infallible> {
     let lock = File::open(&job.lock)?;
     flock(&lock, FlockOperation::LockShared)?;
     sandbox.enter(&job.line).map_err(sandbox_error)?;
-    print_exit(supervise(shell(&job.line), Duration::ZERO)?);
-    exit(0)
+    exit(i32::from(run_shell(&job.line)? == Ended::Killed))
 }
 
 fn sandbox_error(error: io::Error) -> io::Error {
     io::Error::other(format!("the program cannot be confined: {error}"))
 }
 
-fn shell(line: &str) -> Command {
+fn run_shell(line: &str) -> io::Result<Ended> {
     let mut command = Command::new("sh");
     command.arg("-c").arg(line).stdin(Stdio::null());
-    command
+    supervise(command, Duration::ZERO).inspect(|ended| print_exit(*ended))
 }
 
 /// Writes a line to the program's output, where an operator looks for it.
@@ -147,14 +170,16 @@ fn print(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
 }
 
-fn print_exit(status: Option<ExitStatus>) {
-    status.into_iter().for_each(|status| print(&format!("(ended with {status})")));
+fn print_exit(ended: Ended) {
+    if let Ended::ByItself(status) = ended {
+        print(&format!("(ended with {status})"));
+    }
 }
 
-/// Runs a command, and then kills all its descendants. Returns its status if it exited by itself.
+/// Runs a command, and then kills all its descendants.
 /// `extra_grace` extends the program's grace period. This function starts no thread, because a
 /// process cannot do that after it has created a PID namespace.
-fn supervise(command: Command, extra_grace: Duration) -> io::Result<Option<ExitStatus>> {
+fn supervise(command: Command, extra_grace: Duration) -> io::Result<Ended> {
     descendants::become_subreaper()?;
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let status = runtime.block_on(wait_for_exit(command, extra_grace));
@@ -162,10 +187,7 @@ fn supervise(command: Command, extra_grace: Duration) -> io::Result<Option<ExitS
     status
 }
 
-async fn wait_for_exit(
-    mut command: Command,
-    extra_grace: Duration,
-) -> io::Result<Option<ExitStatus>> {
+async fn wait_for_exit(mut command: Command, extra_grace: Duration) -> io::Result<Ended> {
     // A signal to the whole group is meant for the program. This process stays until that exits.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -177,17 +199,15 @@ async fn wait_for_exit(
         io::Error::other(format!("`{name}` cannot be run: {error}"))
     })?;
     let id = Pid::from_child(&child);
-    let end = async {
-        loop {
-            child_exited.recv().await;
-            if let Some(status) = descendants::reap(id) {
-                return status;
-            }
+    let mut end = async || loop {
+        if let Some(status) = descendants::reap(id) {
+            return status;
         }
+        child_exited.recv().await;
     };
     let mut discard = sink();
     let may_save = tokio::select! {
-        status = end => return Ok(Some(status)),
+        status = end() => return Ok(Ended::ByItself(status)),
         read = copy(&mut parent, &mut discard) => read.is_ok_and(|bytes| bytes > 0),
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,
@@ -198,11 +218,12 @@ async fn wait_for_exit(
         let _ = pipe.write_all(SAVE_REQUEST);
     }
     let _ = kill_current_process_group(Signal::TERM);
-    let all_exited = async {
-        while !descendants::are_gone() {
-            child_exited.recv().await;
+    let deadline = Instant::now() + if may_save { SAVE_GRACE } else { GRACE } + extra_grace;
+    let Ok(status) = timeout_at(deadline, end()).await else { return Ok(Ended::Killed) };
+    while !descendants::are_gone() {
+        if timeout_at(deadline, child_exited.recv()).await.is_err() {
+            return Ok(Ended::Killed);
         }
-    };
-    let _ = timeout(if may_save { SAVE_GRACE } else { GRACE } + extra_grace, all_exited).await;
-    Ok(None)
+    }
+    Ok(Ended::OnRequest(status))
 }

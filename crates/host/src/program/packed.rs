@@ -8,16 +8,26 @@
 //! that were shipped with the program and never changed. Times are omitted too: a program that
 //! resumes from a kept state finds all files with one agreed time. With a layer 2, the two files
 //! of the layer that the manifest names are packed too.
+//!
+//! A state with an [index](super::folder) has version 2. The index is one of its files. Its times
+//! follow the rest and are not hashed, so a fetcher compares them between peers:
+//!
+//! ```text
+//! MAGIC  COUNT  MANIFEST  (PATH KIND LENGTH DATA)*  an empty PATH  COUNT times
+//! ```
 
 use super::{
-    FilesError, kept_layer,
+    FilesError,
+    folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
+    kept_layer,
     versions::{Manifest, PYTHON_CACHE, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_replica::checkpoints::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::{
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Write},
     os::unix::{
@@ -36,7 +46,7 @@ const CACHES: [&str; 2] = [".cache", ".npm"];
 const PATH_BYTES_MAX: usize = 4096;
 
 /// The folders of a program that belong to its state.
-const ROOTS: [&str; 2] = ["work", "home"];
+pub(super) const ROOTS: [&str; 2] = ["work", "home"];
 
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
 enum EntryKind {
@@ -68,9 +78,14 @@ fn write_all(
     shipped: Option<&Path>,
     out: &mut HashingWriter<impl Write>,
 ) -> io::Result<()> {
-    out.write_all(MAGIC)?;
+    let index = FolderIndex::read(folder)?;
+    let times = index.as_ref().map(|_| fs::read(folder.join(TIMES_FILE))).transpose()?;
+    match &times {
+        Some(times) => (TIMED_MAGIC, (times.len() / FileTime::BYTES) as u64).serialize(out)?,
+        None => out.write_all(MAGIC)?,
+    }
     manifest.serialize(out)?;
-    for (path, kind) in list(folder, manifest, shipped)? {
+    for (path, kind) in list(folder, manifest, shipped, index.as_ref())? {
         let full_path = folder.join(&path);
         path.as_os_str().as_bytes().serialize(out)?;
         kind.serialize(out)?;
@@ -91,7 +106,17 @@ fn write_all(
             }
         }
     }
-    b""[..].serialize(out)
+    b""[..].serialize(out)?;
+    out.to.write_all(&times.unwrap_or_default())
+}
+
+/// Returns the hash that [`pack`] returned for a file.
+pub(super) fn hash_packed(path: &Path) -> io::Result<Digest> {
+    let (mut head, mut hash) = (Vec::new(), Sha256::new());
+    File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    let hashed = File::open(path)?.take(times_offset(&head, path.metadata()?.len()));
+    io::copy(&mut BufReader::with_capacity(64 << 10, hashed), &mut hash)?;
+    Ok(Digest(hash.finalize().into()))
 }
 
 /// Lists the entries to pack, sorted by path.
@@ -99,6 +124,7 @@ fn list(
     folder: &Path,
     manifest: &Manifest,
     shipped: Option<&Path>,
+    index: Option<&FolderIndex>,
 ) -> io::Result<Vec<(PathBuf, EntryKind)>> {
     let (mut found, mut folders) = (Vec::new(), Vec::new());
     folders.extend(ROOTS.iter().map(PathBuf::from).filter(|root| folder.join(root).exists()));
@@ -106,8 +132,13 @@ fn list(
         for entry in fs::read_dir(folder.join(&parent))? {
             let entry = entry?;
             let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
-            let is_local = is_local(&entry.file_name(), &path);
-            if is_local || shipped.is_some_and(|shipped| is_unchanged(shipped, folder, &path)) {
+            let is_omitted = match index {
+                Some(index) => !index.needs(&path),
+                None => {
+                    is_local(&path) || shipped.is_some_and(|it| is_unchanged(it, folder, &path))
+                }
+            };
+            if is_omitted {
                 continue;
             }
             if kind.is_dir() {
@@ -125,12 +156,14 @@ fn list(
     if kept_layer::exists(folder) {
         found.extend(kept_layer::paths(manifest.next).map(|path| (path, EntryKind::File)));
     }
+    found.extend(index.map(|_| (INDEX_FILE.into(), EntryKind::File)));
     found.sort_by(|(one, _), (other, _)| one.as_os_str().cmp(other.as_os_str()));
     Ok(found)
 }
 
 /// Returns whether an entry is local to a replica, and not part of the service's state.
-fn is_local(name: &OsStr, path: &Path) -> bool {
+pub(super) fn is_local(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default();
     let in_home = path.parent() == Some(Path::new(ROOTS[1]));
     name == PYTHON_CACHE
         || path.extension().is_some_and(|it| it == "pid")
@@ -153,7 +186,10 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
     let malformed = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic)?;
-    if magic != *MAGIC {
+    let has_index = magic == TIMED_MAGIC;
+    if has_index {
+        u64::deserialize_reader(from)?;
+    } else if magic != *MAGIC {
         return Err(malformed("the file is not a packed state"));
     }
     let manifest = Manifest::deserialize_reader(from)?;
@@ -175,7 +211,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
         let path = PathBuf::from(OsString::from_vec(path));
         if kept_layer::paths(manifest.next).contains(&path) {
             fs::create_dir_all(folder.join(kept_layer::ROOT))?;
-        } else if !is_below_roots(&path) {
+        } else if !(is_below_roots(&path) || has_index && path == Path::new(INDEX_FILE)) {
             return Err(malformed("a path leads out of the folder"));
         }
         let (kind, length) = <(EntryKind, u64)>::deserialize_reader(from)?;
@@ -200,11 +236,14 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
             }
         }
     }
+    if has_index {
+        io::copy(from, &mut File::create_new(folder.join(TIMES_FILE))?)?;
+    }
     links.into_iter().try_for_each(|(target, full_path)| symlink(target, full_path))?;
     Ok(manifest)
 }
 
-fn is_below_roots(path: &Path) -> bool {
+pub(super) fn is_below_roots(path: &Path) -> bool {
     let mut parts = path.components();
     let starts_with_root =
         matches!(parts.next(), Some(Component::Normal(it)) if ROOTS.iter().any(|r| it == *r));
@@ -278,7 +317,7 @@ mod tests {
         let to = tempfile::tempdir().unwrap();
         assert_eq!(unpack(&file, to.path()).unwrap(), manifest());
         let found: Vec<_> =
-            list(to.path(), &manifest(), None).unwrap().into_iter().map(|it| it.0).collect();
+            list(to.path(), &manifest(), None, None).unwrap().into_iter().map(|it| it.0).collect();
         let expected =
             ["home/.profile", "work/current", "work/refs", "work/refs/tags", "work/shop.db"];
         assert_eq!(found, expected.map(PathBuf::from));

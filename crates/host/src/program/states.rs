@@ -9,10 +9,9 @@
 use super::{
     FilesError,
     kept_layer::{self, KeptLayer},
-    packed::{pack, unpack},
+    packed::{hash_packed, pack, unpack},
     versions::{
-        KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, hash_file, remove, sync_all,
-        write_manifest,
+        KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, remove, sync_all, write_manifest,
     },
 };
 pub use quorate_replica::checkpoints::PackedState;
@@ -157,7 +156,7 @@ impl ProgramVersions {
         state: &PackedState,
     ) -> Result<Option<(Manifest, PathBuf)>, FilesError> {
         let (file, folder) = (self.0.join(FETCH_FILE), self.0.join(UNPACK_FOLDER));
-        if hash_file(&file).map_err(FilesError::at(&file))? != state.digest {
+        if hash_packed(&file).map_err(FilesError::at(&file))? != state.digest {
             return Ok(None);
         }
         remove(&folder)?;

@@ -8,6 +8,7 @@
 //! DATA/versions/kept-ENTRY/      the instance's state before that entry
 //!     work/, home/               the program's folders; absent if it executed nothing
 //!     layer/                     on a chain with a layer 2: the layer and its position
+//!     index, times               under the rule `folder`: what else there is to know of them
 //!     note                       the manifest: the next version, and whose files `work/` has
 //! DATA/versions/state-ENTRY-HASH the same state in one file, which other replicas can fetch
 //! ```
@@ -23,11 +24,13 @@
 //! A sequencer has the same store. Where a replica has an entry, it has a position.
 
 mod backup;
+mod rules;
 
 pub use backup::CopiedVersions;
 
 use super::{
-    FilesError, ProgramPlan, Readiness, copy_files, files,
+    FilesError, Preamble, ProgramPlan, Readiness, copy_files, files,
+    folder::{FolderIndex, normalise},
     kept_layer::{self, KeptLayer},
 };
 use crate::FIRST_INDEX;
@@ -170,10 +173,19 @@ impl ProgramVersions {
 
     /// Stores a copy of a version. Returns its digest, and whether it is new.
     pub fn add(&self, command: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
+        self.add_as(files, |_| Ok(command.to_owned()))
+    }
+
+    /// Like [`Self::add`], with the command line that `choose` returns for the copied files.
+    fn add_as(
+        &self,
+        files: Option<&Path>,
+        choose: impl FnOnce(&Path) -> io::Result<String>,
+    ) -> Result<(Digest, bool), FilesError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let name = format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed));
         let unfinished = self.0.join(name);
-        let added = self.add_via(&unfinished, command, files);
+        let added = self.add_via(&unfinished, choose, files);
         remove(&unfinished)?;
         added
     }
@@ -181,7 +193,7 @@ impl ProgramVersions {
     fn add_via(
         &self,
         unfinished: &Path,
-        command: &str,
+        choose: impl FnOnce(&Path) -> io::Result<String>,
         files: Option<&Path>,
     ) -> Result<(Digest, bool), FilesError> {
         let copy = unfinished.join("files");
@@ -191,6 +203,7 @@ impl ProgramVersions {
             copy_files(files, &copy)?;
         }
         let (file, to_error) = (unfinished.join("line"), FilesError::at(unfinished));
+        let command = &choose(&copy).map_err(&to_error)?;
         fs::write(&file, command).map_err(&to_error)?;
         let version = version_digest(command, &copy).map_err(&to_error)?;
         let to = self.folder(&version);
@@ -351,6 +364,7 @@ impl ProgramVersions {
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
                 }
+                self.write_index(&folder, start).map_err(&to_error)?;
                 Some(start.version)
             }
             Some(kept) => kept.shipped,
@@ -364,6 +378,16 @@ impl ProgramVersions {
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         kept_layer::remove_others(&folder, next).map_err(&to_error)?;
         self.remove_older_states()
+    }
+
+    /// Describes the folders that a program has left, if its version has the rule `folder`.
+    fn write_index(&self, kept: &Path, start: &StartPoint) -> io::Result<()> {
+        let version = self.folder(&start.version);
+        if !Preamble::of(&fs::read_to_string(version.join("line"))?).folder {
+            return Ok(());
+        }
+        let previous = start.kept.as_ref().map(|it| FolderIndex::read(&it.folder)).transpose()?;
+        FolderIndex::scan(kept, &version.join("files"), previous.flatten().unwrap_or_default())
     }
 
     /// Removes every kept state except for the newest, and those that were never committed.
@@ -444,7 +468,26 @@ impl ProgramVersions {
 
 impl InheritedFiles {
     /// Fills a program's new folder with the kept files and the new version's files.
+    /// The state follows the rules of its writer, and `rules` are those of the new version.
     pub(super) fn install(
+        &self,
+        home: &Path,
+        new_files: &Path,
+        time: Option<SystemTime>,
+        rules: Preamble,
+    ) -> Result<(), FilesError> {
+        if let Some(index) = FolderIndex::read(&self.kept).map_err(FilesError::at(&self.kept))? {
+            return index.install(&self.kept, new_files, home, time).map_err(FilesError::at(home));
+        }
+        self.install_without_index(home, new_files, time)?;
+        if rules.folder {
+            normalise(home, Some(new_files), time).map_err(FilesError::at(home))?;
+        }
+        Ok(())
+    }
+
+    /// This revives deleted files and resets all times. Older logs need that for their replay.
+    fn install_without_index(
         &self,
         home: &Path,
         new_files: &Path,
@@ -477,20 +520,27 @@ impl InheritedFiles {
 /// folders, differ between operators and are not hashed.
 fn version_digest(command: &str, folder: &Path) -> io::Result<Digest> {
     let mut listed = Vec::new();
-    for path in list_files(folder)? {
-        let metadata = folder.join(&path).symlink_metadata()?;
-        let (kind, hash) = if metadata.is_symlink() {
-            let target = fs::read_link(folder.join(&path))?;
-            let target = if target.is_absolute() { PathBuf::new() } else { target };
-            ('l', sha256(target.as_os_str().as_bytes()))
-        } else {
-            let is_executable = metadata.permissions().mode() & 0o100 != 0;
-            (if is_executable { 'x' } else { 'f' }, hash_file(&folder.join(&path))?)
-        };
+    for path in list_entries(folder, Preamble::of(command).folder)? {
+        let (kind, hash) = hash_entry(&folder.join(&path))?;
         listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, hash));
     }
     listed.sort();
     borsh::to_vec(&("quorate-program/1", command, listed)).map(|bytes| sha256(&bytes))
+}
+
+/// Returns the kind and the hash of one entry of a version.
+pub(super) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
+    let metadata = path.symlink_metadata()?;
+    Ok(if metadata.is_symlink() {
+        let target = fs::read_link(path)?;
+        let target = if target.is_absolute() { PathBuf::new() } else { target };
+        ('l', sha256(target.as_os_str().as_bytes()))
+    } else if metadata.is_dir() {
+        ('d', Digest::ZERO)
+    } else {
+        let is_executable = metadata.permissions().mode() & 0o100 != 0;
+        (if is_executable { 'x' } else { 'f' }, hash_file(path)?)
+    })
 }
 
 /// Commits a state, after making all its files durable.
@@ -508,6 +558,10 @@ pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
 
 /// Lists the files and links below a folder, relative to it.
 fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    list_entries(folder, false)
+}
+
+fn list_entries(folder: &Path, with_folders: bool) -> io::Result<Vec<PathBuf>> {
     let (mut found, mut folders) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(parent) = folders.pop() {
         for entry in fs::read_dir(folder.join(&parent))? {
@@ -515,7 +569,10 @@ fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
             let path = parent.join(entry.file_name());
             match entry.file_type()?.is_dir() {
                 true if entry.file_name() == PYTHON_CACHE => {}
-                true => folders.push(path),
+                true => {
+                    found.extend(with_folders.then(|| path.clone()));
+                    folders.push(path);
+                }
                 false => found.push(path),
             }
         }
@@ -538,7 +595,7 @@ pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
 }
 
 /// Copies everything below a folder. There is no size limit, because it is the service's state.
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     let mut folders = vec![(from.to_owned(), to.to_owned())];
     let mut created = Vec::new();
     while let Some((from, to)) = folders.pop() {
@@ -558,7 +615,7 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Copies a file or a link. Anything else, such as a socket, is skipped.
-fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+pub(super) fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     let metadata = from.symlink_metadata()?;
     if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
@@ -600,4 +657,4 @@ pub(super) fn remove(folder: &Path) -> Result<(), FilesError> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -25,7 +25,7 @@ use quorate_gateway::{
     NewAcceptance, NewVersion, OperationsBackend, PeerStatus, RecordedAcceptance, Resource,
     ResourceBody, StagedVersion, Status, TimedResponse, Timing, codes,
 };
-use quorate_host::InstanceState;
+use quorate_host::{InstanceState, program::versions::ProgramVersions};
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
 use quorate_system::clock::wall_clock;
@@ -289,7 +289,9 @@ impl Node {
         let version = instance.version().map(|version| version.to_string());
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();
-        Some(InstanceStatus { url, state, next, reason, code, version, difference, sandbox })
+        let versions = self.config.program().map(|plan| ProgramVersions::beside(&plan.home));
+        let rules = versions.map(|it| it.status(instance.version()));
+        Some(InstanceStatus { url, state, next, reason, code, version, difference, sandbox, rules })
     }
 
     fn log(&self) -> Option<LogStatus> {

@@ -7,7 +7,7 @@ use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
-    program::{ProgramPlan, versions::ProgramVersions},
+    program::{Preamble, ProgramPlan, versions::ProgramVersions},
 };
 use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
@@ -47,7 +47,9 @@ pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) 
 
 /// Checks that a version could be started.
 pub(crate) fn check_form(new: &NewVersion) -> Result<(), Refusal> {
-    if new.run.trim().is_empty() {
+    let (_, line) = Preamble::split(&new.run)
+        .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
+    if line.trim().is_empty() {
         let detail = "a version of the program needs a command line";
         return Err(Refusal::new(400, "deploy-malformed", detail));
     }
@@ -61,9 +63,10 @@ pub(crate) fn check_form(new: &NewVersion) -> Result<(), Refusal> {
 pub(crate) async fn store(
     versions: ProgramVersions,
     new: NewVersion,
+    decided: Vec<Digest>,
 ) -> Result<(Digest, bool), Refusal> {
     let added = blocking(move || {
-        let (version, is_new) = versions.add(&new.run, new.files.as_deref())?;
+        let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
         // The command may still be refused, because this version already runs.
         if !is_new && !new.accept {
             return Ok((version, is_new));
@@ -107,7 +110,9 @@ impl Node {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
         let accepts = new.accept;
-        let (version, is_new) = store(ProgramVersions::beside(&plan.home), new).await?;
+        let current = self.status.instance().and_then(|it| it.version());
+        let decided = current.into_iter().chain(self.deployments().version).collect();
+        let (version, is_new) = store(ProgramVersions::beside(&plan.home), new, decided).await?;
         let deployments = self.deployments();
         let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);

@@ -100,11 +100,11 @@ impl Front {
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
         let (origin, status) = (self.policy.origin_text(), self.status().await?);
-        Ok(page(
-            200,
-            JSON,
-            report::status(&self.name, origin, self.replicas.n(), &status).to_string(),
-        ))
+        let mut body = report::status(&self.name, origin, self.replicas.n(), &status);
+        if let Some((versions, instance)) = self.versions.as_ref().zip(status.sequencer.instance) {
+            body["instance"]["rules"] = serde_json::json!(versions.status(instance.version));
+        }
+        Ok(page(200, JSON, body.to_string()))
     }
 
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {
@@ -150,7 +150,8 @@ impl SequencerOperations for Front {
         deploy::check_form(&new)?;
         // This is the version that runs, or the one that the log names and the sequencer lacks.
         let required = self.status().await?.sequencer.instance.and_then(|it| it.version);
-        let (version, is_new) = deploy::store(versions, new).await?;
+        let (version, is_new) =
+            deploy::store(versions, new, required.into_iter().collect()).await?;
         let is_running = required == Some(version);
         Ok(StagedVersion { version: version.to_string(), is_new, is_running })
     }

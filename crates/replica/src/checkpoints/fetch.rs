@@ -2,8 +2,12 @@
 //!
 //! One holder sends the file in parts. It earns time with each byte, and the next holder continues
 //! when it runs out. Only the hash of the whole file shows whether the parts were right.
+//! The [times](super::times) at its end come from all holders.
 
-use super::{ANNOUNCED_MAX, PART_BYTES, PackedState};
+use super::{
+    ANNOUNCED_MAX, PART_BYTES, PackedState,
+    times::{self, HEAD_BYTES, TIMES_PART_BYTES, times_offset},
+};
 use quorate_types::{Committee, Index, ReplicaId};
 use std::collections::BTreeMap;
 
@@ -93,6 +97,16 @@ struct Fetch {
     /// Whether an earlier source sent some of the parts.
     is_mixed: bool,
     is_adopting: bool,
+    /// The file's first bytes, which say where its times begin.
+    head: Vec<u8>,
+    /// The times at the offset `received`, from each holder that has sent them.
+    times: BTreeMap<ReplicaId, Vec<u8>>,
+}
+
+impl Fetch {
+    fn hashed_bytes_left(&self) -> u64 {
+        times_offset(&self.head, self.state.bytes).saturating_sub(self.received)
+    }
 }
 
 impl Fetcher {
@@ -119,9 +133,13 @@ impl Fetcher {
             }
             FetchInput::Part { sender, state, from, bytes } => {
                 let is_next =
-                    |it: &Fetch| (it.source, it.state, it.received) == (sender, state, from);
-                if self.fetch.as_ref().is_some_and(is_next) {
-                    self.on_part(now, bytes, out);
+                    |it: &&Fetch| (it.state, it.received) == (state, from) && !it.is_adopting;
+                match self.fetch.as_ref().filter(is_next) {
+                    Some(it) if it.hashed_bytes_left() == 0 => {
+                        self.on_times(now, sender, bytes, out)
+                    }
+                    Some(it) if it.source == sender => self.on_part(now, bytes, out),
+                    _ => {}
                 }
             }
             FetchInput::Finished { is_adopted } => {
@@ -183,34 +201,87 @@ impl Fetcher {
             |peer: &ReplicaId| self.announced.get(peer).is_some_and(|it| it.contains(&state));
         let sources = up.iter().copied().filter(holds);
         let Some(source) = sources.min_by_key(|it| (*it < self.next_source, *it)) else { return };
-        let received = previous.filter(|it| it.state == state).map_or(0, |it| it.received);
+        let previous = previous.filter(|it| it.state == state);
+        let (received, head, times) =
+            previous.map(|it| (it.received, it.head, it.times)).unwrap_or_default();
         if received == 0 {
             out.push(FetchEffect::Began(state));
         }
         let (deadline, is_mixed) = (now.saturating_add(self.timeout_ms()), received > 0);
-        self.fetch =
-            Some(Fetch { state, source, received, deadline, is_mixed, is_adopting: false });
+        self.fetch = Some(Fetch {
+            state,
+            source,
+            received,
+            deadline,
+            is_mixed,
+            is_adopting: false,
+            head,
+            times,
+        });
         self.next_source = source.next();
-        out.push(FetchEffect::Ask { to: source, state, from: received });
+        self.ask(out);
     }
 
-    fn on_part(&mut self, now: u64, bytes: Vec<u8>, out: &mut Vec<FetchEffect>) {
+    /// Asks the source for the next part, or all holders for the next times.
+    fn ask(&self, out: &mut Vec<FetchEffect>) {
+        let Some(fetch) = &self.fetch else { return };
+        let Fetch { state, source, received: from, .. } = *fetch;
+        if fetch.hashed_bytes_left() > 0 {
+            return out.push(FetchEffect::Ask { to: source, state, from });
+        }
+        let holders = self.announced.iter().filter(|(_, held)| held.contains(&state));
+        out.extend(holders.map(|(&to, _)| FetchEffect::Ask { to, state, from }));
+    }
+
+    fn on_part(&mut self, now: u64, mut bytes: Vec<u8>, out: &mut Vec<FetchEffect>) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let length = bytes.len() as u64;
+        if length == 0 || length > PART_BYTES.min(fetch.state.bytes - fetch.received) {
+            return;
+        }
+        fetch.head.extend(bytes.iter().take(HEAD_BYTES - fetch.head.len()));
+        bytes.truncate(usize::try_from(fetch.hashed_bytes_left()).unwrap_or(usize::MAX));
+        self.write(now, bytes, out);
+    }
+
+    fn on_times(
+        &mut self,
+        now: u64,
+        sender: ReplicaId,
+        bytes: Vec<u8>,
+        out: &mut Vec<FetchEffect>,
+    ) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let length = TIMES_PART_BYTES.min(fetch.state.bytes - fetch.received);
+        let part = usize::try_from(length).ok().and_then(|length| bytes.get(..length));
+        let Some(part) = part.filter(|_| self.committee.contains(sender)) else { return };
+        // Each replica counts once, so that it cannot make the fetcher merge again and again.
+        if fetch.times.insert(sender, part.to_vec()).is_some() {
+            return;
+        }
+        let parts: Vec<_> = fetch.times.values().map(Vec::as_slice).collect();
+        if let Some(agreed) = times::agree(&parts, self.committee.f()) {
+            fetch.times.clear();
+            self.write(now, agreed, out);
+        }
+    }
+
+    fn write(&mut self, now: u64, bytes: Vec<u8>, out: &mut Vec<FetchEffect>) {
         let timeout_ms = self.timeout_ms();
         let Some(fetch) = &mut self.fetch else { return };
         let Fetch { state, source, received: from, .. } = *fetch;
         let length = bytes.len() as u64;
-        if length == 0 || length > PART_BYTES.min(state.bytes - from) {
-            return;
-        }
         let earned_ms = timeout_ms.saturating_mul(length) / PART_BYTES;
         fetch.deadline =
             fetch.deadline.saturating_add(earned_ms).min(now.saturating_add(timeout_ms));
         fetch.received += length;
         fetch.is_adopting = fetch.received == state.bytes;
         out.push(FetchEffect::Write { from, bytes });
-        out.push(match fetch.is_adopting {
-            true => FetchEffect::Adopt { state, sender: (!fetch.is_mixed).then_some(source) },
-            false => FetchEffect::Ask { to: source, state, from: fetch.received },
-        });
+        match fetch.is_adopting {
+            true => {
+                out.push(FetchEffect::Adopt { state, sender: (!fetch.is_mixed).then_some(source) })
+            }
+            false => self.ask(out),
+        }
     }
 }

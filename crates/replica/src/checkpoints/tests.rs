@@ -91,3 +91,29 @@ fn frames_keep_their_released_bytes() {
         assert_eq!(StateMessage::from_frame(&frame), Some(Ok(message)));
     }
 }
+
+#[test]
+fn a_byzantine_source_cannot_choose_the_time_of_a_file() {
+    let state = PackedState { bytes: (HEAD_BYTES + FileTime::BYTES) as u64, ..STATE };
+    let time = |seconds| FileTime::new(seconds, 5).0.to_vec();
+    let from = HEAD_BYTES as u64;
+    let part =
+        |sender, from, bytes| FetchInput::Part { sender: ReplicaId(sender), state, from, bytes };
+    for (lie, agreed) in [(-7, 100), (i64::MAX, 101)] {
+        let (mut fetcher, mut out) = (fetcher(&[]), Vec::new());
+        for holder in 0..3 {
+            step(&mut fetcher, 0, FetchInput::Announced(ReplicaId(holder), vec![state]));
+        }
+        step(&mut fetcher, 0, need(9));
+        let file = [&TIMED_MAGIC[..], &1_u64.to_le_bytes(), &time(lie)].concat();
+        let asked = step(&mut fetcher, 0, part(0, 0, file));
+        assert_eq!(asked, Some(FetchEffect::Ask { to: ReplicaId(2), state, from }));
+        for (sender, seconds) in [(0, lie), (0, lie), (9, lie), (1, 100)] {
+            assert_eq!(step(&mut fetcher, 0, part(sender, from, time(seconds))), None);
+        }
+        fetcher.handle(0, part(2, from, time(101)), &mut out);
+        assert_eq!(out[0], FetchEffect::Write { from, bytes: time(agreed) });
+        assert!(fetcher.is_adopting());
+        assert_eq!(FileTime::new(lie, 5).parts(), (lie, 5));
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! Only the replicas decide on a version. A sequencer learns of the decision from their log.
 
-use super::{NOT_READY, POLL_PERIOD, ROLLOUT_TIMEOUT, start_failure};
+use super::{NOT_READY, POLL_PERIOD, ROLLOUT_TIMEOUT, rules::check_sequencer, start_failure};
 use crate::{
     Console, Failure,
     arguments::parse_url,
@@ -12,7 +12,7 @@ use crate::{
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::SequencerConfig;
 use quorate_gateway::{NewVersion, SequencerStatus, StagedVersion};
-use quorate_host::DEPLOY_MISSING;
+use quorate_host::{DEPLOY_MISSING, program::Preamble};
 use quorate_node::sign_version_with;
 use serde_json::json;
 use std::{
@@ -69,6 +69,9 @@ pub(super) async fn deploy(
     request.accept = true;
     sign_version_with(&mut request, &seal, config.policy.origin_text());
     let endpoint = listener(address)?;
+    let agrees = Preamble::split(&request.run).is_ok_and(|it| it.0.folder);
+    let notes = check_sequencer(&endpoint, &Authorities::of_system(), agrees).await?;
+    notes.iter().filter(|_| !console.is_json()).for_each(|note| console.note(note));
     let StagedVersion { version, is_running, .. } = post(&endpoint, "/deploy", &request).await?;
     if !console.is_json() {
         console.line(format_args!("version   {version}"));

@@ -175,7 +175,7 @@ impl Launcher {
     fn plan(&self, spec: &ProgramSpec, number: usize, start_timeout: Duration) -> ProgramPlan {
         let variables = MACHINE_VARIABLES.iter();
         ProgramPlan {
-            command: spec.run.clone(),
+            command: quorate_host::program::Preamble::NEWEST.join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             inherits: None,

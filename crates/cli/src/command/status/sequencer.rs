@@ -34,6 +34,7 @@ fn instance_text(instance: &SequencerInstance) -> String {
     if let Some((code, reason)) = instance.code.as_ref().zip(instance.reason.as_ref()) {
         text += &format!("\n{code}: {reason}");
     }
+    text.extend(instance.rules.iter().flat_map(|it| &it.warnings).map(|it| format!("\n{it}")));
     text
 }
 

@@ -5,14 +5,14 @@ mod layer2;
 const TIME: UnixMillis = UnixMillis(1_763_658_123_456);
 
 /// A replica's data folder, and a program whose files the test changes.
-struct Fixture {
+pub(crate) struct Fixture {
     folder: tempfile::TempDir,
-    plan: ProgramPlan,
-    versions: ProgramVersions,
+    pub(crate) plan: ProgramPlan,
+    pub(crate) versions: ProgramVersions,
 }
 
 impl Fixture {
-    fn new(files: &[(&str, &str)]) -> Self {
+    pub(crate) fn new(files: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let source = folder.path().join("shop");
         fs::create_dir(&source).unwrap();
@@ -37,14 +37,14 @@ impl Fixture {
         fixture
     }
 
-    fn write(&self, files: &[(&str, &str)]) {
+    pub(crate) fn write(&self, files: &[(&str, &str)]) {
         for (name, text) in files {
             fs::write(self.folder.path().join("shop").join(name), text).unwrap();
         }
     }
 
     /// Adds the source folder's current files as a version.
-    fn add(&self, line: &str) -> Digest {
+    pub(crate) fn add(&self, line: &str) -> Digest {
         self.versions.add(line, self.plan.files.as_deref()).unwrap().0
     }
 

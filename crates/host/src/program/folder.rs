@@ -1,0 +1,169 @@
+//! Describes a program's folders so exactly that a checkpoint is only a restart.
+//!
+//! Under the rule `folder`, a kept state has an index. It lists folders, modes, hard links, the
+//! shipped files that are unchanged, and those that the program has deleted. The index is equal at
+//! all replicas. The modification times are stored beside it, because a write in the background
+//! gets different times at different replicas.
+
+mod install;
+#[cfg(test)]
+mod tests;
+
+pub(super) use install::normalise;
+
+use super::{
+    files,
+    packed::{ROOTS, is_below_roots, is_local},
+    versions::{hash_entry, is_same},
+};
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_replica::checkpoints::FileTime;
+use quorate_types::Digest;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs::{self, Metadata},
+    io,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+/// The files of a kept state that hold the index, and one time for each of its entries.
+pub(super) const INDEX_FILE: &str = "index";
+pub(super) const TIMES_FILE: &str = "times";
+
+/// The umask of a program. The operators' own masks differ.
+pub(super) const UMASK: u32 = 0o022;
+
+/// A path below the kept state. In byte order, a folder comes before its entries.
+type Name = Vec<u8>;
+
+#[derive(BorshDeserialize, BorshSerialize, Debug, Eq, PartialEq)]
+enum Kind {
+    Folder {
+        is_shipped: bool,
+    },
+    /// A file or link that the kept state holds.
+    Written,
+    /// Another name of an earlier entry.
+    HardLink(Name),
+    /// A file or link that the version holds, with the hash and the mode that it has there.
+    Shipped(Digest, u32),
+}
+
+#[derive(BorshDeserialize, BorshSerialize, Debug, Eq, PartialEq)]
+struct IndexEntry {
+    kind: Kind,
+    mode: u32,
+}
+
+/// Everything about a program's folders, except for the files' bytes and times.
+#[derive(BorshDeserialize, BorshSerialize, Debug, Default, Eq, PartialEq)]
+pub(super) struct FolderIndex {
+    entries: BTreeMap<Name, IndexEntry>,
+    /// The paths that some version shipped, and that the program has deleted since.
+    deleted: BTreeSet<Name>,
+}
+
+fn path_of(name: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(name))
+}
+
+fn name_of(path: &Path) -> &[u8] {
+    path.as_os_str().as_bytes()
+}
+
+/// Returns the mode that a shipped entry gets. A version's hash covers only one bit of it.
+fn shipped_mode(metadata: &Metadata) -> u32 {
+    match metadata.is_symlink() {
+        true => 0o777,
+        false if metadata.is_dir() || metadata.mode() & 0o100 != 0 => 0o755,
+        false => 0o644,
+    }
+}
+
+/// Entries by their names, with their real paths.
+type Listing = BTreeMap<Name, (PathBuf, Metadata)>;
+
+/// Lists a folder under the name `root`, and opens the folders that a program has locked. It does
+/// not enter folders that are local to a replica.
+fn list(folder: &Path, root: &str) -> io::Result<Listing> {
+    let (mut found, mut pending) = (Listing::new(), vec![(folder.to_owned(), PathBuf::from(root))]);
+    while let Some((path, name)) = pending.pop() {
+        let metadata = path.symlink_metadata()?;
+        if metadata.is_dir() && !is_local(&name) {
+            files::restore_permissions(&path, 0o700);
+            for entry in fs::read_dir(&path)? {
+                let entry = entry?;
+                pending.push((entry.path(), name.join(entry.file_name())));
+            }
+        }
+        if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() {
+            found.insert(name_of(&name).to_vec(), (path, metadata));
+        }
+    }
+    Ok(found)
+}
+
+fn list_roots(folder: &Path) -> io::Result<Listing> {
+    let [work, home] = ROOTS.map(|root| list(&folder.join(root), root));
+    Ok(work?.into_iter().chain(home?).collect())
+}
+
+impl FolderIndex {
+    /// Writes the index and the times of the folders that a program has left in `kept`. It started
+    /// with the version's files `shipped`, and from the state that `previous` describes.
+    pub(super) fn scan(kept: &Path, shipped: &Path, previous: Self) -> io::Result<()> {
+        let (mut found, shipped) = (list_roots(kept)?, list(shipped, ROOTS[0])?);
+        found.retain(|name, _| !is_local(path_of(name)));
+        let mut deleted = previous.deleted;
+        deleted.extend(shipped.keys().cloned());
+        deleted.retain(|name| !found.contains_key(name) && !is_local(path_of(name)));
+
+        let mut names = BTreeMap::<_, Vec<&Name>>::new();
+        for (name, (_, metadata)) in &found {
+            names.entry((metadata.dev(), metadata.ino())).or_default().push(name);
+        }
+        let (mut entries, mut times) = (BTreeMap::new(), Vec::new());
+        for (name, (path, metadata)) in &found {
+            files::restore_permissions(path, 0o400);
+            let names = &names[&(metadata.dev(), metadata.ino())];
+            let kind = match shipped.get(name) {
+                it if metadata.is_dir() => {
+                    Kind::Folder { is_shipped: it.is_some_and(|it| it.1.is_dir()) }
+                }
+                _ if names[0] != name => Kind::HardLink(names[0].clone()),
+                Some((original, it)) if names.len() == 1 && is_same(original, path)? => {
+                    Kind::Shipped(hash_entry(original)?.1, shipped_mode(it))
+                }
+                _ => Kind::Written,
+            };
+            entries.insert(name.clone(), IndexEntry { kind, mode: metadata.mode() & 0o7777 });
+            times.extend(match files::is_python(path) {
+                true => FileTime::new(0, 0).0,
+                false => FileTime::new(metadata.mtime(), metadata.mtime_nsec()).0,
+            });
+        }
+        fs::write(kept.join(TIMES_FILE), times)?;
+        fs::write(kept.join(INDEX_FILE), borsh::to_vec(&Self { entries, deleted })?)
+    }
+
+    /// Reads the index of a kept state. Returns `None` if its writer lacked the rule `folder`.
+    pub(super) fn read(kept: &Path) -> io::Result<Option<Self>> {
+        let index: Self = match fs::read(kept.join(INDEX_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            bytes => borsh::from_slice(&bytes?)?,
+        };
+        let is_inside = |path: &Path| is_below_roots(path) || ROOTS.map(Path::new).contains(&path);
+        match index.entries.keys().all(|name| is_inside(path_of(name))) {
+            true => Ok(Some(index)),
+            false => Err(io::Error::other("a path of the index leads out of the folder")),
+        }
+    }
+
+    /// Whether a packed state has to hold this file, link or folder.
+    pub(super) fn needs(&self, path: &Path) -> bool {
+        let entry = self.entries.get(name_of(path));
+        entry.is_some_and(|it| matches!(it.kind, Kind::Written | Kind::Folder { .. }))
+    }
+}

@@ -1,0 +1,166 @@
+//! Recreates a program's folders from an index, and adds the files of the version that starts.
+
+use super::{
+    FolderIndex, IndexEntry, Kind, Listing, Name, TIMES_FILE, list, list_roots, name_of, path_of,
+    shipped_mode,
+};
+use crate::program::{
+    files,
+    packed::{ROOTS, is_local},
+    versions::{copy_all, copy_entry, hash_entry},
+};
+use quorate_replica::checkpoints::FileTime;
+use std::{
+    collections::BTreeMap,
+    fs::{self, Metadata, Permissions},
+    io,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    time::SystemTime,
+};
+
+/// What an entry gets once all entries exist.
+struct Attributes {
+    is_folder: bool,
+    mode: u32,
+    /// `None` means the time of the switch.
+    time: Option<FileTime>,
+}
+
+impl Attributes {
+    fn of_shipped(metadata: &Metadata) -> Self {
+        Self { is_folder: metadata.is_dir(), mode: shipped_mode(metadata), time: None }
+    }
+}
+
+/// The folders that are being filled.
+struct Installation<'a> {
+    home: &'a Path,
+    created: BTreeMap<Name, Attributes>,
+}
+
+impl Installation<'_> {
+    /// Creates an entry of the index, unless the new version has dropped it.
+    fn restore(
+        &mut self,
+        (name, entry): (&Name, &IndexEntry),
+        time: FileTime,
+        kept: &Path,
+        shipped: &Listing,
+    ) -> io::Result<()> {
+        let to = self.home.join(path_of(name));
+        let is_folder = matches!(entry.kind, Kind::Folder { .. });
+        let mut attributes = Attributes { is_folder, mode: entry.mode, time: Some(time) };
+        match (&entry.kind, shipped.get(name).filter(|it| !it.1.is_dir())) {
+            (Kind::Folder { .. }, _) => fs::create_dir_all(to)?,
+            (Kind::Written, _) => copy_entry(&kept.join(path_of(name)), &to)?,
+            (Kind::HardLink(first), _) => fs::hard_link(self.home.join(path_of(first)), to)?,
+            (Kind::Shipped(hash, mode), Some((from, metadata))) => {
+                copy_entry(from, &to)?;
+                if entry.mode == *mode {
+                    attributes.mode = shipped_mode(metadata);
+                }
+                if hash_entry(from)?.1 != *hash {
+                    attributes.time = None;
+                }
+            }
+            (Kind::Shipped(..), None) => {
+                self.touch_parent(name);
+                return Ok(());
+            }
+        }
+        self.created.insert(name.clone(), attributes);
+        Ok(())
+    }
+
+    fn parent(&mut self, name: &[u8]) -> Option<&mut Attributes> {
+        self.created.get_mut(name_of(path_of(name).parent()?)).filter(|it| it.is_folder)
+    }
+
+    fn touch_parent(&mut self, name: &[u8]) {
+        self.parent(name).into_iter().for_each(|parent| parent.time = None);
+    }
+
+    /// Adds an entry, unless its name is taken, or its folder is gone or has become a link.
+    fn add(&mut self, name: &Name, from: &Path, metadata: &Metadata) -> io::Result<()> {
+        let to = self.home.join(path_of(name));
+        if self.parent(name).is_none() || to.symlink_metadata().is_ok() {
+            return Ok(());
+        }
+        if is_local(path_of(name)) {
+            return if metadata.is_dir() { copy_all(from, &to) } else { copy_entry(from, &to) };
+        }
+        self.touch_parent(name);
+        self.created.insert(name.clone(), Attributes::of_shipped(metadata));
+        if metadata.is_dir() { fs::create_dir(to) } else { copy_entry(from, &to) }
+    }
+
+    /// Sets modes and times. A folder comes after its entries, because its mode may lock it.
+    fn finish(self, switch_time: Option<SystemTime>) -> io::Result<()> {
+        for (name, Attributes { mode, time, .. }) in self.created.iter().rev() {
+            let path = self.home.join(path_of(name));
+            match (time, switch_time) {
+                _ if files::is_python(&path) => {}
+                (Some(time), _) => files::set_exact_time(&path, time.parts())?,
+                (None, Some(time)) => files::set_time(&path, time)?,
+                (None, None) => {}
+            }
+            if !path.is_symlink() {
+                fs::set_permissions(path, Permissions::from_mode(*mode))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl FolderIndex {
+    /// Fills a program's empty folders. Whatever the version `new_files` changes gets `time`.
+    pub(in crate::program) fn install(
+        &self,
+        kept: &Path,
+        new_files: &Path,
+        home: &Path,
+        time: Option<SystemTime>,
+    ) -> io::Result<()> {
+        let (times, shipped) = (fs::read(kept.join(TIMES_FILE))?, list(new_files, ROOTS[0])?);
+        if times.len() != self.entries.len() * FileTime::BYTES {
+            return Err(io::Error::other("the times of the kept files do not match their index"));
+        }
+        let mut installation = Installation { home, created: BTreeMap::new() };
+        for (entry, time) in self.entries.iter().zip(times.as_chunks().0) {
+            installation.restore(entry, FileTime(*time), kept, &shipped)?;
+        }
+        for (name, entry) in self.entries.iter().rev() {
+            let is_dropped = entry.kind == Kind::Folder { is_shipped: true }
+                && !shipped.get(name).is_some_and(|it| it.1.is_dir());
+            // A folder stays if the program has files in it.
+            if is_dropped && fs::remove_dir(home.join(path_of(name))).is_ok() {
+                installation.created.remove(name);
+                installation.touch_parent(name);
+            }
+        }
+        let local = list_roots(kept)?.into_iter().filter(|it| is_local(path_of(&it.0)));
+        let new = shipped.into_iter().filter(|it| !self.deleted.contains(&it.0));
+        for (name, (from, metadata)) in local.chain(new) {
+            installation.add(&name, &from, &metadata)?;
+        }
+        installation.finish(time)
+    }
+}
+
+/// Makes folders that were filled without an index equal at all replicas: every entry gets the
+/// usual mode and this time. It also adds the empty folders of the version `new_files`.
+pub(in crate::program) fn normalise(
+    home: &Path,
+    new_files: Option<&Path>,
+    time: Option<SystemTime>,
+) -> io::Result<()> {
+    let found = list_roots(home)?.into_iter();
+    let created = found.map(|(name, it)| (name, Attributes::of_shipped(&it.1))).collect();
+    let mut installation = Installation { home, created };
+    let shipped = new_files.map(|it| list(it, ROOTS[0])).transpose()?.unwrap_or_default();
+    for (name, (from, metadata)) in shipped {
+        installation.add(&name, &from, &metadata)?;
+    }
+    installation.finish(time)
+}

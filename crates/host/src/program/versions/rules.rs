@@ -1,0 +1,83 @@
+//! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
+
+use super::{ProgramVersions, version_digest};
+use crate::program::{FilesError, Preamble, Stopped};
+use quorate_gateway::{ProgramRules, ProgramWarning};
+use quorate_types::Digest;
+use std::{fs, path::Path};
+use tracing::warn;
+
+/// The file that says why the last switch may have lost writes.
+const NOT_SAVED_FILE: &str = "not-saved";
+const NOT_SAVED: &str = "program-not-saved";
+
+const OLD_RULES: &str = "program-old-folder-rules";
+const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
+    times; upgrade all members, and then run `quorate deploy --agree folder --run .. --files ..`";
+
+impl ProgramVersions {
+    /// Returns the rules of a version, or `None` if it is missing.
+    fn rules_of(&self, version: &Digest) -> Option<Preamble> {
+        fs::read_to_string(self.folder(version).join("line")).ok().map(|it| Preamble::of(&it))
+    }
+
+    /// Like [`Self::add`], but the version inherits the rules of the first one and of those that
+    /// the log has `decided`. If it is one of the latter and is missing, it gets its own rules.
+    pub fn add_deployed(
+        &self,
+        command: &str,
+        files: Option<&Path>,
+        decided: &[Digest],
+    ) -> Result<(Digest, bool), FilesError> {
+        self.add_as(files, |copy| {
+            let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
+            for missing in decided.iter().filter(|it| !self.contains(it)) {
+                for command in [Preamble::default(), Preamble::NEWEST].map(|it| it.join(line)) {
+                    if version_digest(&command, copy)? == *missing {
+                        return Ok(command);
+                    }
+                }
+            }
+            let earlier = decided.iter().copied().chain(self.stored_first());
+            let mut all = earlier.filter_map(|it| self.rules_of(&it)).chain([asked]);
+            Ok(Preamble { folder: all.any(|it| it.folder) }.join(line))
+        })
+    }
+
+    /// Logs a warning if a version that starts lacks the rule `folder`.
+    pub(crate) fn warn_of_old_rules(&self, version: &Digest) {
+        if self.rules_of(version).is_some_and(|it| !it.folder) {
+            warn!(code = OLD_RULES, "{OLD_RULES_REASON}");
+        }
+    }
+
+    /// Records how the program ended at the switch before `point`, and warns of a kill.
+    pub(crate) fn note_stop(&self, stopped: Stopped, point: &str) {
+        let path = self.0.join(NOT_SAVED_FILE);
+        let reason = format!(
+            "the program was killed at the checkpoint or deployment before {point}, because it \
+             did not exit after SIGTERM; whatever it had not saved is lost"
+        );
+        // The file only feeds the status, so its errors must not fail the switch.
+        let _ = match stopped {
+            Stopped::Clean => fs::remove_file(path),
+            Stopped::Killed => {
+                warn!(code = NOT_SAVED, "{reason}");
+                fs::write(path, reason)
+            }
+        };
+    }
+
+    /// Returns what a status page says about the running version.
+    pub fn status(&self, version: Option<Digest>) -> ProgramRules {
+        let rules = version.and_then(|it| self.rules_of(&it));
+        let warnings = [
+            (OLD_RULES, rules.filter(|it| !it.folder).map(|_| OLD_RULES_REASON.to_owned())),
+            (NOT_SAVED, fs::read_to_string(self.0.join(NOT_SAVED_FILE)).ok()),
+        ];
+        let warnings = warnings.into_iter().filter_map(|(code, reason)| {
+            Some(ProgramWarning { code: code.to_owned(), reason: reason? })
+        });
+        ProgramRules { agree: rules.unwrap_or_default().names(), warnings: warnings.collect() }
+    }
+}
