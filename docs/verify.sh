@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# verify.sh DIR POLICY verifies DIR/request.http and DIR/response.http against a policy without nested
-# groups. It needs only bash, coreutils and openssl 3.0. It prints the verdict, or the reason and exits with 3.
-set -uf; export LC_ALL=C; unset IFS # docs/reference/proof.md explains every step
+# verify.sh DIR POLICY verifies DIR/request.http and DIR/response.http against a policy without nested groups. It prints the verdict,
+# or the reason and exits with 3. It checks none of the request rules: bound or added headers, the signer, First-Answer, proven refusals.
+set -uf; export LC_ALL=C; unset IFS # needs only bash, coreutils and openssl 3.0; docs/reference/proof.md explains every step
 die() { echo "not verified: $*" >&2; exit 3; } # never call inside $( ): it would exit only the subshell
 [ $# = 2 ] || { echo "usage: verify.sh DIR POLICY" >&2; exit 2; }
 T=$(mktemp -d) || exit 1; trap 'c=$?; rm -rf "$T"; ((c == 0)) || exit 3' EXIT
