@@ -3,8 +3,8 @@
 import { connect, moment } from "./checker.mjs";
 import { sequencerNames } from "./receipt.mjs";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, describeSequencer, isByzantine,
-  splitDivergent,
+  describeEvidence, describeInstance, describeLane, describeLayer2, describePrimary,
+  describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -88,7 +88,7 @@ function showStatus(status) {
   setText("ready", status.ready ? "ready" : "not ready", status.ready ? "good" : "warn");
   setText("reason", describeReadiness(status));
   setText("view", String(status.view));
-  setText("primary", `the primary is r${status.primary}`);
+  setText("primary", describePrimary(status));
   setText("height", String(status.height));
   const behind = `${status.lag} behind the highest known slot`;
   setText("lag", status.lag === 0 ? "caught up" : behind, status.lag === 0 ? "" : "warn");
@@ -98,6 +98,7 @@ function showStatus(status) {
     setText("sequencer", sequencer, kind);
     setText("heights", heights);
   }
+  showSites(status);
   showReplicas(status);
   const { diverged, silent } = splitDivergent(status);
   showDivergent(diverged);
@@ -111,6 +112,20 @@ function describeReadiness({ ready, reason, reason_code: code }) {
   return `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
 }
 
+function showSites(status) {
+  const sites = describeSites(status);
+  byId("of-sites").hidden = sites.length === 0;
+  byId("site-column").hidden = sites.length === 0;
+  setText("site-quorums", describeSiteQuorums(status));
+  byId("sites").replaceChildren(...sites.map((site) => element("tr", [
+    element("td", site.name),
+    element("td", site.link, site.kind),
+    element("td", site.roles),
+    element("td", site.representatives),
+    element("td", site.entries, "number"),
+  ])));
+}
+
 function showReplicas(status) {
   const { replica, primary, peers, divergent, operations } = status;
   byId("instances").hidden = !status.copy;
@@ -120,12 +135,14 @@ function showReplicas(status) {
     const link = peer.own ? "this replica" : peer.connected ? "up" : "down";
     const isDivergent = divergent.some((one) => one.id === peer.id && isByzantine(one));
     const instance = describeInstance(peer.id, status);
+    const site = siteOf(peer.id, status);
     const roles = [
       ...(peer.id === primary ? ["primary"] : []), ...describeLane(peer.id, status),
       ...(isDivergent ? ["divergent"] : []),
     ].join(", ");
     return element("tr", [
       element("td", `r${peer.id}`),
+      ...(site === undefined ? [] : [element("td", site)]),
       element("td", link, peer.connected ? "good" : "bad"),
       element("td", roles, isDivergent ? "bad" : ""),
       ...(instance ? [element("td", instance.text, instance.kind)] : []),

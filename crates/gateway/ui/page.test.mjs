@@ -1,4 +1,4 @@
-// Tests the page in Chromium, against a mock of a sequencer's operations listener.
+// Tests the page in Chromium, against a mock of an operations listener.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -17,8 +17,8 @@ const STATUS = {
 };
 
 /** Returns the media type and the body of a page. The listener has no log. */
-function pageAt(path) {
-  if (path === "/status") return ["application/json", JSON.stringify(STATUS)];
+function pageAt(path, status) {
+  if (path === "/status") return ["application/json", JSON.stringify(status)];
   if (path === "/.well-known/quorate/policy") return ["text/plain", example("policy.txt")];
   if (path === "/ui") return ["text/html", read("index.html")];
   const [, name, kind] = /^\/ui\/(\w+\.(mjs|css))$/.exec(path) ?? [];
@@ -27,15 +27,36 @@ function pageAt(path) {
 
 const skip = browser === undefined && "Chromium is not installed";
 
-test("the page shows a sequencer's status, and a promise as a promise", { skip }, async (t) => {
+async function openWith(t, status) {
   const server = createServer((request, response) => {
-    const [type, body] = pageAt(request.url) ?? [];
+    const [type, body] = pageAt(request.url, status) ?? [];
     response.writeHead(type ? 200 : 404, { "content-type": type ?? "text/plain" }).end(body);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close().closeAllConnections());
   const page = await openPage(browser, `http://127.0.0.1:${server.address().port}/ui`);
   t.after(page.close);
+  return page;
+}
+
+test("the page shows sites, and their names as text", { skip }, async (t) => {
+  const sites = [
+    { name: "<b>a</b>", replicas: [0, 1, 2, 3] },
+    { name: "b", replicas: [4, 5, 6, 7], representatives: [1, 5], entries: 7 },
+    { name: "c", replicas: [8, 9, 10, 11], silent_ms: 12_500 },
+  ];
+  const page = await openWith(t, {
+    replica: 0, replicas: 12, origin: STATUS.origin, primary: 4, divergent: [], sites,
+    peers: [{ id: 4, connected: true }],
+  });
+  await page.until('document.getElementById("title").textContent === "r0 of 12"');
+  const shown = await page.run("document.body.innerText");
+  assert.match(shown, /<b>a<\/b>\s+up\s+this site\s+b\s+up\s+leads\s+r1 here, r5 there\s+7/);
+  assert.match(shown, /c\s+silent for 12 s[^]*r0\s+<b>a<\/b>[^]*r4\s+b\s+up\s+primary/);
+});
+
+test("the page shows a sequencer's status, and a promise as a promise", { skip }, async (t) => {
+  const page = await openWith(t, STATUS);
   await page.until('document.getElementById("title").textContent === "sequencer s1"');
   const shown = await page.run("document.body.innerText");
   assert.match(shown, /standby[^]*s0 leads/);

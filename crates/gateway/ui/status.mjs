@@ -51,6 +51,46 @@ export function describeLane(id, { lanes = [] }) {
   });
 }
 
+/** Returns the name of a replica's site, or undefined if the engine has no sites. */
+export const siteOf = (id, { sites = [] }) => sites.find((it) => it.replicas.includes(id))?.name;
+
+/** Names the primary and, if there are sites, the one that leads. */
+export function describePrimary(status) {
+  const site = siteOf(status.primary, status);
+  return `the primary is r${status.primary}${site === undefined ? "" : `, site ${site} leads`}`;
+}
+
+/** Describes each site as { name, roles, link, kind, representatives, entries }. */
+export function describeSites({ replica, primary, sites = [] }) {
+  return sites.map(({ name, replicas, representatives, entries, silent_ms: silentMs }) => {
+    const isSilent = typeof silentMs === "number";
+    const roles = [
+      ...(replicas.includes(replica) ? ["this site"] : []),
+      ...(replicas.includes(primary) ? ["leads"] : []),
+    ];
+    const [here, there] = representatives ?? [];
+    return {
+      name,
+      roles: roles.join(", "),
+      link: isSilent ? `silent for ${Math.floor(silentMs / 1000)} s` : "up",
+      kind: isSilent ? "bad" : "good",
+      representatives: representatives && !isSilent ? `r${here} here, r${there} there` : "",
+      entries: String(entries ?? ""),
+    };
+  });
+}
+
+/** Says how many replicas order a request and prove a response. It is empty without sites. */
+export function describeSiteQuorums({ sites = [] }) {
+  if (sites.length === 0) return "";
+  const size = sites[0].replicas.length;
+  const faults = Math.floor((size - 1) / 3);
+  const quorum = Math.floor((size + faults) / 2) + 1;
+  const majority = Math.floor(sites.length / 2) + 1;
+  return `Ordering needs ${quorum} replicas in each of ${majority} sites. A proof needs ` +
+    `${quorum} of one site. At most ${faults} of each site's ${size} replicas may be faulty.`;
+}
+
 /** Describes the leader of layer 2 and both layers' progress as { sequencer, heights, kind }. */
 export function describeLayer2({ leader, epoch, paired, soft, final, members, ...unposted }) {
   const others = members.filter(({ name }) => name !== leader);

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, describeSequencer, isByzantine,
-  splitDivergent,
+  describeEvidence, describeInstance, describeLane, describeLayer2, describePrimary,
+  describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
@@ -95,4 +95,39 @@ test("a sequencer's status shows its role, the leader and both heights", () => {
   assert.equal(lines({ role: "broken: it differs" })[0], "broken|it differs|bad");
   assert.equal(lines({ difference: { reason: "entry 4" } })[0], "standby|entry 4|bad");
   assert.equal(lines({ leader: null })[1], "3|no leader|bad");
+});
+
+const sitesOf = (count, size) => Array.from({ length: count }, (_, site) => ({
+  name: "abcde"[site], replicas: [...Array(size).keys()].map((at) => site * size + at),
+  representatives: null, entries: null, silent_ms: null,
+}));
+
+test("an engine without sites shows none", () => {
+  const flat = { replica: 0, primary: 1 };
+  assert.equal(siteOf(0, flat), undefined);
+  assert.equal(describePrimary(flat), "the primary is r1");
+  assert.deepEqual(describeSites(flat), []);
+  assert.equal(describeSiteQuorums(flat), "");
+});
+
+test("sites show which one leads, which are silent, and who represents them", () => {
+  const [a, b, c] = sitesOf(3, 4);
+  const sites = [
+    { ...a, representatives: [4, 0], entries: 0, silent_ms: 0 }, b,
+    { ...c, representatives: [5, 9], entries: 12 },
+  ];
+  const seen = { replica: 6, primary: 4, sites };
+  assert.equal(describePrimary(seen), "the primary is r4, site b leads");
+  assert.deepEqual(describeSites(seen).map(Object.values), [
+    ["a", "", "silent for 0 s", "bad", "", "0"],
+    ["b", "this site, leads", "up", "good", "", ""],
+    ["c", "", "up", "good", "r5 here, r9 there", "12"],
+  ]);
+});
+
+test("quorums are counted by site", () => {
+  const text = (count, size) => describeSiteQuorums({ sites: sitesOf(count, size) });
+  assert.match(text(3, 4), /3 replicas in each of 2 sites.* 3 of one site. At most 1 /);
+  assert.match(text(4, 5), /4 replicas in each of 3 sites.* 4 of one site. At most 1 /);
+  assert.match(text(5, 7), /5 replicas in each of 3 sites.* 5 of one site. At most 2 /);
 });
