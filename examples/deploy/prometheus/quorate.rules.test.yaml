@@ -1,4 +1,4 @@
-# Tests the sequencers' alerts: promtool test rules quorate.rules.test.yaml
+# Tests the alerts for sequencers and sites: promtool test rules quorate.rules.test.yaml
 # A check without `exp_alerts` expects no alert.
 rule_files:
   - quorate.rules.yaml
@@ -123,3 +123,18 @@ tests:
           - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
             exp_annotations:
               summary: "s0 has little space left for its next snapshot"
+
+  - name: a site that stays silent pages, and a short silence does not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_sites_silent{job="quorate",instance="r0"}', values: 0 1x5}
+      - {series: 'quorate_sites_silent{job="quorate",instance="r4"}', values: 0 1 0x4}
+    alert_rule_test:
+      - alertname: QuorateSiteSilent
+        eval_time: 1m
+      - alertname: QuorateSiteSilent
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: page}
+            exp_annotations:
+              summary: "r0 reaches too few replicas of a site; `quorate status` names it"

@@ -34,6 +34,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach a replica: the next failure may stop the service"
 
+      - alert: QuorateSiteSilent
+        expr: quorate_sites_silent > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} reaches too few replicas of a site; `quorate status` names it"
+
       - alert: QuorateBehind
         expr: quorate_lag > 100
         for: 10m
