@@ -58,7 +58,10 @@ def digests(headers):
     return b", ".join(n + b"=" + wrapped(sha256(SALT + n + b": " + v)[:16]) for n, v in headers)
 
 
-def prove(request, status=200, fields=(), body=b"tea", cosign=cosignature_lines, bind=True):
+def prove(
+    request, status=200, fields=(), body=b"tea", cosign=cosignature_lines, bind=True,
+    origin=ORIGIN, log=LOG, witnesses=WITNESSES,
+):
     """Returns a response that is the only entry of a log."""
     body = b"" if request.method == b"HEAD" else body
     headers = [*fields, (b"content-digest", digest(body))]
@@ -69,10 +72,10 @@ def prove(request, status=200, fields=(), body=b"tea", cosign=cosignature_lines,
     hashed = digest(SALT + exchange(status, exchange_lines(POLICY, request, response)))
     entry = b"quorate-exchange/1\nindex 0\nepoch 0\ntime %d\nstate %s\nexchange %s\n"
     root = sha256(b"\x00" + entry % (TIME_MS, state, hashed))
-    head = b"%s\n1\n%s\n" % (ORIGIN, base64.b64encode(root))
+    head = b"%s\n1\n%s\n" % (origin, base64.b64encode(root))
     proof = b"c2sp.org/tlog-proof@v1\nindex 0\n\n" + head + b"\n"
-    proof += line(ORIGIN, vkey(ORIGIN, 1, public(LOG))[0] + LOG.sign(head))
-    proof += cosign([key.sign(b"cosignature/v1\ntime 0\n" + head) for key in WITNESSES])
+    proof += line(origin, vkey(origin, 1, public(log))[0] + log.sign(head))
+    proof += cosign([key.sign(b"cosignature/v1\ntime 0\n" + head) for key in witnesses])
     headers += [(b"quorate-index", b"0"), (b"quorate-epoch", b"0"), (b"quorate-state", state)]
     headers += [(b"quorate-time", b"%d" % TIME_MS), (b"quorate-salt", wrapped(SALT))]
     headers += [(b"quorate-proof", wrapped(proof))]
