@@ -63,15 +63,17 @@ export async function accept(sending, attempt, isKeyGenerated) {
   const response = await withLinkedProof(sending, attempt, received);
   const covered = steps.coverageOf(response).request;
   const sent = withBrowserHeaders(attempt.request, attempt.server, covered);
-  const { request, verdict } = await verifyEssential(sending, sent, response);
-  const code = inconclusiveCode(sending, request, response);
+  // The whole request selects the part, because the response decides which headers are essential.
+  const toOwner = { ...sending, policy: await steps.ownerOf(sending.policy, attempt.request) };
+  const { request, verdict } = await verifyEssential(toOwner, sent, response);
+  const code = inconclusiveCode(toOwner, request, response);
   if (code !== undefined && (code !== KEY_REUSED || isKeyGenerated)) {
     throw new Inconclusive(code, response, verdict);
   }
   const tolerance = { ...sending.tolerance, ...(isKeyGenerated && { acceptFirstAnswer: false }) };
   const isReceipt = "place" in verdict;
   const salt = isReceipt ? saltOfReceipt(response) : steps.entryFacts(response.fields).salt;
-  await checkAsSent(sending.policy, request, response, salt, tolerance);
+  await checkAsSent(toOwner.policy, request, response, salt, tolerance);
   if (!verdict.verified && WAITS_FOR_FINAL.test(headerOf(sent, "prefer"))) {
     const message = "the response has only a soft receipt, but the request asked for a final one";
     throw new NotVerified(NOT_FINAL, message);
@@ -120,7 +122,7 @@ function inconclusiveCode({ policy }, { method }, response) {
 }
 
 /**
- * Verifies a proof or a receipt. Only this function chooses the policy for a response.
+ * Verifies a proof or a receipt.
  *
  * @param {Sending} sending
  * @param {SentRequest} request

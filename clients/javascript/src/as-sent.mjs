@@ -8,7 +8,7 @@ import { steps } from "./verify.mjs";
 
 /** @import { Policy, ReceivedResponse, SentRequest, ToleranceOptions }
  *   from "../types/index.mjs" */
-/** @import { Tolerance } from "../types/internal.mjs" */
+/** @import { TenantRule, Tolerance } from "../types/internal.mjs" */
 
 /** Proxies and libraries add these headers, or change them between attempts. */
 const INCIDENTAL = [
@@ -128,7 +128,7 @@ export async function withoutIncidental(request, response, { isIncidental }, sal
 /**
  * Returns the headers that must reach the service unchanged.
  *
- * @param {Policy} policy
+ * @param {Policy & { tenantRule?: TenantRule }} policy
  * @param {SentRequest} request
  * @param {Tolerance} tolerance
  */
@@ -137,6 +137,6 @@ export function headersToSign(policy, request, { isIncidental }) {
   return steps.passingHeaders(request).filter(([name, value]) => {
     const passes = passesAll || steps.REQUEST_HEADERS.includes(name);
     const isForGateway = name === "prefer" && servicePreferences(value) === "";
-    return passes && !isForGateway && !isIncidental(name);
+    return (passes && !isForGateway && !isIncidental(name)) || name === policy.tenantRule?.header;
   });
 }

@@ -118,15 +118,18 @@ export function withNewKey(request) {
  * @returns {Promise<SentRequest>}
  */
 export async function sign(request, { privateKey, keyId }, { policy, tolerance }, timeMs) {
+  const pinned = await steps.toPolicy(policy);
+  // A request without an owner is sent too, because the gateway's refusal says what it lacks.
+  const part = (await steps.findOwner(pinned, request)) ?? pinned.parts[0];
   const digest = await steps.contentDigest(request.body);
   const components = Object.entries({
     "@method": request.method, "@authority": policy.authority, "@path": request.path,
     "@query": request.query, "content-digest": digest,
     "idempotency-key": headerOf(request, "idempotency-key"),
-    ...Object.fromEntries(headersToSign(policy, request, tolerance)),
+    ...Object.fromEntries(headersToSign(part, request, tolerance)),
   });
   // The tag forbids unsigned headers, and a page cannot sign those that the browser adds.
-  const tag = steps.bindsSigner(policy) && !isBrowser() ? ';tag="quorate-complete"' : "";
+  const tag = steps.bindsSigner(part) && !isBrowser() ? ';tag="quorate-complete"' : "";
   const params = `(${components.map(([name]) => `"${name}"`).join(" ")})` +
     `;created=${Math.floor(timeMs / 1000)};keyid="${keyId}";alg="ed25519"${tag}`;
   const lines = [...components, ["@signature-params", params]];

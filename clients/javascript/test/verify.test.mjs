@@ -40,6 +40,7 @@ test("the worked example is verified", async () => {
     index: 5, epoch: 0, time: 1763658123456,
     state: "sha-256=:S6aXNcpTdl7WpwnttWxuoja3GTo7KaazkMNG8PQ0Dk4=:",
     size: 7, root: "AMJf6OBSvtI+qskgudhIUoXj3GoBv2vD8WmpQLJMabU=",
+    origin: (await parsePolicy(example().policy)).origin,
   });
   assert.equal(sentence(verdict), "verified: 3 of 4 replicas, entry 5");
 });

@@ -67,6 +67,8 @@ export interface Checkpoint {
   names: string[];
   size: Count;
   root: string;
+  /** The log's origin. With groups, it ends in the group's name. */
+  origin: string;
 }
 
 interface Signed {
@@ -115,10 +117,15 @@ export type FetchVerdict = Verdict & {
   unchecked: string[];
 };
 
-/** A parsed policy. */
+/** A parsed policy, or a bundle of the policies of a service's groups. */
 export interface Policy {
   readonly text: string;
+  /** A bundle's origin has no group. */
   readonly origin: string;
+  /** The group that the origin names, such as `g10`. */
+  readonly group?: string | undefined;
+  /** The policies in a bundle. Any other policy is its own only part. */
+  readonly parts?: readonly Policy[];
   /** The service's name. */
   readonly authority: string;
   readonly development: boolean;
@@ -218,7 +225,7 @@ export interface Inputs {
 export function verify(inputs: Inputs): Promise<Proof>;
 /** Checks a sequencer's final receipt, or else its soft receipt. It uses no network. */
 export function verifyReceipt(inputs: Inputs): Promise<Final | Soft>;
-/** Checks a signed log head. */
+/** Checks a signed log head. Under a bundle, the head's origin selects the group. */
 export function verifyCheckpoint(
   inputs: { policy: PolicyInput; checkpoint: string },
 ): Promise<Checkpoint>;

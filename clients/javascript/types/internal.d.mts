@@ -12,6 +12,14 @@ export type Key = { name: string; id: string; kind: number; key: Uint8Array };
 /** A witness or a group of a policy. */
 export type Part = { depth: number } & ({ key: Key } | { threshold: number; members: Part[] });
 
+/** Says where a request names its tenant: in `header`, or else in its path after `prefix`. */
+export interface TenantRule {
+  prefix: string;
+  header: string | undefined;
+  /** On these routes, a request without a tenant has the empty tenant. */
+  shared: string[];
+}
+
 /** A log head with its signature lines, which are not checked yet. */
 export interface Head {
   origin: string;

@@ -22,6 +22,7 @@ from .verifier import (
     every,
     has_content,
     number,
+    owner_of,
     required,
     sized,
     verify,
@@ -92,6 +93,8 @@ def check(
     tolerance: Tolerance = DEFAULT_TOLERANCE, is_key_generated: bool = False,
 ) -> tuple[Verdict | Promise, Request]:
     """Verifies a proof or a receipt of the request as sent. Also returns the request as covered."""
+    # The whole request selects the part, because the response decides what is removed below.
+    policy = owner_of(policy, request)
     is_receipt = allows_receipt and has_receipt(response)
     verifier = verify_receipt if is_receipt else verify
     essential = without_incidental(request, response, tolerance)

@@ -119,8 +119,10 @@ def without_incidental(
 
 def headers_to_sign(policy: Policy, request: Request, tolerance: Tolerance) -> Iterable[bytes]:
     """Yields the names of the headers that must reach the service unchanged."""
+    tenant_header = policy.tenant_rule.header if policy.tenant_rule else None
     for name, value in sorted(passing_headers(request).items()):
         passes = policy.binds_headers or name in REQUEST_FIELDS
         is_for_gateway = name == b"prefer" and not service_preferences(value)
-        if passes and not is_for_gateway and not tolerance.is_incidental(name):
+        is_essential = passes and not is_for_gateway and not tolerance.is_incidental(name)
+        if is_essential or name == tenant_header:
             yield name

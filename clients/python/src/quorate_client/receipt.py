@@ -36,6 +36,7 @@ from .verifier import (
     is_utf8,
     need,
     number,
+    owner_of,
     present,
     required,
     root_of,
@@ -88,7 +89,7 @@ class Promise:
 
 def verify_receipt(text: bytes | Policy, request: Request, response: Response) -> Verdict | Promise:
     """Verifies the response's final receipt if it has one, and otherwise its soft receipt."""
-    policy = text if isinstance(text, Policy) else Policy(text)
+    policy = owner_of(text if isinstance(text, Policy) else Policy(text), request)
     sequencers = members_of(policy.text)
     need(sequencers, "receipt-no-layer", "the policy names no sequencer")
     final = single(response.fields, b"quorate-final")
@@ -207,7 +208,7 @@ def verify_final(
     return Verdict(
         signers=len(names), replicas=replicas, names=names, index=entry.index, epoch=entry.epoch,
         time=entry.time, state=entry.state, size=proof.size, root=proof.root, fresh=fresh,
-        development=policy.development, place=position,
+        development=policy.development, place=position, origin=policy.origin,
     )
 
 

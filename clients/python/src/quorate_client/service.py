@@ -52,7 +52,7 @@ class Service:
         check_wait(wait)
         self.tolerance = Tolerance(incidental, accept_first_answer)
         self.policy = policy if isinstance(policy, Policy) else read_policy(policy)
-        self.has_layer2 = bool(members_of(self.policy.text))
+        self.has_layer2 = bool(members_of(self.policy.parts[0].text))
         urls = [gateways] if isinstance(gateways, str) else gateways
         self.gateways = list(dict.fromkeys(map(origin_of, urls)))
         if not self.gateways:
@@ -119,9 +119,11 @@ class Service:
         request = with_key(request)
         if self.signer is None:
             return request
+        # A request without an owner is sent too, because the gateway's refusal says what it lacks.
+        part = self.policy.for_request(request) or self.policy.parts[0]
         return self.signer.signed(
-            request, self.policy.authority, int(now_s), is_complete=self.policy.binds_signer,
-            headers=headers_to_sign(self.policy, request, self.tolerance),
+            request, part.authority, int(now_s), is_complete=part.binds_signer,
+            headers=headers_to_sign(part, request, self.tolerance),
         )
 
     def deadline(self, max_time: float | None, body_bytes: int = 0) -> float:

@@ -16,6 +16,7 @@ import binascii
 import functools
 import hashlib
 import re
+import urllib.parse
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Optional, TypeVar, Union
@@ -49,6 +50,14 @@ CERTIFICATE = b"quorate-certificate/1"
 PRINTABLE = re.compile(rb"[\t -~]*")
 KEY = re.compile(rb'[!#-\[\]-~]+|"([ !#-\[\]-~]|\\["\\])*"')
 TOKEN = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+ORIGIN = re.compile(
+    rb"[!-*,-.0-@\[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid|bft/order|(bft|ring)/g[01]{0,32})"
+)
+BUNDLE, ORDER = b"quorate-groups/1\n", b"order"
+TENANT_LINE = re.compile(
+    rb"1 (?:path (/(?:(?!\.\.?/)[A-Za-z0-9._~-]+/)*)\{tenant\}|header ([a-z][a-z0-9-]*))"
+)
+SHARED_LINE = re.compile(rb'1 (/[!"$-)+->@-~]*\*?)')
 LOG, COSIGNER = 1, 4
 NOT_IN_LOG = "the entry is not in the log: this is not the exchange that the replicas agreed on"
 
@@ -118,6 +127,7 @@ class Verdict:
     fresh: bool  # The request had an idempotency key, so the response is not to an older request.
     development: bool  # The policy's keys protect nothing.
     place: Optional[int] = None  # the position in layer 2, if the proof is a final receipt
+    origin: bytes = b""  # of the log that has the entry; with groups, it ends in the group's name
 
     verified = True  # It is False in a sequencer's Promise.
 
@@ -130,6 +140,7 @@ class Verdict:
 
 def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     """Checks that a quorum of the policy answered this request with this response."""
+    policy = owner_of(policy, request)
     lines = exchange_lines(policy, request, response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     stated = required(response.fields, b"quorate-state")
@@ -142,8 +153,14 @@ def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     return Verdict(
         signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch, time=time,
         state=stated, size=proof.size, root=proof.root, development=policy.development,
-        fresh=is_fresh(request),
+        fresh=is_fresh(request), origin=policy.origin,
     )
+
+
+def owner_of(policy: "Policy", request: Request) -> "Policy":
+    """Selects the part that must prove the response, so that no group can answer for another."""
+    unowned = "the request has no tenant that a group of the policy owns"
+    return present(policy.for_request(request), "origin-differs", unowned)
 
 
 def is_fresh(request: Request) -> bool:
@@ -489,7 +506,11 @@ class Group:
 
 
 class Policy:
-    """A strictly parsed C2SP tlog-policy, which defines whose signatures count."""
+    """A strictly parsed C2SP tlog-policy, which defines whose signatures count.
+
+    It can also be a bundle, whose `parts` are the policies of a service's groups. A bundle has no
+    keys or rules of its own, and its `origin` has no group. Any other policy is its own only part.
+    """
 
     def __init__(self, text: bytes) -> None:
         need(len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
@@ -505,6 +526,17 @@ class Policy:
         self.taken: set[bytes] = set()
         self.cosigners: set[bytes] = set()
         self.count: dict[bytes, int] = {}
+        self.tenant_rule: Optional[TenantRule] = None
+        self.binds_headers = self.binds_signer = False
+        self.parts = [self]
+        if text.startswith(BUNDLE):
+            self.parts = bundle_parts(text)
+            self.origin = self.parts[0].origin.rpartition(b"/")[0]
+            self.tenant_rule = self.parts[0].tenant_rule
+        else:
+            self.read_lines(text)
+
+    def read_lines(self, text: bytes) -> None:
         for line in text[:-1].split(b"\n"):
             words = [word for word in re.split(rb"[ \t]+", line) if word]
             if words and not words[0].startswith(b"#"):
@@ -512,8 +544,12 @@ class Policy:
         need(self.origin, "policy-no-log", "the policy names no log")
         need(b"quorum" in self.count, "policy-quorum", "the policy names no quorum")
         # Unknown rules may bind headers in another way, so they count as rules 1.
-        self.binds_headers = re.findall(rb"(?m)^# quorate-rules/(.*)$", text) == [b"2"]
+        self.binds_headers = comments(text, b"rules") == [b"2"]
         self.binds_signer = self.binds_headers and b"# quorate-requests/1" in text.split(b"\n")
+        if self.group_name is not None:
+            self.tenant_rule = TenantRule.of_policy(text)
+            valid = self.tenant_rule or self.group_name in (b"g", ORDER)
+            need(valid, "policy-malformed", "the group's policy has no tenant line")
 
     @classmethod
     def from_saved(cls, file: bytes) -> "Policy":
@@ -530,12 +566,29 @@ class Policy:
     def development(self) -> bool:
         return re.sub(rb":[0-9]*\Z", b"", self.authority).endswith(b".localhost")
 
+    @property
+    def group_name(self) -> Optional[bytes]:
+        """The group that the origin names, such as b"g10"."""
+        return self.origin.rpartition(b"/")[2] if self.origin.count(b"/") == 4 else None
+
+    def for_request(self, request: Request) -> Optional["Policy"]:
+        """Returns the part that owns the request's tenant, if there is one."""
+        if self.tenant_rule is None or self.parts[0].group_name in (b"g", ORDER):
+            return self.parts[0]
+        tenant = self.tenant_rule.tenant(request)
+        if tenant is None:
+            return None
+        # Programs may read `A` as `a`, and `007` as 7.
+        hashed = sha256(tenant.lower().lstrip(b"0"))
+        name = f"g{int.from_bytes(hashed[:4], 'big'):032b}".encode()
+        owners = (it for it in self.parts if it.group_name and name.startswith(it.group_name))
+        return next(owners, None)
+
     def read(self, words: list[bytes]) -> None:
         shape = words[0], len(words)
         if shape in ((b"log", 2), (b"log", 3)):
             name, _ = self.read_key(words[1], LOG)
-            pattern = rb"[!-*,-.0-@\[-~]+/quorate/[0-9a-f]{16}/(bft|hybrid)"
-            valid = re.fullmatch(pattern, name) and self.origin in (b"", name)
+            valid = ORIGIN.fullmatch(name) and self.origin in (b"", name)
             need(valid, "policy-origin", "a log's name is not an origin, or differs from another's")
             self.origin = name
         elif shape in ((b"witness", 3), (b"witness", 4)):
@@ -588,6 +641,92 @@ class Policy:
         need(is_new, "key-twice", "a duplicate key")
         self.keys[name, key_id] = kind, key
         return name, key
+
+
+def comments(text: bytes, kind: bytes) -> list[bytes]:
+    """Returns the rest of each line that starts with `# quorate-KIND/`. The text is one part's."""
+    return re.findall(rb"(?m)^# quorate-%s/(.*)$" % kind, text)
+
+
+# Sharded groups
+
+
+@dataclass
+class TenantRule:
+    """Says where a request names its tenant: in `header`, or else in its path after `prefix`."""
+
+    prefix: bytes
+    header: Optional[bytes]
+    shared: list[bytes]  # On these routes, a request without a tenant has the empty tenant.
+
+    @classmethod
+    def of_policy(cls, text: bytes) -> Optional["TenantRule"]:
+        rules, shared = comments(text, b"tenant"), comments(text, b"shared")
+        if not rules and not shared:
+            return None
+        need(len(rules) == 1, "policy-malformed", "the tenant line is missing or repeated")
+        malformed = "policy-malformed", "a tenant line or a shared route is malformed or unknown"
+        rule = present(TENANT_LINE.fullmatch(rules[0]), *malformed)
+        need(rule[2] not in REQUEST_FIELDS, *malformed)
+        routes = [present(SHARED_LINE.fullmatch(line), *malformed)[1] for line in shared]
+        return cls(rule[1] or b"", rule[2], routes)
+
+    def tenant(self, request: Request) -> Optional[bytes]:
+        path, raw = request.path, b""
+        if self.header is not None:
+            values = every(request.fields, self.header)
+            if len(values) > 1:
+                return None
+            raw = b"".join(values)
+        elif path.startswith(self.prefix):
+            raw = path.removeprefix(self.prefix).partition(b"/")[0]
+        is_shared = any(
+            path.startswith(it[:-1]) if it.endswith(b"*") else path == it for it in self.shared
+        )
+        return urllib.parse.unquote_to_bytes(raw) if raw or is_shared else None
+
+
+def bundle_parts(text: bytes) -> list[Policy]:
+    front, *sections = re.split(rb"(?m)^policy ", text)
+    need(front == BUNDLE and sections, "policy-malformed", "line 2 must be `policy GROUP`")
+    parts = [bundle_part(section) for section in sections]
+    check_one_service(parts)
+    keys = [key for part in parts for _, key in part.keys.values()]
+    need(len(set(keys)) == len(keys), "key-twice", "two groups have the same key")
+    return parts
+
+
+def bundle_part(section: bytes) -> Policy:
+    name, _, text = section.partition(b"\n")
+    try:
+        need(text, "policy-malformed", "it is empty")
+        part = Policy(text)
+        need(part.group_name == name, "policy-origin", "its origin does not end in that name")
+    except NotVerified as error:
+        raise NotVerified(error.code, f"the part {name.decode()[:40]!r}: {error}") from None
+    return part
+
+
+def check_one_service(parts: list[Policy]) -> None:
+    """Checks that the parts are all the groups of one chain."""
+    first, code = parts[0], "policy-origin"
+    chain, model, _ = first.origin.rsplit(b"/", 2)
+    rules = comments(first.text, b"rules")
+    need(len(rules) == 1 and rules != [b"1"], code, "groups need rules 2 or later")
+    for part in parts:
+        valid = part.origin.startswith(chain + b"/") and comments(part.text, b"rules") == rules
+        need(valid, code, "the groups differ in their service, chain or rules")
+    has_order = parts[-1].group_name == ORDER
+    need(has_order == (model == b"ring"), code, "`order` must be last, and only `ring` has it")
+    owned, unowned = 0, "the groups must ascend, and give every tenant exactly one owner"
+    for part in parts[:-1] if has_order else parts:
+        _, own_model, name = part.origin.rsplit(b"/", 2)
+        valid = (own_model, part.tenant_rule) == (model, first.tenant_rule)
+        need(valid, code, "the groups differ in their fault model, tenant line or shared routes")
+        # A group owns a range of 32-bit hashes, which must start where the previous one ends.
+        need(name != ORDER and int(name[1:].ljust(32, b"0"), 2) == owned, code, unowned)
+        owned += 2**32 >> len(name[1:])
+    need(owned == 2**32, code, unowned)
 
 
 # Saved files
