@@ -459,6 +459,7 @@ dqpbft leaders 100
 hybster swarm 200
 dqhybster swarm 50
 destiny swarm 100
+steward swarm 100
 PLANS
     executed $count "seeds"
 }

@@ -227,7 +227,7 @@ fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> 
         replay_signed_max: limits.replay_signed_max,
         has_instances: false,
         // Without instances there are no deployments.
-        quorum: policy.witnesses().len(),
+        committee: None,
     }
 }
 

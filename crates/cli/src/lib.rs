@@ -12,6 +12,7 @@
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
+//! | `sites` | describes the sites in a status |
 //! | `audit`, `backup` | check a whole log, and a backup's manifest |
 //! | `session` | holds what the commands of the session tier share |
 //!
@@ -37,6 +38,7 @@ pub mod program;
 mod runtime;
 mod session;
 mod setup;
+mod sites;
 mod status;
 mod tolerance;
 mod trust;

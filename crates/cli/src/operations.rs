@@ -3,11 +3,11 @@
 use crate::{
     Failure,
     arguments::parse_url,
-    files, http, status,
+    files, http, sites, status,
     trust::{CacertArgument, transport_hint},
 };
 use quorate_client::{Authorities, Endpoint, plain};
-use quorate_types::{Committee, FaultModel};
+use quorate_types::{Committee, ReplicaId, Tally};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     net::SocketAddr,
@@ -47,8 +47,10 @@ pub(crate) struct TargetReplicas {
     pub(crate) operations: Vec<Endpoint>,
     /// The key folder and the chain's origin, if requests must be signed.
     pub(crate) keys: Option<(PathBuf, String)>,
-    /// How many replicas must accept.
-    pub(crate) needed: usize,
+    /// The committee, if the request goes to all replicas.
+    committee: Option<Committee>,
+    /// The replica of each listener, unless its site has no part in a quorum now.
+    voters: Vec<Option<ReplicaId>>,
 }
 
 impl TargetReplicas {
@@ -58,7 +60,8 @@ impl TargetReplicas {
         Ok(Self {
             operations: vec![listener(config.file().listen.operations)?],
             keys: Some((config.keys(), config.policy().origin_text().to_owned())),
-            needed: 1,
+            committee: None,
+            voters: vec![Some(config.me())],
         })
     }
 
@@ -74,14 +77,42 @@ impl TargetReplicas {
                 .hint("each organisation runs it with --config and its own quorate.toml"));
         };
         let operations = all.into_iter().map(|url| parse_url(url).map(|url| url.endpoint));
-        let model = match status.fault_model.as_str() {
-            "hybrid" => FaultModel::Hybrid,
-            _ => FaultModel::Bft,
-        };
-        let committee = Committee::new(status.replicas, model)
-            .map_err(|error| Failure::failed("config-no-quorum", error))?;
-        let needed = committee.quorum();
-        Ok(Self { operations: operations.collect::<Result<_, _>>()?, keys: None, needed })
+        let committee = sites::committee(&status).ok_or_else(|| {
+            Failure::failed("config-no-quorum", "the status describes no valid cluster")
+        })?;
+        let is_silent =
+            |id| status.sites.iter().any(|it| it.silent_ms.is_some() && it.replicas.contains(&id));
+        let ids = [status.replica].into_iter().chain(status.peers.iter().map(|peer| peer.id));
+        Ok(Self {
+            operations: operations.collect::<Result<_, _>>()?,
+            keys: None,
+            committee: Some(committee),
+            voters: ids.map(|id| (!is_silent(id)).then_some(ReplicaId(id))).collect(),
+        })
+    }
+
+    /// Whether a replica that is down may be left out.
+    pub(crate) fn has_several(&self) -> bool {
+        self.operations.len() > 1
+    }
+
+    /// Returns a listener's replica, if it can get an acceptance ordered.
+    pub(crate) fn voter(&self, endpoint: &Endpoint) -> Option<ReplicaId> {
+        *self.voters.get(self.operations.iter().position(|it| it == endpoint)?)?
+    }
+
+    /// Fails with `code` unless enough replicas are reached.
+    pub(crate) fn check_enough<'a>(
+        &self,
+        reached: impl Iterator<Item = &'a Endpoint>,
+        code: &'static str,
+    ) -> Result<(), Failure> {
+        let Some(committee) = self.committee else { return Ok(()) };
+        if Tally::of(committee, reached.filter_map(|it| self.voter(it))).is_quorum() {
+            return Ok(());
+        }
+        let quorum = sites::quorum_text(committee);
+        Err(Failure::failed(code, format!("{quorum} must accept, but too few are reachable")))
     }
 }
 

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 
 /// The help of `--engine`, without the default.
 pub(crate) const ENGINE_HELP: &str = "The ordering engine: pbft; dqpbft, in which every replica \
-    proposes; or cometbft, which runs as a separate program next to each replica. With trusted \
-    counters and 2f+1 replicas: hybster, dqhybster, and for many replicas linear-hybster, destiny";
+    proposes; steward, for sites that are far apart; or cometbft, which runs as a separate program \
+    next to each replica. With trusted counters and 2f+1 replicas: hybster, dqhybster, and for \
+    many replicas linear-hybster, destiny";
 
 /// A program that the replicas run themselves.
 #[derive(clap::Args)]

@@ -159,6 +159,9 @@ pub(crate) fn acceptances_text(status: &DeploymentStatus) -> String {
             write!(out, "{} by {}; ", version.get(..16).unwrap_or(version), replicas.join(", "));
     }
     let _ = write!(out, "{} of them are needed", status.needed);
+    if let Some(sites) = status.needed_sites {
+        let _ = write!(out, ": {} in each of {sites} sites", status.needed / sites.max(1));
+    }
     out
 }
 

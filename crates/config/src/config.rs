@@ -15,6 +15,7 @@ mod policy;
 mod public_urls;
 mod replay_table;
 mod service;
+mod sites;
 
 pub use counter::counter_lock_path;
 pub use error::ConfigError;
@@ -23,6 +24,7 @@ pub use layer2::{LinkPeer, SequencerTable};
 pub use log::LogTable;
 pub use replay_table::chain_limits;
 pub use service::create_service;
+pub use sites::WAN_DELAY_MS_MAX;
 
 use crate::{
     answers::AnswerRules,
@@ -89,7 +91,8 @@ pub struct ConfigFile {
     /// `pbft`, or `dqpbft`, in which every replica proposes. With [trusted
     /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
     /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
-    /// beside each replica, 100 ports above `listen.replica`. Fixed.
+    /// beside each replica, 100 ports above `listen.replica`. `steward` divides the replicas into
+    /// [sites](../operate/sites.md). Fixed.
     #[serde(default = "default_engine")]
     pub engine: String,
     /// `kv`, `cart`, a Rust service in the binary, `program` (see `copy.run`), or the
@@ -100,6 +103,11 @@ pub struct ConfigFile {
     /// public. Requires a `name` under `.localhost`.
     #[serde(default)]
     pub development: bool,
+    /// Development only: how long the replica delays what it sends to `wan_peers`, up to 1,000.
+    pub wan_delay_ms: Option<u64>,
+    /// The ids of the replicas that `wan_delay_ms` applies to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wan_peers: Vec<u16>,
     /// Set by `init --member`, which creates no vote log. A replica without one asks the others
     /// whether this is the first start, which needs all of them, or a lost disk. Shared.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -247,7 +255,7 @@ pub struct OrderingTable {
     /// The maximum requests waiting to be ordered (503): 1 to 1,000,000.
     pub waiting_max: usize,
     /// How long the primary may order nothing before replicas suspect it: 50 ms to 10 minutes. Each
-    /// view change without progress doubles it.
+    /// view change without progress doubles it. With sites, `init --wan-rtt` computes it.
     pub view_timeout_ms: u64,
     /// Development only: for how many entries an idempotency key is remembered, up to the usual
     /// 600,000. It changes the policy, so set it before the first start and omit `policy`.
@@ -423,6 +431,7 @@ impl Config {
         // `parse_members` has refused any number of members that does not fit.
         let n = u16::try_from(members.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, engine.fault_model()).map_err(ConfigError::Quorum)?;
+        let committee = sites::divide(committee, &file, &members, engine)?;
         let window_max = window_max(n).min(counter::window_max(engine));
         check_range("ordering.window", file.ordering.window, 4..=window_max)?;
         if let Some(id) = file.replica.filter(|id| !committee.contains(ReplicaId(*id))) {
@@ -496,6 +505,11 @@ impl Config {
         &self.members
     }
 
+    /// Returns the names of the sites, in order. The list is empty if the engine has none.
+    pub fn site_names(&self) -> Vec<String> {
+        sites::names(&self.members)
+    }
+
     /// Returns the policy against which clients verify responses.
     pub fn policy(&self) -> &Policy {
         &self.policy
@@ -551,7 +565,7 @@ impl Config {
     pub fn review_plan(&self) -> ReviewPlan {
         ReviewPlan {
             policy: self.policy.clone(),
-            quorum: self.committee.quorum(),
+            quorum: self.committee.quorum_min(),
             wait_max: Duration::from_millis(self.file.instance.start_timeout_ms),
             data_dir: self.data(),
         }

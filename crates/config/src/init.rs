@@ -12,6 +12,10 @@
 //! Each `rK` is self-contained, so it can be handed to the organisation that runs replica K. Only
 //! this module creates an empty vote log, because a replica that finds none has lost its disk.
 
+mod sites;
+
+pub use sites::SitePlan;
+
 use crate::{
     answers::AnswerRules,
     config::{
@@ -100,6 +104,8 @@ pub struct ClusterPlan {
     pub name: String,
     /// The parts of an HTTP program's responses that proofs cover.
     pub answers: AnswerRules,
+    /// The sites.
+    pub sites: SitePlan,
 }
 
 impl ClusterPlan {
@@ -115,6 +121,7 @@ impl ClusterPlan {
             hosts: Vec::new(),
             name: "dev.localhost".to_owned(),
             answers: AnswerRules::default(),
+            sites: SitePlan::default(),
         }
     }
 }
@@ -279,6 +286,7 @@ pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), Init
 }
 
 fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
+    plan.check_sites()?;
     // CometBFT needs one more port, above that of the links.
     let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
     let last = u32::from(plan.port) + steps * u32::from(PORT_STEP) + u32::from(plan.replicas);
@@ -342,6 +350,9 @@ pub(crate) fn config_file(
     host: &str,
 ) -> ConfigFile {
     let n = u16::try_from(cluster.members.len()).unwrap_or(u16::MAX);
+    let first_site = cluster.members.first().and_then(|it| it.site.as_ref());
+    let in_first =
+        cluster.members.iter().filter(|it| it.site.is_some() && it.site.as_ref() == first_site);
     ConfigFile {
         chain: cluster.chain.to_string(),
         name: plan.name.clone(),
@@ -357,6 +368,8 @@ pub(crate) fn config_file(
             None => plan.service.replace(REPLICA_PLACEHOLDER, &replica.to_string()),
         },
         development: config::is_development_name(&plan.name),
+        wan_delay_ms: plan.sites.delay_ms,
+        wan_peers: plan.wan_peers(replica),
         bootstrap: cluster.bootstrap,
         layer2: Vec::new(),
         sequencers: Vec::new(),
@@ -375,6 +388,7 @@ pub(crate) fn config_file(
         tls: None,
         ordering: OrderingTable {
             window: OrderingTable::default().window.min(config::window_max(n)),
+            view_timeout_ms: plan.view_timeout_ms(u16::try_from(in_first.count()).unwrap_or(n)),
             ..OrderingTable::default()
         },
         snapshots: SnapshotsTable::default(),
@@ -431,6 +445,7 @@ fn member_entry(
     MemberFile {
         id,
         name: format!("{}/r{id}", plan.name),
+        site: plan.site_name(id),
         address: address_at(2),
         gateway: format!("{scheme}://{}", address_at(0)),
         operations: (development && is_loopback(host)).then(|| format!("http://{}", address_at(1))),

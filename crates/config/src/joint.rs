@@ -60,6 +60,8 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(2);
 pub struct NewMember {
     /// Its name, for example `org-a.example/r0`. A replica's cosigner has this name.
     pub name: String,
+    /// A replica's site, for the engine `steward`.
+    pub site: Option<String>,
     /// The host at which clients and the other replicas reach it.
     pub host: String,
     /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
@@ -151,6 +153,8 @@ pub struct JoinedCluster {
     pub role: MemberRole,
     /// The replicas' names, by replica id.
     pub members: Vec<String>,
+    /// The replicas' sites, by replica id. The list is empty if the engine has none.
+    pub sites: Vec<String>,
     /// The sequencers' names in their member files, in the policy's order.
     pub sequencers: Vec<String>,
     /// The policy file.
@@ -216,6 +220,7 @@ fn write_member(
 /// Creates an organisation's part of the cluster that the member files and the plan describe. It
 /// ignores the plan's `replicas`, `port` and `hosts`. A repeated call creates only missing files.
 pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, InitError> {
+    plan.check_sites()?;
     let roster = Roster::read(files, since_epoch() + CLOCK_SKEW_MAX)?;
     let keys = plan.dir.join("keys");
     let role = roster.role_of(&plan.dir)?;
@@ -241,6 +246,7 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
         fingerprint: fingerprint(&sha256(agreement.as_bytes())),
         role,
         members: roster.replicas.iter().map(|replica| replica.name.clone()).collect(),
+        sites: roster.replicas.iter().filter_map(|replica| replica.site.clone()).collect(),
         sequencers: roster.sequencers.iter().map(|sequencer| sequencer.name.clone()).collect(),
         policy: plan.dir.join(POLICY_FILE),
         config: plan.dir.join("quorate.toml"),
@@ -267,6 +273,10 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     let (port, host) = own.unwrap_or_default();
     let number = u16::try_from(own_index).unwrap_or(u16::MAX);
     let mut file = config_file(plan, &cluster, number, port, &host);
+    file.request_rules = roster.replicas.iter().filter_map(|it| it.request_rules).max();
+    if file.request_rules.is_none() {
+        file.instance.agree.clear();
+    }
     if !roster.sequencers.is_empty() {
         add_sequencers(&mut file, &roster.sequencers);
     }

@@ -14,6 +14,8 @@ pub struct MemberFile {
     pub id: u16,
     /// Its cosigner's name in the policy, such as `org-a.example/r0`.
     pub name: String,
+    /// Its site, with the engine `steward`. The members of a site have consecutive ids.
+    pub site: Option<String>,
     /// The `HOST:PORT` that other replicas connect to.
     pub address: String,
     /// Its gateway's URL.
@@ -39,6 +41,8 @@ pub struct Member {
     pub id: ReplicaId,
     /// The name of its cosigner.
     pub name: String,
+    /// The name of its site, if the engine has sites.
+    pub site: Option<String>,
     /// The `HOST:PORT` that other replicas connect to.
     pub address: String,
     /// The URL of its gateway, without a trailing slash.
@@ -138,6 +142,20 @@ fn parse_url_field(prefix: &str, field: &str, text: &str) -> Result<String, Conf
     parse_url(text).ok_or_else(|| invalid(format!("{prefix}{field}"), text, reason))
 }
 
+/// Checks that a site's name can be that of a group in the policy.
+fn parse_site(prefix: &str, name: &str) -> Result<String, ConfigError> {
+    let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    let is_replica = name.strip_prefix('r').is_some_and(|id| id.parse::<u16>().is_ok());
+    let reason = if !(1..=32).contains(&name.len()) || !name.bytes().all(is_allowed) {
+        "expected 1 to 32 lower-case letters, digits and hyphens"
+    } else if is_replica || ["sites", "none", "any", "all"].contains(&name) {
+        "the policy uses this name for something else"
+    } else {
+        return Ok(name.to_owned());
+    };
+    Err(invalid(format!("{prefix}site"), name, reason))
+}
+
 fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
     let prefix = format!("members[{}].", file.id);
     check_contact(&prefix, &file.name, &file.address, &file.gateway)?;
@@ -147,6 +165,7 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
     Ok(Member {
         id: ReplicaId(file.id),
         name: file.name.clone(),
+        site: file.site.as_deref().map(|site| parse_site(&prefix, site)).transpose()?,
         address: file.address.clone(),
         gateway: url("gateway", &file.gateway)?,
         operations: file.operations.as_deref().map(|text| url("operations", text)).transpose()?,

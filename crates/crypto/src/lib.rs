@@ -42,7 +42,7 @@ pub use counter::{Counter, CounterKeys};
 pub use domain::Domain;
 pub use keys::{KeyError, PublicKeys, ReplicaKeys, Role, SecretKey};
 pub use lock::KeyLock;
-pub use mac::MacKeyring;
+pub use mac::{MacKeyring, simulated_policy};
 pub use membership::{Membership, VoteKeys};
 pub use recent::RecentSet;
 pub use request_claims::{acceptance_statement, rejoin_claims, rejoin_statement, report_statement};

@@ -1,7 +1,7 @@
 //! Keyed hashes that replace signatures in simulations.
 
 use ed25519_dalek::SigningKey;
-use quorate_proof::{Origin, Policy, PolicyError, flat_policy};
+use quorate_proof::{Origin, Policy, PolicyError, flat_policy, sites_policy};
 use quorate_types::{Committee, PublicKey, ReplicaId, Signature};
 use sha2::{Digest as _, Sha256};
 
@@ -13,6 +13,22 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone, Copy, Debug)]
 pub struct MacKeyring {
     seed: u64,
+}
+
+/// Returns the policy of a simulated committee, whose sites have only numbers.
+///
+/// # Errors
+/// [`PolicyError`] if a key is weak or repeated.
+pub fn simulated_policy(
+    origin: &Origin,
+    members: &[(String, PublicKey, PublicKey)],
+    committee: Committee,
+) -> Result<Policy, PolicyError> {
+    let names: Vec<_> = committee.sites().map(|site| format!("site{}", site.0)).collect();
+    Policy::parse(&match committee.has_sites() {
+        true => sites_policy(origin, members, &names, committee.site().quorum()),
+        false => flat_policy(origin, members, committee.quorum()),
+    })
 }
 
 impl MacKeyring {
@@ -62,7 +78,7 @@ impl MacKeyring {
             (name, self.cosign_key(replica), self.log_key(replica))
         };
         let members: Vec<_> = committee.replicas().map(member).collect();
-        Policy::parse(&flat_policy(origin, &members, committee.quorum()))
+        simulated_policy(origin, &members, committee)
     }
 
     fn public(&self, role: &[u8], number: u64) -> PublicKey {

@@ -164,6 +164,9 @@ pub struct Status {
     /// Each replica's lane, if the engine lets every replica propose.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<LaneSummary>,
+    /// The sites in order, if the engine has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<SiteStatus>,
     /// The status of layer 2, if the replica knows the sequencers' gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layer2: Option<Layer2Status>,
@@ -395,6 +398,21 @@ pub struct RecordedAcceptance {
     pub entry: u64,
 }
 
+/// A site, as one replica sees it.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct SiteStatus {
+    /// Its name.
+    pub name: String,
+    /// Its replicas.
+    pub replicas: Vec<u16>,
+    /// For another site: the replica that represents this one, and the one that represents it.
+    pub representatives: Option<[u16; 2]>,
+    /// For another site: the size of the log that it last signed.
+    pub entries: Option<u64>,
+    /// For how long too few of its replicas have been reachable, if they are too few.
+    pub silent_ms: Option<u64>,
+}
+
 /// The agreed version of the service's program, and the approvals for the next one.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct DeploymentStatus {
@@ -408,6 +426,9 @@ pub struct DeploymentStatus {
     pub accepted: Vec<AcceptedVersion>,
     /// The number of replicas that must accept the same version.
     pub needed: usize,
+    /// With sites, the number of sites that must each supply an equal part of those replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needed_sites: Option<usize>,
 }
 
 /// The version that one replica's operator accepts.

@@ -116,8 +116,9 @@ codes! {
         "The request has a Content-Range header, but a partial body cannot be ordered. Send the \
          whole body, or use the service's own API for partial updates.";
     FIELD_UNCOVERED = 400 "field-uncovered":
-        "A request to be ordered has a header that this service's proofs do not cover. Gateways \
-         drop such headers, so it came from a gateway with a different configuration.";
+        "The request has a header that this service's exchanges do not cover, that only the \
+         replicas may set, or that a signature tagged `quorate-complete` omits. Remove the header, \
+         or sign it.";
     REQUEST_METHOD = 400 "request-method":
         "The method is not an RFC 9110 token, which has only letters, digits and some punctuation.";
     REQUEST_PATH = 400 "request-path":
@@ -184,7 +185,8 @@ codes! {
          Retry-After with the same Idempotency-Key, which makes the retry safe.";
     REPLAY_TABLE_FULL = 503 "replay-table-full" retry 10:
         "The table of recent keys is full of signed keys that are too recent to drop. More than a \
-         million signed requests arrived within ten minutes. Retry later.";
+         million signed requests arrived within ten minutes. Retry later. Another copy of the \
+         request may still be executed, so keep its Idempotency-Key.";
     NOT_READY = 503 "not-ready" retry 1:
         "The replica cannot order a request now, because it is recovering, catching up, or cut off \
          from a quorum. Use another gateway, or retry.";
@@ -220,7 +222,9 @@ codes! {
     KEY_REUSED = 422 "idempotency-key-reused":
         "This Idempotency-Key was already used for a different request. A key identifies one \
          request, including its body, for 600,000 log entries (32,768 if the chain's `rules` are \
-         1). Use a new key. This response is ordered and proven.";
+         1). Give each new request its own key. If this key was new, a gateway has altered the \
+         request: check the service's state before you repeat a write. This response is ordered \
+         and proven.";
     ANSWERED_BEFORE = 409 "answered-before":
         "The same request with this Idempotency-Key already took effect, with other credentials. \
          Its response is too long or too old to repeat for these credentials. First-Answer names \
@@ -230,7 +234,7 @@ codes! {
          replicas' agreed time, or it has expired. Correct the clock, and sign again. If the clock \
          is correct, the agreed time is ahead (`quorate explain agreed-time-ahead`). In that case, \
          use this response's Quorate-Time, in seconds, as `created`. This response is ordered and \
-         proven.";
+         proven. Another copy of the request may still be executed, so keep its Idempotency-Key.";
     RESPONSE_NOT_COVERABLE = 500 "response-not-coverable":
         "No proof can cover the service's response: it has repeated or malformed headers, or \
          exceeds the size of an exchange. This is a bug in the service. This response is ordered \
@@ -275,8 +279,8 @@ codes! {
          cluster. The proxy's log and metrics name the gateway. The request may have taken effect.";
     GATEWAYS_REFUSED = 502 "gateways-refused":
         "The gateways behind this proxy refused the request permanently. The proxy does not \
-         forward their refusal, because no proof covers it and a client could mistake it for the \
-         service's response. The detail names their code.";
+         forward their refusal, because it does not prove the request's outcome, and a client \
+         could mistake it for the service's response. The detail names their code.";
     ANSWER_TOO_OLD = 502 "answer-too-old":
         "The response is proven, but older than this proxy accepts (--max-age). Either it is the \
          original response to an Idempotency-Key that was used before, or a clock is wrong.";

@@ -112,6 +112,10 @@ pub enum Fault {
     Equivocate,
     /// Answer requests with old valid answers.
     Replay,
+    /// Close and refuse the links with other sites.
+    Cut,
+    /// Send nothing to other sites, but keep the links.
+    DropWan,
 }
 
 /// Serves the operations listener until `shutdown` completes. It has the gateway's protections

@@ -26,6 +26,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The number of members is not supported. To survive a fault, a cluster needs at least 4 \
          replicas, or 3 with an engine that has trusted counters (`hybster`, `dqhybster`). The \
          maximum is 1024. docs/operate/trusted-counters.md explains what those engines trust.";
+    "config-sites":
+        "The replicas do not form valid sites. The engine `steward` needs at least 3 sites of \
+         equal size, with at least 4 replicas each, and has no layer 2. Each organisation names \
+         its replica's site with `quorate member new --site NAME`, or as `site` in its member \
+         file. Other engines have no sites. docs/operate/sites.md explains how to choose them.";
     "counter-start":
         "The trusted counter, a small process beside the replica, does not start or does not \
          answer. The message has the system's error. The counter is the same program as the \
@@ -384,8 +389,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          can.";
     "archive-failed":
         "The replica could not write to the archive (`archive` in `[log]`): its disk is full, \
-         missing or broken. Nothing is pruned before it is archived. The replica keeps running and \
-         tries again. Free space on that disk, or repair it.";
+         missing or broken, or it holds a file that is damaged or belongs to another chain. \
+         Nothing is pruned before it is archived. The replica keeps running and tries again. \
+         Repair the disk, or move the file that the message names.";
     "log-unreadable": "The log of entries cannot be read here. Ask another replica.";
     "forged": "A peer delivered a message with a wrong signature.";
     "link-refused": "A peer could not be reached, or did not hold the key that is pinned for it.";

@@ -6,6 +6,7 @@
 //! | `carrier` | sends large bodies separately from their messages |
 //! | `checkpoints` | compares and fetches the checkpoints of a service's program |
 //! | `secret_shares` | collects the shares of the secret that all replicas have in common |
+//! | `offers` | chooses the replicas to which a large body is offered |
 //! | `pages` | sends pages of the log to peers that lag |
 //! | `sequencers` | queues the events for the server of layer 2's sequencers |
 //! | `faults` | drops, delays or repeats frames when an operator injects a fault |
@@ -14,6 +15,7 @@ pub(crate) mod carrier;
 pub(crate) mod checkpoints;
 pub(crate) mod dispatch;
 pub(crate) mod faults;
+mod offers;
 pub(crate) mod pages;
 pub(crate) mod secret_shares;
 pub(crate) mod sequencers;

@@ -507,7 +507,7 @@ fn start_links(
     if let Some(checkpoints) = checkpoints.clone() {
         tokio::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status)));
     }
-    let faults = Arc::new(Faults::new(links.clone()));
+    let faults = Arc::new(Faults::new(links.clone(), config));
     let sender = Arc::clone(&faults);
     carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));

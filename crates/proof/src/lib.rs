@@ -75,7 +75,7 @@ pub use identity::{Client, client_of, fingerprint};
 pub use key::{KeyError, KeyKind, VerifierKey};
 pub use origin::{Origin, OriginError};
 pub use passing::{FieldRules, joined_fields};
-pub use policy::{Policy, PolicyError, flat_policy};
+pub use policy::{Policy, PolicyError, flat_policy, sites_policy};
 pub use public_url::PublicUrl;
 pub use request_check::{RequestFault, check_request, split_target};
 pub use request_rules::RequestRules;

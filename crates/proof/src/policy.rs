@@ -1,5 +1,9 @@
 //! The trust root: one C2SP tlog-policy, with nested groups.
 
+mod sites;
+
+pub use sites::sites_policy;
+
 use crate::{
     key::{KeyError, KeyKind, VerifierKey},
     origin::Origin,
@@ -198,6 +202,10 @@ impl Policy {
     /// Whether the signers satisfy the quorum. `signed[i]` says whether witness `i` signed.
     #[must_use]
     pub fn is_satisfied(&self, signed: &[bool]) -> bool {
+        is_member_satisfied(self.quorum, signed, &self.satisfied_groups(signed))
+    }
+
+    fn satisfied_groups(&self, signed: &[bool]) -> Vec<bool> {
         let mut satisfied: Vec<bool> = Vec::with_capacity(self.groups.len());
         // A group refers only to earlier groups, so one pass evaluates all of them.
         for group in &self.groups {
@@ -205,7 +213,7 @@ impl Policy {
             let count = group.members.iter().filter(counts).count();
             satisfied.push(count >= group.threshold);
         }
-        is_member_satisfied(self.quorum, signed, &satisfied)
+        satisfied
     }
 }
 
@@ -393,6 +401,16 @@ pub fn flat_policy(
     members: &[(String, PublicKey, PublicKey)],
     threshold: usize,
 ) -> String {
+    let mut out = key_lines(origin, members);
+    let _ = write!(out, "group replicas {threshold}");
+    for replica in 0..members.len() {
+        let _ = write!(out, " r{replica}");
+    }
+    out.push_str("\nquorum replicas\n");
+    out
+}
+
+fn key_lines(origin: &Origin, members: &[(String, PublicKey, PublicKey)]) -> String {
     let mut out = String::with_capacity(256 * members.len());
     let name = origin.to_string();
     for (_, _, log) in members {
@@ -403,10 +421,5 @@ pub fn flat_policy(
         let key = VerifierKey::new(cosigner.clone(), KeyKind::Cosigner, *key);
         let _ = writeln!(out, "witness r{replica} {key}");
     }
-    let _ = write!(out, "group replicas {threshold}");
-    for replica in 0..members.len() {
-        let _ = write!(out, " r{replica}");
-    }
-    out.push_str("\nquorum replicas\n");
     out
 }

@@ -417,7 +417,11 @@ pub fn verify_stable(
         }
         *signed = true;
     }
-    check_quorum(policy, *head, &signed).map(|_| ())
+    let Witnessed { signers, replicas, .. } = check_quorum(policy, *head, &signed)?;
+    match policy.is_global_quorum(&signed) || seeded(Bug::OneSiteIsStable) {
+        true => Ok(()),
+        false => Err(VerifyError::Quorum { signers, replicas }),
+    }
 }
 
 /// Computes the state root: the SHA-256 of the encoded record.

@@ -485,7 +485,8 @@ impl Protocol for CometBft {
             | Input::Attested { .. }
             | Input::Change { .. }
             | Input::Fill { .. }
-            | Input::Renew { .. } => {}
+            | Input::Renew { .. }
+            | Input::Missed(_) => {}
         }
         #[cfg(test)]
         self.check_invariants();

@@ -9,6 +9,7 @@ use crate::{
     hybster::{CounterVoting, Hybster, TrustedCounter, VoteRoute},
     ordering::{self, OrderingConfig, SlotEngine, Voting},
     pbft::{Pbft, PbftVoting},
+    steward::Steward,
     wire::{self, Tagged},
 };
 use quorate_crypto::VoteSigner;
@@ -33,6 +34,8 @@ pub enum Engine {
     DqHybster(Box<DqHybster>),
     /// `cometbft`: a program beside each replica orders.
     CometBft(Box<CometBft>),
+    /// `steward`: replicas form sites, and only certificates travel between sites.
+    Steward(Box<Steward<Batch>>),
 }
 
 /// One expression for all engines, or one for each of their three shapes.
@@ -44,6 +47,7 @@ macro_rules! each {
         match $self {
             Engine::Pbft($it) => $one,
             Engine::Hybster($it) => $one,
+            Engine::Steward($it) => $one,
             Engine::DqPbft($it) => $lanes,
             Engine::DqHybster($it) => $lanes,
             Engine::CometBft($it) => $program,
@@ -69,11 +73,13 @@ pub enum EngineKind {
     Destiny,
     /// See [`Engine::CometBft`].
     CometBft,
+    /// See [`Engine::Steward`].
+    Steward,
 }
 
 impl EngineKind {
     /// All engines.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Pbft,
         Self::DqPbft,
         Self::Hybster,
@@ -81,16 +87,18 @@ impl EngineKind {
         Self::LinearHybster,
         Self::Destiny,
         Self::CometBft,
+        Self::Steward,
     ];
 
     /// The engines that need no external program. The simulator runs these.
-    pub const SIMULATED: [Self; 6] = [
+    pub const SIMULATED: [Self; 7] = [
         Self::Pbft,
         Self::DqPbft,
         Self::Hybster,
         Self::DqHybster,
         Self::LinearHybster,
         Self::Destiny,
+        Self::Steward,
     ];
 
     /// The engine's name in a configuration.
@@ -104,6 +112,7 @@ impl EngineKind {
             Self::LinearHybster => "linear-hybster",
             Self::Destiny => "destiny",
             Self::CometBft => "cometbft",
+            Self::Steward => "steward",
         }
     }
 
@@ -112,8 +121,16 @@ impl EngineKind {
     pub fn has_lanes(self) -> bool {
         match self {
             Self::DqPbft | Self::DqHybster | Self::Destiny => true,
-            Self::Pbft | Self::Hybster | Self::LinearHybster | Self::CometBft => false,
+            Self::Pbft | Self::Hybster | Self::LinearHybster | Self::CometBft | Self::Steward => {
+                false
+            }
         }
+    }
+
+    /// Whether the replicas form sites.
+    #[must_use]
+    pub fn has_sites(self) -> bool {
+        self == Self::Steward
     }
 
     /// Whether votes go to a collector, which forwards a quorum of them to all replicas.
@@ -121,7 +138,12 @@ impl EngineKind {
     pub fn is_linear(self) -> bool {
         match self {
             Self::LinearHybster | Self::Destiny => true,
-            Self::Pbft | Self::DqPbft | Self::Hybster | Self::DqHybster | Self::CometBft => false,
+            Self::Pbft
+            | Self::DqPbft
+            | Self::Hybster
+            | Self::DqHybster
+            | Self::CometBft
+            | Self::Steward => false,
         }
     }
 
@@ -136,7 +158,7 @@ impl EngineKind {
     #[must_use]
     pub fn fault_model(self) -> FaultModel {
         match self {
-            Self::Pbft | Self::DqPbft | Self::CometBft => FaultModel::Bft,
+            Self::Pbft | Self::DqPbft | Self::CometBft | Self::Steward => FaultModel::Bft,
             Self::Hybster | Self::DqHybster | Self::LinearHybster | Self::Destiny => {
                 FaultModel::Hybrid
             }
@@ -171,6 +193,7 @@ impl Engine {
         let route = if kind.is_linear() { VoteRoute::Collector } else { VoteRoute::All };
         Some(match kind {
             EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
+            EngineKind::Steward => Self::Steward(Steward::new(order, key).into()),
             EngineKind::DqPbft => Self::DqPbft(Dqbft::new(lanes, Pbft::new(order, key)).into()),
             EngineKind::Hybster | EngineKind::LinearHybster => {
                 Self::Hybster(Hybster::new(order, key, counter?, route).into())
@@ -209,7 +232,7 @@ impl Engine {
         match self {
             Self::Hybster(engine) => engine.restarted_counters(),
             Self::DqHybster(engine) => engine.order().restarted_counters(),
-            Self::Pbft(_) | Self::DqPbft(_) | Self::CometBft(_) => Vec::new(),
+            Self::Pbft(_) | Self::DqPbft(_) | Self::CometBft(_) | Self::Steward(_) => Vec::new(),
         }
     }
 
@@ -266,6 +289,7 @@ impl Equivocates for Engine {
     fn contradiction(&self, message: &Message) -> Option<Message> {
         match self {
             Self::Pbft(engine) => engine.contradiction(message),
+            Self::Steward(engine) => engine.contradiction(message),
             Self::DqPbft(engine) => engine.contradiction(message),
             // In these engines a replica does not sign its own votes.
             Self::Hybster(_) | Self::DqHybster(_) | Self::CometBft(_) => None,

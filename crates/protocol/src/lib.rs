@@ -7,6 +7,7 @@
 //! | [`ordering`] | slots, the window, retransmission and restarts, for engines that vote |
 //! | [`pbft`] | PBFT: 3f + 1 replicas |
 //! | [`hybster`] | Hybster: 2f + 1 replicas with trusted counters |
+//! | [`steward`] | Steward: sites of 3f + 1 replicas, for wide-area networks |
 //! | [`dqbft`] | DQBFT: every replica proposes, in its own instance of another engine |
 //! | [`cometbft`], [`orderer`] | CometBFT, a program beside each replica, as an engine |
 //! | [`engine`] | the configured engine, as one type |
@@ -38,6 +39,7 @@ pub mod orderer;
 pub mod ordering;
 pub mod pbft;
 pub mod protocol;
+pub mod steward;
 pub mod wire;
 
 pub use engine::{Engine, EngineKind};

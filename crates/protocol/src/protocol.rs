@@ -37,7 +37,7 @@ use quorate_crypto::{
     Claims, Verified,
     counter::{CertifyRequest, CounterCertificate, CounterError},
 };
-use quorate_types::{Digest, Moment, ReplicaId, Slot, StableCertificate, View, Wire};
+use quorate_types::{Digest, Moment, ReplicaId, SiteId, Slot, StableCertificate, View, Wire};
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 /// A deterministic state machine without I/O, which one replica runs. The documentation of
@@ -111,6 +111,8 @@ pub enum Input<P: Protocol> {
     Suspect,
     /// The primary of the order has failed to propose something that is not a client's request.
     SuspectPrimary,
+    /// The replica has waited too long for the certificates or outcome reports of another site.
+    Missed(SiteId),
     /// Leave for this view, if it is higher than the current one.
     Change {
         /// The view to enter.
@@ -283,6 +285,8 @@ pub enum Effect<P: Protocol> {
     },
     /// How many more commands the engine would take now; 0 unless this replica proposes.
     Room(u32),
+    /// The representatives have changed. Each pair names this site's, and that of another site.
+    Representatives(Arc<[(ReplicaId, ReplicaId)]>),
     /// A proposed command that will not be ordered by this proposal. Propose it again later.
     Returned(P::Command),
     /// Others are so far ahead that only a state transfer helps.
@@ -322,6 +326,17 @@ pub enum To {
 /// Effects in the order in which they were pushed.
 #[derive(Clone, Debug)]
 pub struct Outbox<P: Protocol>(Vec<Effect<P>>);
+
+impl To {
+    /// The other members of a replica's site. Without sites, these are all other replicas.
+    #[must_use]
+    pub fn site_of(me: ReplicaId, committee: quorate_types::Committee) -> Self {
+        if !committee.has_sites() {
+            return Self::All;
+        }
+        Self::Group(committee.members_of(committee.site_of(me)).filter(|it| *it != me).collect())
+    }
+}
 
 impl<P: Protocol> Default for Outbox<P> {
     fn default() -> Self {
@@ -386,6 +401,7 @@ impl<P: Protocol> Input<P> {
             Self::Installed(stable) => Input::Installed(stable),
             Self::Suspect => Input::Suspect,
             Self::SuspectPrimary => Input::SuspectPrimary,
+            Self::Missed(site) => Input::Missed(site),
             Self::Change { to } => Input::Change { to },
             Self::Fill { through } => Input::Fill { through },
             Self::Renew { below } => Input::Renew { below },
@@ -419,6 +435,7 @@ impl<P: Protocol> Effect<P> {
             }
             Self::Enter { view, primary, proposer } => Effect::Enter { view, primary, proposer },
             Self::Leave { to, proposer } => Effect::Leave { to, proposer },
+            Self::Representatives(pairs) => Effect::Representatives(pairs),
             Self::Room(room) => Effect::Room(room),
             Self::Returned(command) => Effect::Returned(command),
             Self::Behind { stable } => Effect::Behind { stable },

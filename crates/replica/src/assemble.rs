@@ -4,6 +4,7 @@ use crate::{config::Config, replica::Replica};
 use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
 use quorate_protocol::{
     Engine, EngineKind, dqbft::DqbftConfig, hybster::TrustedCounter, ordering::OrderingConfig,
+    steward,
 };
 use quorate_service::Service;
 use quorate_types::{PublicKey, Signature};
@@ -58,7 +59,7 @@ pub fn assemble(
 ) -> Result<Replica<Engine>, AssembleError> {
     let EngineOptions { kind, view_timeout, domain, counter, endorsement } = options;
     let (me, committee) = (config.me, membership.committee);
-    let config = Config {
+    let mut config = Config {
         committee,
         policy: membership.policy.digest(),
         has_lanes: kind.has_lanes(),
@@ -67,6 +68,11 @@ pub fn assemble(
     };
     let order = OrderingConfig::new(me, committee, domain);
     let order = OrderingConfig { window: config.window, view_timeout, ..order };
+    if committee.has_sites() {
+        // A turn timeout is three round trips between sites.
+        config.limits.turn_timeout = steward::turn_timeout(&order);
+        config.limits.report_grace = config.limits.turn_timeout / 3;
+    }
     let counter = counter.map(|key| TrustedCounter { key, endorsement });
     let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
     let lanes = DqbftConfig { view_timeout, ..DqbftConfig::new(me, committee) };

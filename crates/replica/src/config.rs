@@ -91,6 +91,10 @@ pub struct Limits {
     pub snapshot_bytes: u64,
     /// A replica that lags by more entries than this installs a snapshot instead of executing them.
     pub snapshot_lag: u64,
+    /// How long the primary waits for further outcome reports once it has those of a quorum.
+    pub report_grace: Duration,
+    /// With sites: how long a representative may take to deliver something from another site.
+    pub turn_timeout: Duration,
 }
 
 impl Limits {
@@ -128,6 +132,8 @@ impl Default for Limits {
             replay_signed_max: 1 << 20,
             snapshot_bytes: 32 << 20,
             snapshot_lag: 20_000,
+            report_grace: Duration::from_millis(40),
+            turn_timeout: Duration::from_millis(600),
         }
     }
 }

@@ -111,6 +111,8 @@ pub enum Timer<T> {
     Sync,
     /// Propose an outcome without waiting for the remaining reports.
     Reports,
+    /// A representative has waited long enough for its site's last outcome reports.
+    SiteReports,
 }
 
 /// Everything that a replica can ask for.

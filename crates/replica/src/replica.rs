@@ -5,7 +5,7 @@
 
 use crate::{
     config::Config,
-    message::{Message, Sync},
+    message::{Cosign, ExecProof, Message, Sync},
     outcomes::Outcomes,
     pipeline::{
         Facts,
@@ -17,6 +17,7 @@ use crate::{
         log::Log,
         order::{Ordered, Voter},
         record::Recorded,
+        sites::SiteRelay,
     },
     port::{Effect, Effects, Input, Record, Recovered, Timer},
     quota::Quota,
@@ -48,6 +49,7 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     outcomes: Outcomes,
     log: Log,
     collectors: Collectors,
+    sites: SiteRelay,
     recovery: Recovery,
     quota: Quota,
     /// The peers whose links are down.
@@ -80,6 +82,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             outcomes: Outcomes::new(config.clone(), signer.clone()),
             log: Log::new(config.clone(), service, cosigner, verifier),
             collectors: Collectors::new(config.clone()),
+            sites: SiteRelay::new(config.clone()),
             recovery: Recovery::new(config.clone(), signer),
             quota: Quota::default(),
             unreachable: BTreeSet::new(),
@@ -139,7 +142,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// This replica's status.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
-        ReplicaStatus::new(&self.config, &self.demand, &self.recovery, facts!(self))
+        ReplicaStatus::new(&self.config, &self.demand, &self.recovery, &self.sites, facts!(self))
     }
 
     /// The size and the bound of each queue, map and set outside the engine. The bounds follow from
@@ -164,7 +167,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         match message {
             Message::Engine(message) => votes && self.voter.engine().wants(from, message),
             Message::Cosign(cosign) => self.log.certifier().wants(from, cosign),
-            Message::ExecProof(proof) => self.log.certifier().wants_proof(proof),
+            Message::ExecProof(proof) => {
+                self.log.certifier().wants_proof(proof) || self.sites.wants_proof(proof, &self.log)
+            }
             Message::Forward(requests) => votes && requests.len() <= FORWARD_MAX,
             Message::RejoinAsk { .. } | Message::RejoinOffer(_) => votes,
             Message::RejoinReport { .. } => self.recovery.is_rejoining(),
@@ -200,6 +205,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             self.release_verdicts(at, out);
             self.check_outcome_due(at, out);
         }
+        self.sites.note_waits(now, &self.outcomes, &self.log);
         self.demand.arm_request_timer(&self.outcomes, &self.log, out);
         let is_in_view = self.voter.votes() && self.demand.primary().is_some();
         self.recovery.announce_readiness(is_in_view, out);
@@ -223,6 +229,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.outcomes.check_invariants(self.log.progress());
         self.log.check_invariants(self.recovery.syncer().replaces_state());
         self.collectors.check_invariants();
+        self.sites.check_invariants(self.log.stable_slot());
         self.recovery.check_invariants(self.voter.votes());
     }
 
@@ -240,6 +247,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Input::Abandon(ticket) => self.demand.abandon(ticket),
             Input::Answered { slot, answers } => {
                 self.outcomes.on_answers(slot, answers, self.voter.votes(), out);
+                self.sites.carry_reports(at.now, slot, &self.outcomes, facts!(self), out);
             }
             Input::Attested { request, answer } => {
                 self.drive(at, protocol::Input::Attested { request, answer }, out);
@@ -254,6 +262,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Input::Timer(Timer::Progress) => self.tick(at, out),
             // `check_outcome_due` runs after every input, so this timer only has to cause one.
             Input::Timer(Timer::Reports) => {}
+            Input::Timer(Timer::SiteReports) => {
+                self.sites.on_reports_timer(at.now, &self.outcomes, facts!(self), out)
+            }
             Input::Timer(Timer::Sync) => {
                 self.recovery.on_sync_timer();
                 self.request_next_page(at, out);
@@ -295,15 +306,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::Forward(it) => self.demand.on_forward(at.now, via, it, facts!(self), out),
             Message::Cosign(cosign) => {
                 self.collectors.note_cosign(cosign.slot, self.log.stable_slot());
-                let result = self.log.add_cosign(via, cosign, out);
-                let stable = self.on_certification(result, out);
+                let stable = self.add_cosign(via, cosign, out);
                 self.drive_stable(at, stable, out);
             }
-            Message::ExecProof(proof) => {
-                let result = self.log.add_proof(via, proof, out);
-                let stable = self.on_certification(result, out);
-                self.drive_stable(at, stable, out);
-            }
+            Message::ExecProof(proof) => self.add_proof(at, via, proof, out),
             Message::Progress(progress) => {
                 let is_stuck = self.recovery.on_progress(via, progress);
                 if is_stuck && self.config.has_collectors && self.quota.take(via) {
@@ -314,9 +320,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::Report(_)
             | Message::OutcomeReports(_)
             | Message::AskAnswer { .. }
-            | Message::Answer { .. } => {
-                self.outcomes.on_message(via, message, self.log.executed(), &mut self.quota, out);
-            }
+            | Message::Answer { .. } => self.on_outcome_message(at.now, via, message, out),
             Message::RejoinAsk { nonce } => {
                 let view = self.demand.view();
                 self.recovery.on_rejoin_ask(at.now, via, nonce, view, &self.log, out);
@@ -375,6 +379,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             self.outcomes.retransmit(self.voter.votes(), out);
             // Without a lost cosignature, the last slots might never become stable.
             self.collectors.retransmit(facts!(self), out);
+        }
+        for site in self.sites.tick(at.now, &self.outcomes, facts!(self), out) {
+            self.drive(at, protocol::Input::Missed(site), out);
         }
         self.recovery.ask_peers(moved, facts!(self), out);
         self.continue_rejoin(at, out);
@@ -479,6 +486,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 inputs.extend(self.fill_input());
             }
             Engine::Leave { to, proposer } => self.demand.leave(to, proposer, out),
+            Engine::Representatives(pairs) => self.set_representatives(&pairs),
             Engine::Room(room) => self.demand.set_room(room),
             Engine::Returned(batch) if self.config.has_lanes && self.outcomes.take_back(&batch) => {
             }
@@ -555,6 +563,11 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             self.demand.enqueue_outcome(outcome);
             self.propose(at, out);
         }
+    }
+
+    fn set_representatives(&mut self, pairs: &[(ReplicaId, ReplicaId)]) {
+        self.sites.set_representatives(pairs);
+        self.recovery.set_representative(self.sites.is_representative());
     }
 
     // --- execution and certification -----------------------------------------------------------
@@ -636,8 +649,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.collectors.send(cosign, engine.as_deref(), self.demand.primary(), facts!(self), out);
         let mut stable = None;
         for (replica, cosign) in self.log.take_early_cosigns(cosign.slot) {
-            let result = self.log.add_cosign(replica, cosign, out);
-            stable = self.on_certification(result, out).or(stable);
+            stable = self.add_cosign(replica, cosign, out).or(stable);
         }
         let result = self.log.take_early_proof();
         self.on_certification(result, out).or(stable)
@@ -656,6 +668,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let Stabilised { certificate, new: true, answers, .. } = stabilised else { return None };
         out.push(Effect::Certify(certificate.clone()));
         self.collectors.broadcast_proof(&certificate, out);
+        self.sites.on_certified(&certificate, out);
         self.forget_through(certificate.slot());
         out.extend(answers.into_iter().map(|(ticket, reply)| Effect::Reply { ticket, reply }));
         self.recovery.on_certified(&certificate, out);
@@ -665,6 +678,56 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     fn forget_through(&mut self, stable: Slot) {
         self.outcomes.forget(stable);
         self.judge.forget(stable);
+        self.sites.forget(stable);
+    }
+
+    fn add_cosign(
+        &mut self,
+        from: ReplicaId,
+        cosign: Cosign,
+        out: &mut Effects<P>,
+    ) -> Option<Stable> {
+        let result = self.log.add_cosign(from, cosign, out);
+        if self.config.committee.has_sites()
+            && result.is_ok()
+            && let Some(proof) = self.log.take_site_proof(cosign.slot, out)
+        {
+            self.sites.on_own_proof(cosign.slot, proof, out);
+        }
+        self.on_certification(result, out)
+    }
+
+    fn add_proof(
+        &mut self,
+        at: Moment,
+        via: ReplicaId,
+        proof: Arc<ExecProof>,
+        out: &mut Effects<P>,
+    ) {
+        if self.log.keep_proof(via, proof.clone(), out) {
+            self.sites.on_proof(via, proof, &self.log, out);
+            let result = self.log.take_early_proof();
+            let stable = self.on_certification(result, out);
+            self.drive_stable(at, stable, out);
+        }
+    }
+
+    fn on_outcome_message(
+        &mut self,
+        now: Time,
+        via: ReplicaId,
+        message: Message<P::Message>,
+        out: &mut Effects<P>,
+    ) {
+        if let Message::OutcomeReports(reports) = &message {
+            self.sites.pass_on_reports(via, reports, &self.outcomes, out);
+        }
+        let reported =
+            if let Message::Report(report) = &message { Some(report.slot) } else { None };
+        self.outcomes.on_message(via, message, self.log.executed(), &mut self.quota, out);
+        if let Some(slot) = reported {
+            self.sites.carry_reports(now, slot, &self.outcomes, facts!(self), out);
+        }
     }
 
     // --- recovery ------------------------------------------------------------------------------

@@ -3,7 +3,11 @@
 use crate::{
     config::Config,
     outcomes::deploy::Deployments,
-    pipeline::{Facts, demand::Demand},
+    pipeline::{
+        Facts,
+        demand::Demand,
+        sites::{SiteLink, SiteRelay},
+    },
     recovery::Recovery,
 };
 use quorate_types::{ReplicaId, Slot, View};
@@ -34,6 +38,8 @@ pub struct ReplicaStatus {
     pub first_start: Option<Vec<ReplicaId>>,
     /// The version of the service's program, and the operators who have accepted a new one.
     pub deployments: Deployments,
+    /// The other sites, if there are sites.
+    pub sites: Vec<SiteLink>,
 }
 
 impl ReplicaStatus {
@@ -41,6 +47,7 @@ impl ReplicaStatus {
         config: &Config,
         demand: &Demand,
         recovery: &Recovery,
+        sites: &SiteRelay,
         facts: Facts<'_>,
     ) -> Self {
         let (executed, stable) = (facts.log.executed(), facts.log.stable_slot());
@@ -53,6 +60,7 @@ impl ReplicaStatus {
             highest: recovery.peers().highest_stable().max(stable),
             behind: recovery.peers().slots_ahead_of(executed),
             waiting: demand.batcher().waiting().len(),
+            sites: sites.links(),
             votes: facts.votes,
             syncing: recovery.syncer().is_running(),
             first_start: recovery.missing_at_first_start(facts.votes),

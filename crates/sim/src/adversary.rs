@@ -20,7 +20,10 @@ use quorate_crypto::{VoteSigner, rejoin_statement};
 use quorate_proof::{ReceivedResponse, cosignature_message, head_text};
 use quorate_protocol::{
     adversary::Equivocates,
-    wire::{Body, Header, Message as EngineMessage, Phase, PrePrepare, Status, Vote, digest_of},
+    wire::{
+        Body, Header, Message as EngineMessage, Phase, PrePrepare, SiteMessage, Status, Vote,
+        digest_of,
+    },
 };
 use quorate_replica::{
     Message,
@@ -28,7 +31,7 @@ use quorate_replica::{
 };
 use quorate_types::{
     Asked, Batch, ClientSignature, Digest, Index, Item, PublicKey, Rejoin, ReplicaId, Report,
-    Request, Salt, Signature, Slot, StableCertificate, UnixMillis, View, Wire,
+    Request, Salt, Signature, Slot, StableCertificate, Tally, UnixMillis, View, Wire,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -186,7 +189,7 @@ impl Adversary {
             self.send_unprompted(to, &mut outgoing);
         }
         let mute_permille = if self.behaviours.len() == 1 { 1_000 } else { 200 };
-        if self.decides_to(Behaviour::Mute, mute_permille) {
+        if self.decides_to(Behaviour::Mute, mute_permille) || self.drops(&message) {
             return outgoing;
         }
         let is_relayed = matches!(message, Message::Forward(_) | Message::RejoinOffer(_));
@@ -216,6 +219,23 @@ impl Adversary {
             *self.injected.entry(behaviour.name()).or_default() += 1;
         }
         does
+    }
+
+    /// Whether this replica fails to carry a message between sites.
+    fn drops(&mut self, message: &PeerMessage) -> bool {
+        let behaviour = match message {
+            Message::Engine(it) => match it.body {
+                Body::Steward(SiteMessage::Proposal(_)) | Body::Payload(_) => {
+                    Behaviour::DropProposals
+                }
+                Body::Steward(SiteMessage::Accept(_)) | Body::Decided(_) => Behaviour::DropAccepts,
+                _ => return false,
+            },
+            Message::ExecProof(_) => Behaviour::DropProofs,
+            Message::OutcomeReports(_) => Behaviour::DropReports,
+            _ => return false,
+        };
+        self.decides_to(behaviour, 1_000)
     }
 
     /// Remembers the requests and rejoin reports in a message.
@@ -595,7 +615,13 @@ impl Adversary {
             return None;
         }
         match &self.rejoin {
-            Some(rejoin) if rejoin.reports.len() >= self.cluster.committee.quorum() => {
+            Some(rejoin)
+                if Tally::of(
+                    self.cluster.committee,
+                    rejoin.reports.iter().map(|it| it.reporter),
+                )
+                .is_quorum() =>
+            {
                 self.losses += 1;
                 self.rejoin.take().map(Message::RejoinOffer)
             }

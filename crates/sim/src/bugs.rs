@@ -9,6 +9,7 @@ use crate::{
     crash_points,
     outcome::Outcome,
     plan::Plan,
+    sites::stories,
     swarm::{Mix, Options, catch_panic},
     violation::{Check, Failure},
     world::run,
@@ -52,11 +53,15 @@ pub enum PlanSource {
     Reports,
     /// Byzantine replicas abuse the leadership of a lane or of the ordering instance.
     Leaders,
+    /// The stories of replicas in sites, one after another.
+    SiteStories,
+    /// The swarm, with replicas in sites.
+    Sites,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -66,6 +71,8 @@ impl PlanSource {
         Self::Lanes,
         Self::Reports,
         Self::Leaders,
+        Self::SiteStories,
+        Self::Sites,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -81,6 +88,8 @@ impl PlanSource {
             Self::Lanes => "lanes",
             Self::Reports => "reports",
             Self::Leaders => "leaders",
+            Self::SiteStories => "site-stories",
+            Self::Sites => "sites",
         }
     }
 
@@ -109,6 +118,16 @@ impl PlanSource {
                     [Behaviour::Forget, Behaviour::InventPrepared, Behaviour::Withhold];
                 Plan::draw_with(seed, 3, &behaviours, true).with_engine(EngineKind::Hybster)
             }
+            Self::SiteStories => {
+                stories::ALL[usize::try_from(seed).unwrap_or(0) % stories::ALL.len()](seed)
+            }
+            Self::Sites => Options {
+                engine: EngineKind::Steward,
+                sites: Some(3),
+                real_one_in: 0,
+                ..Options::new(seed, 1)
+            }
+            .plan(seed),
             Self::CrashPoints => return crash_points::run_random_crash(seed),
         };
         (plan.n, run(plan))

@@ -34,13 +34,32 @@ pub struct CommitteeSize {
     pub n: u16,
     /// The largest number of faulty replicas.
     pub f: usize,
+    /// The number of sites, if the replicas form sites. `f` then applies to each.
+    pub sites: Option<u16>,
 }
 
 impl CommitteeSize {
     /// Returns the size with as many faulty replicas as the engine tolerates.
     #[must_use]
     pub fn for_engine(n: u16, engine: EngineKind) -> Self {
-        Self { n, f: Committee::new(n, engine.fault_model()).map_or(0, |it| it.f()) }
+        Self { n, f: Committee::new(n, engine.fault_model()).map_or(0, |it| it.f()), sites: None }
+    }
+
+    /// The size of `n` replicas in equal sites.
+    #[must_use]
+    pub fn in_sites(n: u16, sites: u16) -> Self {
+        Self { n, sites: Some(sites), ..Self::for_engine(n / sites.max(1), EngineKind::Steward) }
+    }
+
+    /// Returns the committee, if the engine can run on it.
+    #[must_use]
+    pub fn committee(self, engine: EngineKind) -> Option<Committee> {
+        let committee = Committee::new(self.n, engine.fault_model()).ok()?;
+        match (self.sites, engine.has_sites()) {
+            (Some(sites), true) => committee.with_sites(sites).ok(),
+            (None, false) => Some(committee),
+            _ => None,
+        }
     }
 }
 
@@ -146,14 +165,15 @@ impl Cluster {
     /// Creates a cluster of `n` replicas. Returns `None` if no committee has that size.
     #[must_use]
     pub fn new(
-        n: u16,
+        size: impl Into<CommitteeSize>,
         engine: EngineKind,
         signatures: Signatures,
         seed: u64,
         tuning: Tuning,
     ) -> Option<Self> {
         let model = engine.fault_model();
-        let committee = Committee::new(n, model).ok()?;
+        let size @ CommitteeSize { n, .. } = size.into();
+        let committee = size.committee(engine)?;
         let keys = Keys::new(signatures, seed, n);
         let chain = Chain::parse("0123456789abcdef").ok()?;
         let name = "simulation.localhost".to_owned();

@@ -8,7 +8,10 @@ use crate::{
 };
 use quorate_protocol::{
     dqbft, ordering,
-    wire::{Body, Header, HybsterViewChange, Message as EngineMessage, Stage, Status, ViewChange},
+    wire::{
+        Body, Header, HybsterViewChange, Message as EngineMessage, SiteMessage, Stage, Status,
+        ViewChange,
+    },
 };
 use quorate_replica::{
     Message, Timer,
@@ -168,6 +171,7 @@ fn describe_body(body: &Body<Batch>) -> Description {
             let lane = lane.map(|(view, owner)| format!("v{view} of {owner}")).unwrap_or_default();
             description("ReinstateVotes", lane, names(votes.iter().map(|vote| vote.signer)))
         }
+        Body::Steward(message) => describe_site_message(message),
         Body::Fetch(it) => description("Fetch", format!("s{}", it.slot), short(&it.digest)),
         Body::Payload(payload) => {
             let details = format!("{}, {}", short(&payload.digest), items(Some(&payload.command)));
@@ -267,6 +271,23 @@ fn describe_certificate(kind: &'static str, certificate: &StableCertificate) -> 
     description(kind, format!("s{}", certificate.slot()), details)
 }
 
+fn describe_site_message(message: &SiteMessage<Batch>) -> Description {
+    let (kind, header, details) = match message {
+        SiteMessage::Proposal(it) => {
+            ("SiteProposal", it.prepared.header, items(it.command.as_deref()))
+        }
+        SiteMessage::Accept(it) => {
+            ("SiteAccept", it.header, names(it.commits.iter().map(|it| it.signer)))
+        }
+        SiteMessage::ChangeVotes(it) => {
+            let details = format!("wants v{}, turns {:?}", it.view_vote, it.turn_votes);
+            return description("ChangeVotes", format!("v{}", it.view), details);
+        }
+    };
+    let details = format!("{}, {details}", short(&header.digest));
+    description(kind, format!("v{} s{}", header.view, header.slot), details)
+}
+
 fn position(header: &Header) -> String {
     format!("v{} s{}", header.view, header.slot)
 }
@@ -333,6 +354,7 @@ pub fn timer(timer: &TimerName) -> &'static str {
         Timer::Progress => "progress announcement timer",
         Timer::Batch => "batch timer",
         Timer::Sync => "state transfer timeout",
+        Timer::SiteReports => "timeout for the site's reports",
         Timer::Reports => "outcome report timeout",
     }
 }

@@ -10,6 +10,9 @@
 mod machines;
 #[cfg(test)]
 mod tests;
+mod wan;
+
+pub use wan::{Wan, WanLink};
 
 use crate::{
     network::{Bandwidth, Delay, Network},
@@ -17,10 +20,14 @@ use crate::{
 };
 use machines::Fleet;
 use quorate_protocol::EngineKind;
+use quorate_replica::ReplicaStatus;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The first quarter of the answers is not counted, because the queues are still filling.
 const WARM_UP_DIVISOR: usize = 4;
+
+/// The delay between two replicas of one site.
+const SITE_DELAY: Duration = Duration::from_micros(100);
 
 /// The configuration of a load run.
 #[derive(Clone, Debug)]
@@ -47,6 +54,8 @@ pub struct FleetConfig {
     pub view_timeout: Duration,
     /// The incidents, each with its time and its replica.
     pub incidents: Vec<(Duration, u16, Incident)>,
+    /// The sites and their links. They replace the regions.
+    pub wan: Option<Wan>,
 }
 
 /// A fault of one replica during a load run.
@@ -56,7 +65,7 @@ pub enum Incident {
     Slowed(u32),
     /// It is killed, and its clients leave.
     Killed,
-    /// It sends no messages of this kind.
+    /// It sends no messages of these kinds, which spaces separate.
     Withholds(&'static str),
 }
 
@@ -82,6 +91,12 @@ pub struct LoadReport {
     pub messages: BTreeMap<&'static str, u64>,
     /// The utilisation of the busiest replica's thread, from 0 to 1.
     pub busiest: f64,
+    /// The messages between sites, by kind.
+    pub wan_messages: BTreeMap<&'static str, u64>,
+    /// Their bytes, by kind.
+    pub wan_bytes: BTreeMap<&'static str, u64>,
+    /// The status of each replica at the end.
+    pub statuses: Vec<ReplicaStatus>,
 }
 
 impl LoadReport {
@@ -128,7 +143,15 @@ impl FleetConfig {
             // Requests wait long under load, and that must not cause a view change.
             view_timeout: Duration::from_secs(60),
             incidents: Vec::new(),
+            wan: None,
         }
+    }
+
+    /// A fleet in sites, with requests of 200 bytes.
+    #[must_use]
+    pub fn in_sites(engine: EngineKind, wan: Wan) -> Self {
+        let replicas = wan.sizes.iter().sum();
+        Self { payload: 200, clients: 1, wan: Some(wan), ..Self::worldwide(engine, replicas) }
     }
 
     /// Runs the simulation.
@@ -149,7 +172,10 @@ impl FleetConfig {
     fn network(&self) -> Network {
         let rate = self.bits_per_s;
         Network {
-            delay: Delay::Regions { regions: self.regions.clone(), jitter_permille: 0 },
+            delay: match self.wan {
+                Some(_) => Delay::Even { least: SITE_DELAY, jitter: Duration::ZERO },
+                None => Delay::Regions { regions: self.regions.clone(), jitter_permille: 0 },
+            },
             in_order: true,
             bandwidth: Some(Bandwidth {
                 up: rate,

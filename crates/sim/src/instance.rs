@@ -124,6 +124,8 @@ impl Instances {
 #[derive(Clone, Debug, Default)]
 pub struct InstanceHealth {
     n: u16,
+    /// The replicas in each site, and how many of them may be faulty.
+    site_size: u16,
     f: usize,
     faults: BTreeMap<ReplicaId, InstanceFault>,
     faulty: BTreeSet<ReplicaId>,
@@ -139,7 +141,15 @@ impl InstanceHealth {
         let faults = plan.instances.iter().flat_map(|instances| instances.faults.clone()).collect();
         let faulty = plan.roles.faulty.iter().chain(plan.roles.byzantine.keys());
         let faulty = faulty.chain(&plan.roles.twins).copied().collect();
-        Self { n: plan.n, f: plan.faults_max(), faults, faulty, unrestored: BTreeSet::new() }
+        let site_size = plan.n / plan.sites.map_or(1, |sites| sites.count.max(1));
+        Self {
+            n: plan.n,
+            site_size,
+            f: plan.faults_max(),
+            faults,
+            faulty,
+            unrestored: BTreeSet::new(),
+        }
     }
 
     /// Records that an instance could not be restored.
@@ -159,11 +169,22 @@ impl InstanceHealth {
     #[must_use]
     pub fn tolerance(&self) -> Tolerance {
         let f = self.f;
-        let bad = (0..self.n).map(ReplicaId).filter(|it| self.is_bad(*it)).count();
+        let all: Vec<_> = (0..self.n).map(ReplicaId).collect();
+        // These are the counts in each site, from the highest down.
+        let counts = |test: &dyn Fn(&ReplicaId) -> bool| {
+            let sites = all.chunks(self.site_size.max(1).into());
+            let mut counts: Vec<_> =
+                sites.map(|site| site.iter().filter(|it| test(it)).count()).collect();
+            counts.sort_unstable_by(|a, b| b.cmp(a));
+            counts
+        };
+        let bad = counts(&|it| self.is_bad(*it)).first().copied().unwrap_or(0);
         let shares = |fault: &InstanceFault| fault.can_agree_on_wrong_answer();
         let wrong =
             |it: &ReplicaId| self.faulty.contains(it) || self.faults.get(it).is_some_and(shares);
-        let wrong = (0..self.n).map(ReplicaId).filter(wrong).count();
+        // A wrong answer needs a majority of sites.
+        let wrong = counts(&wrong);
+        let wrong = wrong.get(wrong.len() / 2).copied().unwrap_or(0);
         // With trusted counters, one faulty instance and one late report prevent agreement.
         let has_small_quorum = usize::from(self.n) <= 3 * f;
         Tolerance { no_agreement: bad > f || has_small_quorum && bad > 0, wrong_answers: wrong > f }

@@ -3,7 +3,7 @@
 use quorate_crypto::{
     CosignKeys, Cosigner, Counter, MacKeyring, Membership, Role, SecretKey, VoteKeys, VoteSigner,
 };
-use quorate_proof::{Origin, Policy, PolicyError, flat_policy, sha256};
+use quorate_proof::{Origin, Policy, PolicyError, sha256};
 use quorate_types::{Committee, Epoch, PublicKey, ReplicaId, Signature};
 use serde::{Deserialize, Serialize};
 
@@ -99,7 +99,7 @@ impl Keys {
             (format!("simulation.localhost/r{number}"), cosign, log)
         };
         let members: Vec<_> = self.replicas.iter().enumerate().map(member).collect();
-        Policy::parse(&flat_policy(origin, &members, committee.quorum()))
+        quorate_crypto::simulated_policy(origin, &members, committee)
     }
 
     /// Builds the membership of the first epoch.

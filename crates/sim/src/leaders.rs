@@ -75,7 +75,7 @@ impl World {
         let is_faulty = |replica| self.plan.roles.faulty.contains(&replica);
         let was_replaced = |owner| is_faulty(owner) || self.outcome.checked.contains_key(LAGGED);
         let returns = owner.filter(|it| *it == self.cluster.leader(*instance, to));
-        if is_faulty(replaced) || returns.is_some_and(was_replaced) {
+        if is_faulty(replaced) || self.plan.loses(replaced) || returns.is_some_and(was_replaced) {
             return Ok(());
         }
         if lags {

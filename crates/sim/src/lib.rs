@@ -7,6 +7,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | [`sites`] | the plans of replicas in sites |
 //! | [`rng`] | the seeded random number generator |
 //! | [`machine_id`] | machines, and which replica runs on each |
 //! | [`keys`] | MACs or real signatures |
@@ -83,6 +84,7 @@ pub mod regions;
 pub mod rng;
 pub mod roles;
 pub mod scenario;
+pub mod sites;
 pub mod swarm;
 mod transport;
 mod verdict;

@@ -209,6 +209,9 @@ fn without_clients(plan: &Plan) -> Vec<Candidate> {
 
 /// Removes the last replica and all its faults.
 fn without_last_replica(plan: &Plan) -> Vec<Candidate> {
+    if plan.sites.is_some() {
+        return Vec::new();
+    }
     let excess = |plan: &Plan| plan.roles.faulty.len().saturating_sub(plan.faults_max());
     let last = ReplicaId(plan.n.saturating_sub(1));
     let reduced = without_twin(plan, last);

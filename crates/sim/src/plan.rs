@@ -17,6 +17,7 @@ use crate::{
     network::Network,
     rng::Rng,
     roles::{FaultShares, Roles},
+    sites::Sites,
 };
 use quorate_protocol::EngineKind;
 use quorate_types::{ReplicaId, Time};
@@ -107,6 +108,9 @@ pub struct Plan {
     pub seed: u64,
     /// The number of replicas.
     pub n: u16,
+    /// The sites that the replicas form, if the engine has sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sites: Option<Sites>,
     /// The ordering engine.
     #[serde(default, with = "crate::plain", skip_serializing_if = "is_default_engine")]
     pub engine: EngineKind,
@@ -172,13 +176,23 @@ impl Plan {
     /// Returns how many faulty replicas the engine tolerates.
     #[must_use]
     pub fn faults_max(&self) -> usize {
-        CommitteeSize::for_engine(self.n, self.engine).f
+        self.size().f
+    }
+
+    /// The number of replicas and sites.
+    #[must_use]
+    pub fn size(&self) -> CommitteeSize {
+        let in_sites = self.sites.map(|sites| CommitteeSize::in_sites(self.n, sites.count));
+        in_sites.unwrap_or(CommitteeSize::for_engine(self.n, self.engine))
     }
 
     /// Adapts the plan to an engine.
     #[must_use]
     pub fn with_engine(mut self, engine: EngineKind) -> Self {
         self.engine = engine;
+        if engine.has_sites() {
+            self.scale_timeouts_to_sites();
+        }
         if engine.has_lanes() {
             let min = u64::from(self.n).saturating_mul(REPLAY_ENTRIES_PER_REPLICA);
             self.tuning.replay_window = self.tuning.replay_window.max(min);
@@ -264,6 +278,7 @@ impl Plan {
         Self {
             seed,
             n,
+            sites: size.sites.map(|count| Sites { count, lost: None }),
             signatures: Signatures::Macs,
             faults,
             healed,
@@ -515,7 +530,7 @@ fn draw_twin_partition(rng: &mut Rng, layout: &MachineLayout, twin: ReplicaId) -
 }
 
 /// Returns the links from `side` to all other machines, and back if the cut is symmetric.
-fn links_across(
+pub(crate) fn links_across(
     all: &[MachineId],
     side: &BTreeSet<MachineId>,
     symmetric: bool,

@@ -46,16 +46,19 @@ impl Roles {
     #[must_use]
     pub fn draw(
         rng: &mut Rng,
-        CommitteeSize { n, f }: CommitteeSize,
+        CommitteeSize { n, f, sites }: CommitteeSize,
         behaviours: &[Behaviour],
         shares: FaultShares,
     ) -> Self {
         let mut roles = Self { reform: rng.permille(300), ..Self::default() };
         roles.clocks_fixed = rng.permille(500);
-        let mut all: Vec<ReplicaId> = (0..n).map(ReplicaId).collect();
-        for _ in 0..f {
-            let position = usize::try_from(rng.below(all.len() as u64)).unwrap_or(0);
-            roles.faulty.insert(all.swap_remove(position));
+        let all: Vec<ReplicaId> = (0..n).map(ReplicaId).collect();
+        let site_size = usize::from(n / sites.unwrap_or(1).max(1)).max(1);
+        for mut all in all.chunks(site_size).map(<[_]>::to_vec) {
+            for _ in 0..f {
+                let position = usize::try_from(rng.below(all.len() as u64)).unwrap_or(0);
+                roles.faulty.insert(all.swap_remove(position));
+            }
         }
         roles.deceived.extend((0..n).map(ReplicaId).filter(|_| rng.permille(500)));
         for &replica in &roles.faulty {

@@ -106,10 +106,23 @@ impl Scenario {
             Source::Fixed(build) => build(seed, replicas).with_engine(engine),
         }
     }
+
+    /// Like [`Self::plan_with_engine`], for replicas in sites. Returns `None` for a fixed scenario,
+    /// whose faults are written for one site.
+    #[must_use]
+    pub fn plan_with_sites(
+        self,
+        seed: u64,
+        replicas: Option<u16>,
+        sites: Option<u16>,
+    ) -> Option<Plan> {
+        let (Source::Swarm(mix), engine) = (self.source, EngineKind::Steward) else { return None };
+        Some(Options { mix, engine, replicas, sites, ..Options::new(seed, 1) }.plan(seed))
+    }
 }
 
 /// No faults: a quiet network, correct clocks, and two clients with three requests each.
-fn calm(seed: u64, replicas: Option<u16>) -> Plan {
+pub(crate) fn calm(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = Plan::calm(seed, replicas.unwrap_or(4));
     plan.network = Network::even(Duration::from_millis(4), Duration::from_millis(2));
     plan.tuning.view_timeout = Tuning::VIEW_TIMEOUT_MIN;

@@ -116,6 +116,8 @@ pub struct Options {
     pub engine: EngineKind,
     /// The number of replicas. By default it is drawn from the seed.
     pub replicas: Option<u16>,
+    /// The number of sites, for an engine that has them. By default the seed chooses.
+    pub sites: Option<u16>,
     /// The total number of requests per seed. By default it is drawn from the seed.
     pub commands: Option<u32>,
     /// One seed in this many uses real signatures. With 0, none does.
@@ -132,7 +134,7 @@ impl Options {
         let (mix, real_one_in) = (Mix::Swarm, REAL_ONE_IN);
         let (replicas, commands) = (None, None);
         let engine = EngineKind::Pbft;
-        Self { mix, first, seeds, engine, replicas, commands, real_one_in, threads }
+        Self { mix, first, seeds, engine, replicas, sites: None, commands, real_one_in, threads }
     }
 
     /// Returns the plan of a seed in this swarm.
@@ -141,9 +143,14 @@ impl Options {
         // With trusted counters, tolerating a fault takes one replica fewer.
         let saved_replicas = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
         let n = self.replicas.unwrap_or_else(|| size(seed) - saved_replicas);
-        let mut plan = self.mix.draw(seed, CommitteeSize::for_engine(n, self.engine));
+        let size = match self.engine.has_sites() {
+            true => crate::sites::size(seed, self.replicas, self.sites),
+            false => CommitteeSize::for_engine(n, self.engine),
+        };
+        let mut plan = self.mix.draw(seed, size);
         plan.signatures = signatures(seed, self.real_one_in);
         plan = plan.with_engine(self.engine);
+        plan.draw_site_faults();
         match self.commands {
             None => plan,
             Some(commands) => plan.with_commands(commands),
@@ -171,6 +178,8 @@ pub struct FailedSeed {
     pub seed: u64,
     /// The number of replicas.
     pub n: u16,
+    /// The number of sites, if there are any.
+    pub sites: Option<u16>,
     /// The total number of requests, if it was given.
     pub commands: Option<u32>,
     /// The ordering engine.
@@ -202,7 +211,7 @@ impl FailedSeed {
         let engine = match self.engine {
             EngineKind::Pbft => String::new(),
             other => format!(" --engine {}", other.name()),
-        };
+        } + &self.sites.map(|it| format!(" --sites {it}")).unwrap_or_default();
         format!(
             "quorate sim run {scenario} --seed {seed} --replicas {n}{engine}{commands}{signatures}"
         )
@@ -353,12 +362,20 @@ pub(crate) fn run_in_parallel<T: Send>(
 
 fn run_seed(options: &Options, seed: u64) -> Ended {
     let plan = options.plan(seed);
-    let (n, signatures) = (plan.n, plan.signatures);
+    let (n, sites, signatures) = (plan.n, plan.size().sites, plan.signatures);
     let Options { mix, commands, engine, .. } = *options;
     let mut outcome = run_catching(plan);
     let failed = std::mem::take(&mut outcome.failures).into_iter().next();
-    let failed =
-        failed.map(|failure| FailedSeed { mix, seed, n, commands, engine, signatures, failure });
+    let failed = failed.map(|failure| FailedSeed {
+        mix,
+        seed,
+        n,
+        sites,
+        commands,
+        engine,
+        signatures,
+        failure,
+    });
     Ended { seed, n, signatures, outcome, failed }
 }
 
@@ -468,6 +485,7 @@ mod tests {
                     mix,
                     seed,
                     n: 5,
+                    sites: None,
                     commands,
                     engine: EngineKind::Pbft,
                     signatures,

@@ -18,7 +18,9 @@ impl World {
     /// Byzantine and its clock is correct.
     pub(crate) fn must_serve(&self, replica: ReplicaId) -> bool {
         let roles = &self.plan.roles;
-        !self.is_byzantine(replica) && (roles.clocks_fixed || !roles.clocks.contains_key(&replica))
+        !self.is_byzantine(replica)
+            && !self.plan.loses(replica)
+            && (roles.clocks_fixed || !roles.clocks.contains_key(&replica))
     }
 
     /// Returns whether all clients are done and all serving replicas have the same stable state.
@@ -64,6 +66,7 @@ impl World {
             let (replica, id) = (self.replica_of(id), self.name(id));
             let role = match (self.is_byzantine(replica), self.must_serve(replica)) {
                 (true, _) => " (Byzantine replica)",
+                _ if self.plan.loses(replica) => " (lost site)",
                 (_, false) => " (wrong clock)",
                 _ => "",
             };

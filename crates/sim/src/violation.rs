@@ -36,6 +36,8 @@ pub enum Check {
     Progress,
     /// Without other faults, a Byzantine replica cannot get a correct leader replaced.
     Blame,
+    /// A replica in a site acts only on the quorums that the protocol requires.
+    Sites,
     /// A pair's receipt becomes final as promised, while one correct sequencer can post it.
     Receipts,
     /// A forced request is executed within its bound.
@@ -64,6 +66,7 @@ impl Check {
             Self::Running => "running",
             Self::Progress => "progress",
             Self::Blame => "blame",
+            Self::Sites => "sites",
             Self::Receipts => "receipts",
             Self::Forced => "forced",
             Self::Panic => "panic",

@@ -17,6 +17,7 @@ use crate::{
     process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName},
     reference_log::ReferenceLog,
     rng::Rng,
+    sites::witness::SiteWitness,
     transport::{Hop, Stage, Transport},
     violation::{Check, Failure, Violation},
     watch::CrashWatch,
@@ -87,6 +88,7 @@ pub(crate) struct World {
     /// Whether the last phase has begun, in which each gateway gets one more request.
     pub(crate) probing: bool,
     witness: Witness,
+    site_witness: SiteWitness,
     pub(crate) reference_log: ReferenceLog,
     pub(crate) instance_health: InstanceHealth,
     pub(crate) disks: DiskFaultState,
@@ -151,7 +153,8 @@ fn simulate(plan: Plan, crash_plan: Option<CrashPlan>) -> (Outcome, RunRecord, C
 impl World {
     /// Builds the initial state of a plan.
     pub(crate) fn from_plan(plan: Plan) -> Result<Self, Failure> {
-        let cluster = Cluster::new(plan.n, plan.engine, plan.signatures, plan.seed, plan.tuning);
+        let cluster =
+            Cluster::new(plan.size(), plan.engine, plan.signatures, plan.seed, plan.tuning);
         let violation = Check::Running.broken(format!("no committee has {} replicas", plan.n));
         let mut cluster = cluster.ok_or(Failure { at: Time::default(), violation })?;
         let executes_wrongly =
@@ -185,6 +188,7 @@ impl World {
         reference_log.set_tolerance(instance_health.tolerance());
         let clients = (0..plan.clients).map(|number| client(number, &mut rng)).collect();
         Self {
+            site_witness: SiteWitness::new(cluster.committee, plan.roles.clone()),
             verifier: cluster.verifier(),
             faults_enabled: cluster.engine.fault_model() == FaultModel::Bft,
             cluster,
@@ -655,11 +659,14 @@ impl World {
                         _ => Ok(()),
                     };
                     let sent = self.witness.check_sent(from, &message);
+                    let sent = sent.and(self.site_witness.check_sent(from, &message));
                     self.report(id, sent.and(signed));
                     if self.plan.checks_blame {
                         let blamed = self.check_blame(id, &message);
                         self.report(id, blamed);
                     }
+                } else {
+                    self.site_witness.note_unchecked(from);
                 }
                 unmodified(&receivers, message)
             }
@@ -672,6 +679,9 @@ impl World {
         let mut deliveries = Vec::new();
         let mut last_sized: Option<(Arc<PeerMessage>, u64)> = None;
         for Outgoing { to, message, after } in outgoing {
+            if self.plan.separates(self.now, self.replica_of(id), to) {
+                continue;
+            }
             let bytes = match &last_sized {
                 _ if !self.transport.limits_bandwidth() => 0,
                 // Usually all receivers get the same message.

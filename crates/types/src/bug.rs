@@ -170,6 +170,40 @@ bugs! {
     OutcomeWithheld = "outcome-withheld",
     /// Replicas do not check that an outcome has reports from a quorum.
     OutcomeUnchecked = "outcome-unchecked",
+    /// A site's proposal needs only f + 1 votes of the leading site.
+    SiteProposalTooFew = "site-proposal-too-few",
+    /// A replica outside the leading site votes to commit without a record.
+    SiteCommitUnrecorded = "site-commit-unrecorded",
+    /// A replica votes to commit the proposal of a view that it has left.
+    SiteCommitAfterLeaving = "site-commit-after-leaving",
+    /// A site accepts a proposal with only f + 1 votes.
+    SiteAcceptTooFew = "site-accept-too-few",
+    /// The votes of one site decide a slot.
+    OneSiteDecides = "one-site-decides",
+    /// The accepts of different views add up.
+    AcceptsAcrossViews = "accepts-across-views",
+    /// The view-change messages of the leading site alone start a view.
+    OneSiteStartsView = "one-site-starts-view",
+    /// A new primary counts a view-change message whose batches it lacks.
+    ViewChangeWithoutBatch = "view-change-without-batch",
+    /// The cosignatures of one site make a slot stable.
+    OneSiteIsStable = "one-site-is-stable",
+    /// Equal outcome reports of one whole site settle a slot.
+    OneSiteIsUnanimous = "one-site-is-unanimous",
+    /// An answer is agreed once f + 1 members of one site report it.
+    OneSiteAgrees = "one-site-agrees",
+    /// A site replaces its representative without the other site.
+    TurnsNotShared = "turns-not-shared",
+    /// A replica joins a single vote for the next representatives.
+    TurnJoinedAlone = "turn-joined-alone",
+    /// The representatives change after only f + 1 votes.
+    TurnMovedEarly = "turn-moved-early",
+    /// The leading site cannot replace its own primary.
+    NoLocalViewChange = "no-local-view-change",
+    /// The view votes of any one site depose the primary.
+    OneSiteDeposes = "one-site-deposes",
+    /// A site times out between views without a majority of sites.
+    ViewTimerAlwaysRuns = "view-timer-always-runs",
 }
 
 impl fmt::Display for Bug {

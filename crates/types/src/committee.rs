@@ -1,6 +1,6 @@
 //! The committee: the number of replicas, the faults that it tolerates, and its quorum size.
 
-use crate::ids::{ReplicaId, View};
+use crate::ids::{ReplicaId, SiteId, View};
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{fmt, io};
 
@@ -33,6 +33,9 @@ pub struct Committee {
     /// The primary of view 0. It is not encoded, because it follows from the engine instance.
     #[borsh(skip)]
     first_primary: ReplicaId,
+    /// The number of equal sites, or 1. It is not encoded, because it follows from the policy.
+    #[borsh(skip)]
+    sites: u16,
 }
 
 /// Why a committee cannot be formed.
@@ -62,6 +65,23 @@ impl fmt::Display for CommitteeError {
 
 impl std::error::Error for CommitteeError {}
 
+/// The replicas do not form at least three equal sites of at least four.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct SitesError {
+    n: u16,
+    sites: u16,
+}
+
+impl fmt::Display for SitesError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { n, sites } = self;
+        let rule = "at least 3 sites of equal size, with at least 4 replicas each";
+        write!(f, "{n} replicas in {sites} sites; there must be {rule}")
+    }
+}
+
+impl std::error::Error for SitesError {}
+
 impl BorshDeserialize for Committee {
     /// Applies the checks of [`Committee::new`], so a decoded committee also tolerates a fault.
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
@@ -87,8 +107,68 @@ impl Committee {
         match n {
             _ if n < least => Err(CommitteeError::TooFew { n, least }),
             _ if n > Self::MOST => Err(CommitteeError::TooMany(n)),
-            _ => Ok(Self { n, model, first_primary: ReplicaId(0) }),
+            _ => Ok(Self { n, model, first_primary: ReplicaId(0), sites: 1 }),
         }
+    }
+
+    /// Divides the replicas into sites, which are numbered one after another.
+    ///
+    /// # Errors
+    /// [`SitesError`] unless a site can be lost, and each site tolerates a Byzantine replica.
+    pub fn with_sites(self, sites: u16) -> Result<Self, SitesError> {
+        let fits = sites >= 3 && self.n.is_multiple_of(sites) && self.n / sites >= 4;
+        match fits && self.model == FaultModel::Bft {
+            true => Ok(Self { sites, ..self }),
+            false => Err(SitesError { n: self.n, sites }),
+        }
+    }
+
+    /// Whether the replicas are divided into sites. Otherwise they count as one site.
+    #[must_use]
+    pub fn has_sites(&self) -> bool {
+        self.sites > 1
+    }
+
+    /// Returns all sites, in ascending order.
+    pub fn sites(&self) -> impl ExactSizeIterator<Item = SiteId> + Clone + use<> {
+        (0..self.sites).map(SiteId)
+    }
+
+    /// The number of sites that are a majority.
+    #[must_use]
+    pub fn site_majority(&self) -> usize {
+        usize::from(self.sites / 2 + 1)
+    }
+
+    /// Returns a committee with the sizes of one site.
+    #[must_use]
+    pub fn site(&self) -> Self {
+        Self { n: self.n / self.sites, sites: 1, ..*self }
+    }
+
+    /// Returns the site of a member.
+    #[must_use]
+    pub fn site_of(&self, replica: ReplicaId) -> SiteId {
+        SiteId(replica.0 / self.site().n)
+    }
+
+    /// Whether two members are in different sites.
+    #[must_use]
+    pub fn are_apart(&self, one: ReplicaId, other: ReplicaId) -> bool {
+        self.has_sites() && self.site_of(one) != self.site_of(other)
+    }
+
+    /// Returns the members of a site, in ascending order.
+    pub fn members_of(&self, site: SiteId) -> impl Iterator<Item = ReplicaId> + Clone + use<> {
+        let first = site.0.saturating_mul(self.site().n);
+        (first..first.saturating_add(self.site().n).min(self.n)).map(ReplicaId)
+    }
+
+    /// Returns the member of a site whose turn it is, if its members take turns.
+    #[must_use]
+    pub fn member_at(&self, site: SiteId, turn: u64) -> ReplicaId {
+        let position = u16::try_from(turn % u64::from(self.site().n)).unwrap_or(0);
+        ReplicaId(site.0.saturating_mul(self.site().n).saturating_add(position))
     }
 
     /// The number of replicas.
@@ -98,9 +178,11 @@ impl Committee {
     }
 
     /// The number of faults tolerated: floor((n-1)/3) in `bft`, floor((n-1)/2) in `hybrid`.
+    /// With sites, it is the sum over all sites.
     #[must_use]
     pub fn f(&self) -> usize {
         match self.model {
+            _ if self.has_sites() => self.sites().len() * self.site().f(),
             FaultModel::Bft => (self.n() - 1) / 3,
             FaultModel::Hybrid => (self.n() - 1) / 2,
         }
@@ -110,12 +192,25 @@ impl Committee {
     ///
     /// In `bft` it is floor((n+f)/2)+1, so any two quorums share a correct replica. In `hybrid` it
     /// is floor(n/2)+1, so any two quorums share a replica.
+    ///
+    /// With sites, it is the smallest number that always holds a site quorum in a majority of
+    /// sites. A [`Tally`](crate::Tally) can tell that fewer replicas do.
     #[must_use]
     pub fn quorum(&self) -> usize {
         match self.model {
+            _ if self.has_sites() => {
+                let (site, whole) = (self.site(), self.site_majority() - 1);
+                whole * site.n() + (self.sites().len() - whole) * (site.quorum() - 1) + 1
+            }
             FaultModel::Bft => usize::midpoint(self.n(), self.f()) + 1,
             FaultModel::Hybrid => self.n() / 2 + 1,
         }
+    }
+
+    /// The size of the smallest quorum. It differs from [`Self::quorum`] only with sites.
+    #[must_use]
+    pub fn quorum_min(&self) -> usize {
+        self.site_majority() * self.site().quorum()
     }
 
     /// The number of votes that must include a correct replica's vote: f + 1.

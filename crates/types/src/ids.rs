@@ -123,6 +123,18 @@ impl fmt::Debug for Chain {
     }
 }
 
+/// The position of a site among the sites of a committee.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub struct SiteId(pub u16);
+
+impl SiteId {
+    /// Returns the id as an index.
+    #[must_use]
+    pub fn position(self) -> usize {
+        usize::from(self.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

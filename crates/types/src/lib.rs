@@ -46,12 +46,12 @@ pub mod time;
 pub mod wire;
 
 pub use batch::{Asked, Batch, Item, Reference, Rejoin, RejoinReport};
-pub use committee::{Committee, CommitteeError, FaultModel};
+pub use committee::{Committee, CommitteeError, FaultModel, SitesError};
 pub use deploy::{Acceptance, DEPLOY_PATH};
 pub use digest::{Digest, PublicKey, Salt, Signature};
 pub use head::{Cosignature, Head, StableCertificate, StateRecord};
 pub use held::{Held, QueueUsage};
-pub use ids::{Chain, ChainError, Epoch, Index, ReplicaId, Slot, View};
+pub use ids::{Chain, ChainError, Epoch, Index, ReplicaId, SiteId, Slot, View};
 pub use lanes::Lanes;
 pub use log::{Exchange, LogItem, Opening};
 pub use multisignature::Multisignature;

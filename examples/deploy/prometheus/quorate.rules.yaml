@@ -12,7 +12,7 @@ groups:
           summary: "{{ $labels.instance }} does not respond: the replica is down"
 
       - alert: QuorateNoQuorum
-        expr: quorate_links_up + 1 < quorate_quorum
+        expr: quorate_links_up + 1 < quorate_quorum or quorate_quorum_missing == 1
         for: 10s
         labels: {severity: page}
         annotations:

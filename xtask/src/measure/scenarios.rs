@@ -13,6 +13,7 @@ mod programs;
 mod proofs;
 mod session;
 mod signed;
+mod sites;
 
 use super::{
     options::{Flag, Kind},
@@ -28,13 +29,14 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 13] = [
+pub(super) const SCENARIOS: [Scenario; 14] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
     signed::SCENARIO,
     growth::SCENARIO,
     engines::SCENARIO,
+    sites::SCENARIO,
     programs::SCENARIO,
     layer2::SCENARIO,
     layer2_restarts::SCENARIO,

@@ -116,7 +116,7 @@ impl Programs {
         }
         self.select_test(&mut command, "one_cell_holds", options)
             .env("QUORATE_CELL", cell.name())
-            .env("QUORATE_PORT", (options.port + 10 * job).to_string())
+            .env("QUORATE_PORT", (options.port + 20 * job).to_string())
             .envs(options.store.then_some(("QUORATE_STORE", "1")));
         let status = command.stdout(log.try_clone().map_err(failed)?).stderr(log).status();
         let succeeded = status.map_err(failed)?.success();

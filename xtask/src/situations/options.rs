@@ -14,7 +14,7 @@ Without options, it runs a sample that covers every mode and every situation.
   --situation NAME,..  all cells of these situations
   --resume           skip the cells that passed in the last run
   --list             list the selected cells without running them
-  --jobs N           how many cells run at a time, up to 10 [default: 3]
+  --jobs N           how many cells run at a time, up to 5 [default: 3]
   --required         fail instead of skipping if a program or the permission to mount is missing
   --binary PATH      the `quorate` to test [default: the one that is built with the tests]
   --older PATH       an earlier release, which writes the data for `upgrade` in every mode
@@ -23,8 +23,8 @@ Without options, it runs a sample that covers every mode and every situation.
   --port N           the first of 400 free ports [default: 26000]
   --dir DIR          the directory for results and output [default: target/situations]";
 
-/// Each job has ten ports, and the next kind of listener starts 100 ports higher.
-const JOBS_MAX: u16 = 10;
+/// Each job has 20 ports, and the next kind of listener starts 100 ports higher.
+const JOBS_MAX: u16 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Options {
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_mistyped_option_or_name_is_refused() {
         assert_eq!(selected("--mode c").unwrap_err(), "unknown mode `c`; choose from a, b");
-        for line in ["--al", "--mode", "--jobs 0", "--jobs 11", "--binary /no/such", "--store"] {
+        for line in ["--al", "--mode", "--jobs 0", "--jobs 6", "--binary /no/such", "--store"] {
             assert!(selected(line).is_err(), "{line}");
         }
     }

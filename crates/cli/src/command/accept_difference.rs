@@ -122,16 +122,14 @@ async fn reachable_replicas(
     for endpoint in &target.operations {
         match status::fetch(&Authorities::of_system(), endpoint).await {
             Ok(status) => reached.push((endpoint.clone(), status)),
-            Err(failure) if target.needed > 1 && failure.code == "connect" => {
+            Err(failure) if target.has_several() && failure.code == "connect" => {
                 console.note(format_args!("{endpoint} cannot be reached; a quorum is enough"));
             }
             Err(failure) => return Err(failure),
         }
     }
-    if reached.len() < target.needed {
-        let message = format!("{} replicas must accept, but too few are reachable", target.needed);
-        return Err(Failure::failed("difference-unanswered", message));
-    }
+    reached.retain(|it| target.voter(&it.0).is_some());
+    target.check_enough(reached.iter().map(|it| &it.0), "difference-unanswered")?;
     // One organisation may accept a difference that only the others' instances have, and the
     // instances of sequencers may differ while those of replicas do not.
     let matches = |it: &Status| {

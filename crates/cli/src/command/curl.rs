@@ -126,16 +126,25 @@ impl Curl {
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
         let policy = trusted.policy.clone().into();
-        let mut client = Client::new(policy, endpoints, options)
+        let mut client = Client::new(policy, endpoints.clone(), options)
             .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
             .tolerating(self.tolerance.tolerance());
         if let Some(path) = &self.sign {
             client = client.signing_as(keys::request_signer(path)?);
         }
-        match client.send_layered(call).await {
-            Ok(answer) => self.show(url, &trusted, &answer, console),
-            Err(error) => Err(self.explain(url, &trusted, error, console).await),
+        let is_write = !matches!(call.method.as_str(), "GET" | "HEAD");
+        let unanswered = match client.call(&endpoints, call).await {
+            Ok(answer) => return self.show(url, &trusted, &answer, console),
+            Err(unanswered) => unanswered,
+        };
+        let (key, error) = (unanswered.key.clone(), client.main_error(unanswered));
+        let was_sent = !matches!(error, LayeredError::Send(SendError::Unsendable(_)));
+        let mut failure = self.explain(url, &trusted, error, console).await;
+        if is_write && was_sent {
+            let retry = format!("to repeat this write safely, add -H 'Idempotency-Key: {key}'");
+            failure.hint = Some(failure.hint.map_or(retry.clone(), |it| format!("{it}; {retry}")));
         }
+        Err(failure)
     }
 
     /// Returns `--max-time`, or by default enough time for two attempts with a body of this size.
@@ -282,7 +291,10 @@ impl Curl {
             }
         };
         let served = served_policy(&url.endpoint, &self.policy.authorities()).await.ok()?;
-        if served.text() == trusted.policy.text() {
+        // A policy that trusts only some of the served sites is no change.
+        let is_narrowed =
+            !served.site_names().is_empty() && served.origin_text() == trusted.policy.origin_text();
+        if is_narrowed || served.text() == trusted.policy.text() {
             return None;
         }
         let message = format!(

@@ -157,7 +157,7 @@ async fn propose(
                 reached.push(endpoint.clone());
             }
             // A replica that is down does not block the others.
-            Err(failure) if target.needed > 1 && failure.code == "connect" => {
+            Err(failure) if target.has_several() && failure.code == "connect" => {
                 console.note(format_args!(
                     "{endpoint} cannot be reached; run the same command again once it is back"
                 ));
@@ -165,10 +165,10 @@ async fn propose(
             Err(failure) => return Err(failure),
         }
     }
-    let Some(staged) = last.filter(|_| reached.len() >= target.needed) else {
-        let message = format!("{} replicas must accept, but too few are reachable", target.needed);
-        return Err(Failure::failed("deploy-unanswered", message));
-    };
+    reached.retain(|it| target.voter(it).is_some());
+    target.check_enough(reached.iter(), "deploy-unanswered")?;
+    let staged =
+        last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
     // One organisation cannot know whether the others already form a quorum, and any operator may
     // correct the readiness settings of a deployed version.
     let may_repeat =

@@ -7,6 +7,7 @@
 //! | [`process`] | the command line of a replica or a sequencer |
 //! | [`instances`] | the state of the replicas' service instances |
 //! | [`layer2`] | a sequencer and its standby, in front of the cluster |
+//! | [`sites`] | the options for sites |
 //! | [`session`] | the session tier, instead of a cluster |
 //! | [`probe`] | checks whether a replica is ready, and whether its ports are free |
 //! | [`unused`] | discards a cluster that never started |
@@ -17,6 +18,7 @@ mod layer2;
 mod probe;
 mod process;
 mod session;
+mod sites;
 mod unused;
 
 use crate::{
@@ -50,6 +52,7 @@ use tokio::sync::mpsc;
                         quorate dev --service 'http://127.0.0.1:900{i}'\n  \
                         quorate dev --dir cluster        # keeps its state, and resumes it\n  \
                         quorate dev --engine cometbft    # ordered by CometBFT\n  \
+                        quorate dev --engine steward --sites 3 --wan-delay 50\n  \
                         quorate dev --layer2             # answers at once, proven a moment later")]
 pub(crate) struct Dev {
     /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
@@ -58,6 +61,8 @@ pub(crate) struct Dev {
     replicas: Option<u16>,
     #[arg(long, help = format!("{} [default: pbft]", setup::ENGINE_HELP))]
     engine: Option<String>,
+    #[command(flatten)]
+    sites: sites::SiteArguments,
     /// The CometBFT binary for --engine cometbft [default: the one on PATH, or where Go installs
     /// it]
     #[arg(long, value_name = "PROGRAM")]
@@ -213,6 +218,7 @@ impl Dev {
             hosts: Vec::new(),
             name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
             answers: self.answers.rules(),
+            sites: self.sites.plan(),
         };
         let layer2 = self.layer2.create_keys(dir)?;
         let created = quorate_config::init_with_layer2(&plan, &layer2);
@@ -242,15 +248,16 @@ impl Dev {
         let service = first.config.service(program.services());
         service.map_err(|error| Failure::config(&first.path, &error))?;
         let n = u16::try_from(first.config.committee().n()).unwrap_or(u16::MAX);
-        self.check_resumed(&first.config, n, dir)?;
-        let others = (1..n).map(load).collect::<Result<Vec<_>, Failure>>()?;
-        Ok([first].into_iter().chain(others).collect())
+        let all = [Ok(first)].into_iter().chain((1..n).map(load)).collect::<Result<Vec<_>, _>>()?;
+        self.check_resumed(&all.iter().map(|it| &it.config).collect::<Vec<_>>(), n, dir)?;
+        Ok(all)
     }
 
     /// Returns the smallest number of replicas that tolerates one fault.
     fn replicas_min(&self) -> u16 {
         let kind = self.engine.as_deref().and_then(EngineKind::from_name).unwrap_or_default();
-        if kind.fault_model() == FaultModel::Hybrid { 3 } else { 4 }
+        let flat = if kind.fault_model() == FaultModel::Hybrid { 3 } else { 4 };
+        self.sites.plan().replicas_min(kind.name()).unwrap_or(flat)
     }
 
     /// Returns `--service` with this replica's number filled in.
@@ -259,13 +266,15 @@ impl Dev {
     }
 
     /// Rejects options that differ from an existing cluster's settings, rather than ignoring them.
-    fn check_resumed(&self, config: &Config, n: u16, dir: &Path) -> Result<(), Failure> {
+    fn check_resumed(&self, all: &[&Config], n: u16, dir: &Path) -> Result<(), Failure> {
+        let Some(config) = all.first() else { return Ok(()) };
         let file = config.file();
         let (requested, defaults) = (self.answers.rules(), AnswerRules::default());
         let (service, program) = (self.service_of(config.me().0), &self.program);
         let differs = [
             ("--replicas", self.replicas.is_some_and(|replicas| replicas != n)),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
+            ("--sites or --wan-delay", self.sites.differ(all)),
             ("--service", service.is_some_and(|it| it != file.service)),
             (CHECKPOINTS_OPTION, program.checkpoints_differ(&file.instance)),
             ("--run", program.differs(&file.instance)),
@@ -403,7 +412,7 @@ impl ReadyReport {
             service,
             file.engine,
             instances,
-            layer2::describe(sequencers),
+            layer2::describe(sequencers) + &sites::describe(&first.config),
             gateways.join(" "),
             operations.join(" "),
             operations.first().map_or("", String::as_str),

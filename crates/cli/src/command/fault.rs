@@ -5,10 +5,10 @@ use crate::{
     arguments::{parse_replica, parse_url},
     http,
     runtime::block_on,
-    status,
+    sites, status,
 };
 use quorate_client::{Call, Endpoint};
-use quorate_gateway::Fault;
+use quorate_gateway::{Fault, Status};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum FaultCommand {
@@ -21,6 +21,7 @@ pub(crate) enum FaultCommand {
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate fault set r2 --corrupt-responses\n  \
+    quorate fault set --site a --cut\n  \
     quorate fault set r1 --delay 250 --url http://127.0.0.1:8500")]
 pub(crate) struct Set {
     #[command(flatten)]
@@ -39,8 +40,11 @@ pub(crate) struct Clear {
 #[derive(clap::Args)]
 struct Target {
     /// The replica: r0, r1, ..
-    #[arg(value_parser = parse_replica)]
-    replica: u16,
+    #[arg(value_parser = parse_replica, required_unless_present = "site")]
+    replica: Option<u16>,
+    /// All replicas of this site
+    #[arg(long, value_name = "NAME", conflicts_with = "replica")]
+    site: Option<String>,
     /// The operations listener of any replica of the cluster
     #[arg(long, default_value = "http://127.0.0.1:7500")]
     url: String,
@@ -66,6 +70,12 @@ struct FaultKind {
     /// Answer requests with old but valid responses
     #[arg(long)]
     replay: bool,
+    /// Close the links to all other sites
+    #[arg(long)]
+    cut: bool,
+    /// Send nothing to other sites, but keep the links up
+    #[arg(long)]
+    drop_wan: bool,
 }
 
 impl FaultCommand {
@@ -75,13 +85,15 @@ impl FaultCommand {
                 let fault = kind.fault();
                 let body = serde_json::to_vec(&fault)
                     .map_err(|error| Failure::failed("fault-malformed", error))?;
-                block_on(target.send(http::json_call("POST", "/fault", body)))??;
-                target.print(console, Some(fault));
+                block_on(target.apply(
+                    http::json_call("POST", "/fault", body),
+                    Some(fault),
+                    console,
+                ))??;
             }
             Self::Clear(Clear { target }) => {
                 let call = Call { method: "DELETE".to_owned(), ..Call::get("/fault", "?") };
-                block_on(target.send(call))??;
-                target.print(console, None);
+                block_on(target.apply(call, None, console))??;
             }
         }
         Ok(Exit::Done)
@@ -95,51 +107,71 @@ impl FaultKind {
             None if self.mute => Fault::Mute,
             None if self.equivocate => Fault::Equivocate,
             None if self.replay => Fault::Replay,
+            None if self.cut => Fault::Cut,
+            None if self.drop_wan => Fault::DropWan,
             None => Fault::CorruptResponses,
         }
     }
 }
 
 impl Target {
-    async fn send(&self, call: Call) -> Result<(), Failure> {
-        let endpoint = self.operations().await?;
-        let response = http::request(&self.cacert.authorities(), &endpoint, call).await?;
-        match response.status {
-            200..=299 => Ok(()),
-            _ => Err(http::unexpected(&endpoint, &response)),
-        }
-    }
-
-    /// Returns the target replica's operations listener, which the listener at `--url` knows.
-    async fn operations(&self) -> Result<Endpoint, Failure> {
+    /// Sends the call to each replica, even if one fails.
+    async fn apply(
+        &self,
+        call: Call,
+        fault: Option<Fault>,
+        console: &Console,
+    ) -> Result<(), Failure> {
         let contacted = parse_url(&self.url)?.endpoint;
         let status = status::fetch(&self.cacert.authorities(), &contacted).await?;
-        if self.replica == status.replica {
-            let own = status.operations.as_deref().map(parse_url).transpose()?;
-            return Ok(own.map_or(contacted, |url| url.endpoint));
+        let mut result = Ok(());
+        for replica in self.replicas(&status)? {
+            let sent = self.send(&operations(replica, &contacted, &status)?, call.clone()).await;
+            result = result.and(sent.map(|()| print(console, replica, fault)));
         }
-        let peer = status.peers.iter().find(|peer| peer.id == self.replica).ok_or_else(|| {
-            let message =
-                format!("there is no r{} among {} replicas", self.replica, status.replicas);
-            Failure::usage("replica-unknown", message)
-        })?;
-        let url = peer.operations.as_deref().ok_or_else(|| {
-            let message =
-                format!("{contacted} does not know the operations listener of r{}", peer.id);
-            Failure::failed("operations-unknown", message).hint(
-                "only development clusters allow faults; pass that replica's listener with --url",
-            )
-        })?;
-        Ok(parse_url(url)?.endpoint)
+        result
     }
 
-    fn print(&self, console: &Console, fault: Option<Fault>) {
-        let text = match fault {
-            Some(fault) => format!("r{} is faulty now: {}", self.replica, describe(fault)),
-            None => format!("r{} is correct again", self.replica),
-        };
-        console.result(&serde_json::json!({ "replica": self.replica, "fault": fault }), text);
+    fn replicas(&self, status: &Status) -> Result<Vec<u16>, Failure> {
+        let Some(name) = &self.site else { return Ok(Vec::from_iter(self.replica)) };
+        let known: Vec<_> = status.sites.iter().map(|it| it.name.as_str()).collect();
+        let site = status.sites.iter().find(|it| it.name.eq_ignore_ascii_case(name));
+        site.map(|it| it.replicas.clone()).ok_or_else(|| sites::unknown(name, &known))
     }
+
+    async fn send(&self, endpoint: &Endpoint, call: Call) -> Result<(), Failure> {
+        let response = http::request(&self.cacert.authorities(), endpoint, call).await?;
+        match response.status {
+            200..=299 => Ok(()),
+            _ => Err(http::unexpected(endpoint, &response)),
+        }
+    }
+}
+
+/// Returns a replica's operations listener, which the contacted one knows.
+fn operations(replica: u16, contacted: &Endpoint, status: &Status) -> Result<Endpoint, Failure> {
+    if replica == status.replica {
+        let own = status.operations.as_deref().map(parse_url).transpose()?;
+        return Ok(own.map_or(contacted.clone(), |url| url.endpoint));
+    }
+    let peer = status.peers.iter().find(|peer| peer.id == replica).ok_or_else(|| {
+        let message = format!("there is no r{replica} among {} replicas", status.replicas);
+        Failure::usage("replica-unknown", message)
+    })?;
+    let url = peer.operations.as_deref().ok_or_else(|| {
+        let message = format!("{contacted} does not know the operations listener of r{replica}");
+        Failure::failed("operations-unknown", message)
+            .hint("only development clusters allow faults; pass that replica's listener with --url")
+    })?;
+    Ok(parse_url(url)?.endpoint)
+}
+
+fn print(console: &Console, replica: u16, fault: Option<Fault>) {
+    let text = match fault {
+        Some(fault) => format!("r{replica} is faulty now: {}", describe(fault)),
+        None => format!("r{replica} is correct again"),
+    };
+    console.result(&serde_json::json!({ "replica": replica, "fault": fault }), text);
 }
 
 /// Describes a faulty replica's behaviour.
@@ -150,5 +182,7 @@ fn describe(fault: Fault) -> String {
         Fault::Delay { ms } => format!("it sends everything {ms} ms late"),
         Fault::Equivocate => "it sends conflicting messages to different replicas".to_owned(),
         Fault::Replay => "it answers with old but valid responses".to_owned(),
+        Fault::Cut => "it has no links to other sites".to_owned(),
+        Fault::DropWan => "it sends nothing to other sites".to_owned(),
     }
 }

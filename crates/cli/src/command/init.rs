@@ -4,7 +4,7 @@ use crate::{
     Console, Exit, Failure, Program,
     setup::{AnswerArguments, ENGINE_HELP, ProgramArguments, failure, service_for},
 };
-use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole};
+use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
 use quorate_types::ReplicaId;
 use serde_json::json;
 use std::path::PathBuf;
@@ -22,8 +22,15 @@ use std::path::PathBuf;
                         With --member: see `quorate member new`")]
 pub(crate) struct Init {
     /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
-    #[arg(long, default_value_t = 4)]
-    replicas: u16,
+    /// [default: 4, or 4 per site]
+    #[arg(long)]
+    replicas: Option<u16>,
+    /// With --engine steward: the number of sites, which share the replicas in order [default: 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=25))]
+    sites: Option<u16>,
+    /// With --engine steward: the longest round trip between two sites [default: 200]
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=2_000))]
+    wan_rtt: Option<u64>,
     /// The folder to create the cluster in
     #[arg(long)]
     dir: PathBuf,
@@ -47,7 +54,7 @@ pub(crate) struct Init {
     /// The public file of each member, including this one. Creates only this organisation's part of
     /// the cluster: every organisation runs this command with its own folder. The files of two
     /// sequencers add layer 2
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["replicas", "host", "port"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["replicas", "sites", "host", "port"])]
     member: Vec<PathBuf>,
     #[command(flatten)]
     answers: AnswerArguments,
@@ -56,8 +63,10 @@ pub(crate) struct Init {
 impl Init {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let service = service_for(program, self.service)?;
+        let sites = SitePlan { count: self.sites, round_trip_ms: self.wan_rtt, delay_ms: None };
         let plan = ClusterPlan {
-            replicas: self.replicas,
+            replicas: self.replicas.or(sites.replicas_min(&self.engine)).unwrap_or(4),
+            sites,
             dir: self.dir,
             engine: self.engine,
             service,
@@ -98,7 +107,8 @@ fn print_created(program: &Program, console: &Console, created: &CreatedCluster)
 }
 
 fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
-    let JoinedCluster { fingerprint, role, members, sequencers, policy, config, exposed } = joined;
+    let JoinedCluster { fingerprint, role, members, sites, sequencers, policy, config, exposed } =
+        joined;
     if console.is_json() {
         let mut json = json!({
             "fingerprint": fingerprint, "members": members,
@@ -107,6 +117,9 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
         match role {
             MemberRole::Replica(id) => json["replica"] = id.0.into(),
             MemberRole::Sequencer(position) => json["sequencer"] = (*position).into(),
+        }
+        if !sites.is_empty() {
+            json["sites"] = json!(sites);
         }
         if !sequencers.is_empty() {
             json["sequencers"] = json!(sequencers);
@@ -117,7 +130,8 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
     let marker = |other: MemberRole| if other == *role { "   (this one)" } else { "" };
     for (name, id) in members.iter().zip(0..) {
         let marker = marker(MemberRole::Replica(ReplicaId(id)));
-        console.line(format_args!("replica r{id}  {name}{marker}"));
+        let site = sites.get(usize::from(id)).map_or(String::new(), |it| format!("  in site {it}"));
+        console.line(format_args!("replica r{id}  {name}{site}{marker}"));
     }
     for (name, position) in sequencers.iter().zip(0..) {
         let marker = marker(MemberRole::Sequencer(position));

@@ -27,6 +27,9 @@ pub(crate) struct New {
     /// The member's name. A replica's name appears with its signatures in every proof
     #[arg(long)]
     name: String,
+    /// The replica's site, for --engine steward. Each site needs independent operators
+    #[arg(long, value_name = "NAME", conflicts_with = "sequencer")]
+    site: Option<String>,
     /// The host at which clients and the other members reach it
     #[arg(long)]
     host: String,
@@ -46,8 +49,8 @@ pub(crate) struct New {
 
 impl MemberCommand {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let Self::New(New { sequencer, name, host, port, gateway, address, dir }) = self;
-        let member = NewMember { name, host, port, gateway, address, dir };
+        let Self::New(New { sequencer, name, site, host, port, gateway, address, dir }) = self;
+        let member = NewMember { name, site, host, port, gateway, address, dir };
         let create = if sequencer { new_sequencer } else { new_member };
         let file = create(&member).map_err(|error| failure(&error))?;
         if console.is_json() {

@@ -40,6 +40,9 @@ pub(crate) struct Show {
     /// Print only the text of the policy
     #[arg(long)]
     raw: bool,
+    /// Show a policy that trusts only this site, and verifies the responses of its gateways
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
     /// The gateway's URL
     url: Option<String>,
 }
@@ -113,6 +116,15 @@ impl Show {
             (None, None) => {
                 return Err(Failure::usage("policy-needed", "there is no policy to show")
                     .hint("pass a gateway's URL, or a file with --policy or $QUORATE_POLICY"));
+            }
+        };
+        let policy = match &self.site {
+            None => policy,
+            Some(name) => {
+                let site = policy
+                    .of_site(&name.to_ascii_lowercase())
+                    .and_then(|it| Policy::parse(&it).ok());
+                site.ok_or_else(|| crate::sites::unknown(name, &policy.site_names()))?
             }
         };
         if self.raw {

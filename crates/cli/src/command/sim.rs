@@ -59,7 +59,8 @@ impl SimCommand {
 struct Engine {
     /// The ordering engine: pbft, or dqpbft, in which every replica proposes. With trusted
     /// counters, 2f+1 replicas are enough: hybster or dqhybster, and for large clusters
-    /// linear-hybster or destiny [default: pbft; dqpbft in scenarios about lanes]
+    /// linear-hybster or destiny. For sites: steward [default: pbft; dqpbft in scenarios about
+    /// lanes]
     #[arg(long, value_name = "E")]
     engine: Option<String>,
 }
@@ -86,4 +87,32 @@ impl Engine {
                 .hint(format!("this build has: {known}"))
         })
     }
+}
+
+/// The argument that divides the simulated replicas into sites.
+#[derive(clap::Args)]
+struct Sites {
+    /// With --engine steward: the number of sites [default: 3, or the seed chooses]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(3..=25))]
+    sites: Option<u16>,
+}
+
+impl Sites {
+    /// Returns the number, if it suits the engine and the number of replicas.
+    fn checked(&self, engine: EngineKind, replicas: Option<u16>) -> Result<Option<u16>, Failure> {
+        if engine.has_sites() {
+            let size = quorate_sim::sites::size(0, replicas, self.sites);
+            let message = "the sites must have equal sizes, with at least 4 replicas each";
+            size.committee(engine).ok_or_else(|| Failure::usage("config-sites", message))?;
+        } else if self.sites.is_some() {
+            return Err(Failure::usage("config-sites", "--sites needs --engine steward"));
+        }
+        Ok(self.sites)
+    }
+}
+
+/// The failure of a run whose faults are written for replicas without sites.
+fn without_sites(name: &str) -> Failure {
+    Failure::usage("scenario-unknown", format!("`{name}` has no sites, which `steward` needs"))
+        .hint("use `quorate sim swarm --engine steward`, or the scenario `swarm`")
 }

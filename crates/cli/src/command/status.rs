@@ -7,6 +7,7 @@ use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
     runtime::block_on,
+    sites,
     status::{
         acceptances_text, evidence_text, fetch_document, heights_text, is_sequencer, is_silent,
         lanes_text, leader_text, parse,
@@ -53,10 +54,22 @@ impl StatusCommand {
 }
 
 /// Returns what the cluster trusts besides its quorum, if anything.
-fn trust_assumption(status: &Status) -> Option<&'static str> {
+fn trust_assumption(status: &Status) -> Option<String> {
+    if let Some(committee) = sites::committee(status).filter(|it| it.has_sites()) {
+        let (f, n) = (committee.site().f(), committee.site().n());
+        return Some(format!("that no site has more than {f} faulty of its {n} replicas"));
+    }
     let assumption =
         "a counter beside each replica, which never certifies two votes with one counter value";
-    (status.fault_model == FaultModel::Hybrid.as_str()).then_some(assumption)
+    (status.fault_model == FaultModel::Hybrid.as_str()).then(|| assumption.to_owned())
+}
+
+fn engine_text(status: &Status) -> String {
+    let sites = sites::site_of(&status.sites, status.replica).map(|own| {
+        let count = status.sites.len();
+        format!(", {count} sites of {}; this is {own}", usize::from(status.replicas) / count)
+    });
+    format!("{} ({}){}", status.engine, status.fault_model, sites.unwrap_or_default())
 }
 
 fn text(status: &Status) -> String {
@@ -68,13 +81,14 @@ fn text(status: &Status) -> String {
     let development = if status.development { ", development keys" } else { "" };
     line("replica", format!("r{} of {}", status.replica, status.replicas));
     line("origin", format!("{}{development}", status.origin));
-    line("engine", format!("{} ({})", status.engine, status.fault_model));
+    line("engine", engine_text(status));
     if let Some(assumption) = trust_assumption(status) {
-        line("trusts", assumption.to_owned());
+        line("trusts", assumption);
     }
     line("service", status.service.clone());
     line("ready", ready_text(status));
-    line("view", format!("{} (primary r{})", status.view, status.primary));
+    line("view", sites::view_text(status.view, status.primary, &status.sites));
+    sites::links_text(&status.sites).into_iter().for_each(|links| line("sites", links));
     lanes_text(&status.lanes).into_iter().for_each(|lanes| line("lanes", lanes));
     line("height", format!("{} (lag {})", status.height, status.lag));
     let head = status.last_head.as_ref().map(|it| format!("{} entries, root {}", it.size, it.root));

@@ -33,6 +33,7 @@ mod released_names;
 mod running;
 mod session;
 mod sim;
+mod sites;
 mod situations;
 mod stored;
 mod tls;

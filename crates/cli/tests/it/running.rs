@@ -42,6 +42,18 @@ pub(crate) fn free_ports() -> u16 {
     }
 }
 
+/// Like [`free_ports`], for up to 20 replicas.
+pub(crate) fn many_free_ports() -> u16 {
+    let mut first = free_ports();
+    loop {
+        let next = free_ports();
+        if next == first + 10 {
+            return first;
+        }
+        first = next;
+    }
+}
+
 /// Binds listeners for up to ten service instances, on ports that differ in their last digit. Also
 /// returns their URL, with `{i}` for that digit.
 pub(crate) fn instance_listeners(instances: u16) -> (String, Vec<TcpListener>) {

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`modes`] | the table of modes |
 //! | [`table`] | the table of situations, which cells apply, and the sample |
-//! | [`steps`] | what each situation does |
+//! | [`steps`], [`wide_area`] | what each situation does |
 //! | [`thresholds`] | the small settings, and the check that a run crossed them |
 //! | [`checks`] | the checks at the end of every cell |
 //! | [`clients`], [`route`] | the load, and how it reaches the service of each mode |
@@ -28,6 +28,7 @@ mod steps;
 mod stored;
 mod table;
 mod thresholds;
+mod wide_area;
 
 pub(crate) use clients::{get, put};
 pub(crate) use layout::{edit, join, merge, move_ports, write_policy};

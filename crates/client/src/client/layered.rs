@@ -47,10 +47,14 @@ impl Client {
         if !self.has_layer2 {
             return Ok(self.send(call).await?.into());
         }
-        self.call(&self.endpoints, call).await.map_err(|Unanswered { failures, .. }| {
-            let errors = failures.into_iter().map(|(_, error)| error);
-            errors.max_by_key(relevance).unwrap_or_else(|| self.no_attempt().into())
-        })
+        self.call(&self.endpoints, call).await.map_err(|unanswered| self.main_error(unanswered))
+    }
+
+    /// Returns the error of a failed [`Self::call`] that says the most.
+    #[must_use]
+    pub fn main_error(&self, unanswered: Unanswered<LayeredError>) -> LayeredError {
+        let errors = unanswered.failures.into_iter().map(|(_, error)| error);
+        errors.max_by_key(relevance).unwrap_or_else(|| self.no_attempt().into())
     }
 
     /// Like [`Self::send_layered`], but tries the given servers, and returns every error.

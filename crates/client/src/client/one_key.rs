@@ -71,9 +71,12 @@ pub(super) fn proven_refusal(
     let mut codes = known.filter(|it| it.0 == response.status).map(|it| it.1).peekable();
     codes.peek()?;
     if sent.method == "HEAD" {
-        // There is no body to name the code. A read has no outcome, so only a spent key matters.
+        // There is no body to name the code. A service's own challenge is still its response.
         let is_problem = header(response, "content-type") == Some("application/problem+json");
-        return codes.find(|code| is_problem && *code == KEY_REUSED);
+        let challenge = header(response, "www-authenticate").filter(|it| *it != "Signature");
+        let is_own = response.status == 409 || response.status == 401 && challenge.is_some();
+        let code = codes.find(|code| *code == KEY_REUSED).unwrap_or("answer-unexpected");
+        return (is_problem && !is_own).then_some(code);
     }
     let problem: serde_json::Value = serde_json::from_slice(&response.body).ok()?;
     codes.find(|code| problem["code"] == *code)
@@ -233,7 +236,7 @@ where
             attempts.endpoints.rotate_left(1);
             tokio::time::sleep(pause).await;
         } else if !attempts.replace_key() {
-            // With layer 2, the leader has answered, and its standby would only let the client wait.
+            // With layer 2, the leader has answered, and its standby would only cost time.
             let has_failed = |it: &Endpoint| failures.iter().any(|(failed, _)| failed == it);
             attempts.endpoints.retain(|it| !client.has_layer2 && !has_failed(it));
         }

@@ -69,6 +69,9 @@ pub enum ConfigError {
     /// The members cannot form a quorum.
     #[error("no quorum can form: {0}")]
     Quorum(CommitteeError),
+    /// The members do not form valid sites.
+    #[error("{0}")]
+    Sites(String),
     /// The engine is unknown.
     #[error("unknown engine {0:?}; this build has: {known}", known = engine_names())]
     UnknownEngine(String),
@@ -183,6 +186,7 @@ impl ConfigError {
             Self::DuplicateKey { .. } => "config-duplicate-key",
             Self::NotAMember(_) => "config-not-a-member",
             Self::Quorum(_) => "config-no-quorum",
+            Self::Sites(_) => "config-sites",
             Self::UnknownEngine(_) => "config-unknown-engine",
             Self::UnknownService { .. } => "config-unknown-service",
             Self::NotForDevelopment(_) => "config-not-for-development",

@@ -1,11 +1,11 @@
 //! Derives the policy from a configuration, and explains how it differs from the chain's.
 
-use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_table};
+use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_table, sites};
 use crate::{answers::AnswerRules, member::Member};
 use quorate_proof::{
     ChainRules, Origin, Policy, RequestRules, digest_value, flat_policy,
     receipt::{LayerMember, layer_lines},
-    sha256,
+    sha256, sites_policy,
 };
 use quorate_rollup::rules::LayerRules;
 use quorate_types::{Chain, Committee, Digest};
@@ -96,7 +96,7 @@ fn request_rules(file: &ConfigFile, rules: ChainRules) -> Result<RequestRules, C
     }
 }
 
-/// Builds a cluster's flat policy, with comment lines for the answer rules, the chain's rules,
+/// Builds a cluster's policy, with comment lines for the answer rules, the chain's rules,
 /// layer 2 and the replay table.
 pub(super) fn build_policy(
     file: &ConfigFile,
@@ -115,6 +115,10 @@ pub(super) fn build_policy(
     let comments = comments + &layer2::rules(file).lines();
     let comments = comments + &replay_table::policy_line(file, rules)?;
     let comments = comments + request_rules(file, rules)?.policy_line();
-    let text = comments + &flat_policy(&origin, &keys, committee.quorum());
+    let groups = match committee.has_sites() {
+        true => sites_policy(&origin, &keys, &sites::names(members), committee.site().quorum()),
+        false => flat_policy(&origin, &keys, committee.quorum()),
+    };
+    let text = comments + &groups;
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
 }

@@ -140,6 +140,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
         "SocketAddr" => "IP:PORT",
         "Vec<String>" | "Vec<Allowance>" => "strings",
         "Vec<PathBuf>" => "paths",
+        "Vec<u16>" => "integers",
         "Limits" | "Thresholds" | "Vec<MemberFile>" => return None,
         table if table.contains("Table") => return None,
         other => panic!("add a label for the type {other}"),

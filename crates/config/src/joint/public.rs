@@ -16,8 +16,13 @@ use std::{path::Path, time::Duration};
 pub struct PublicMember {
     /// The name of the member's cosigner, for example `org-a.example/r0`.
     pub name: String,
+    /// Its site, for the engine `steward`.
+    pub site: Option<String>,
     /// The file's creation time, in Unix milliseconds. The chain begins at the newest file's time.
     pub made_ms: u64,
+    /// 1 in the files of releases after 0.3.0. If no file has it, the chain gets the rules of that
+    /// release, so that an organisation that repeats `init` after an upgrade gets the same chain.
+    pub request_rules: Option<u32>,
     /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
     pub port: u16,
     /// The `HOST:PORT` that other replicas connect to.
@@ -42,7 +47,9 @@ impl PublicMember {
         let keys = secrets.keys.public();
         Self {
             name: member.name.clone(),
+            site: member.site.as_deref().map(str::to_ascii_lowercase),
             made_ms,
+            request_rules: Some(1),
             port,
             address,
             gateway,
@@ -80,6 +87,7 @@ impl PublicMember {
         MemberFile {
             id,
             name: self.name.clone(),
+            site: self.site.clone(),
             address: self.address.clone(),
             gateway: self.gateway.clone(),
             operations: is_local_development

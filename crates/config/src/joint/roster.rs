@@ -21,7 +21,7 @@ use std::{
 /// The maximum size of a member file.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
-/// All members of a new cluster, sorted by name.
+/// All members of a new cluster, sorted by site and then by name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     pub(super) replicas: Vec<PublicMember>,
@@ -48,7 +48,9 @@ impl Roster {
                 roster.replicas.push(replica);
             }
         }
-        roster.replicas.sort_by(|a, b| (&a.name, &a.vote).cmp(&(&b.name, &b.vote)));
+        roster
+            .replicas
+            .sort_by(|a, b| (&a.site, &a.name, &a.vote).cmp(&(&b.site, &b.name, &b.vote)));
         roster.sequencers.sort_by(|a, b| a.name.cmp(&b.name));
         match &roster.sequencers[..] {
             [a, b] if a.name == b.name => Err(ConfigError::DuplicateName(a.name.clone()).into()),

@@ -29,6 +29,7 @@ impl Organisations {
             name: format!("org-{name}.example/r0"),
             host: format!("{name}.example"),
             port: 7400,
+            site: None,
             gateway: None,
             address: None,
             dir: self.dir(name),
@@ -50,6 +51,7 @@ impl Organisations {
             hosts: Vec::new(),
             name: "shop.example".to_owned(),
             answers: AnswerRules::default(),
+            sites: Default::default(),
         }
     }
 
@@ -218,9 +220,42 @@ fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
         let [vote, cosign, log, tls, share] = [1, 2, 3, 4, 5].map(|n| format!("{i}{n}").repeat(32));
         let (name, made_ms) = (format!("org-{i}.example/r0"), 1_760_000_000_000 + u64::from(i));
         let (address, gateway) = (format!("{i}.example:7600"), format!("https://{i}.example:7400"));
-        PublicMember { name, made_ms, port: 7400, address, gateway, vote, cosign, log, tls, share }
+        PublicMember {
+            site: None,
+            name,
+            made_ms,
+            request_rules: None,
+            port: 7400,
+            address,
+            gateway,
+            vote,
+            cosign,
+            log,
+            tls,
+            share,
+        }
     };
     let roster = Roster { replicas: (0..4).map(replica).collect(), sequencers: Vec::new() };
     let fingerprint = fingerprint_of(&ClusterPlan::example(Path::new("/")), &roster);
     assert_eq!(fingerprint, "84982 26360 21168 05437 12910 71571 81661 90182 73821 30257");
+}
+
+#[test]
+fn members_are_numbered_site_after_site_whatever_their_names() {
+    let organisations = Organisations { folder: tempfile::tempdir().unwrap() };
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+    for (name, site) in names.iter().zip(["us", "eu", "asia", "US", "EU", "Asia"].iter().cycle()) {
+        new_member(&NewMember { site: Some(site.to_string()), ..organisations.member(name) })
+            .unwrap();
+    }
+    let joined = |name, members: &[&str]| {
+        let plan = ClusterPlan { engine: "steward".into(), ..organisations.plan(name) };
+        join(&plan, &organisations.files(members))
+    };
+    let error = joined("a", &names[..11]).unwrap_err().to_string();
+    assert!(error.contains("asia has 3, eu has 4, us has 4"), "{error}");
+    let [a, c] = ["a", "c"].map(|name| joined(name, &names).unwrap());
+    assert_eq!([a.role, c.role], [8, 0].map(|id| MemberRole::Replica(ReplicaId(id))));
+    assert_eq!(a.fingerprint, c.fingerprint);
+    assert_eq!(Config::load(&a.config).unwrap().policy().site_names(), ["asia", "eu", "us"]);
 }

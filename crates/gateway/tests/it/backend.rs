@@ -230,6 +230,7 @@ pub(crate) fn status() -> Status {
         divergent: Vec::new(),
         acknowledged: Vec::new(),
         agreed_time_ahead_ms: None,
+        sites: Vec::new(),
         lanes: Vec::new(),
         layer2: None,
         log: None,

@@ -29,7 +29,7 @@ use quorate_host::{InstanceState, program::versions::ProgramVersions};
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
 use quorate_system::clock::wall_clock;
-use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt};
+use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt, Tally};
 use std::{
     ops::Deref,
     sync::{Arc, OnceLock},
@@ -119,9 +119,12 @@ impl Node {
         }
         let (committee, divergent) = (self.config.committee(), self.status.recently_divergent());
         let usable = committee.replicas().filter(|id| self.status.reachability.reaches(*id));
-        let usable = usable.filter(|id| !divergent.contains(id)).count();
-        let needed = committee.one_correct();
-        (usable < needed).then(|| {
+        let usable = Tally::of(committee, usable.filter(|id| !divergent.contains(id)));
+        let needed = match (committee.site().one_correct(), committee.site_majority()) {
+            (instances, 1) => instances.to_string(),
+            (instances, sites) => format!("{instances} in each of {sites} sites"),
+        };
+        (!usable.has_one_correct()).then(|| {
             codes::TOO_FEW_INSTANCES.refusal(format!(
                 "too few instances of the service answer: {needed} are needed, and those of {} \
                  last gave no answer or a different one; run `quorate status` for each of them",
@@ -267,10 +270,11 @@ impl Node {
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
             instance: self.instance(),
-            deployment: deploy::status(&self.deployments(), config.committee().quorum()),
+            deployment: deploy::status(&self.deployments(), config.committee()),
             answers: self.answers(),
             log: self.log(),
             lanes: latest.lanes.iter().map(lane).collect(),
+            sites: self.sites(&latest),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
@@ -387,6 +391,9 @@ impl Backend for Node {
     }
 
     async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
+        if let Resource::Proof(index) = resource {
+            self.await_certificate(index).await;
+        }
         self.read_log(move |log| log.fetch(resource)).await?
     }
 
@@ -417,7 +424,7 @@ impl OperationsBackend for Node {
         let is_ready = self.not_ready_reason(&latest).is_none();
         let mut metrics = self.status.exposition(&self.links, is_ready);
         metrics.gauge("replicas", "Replicas in the cluster", committee.n());
-        metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum());
+        metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum_min());
         let disk = self.disk_use.bytes();
         metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
         metrics.gauge("disk_free_bytes", "Free bytes on the data folder's disk", disk.free);
@@ -437,6 +444,7 @@ impl OperationsBackend for Node {
         let ahead = Duration::from_millis(ahead_ms(&latest).unwrap_or(0)).as_secs_f64();
         let help = "How far the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
+        self.write_site_metrics(&latest, &mut metrics);
         quorate_host::write_metrics(self.status.instance(), &mut metrics);
         sequencers::write_metrics(self.sequencers.as_ref(), &mut metrics);
         let mut text = metrics.into_text();
@@ -469,6 +477,12 @@ impl OperationsBackend for Node {
         }
         if self.cometbft.is_some() && fault == Some(Fault::Equivocate) {
             let detail = "with CometBFT, replicas send no proposals or votes of their own";
+            return Err(Refusal::new(403, "faults-refused", detail));
+        }
+        if matches!(fault, Some(Fault::Cut | Fault::DropWan))
+            && !self.config.committee().has_sites()
+        {
+            let detail = "this fault needs sites, which only the engine steward has";
             return Err(Refusal::new(403, "faults-refused", detail));
         }
         warn!(?fault, "fault injection");

@@ -87,7 +87,10 @@ fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
 }
 
 /// Returns the status of deployments, or `None` before the first one is proposed.
-pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<DeploymentStatus> {
+pub(crate) fn status(
+    deployments: &Deployments,
+    committee: quorate_types::Committee,
+) -> Option<DeploymentStatus> {
     let accepted = deployments.accepted.iter().map(|(replica, accepted)| AcceptedVersion {
         replica: replica.0,
         version: accepted.version.to_string(),
@@ -97,7 +100,8 @@ pub(crate) fn status(deployments: &Deployments, needed: usize) -> Option<Deploym
         version: deployments.version.map(|version| version.to_string()),
         decided: deployments.version.map(|_| deployments.decided.0),
         accepted: accepted.collect(),
-        needed,
+        needed: committee.quorum_min(),
+        needed_sites: committee.has_sites().then(|| committee.site_majority()),
     })
 }
 

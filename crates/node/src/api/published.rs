@@ -75,6 +75,11 @@ impl PublishedLog {
         self.reader.size()
     }
 
+    /// Whether the log has this entry, but no certificate for it yet.
+    pub(crate) fn awaits_certificate(&self, index: Index) -> bool {
+        index.0 < self.size() && matches!(self.reader.certificate_covering(index), Ok(None))
+    }
+
     /// Returns the exchange of an entry, if the log has it.
     pub(crate) fn exchange(&self, index: Index) -> Option<Exchange> {
         self.read_exchange(index).ok().map(|(_, exchange)| exchange)

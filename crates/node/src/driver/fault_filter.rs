@@ -43,11 +43,13 @@ impl FaultFilter {
 
     /// Sends the message to one half of the peers, and a conflicting one to the other half.
     fn equivocate(&self, to: To, message: EngineMessage<Batch>, out: &mut Vec<(To, PeerMessage)>) {
-        let Some(other) = self.conflicting(&message).filter(|_| to == To::All) else {
-            return out.push((to, Message::Engine(message)));
+        let (others, other): (Vec<_>, _) = match (&to, self.conflicting(&message)) {
+            (To::All, Some(other)) => {
+                (self.committee.replicas().filter(|it| *it != self.me).collect(), other)
+            }
+            (To::Group(site), Some(other)) if self.committee.has_sites() => (site.to_vec(), other),
+            _ => return out.push((to, Message::Engine(message))),
         };
-        let others: Vec<_> =
-            self.committee.replicas().filter(|&replica| replica != self.me).collect();
         let (some, rest) = others.split_at(others.len() / 2);
         out.push((To::Group(some.into()), Message::Engine(message)));
         out.push((To::Group(rest.into()), Message::Engine(other)));

@@ -6,6 +6,7 @@
 //! | `settings` | compares the settings that must be equal at both ends |
 //! | `handshakes` | limits the handshakes in progress |
 //! | `accept` | accepts connections at a link port |
+//! | `blocked` | cuts links, as an injected fault |
 //! | `frame` | delimits messages |
 //! | `queue` | buffers the frames for a peer |
 //! | `takeovers` | detects two processes with one peer's keys |
@@ -20,6 +21,7 @@
 
 mod accept;
 pub(crate) mod addresses;
+mod blocked;
 pub(crate) mod duplex;
 pub(crate) mod frame;
 mod handshakes;
@@ -29,6 +31,7 @@ mod takeovers;
 pub(crate) mod tls;
 
 use accept::{Accepted, keep_accepting};
+use blocked::Blocked;
 use bytes::Bytes;
 use duplex::Incoming;
 use frame::{put_frame, read_bytes, read_length};
@@ -43,7 +46,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -99,12 +102,14 @@ pub(crate) trait Receive: Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct Links {
     peers: Arc<[Option<Arc<Outgoing>>]>,
+    blocked: Blocked,
 }
 
 /// The outgoing link to a peer.
 struct Outgoing {
     queue: SendQueue,
     up: AtomicBool,
+    sent_bytes: AtomicU64,
     /// Whether the peer, when it was last reached, ran a release that accepts only quoted keys.
     needs_quoted_keys: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
@@ -123,6 +128,8 @@ pub(crate) struct LinkState {
     pub(crate) waiting_bytes: usize,
     /// Frames that were dropped because the queue was full or the link was down.
     pub(crate) dropped: u64,
+    /// The bytes that were queued while the link was up.
+    pub(crate) sent_bytes: u64,
 }
 
 impl Links {
@@ -136,25 +143,37 @@ impl Links {
         receive: Arc<impl Receive>,
     ) -> Result<Self, rustls::Error> {
         let size = peers.iter().map(|peer| peer.id.position() + 1).max().unwrap_or(0);
-        let mut links = vec![None; size];
-        for peer in peers {
-            let (up, needs_quoted_keys, mismatch) = Default::default();
-            let link =
-                Arc::new(Outgoing { queue: SendQueue::new(), up, needs_quoted_keys, mismatch });
-            let connector = identity.connector(peer.key)?;
-            tokio::spawn(keep_dialling(peer.clone(), connector, link.clone(), receive.clone()));
-            links[peer.id.position()] = Some(link);
-        }
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
         let (keys, sequencers): (Vec<_>, Vec<_>) = sequencers.into_iter().unzip();
         let acceptor = identity.acceptor(members, &keys)?;
+        let blocked = acceptor.blocked.clone();
+        let mut links = vec![None; size];
+        for peer in peers {
+            let (up, sent_bytes, needs_quoted_keys, mismatch) = Default::default();
+            let link = Arc::new(Outgoing {
+                queue: SendQueue::new(),
+                up,
+                sent_bytes,
+                needs_quoted_keys,
+                mismatch,
+            });
+            let connector = identity.connector(peer.key)?;
+            tokio::spawn(keep_dialling(
+                peer.clone(),
+                connector,
+                link.clone(),
+                blocked.clone(),
+                receive.clone(),
+            ));
+            links[peer.id.position()] = Some(link);
+        }
         let current = Mutex::new((0..size).map(|_| None).collect());
-        let incoming = IncomingLinks { receive, current };
+        let incoming = IncomingLinks { receive, blocked: blocked.clone(), current };
         tokio::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
             Dialler::Replica(replica) => incoming.begin(replica, accepted),
             Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
         }));
-        Ok(Self { peers: links.into() })
+        Ok(Self { peers: links.into(), blocked })
     }
 
     /// Queues a frame for a peer. Never waits; see [`SendQueue`].
@@ -164,8 +183,16 @@ impl Links {
             return;
         }
         if let Some(Some(peer)) = self.peers.get(to.position()) {
+            if peer.up.load(Relaxed) {
+                peer.sent_bytes.fetch_add(bytes.len() as u64, Relaxed);
+            }
             peer.queue.push(bytes);
         }
+    }
+
+    /// Closes and refuses the links with these peers, and allows all others.
+    pub(crate) fn set_blocked(&self, peers: Vec<ReplicaId>) {
+        self.blocked.set(peers);
     }
 
     /// Refuses a request that a peer of an earlier release would neither vote for nor execute.
@@ -195,6 +222,7 @@ impl Links {
             mismatch: locked(&link.mismatch).clone(),
             waiting_bytes: link.queue.bytes(),
             dropped: link.queue.dropped(),
+            sent_bytes: link.sent_bytes.load(Relaxed),
         })
     }
 
@@ -208,6 +236,7 @@ async fn keep_dialling(
     peer: Peer,
     connector: Connector,
     outgoing: Arc<Outgoing>,
+    blocked: Blocked,
     receive: Arc<impl Receive>,
 ) {
     let set_up = |up| {
@@ -218,14 +247,15 @@ async fn keep_dialling(
     let mut backoff = BACKOFF.0;
     let mut last_reason = String::new();
     loop {
-        match dial(&peer.address, &connector).await {
+        match blocked.guard(peer.id, dial(&peer.address, &connector)).await.and_then(|it| it) {
             Ok(link) => {
                 info!(peer = %peer.id, address = peer.address, "link up");
                 *locked(&outgoing.mismatch) = None;
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 set_up(true);
                 backoff = BACKOFF.0;
-                let cause = send_all(link, &outgoing.queue).await;
+                let (Ok(cause) | Err(cause)) =
+                    blocked.guard(peer.id, send_all(link, &outgoing.queue)).await;
                 set_up(false);
                 last_reason = cause.to_string();
                 info!(peer = %peer.id, reason = last_reason, "link down");
@@ -311,6 +341,7 @@ async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
 
 struct IncomingLinks<R> {
     receive: Arc<R>,
+    blocked: Blocked,
     /// The newest link of each peer. A peer that dials again has lost the one before.
     current: Mutex<Vec<Option<IncomingLink>>>,
 }
@@ -324,9 +355,10 @@ struct IncomingLink {
 
 impl<R: Receive> IncomingLinks<R> {
     fn begin(&self, from: ReplicaId, Accepted { address, stream }: Accepted) {
-        let receive = Arc::clone(&self.receive);
+        let (receive, blocked) = (Arc::clone(&self.receive), self.blocked.clone());
         let task = tokio::spawn(async move {
-            if let Err(error) = receive_all(from, stream, &*receive).await {
+            if let Ok(Err(error)) = blocked.guard(from, receive_all(from, stream, &*receive)).await
+            {
                 warn!(peer = %from, %error, code = "link-broken", "a link was closed");
             }
         });

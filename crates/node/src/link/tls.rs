@@ -181,7 +181,13 @@ impl Identity {
         config.alpn_protocols = [&replicas.offered[..], &sequencers.offered].concat();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Ok(Acceptor { tls: Arc::new(config).into(), replicas, sequencers, diallers })
+        Ok(Acceptor {
+            tls: Arc::new(config).into(),
+            replicas,
+            sequencers,
+            diallers,
+            blocked: Default::default(),
+        })
     }
 
     /// Builds a replica's connector for the replica that holds `key`.
@@ -234,6 +240,7 @@ pub(crate) struct Acceptor {
     replicas: LinkProtocol,
     sequencers: LinkProtocol,
     diallers: Vec<(Dialler, PublicKey)>,
+    pub(super) blocked: super::Blocked,
 }
 
 impl Acceptor {
@@ -252,7 +259,7 @@ impl Acceptor {
         let (peer, _) =
             dialler.ok_or_else(|| io::Error::other("the peer presented no member's key"))?;
         let protocol = match peer {
-            Dialler::Replica(_) => &self.replicas,
+            Dialler::Replica(id) => self.blocked.check(*id).map(|()| &self.replicas)?,
             Dialler::Sequencer(_) => &self.sequencers,
         };
         protocol.check(agreed, &mut stream, false).await?;

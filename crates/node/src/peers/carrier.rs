@@ -1,5 +1,6 @@
 //! Drives [`quorate_replica::bodies`], which sends large bodies separately from their messages.
 
+use super::offers::{Round, Takers};
 use crate::inbox::{Inbox, PeerMessage};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
@@ -79,7 +80,7 @@ pub(crate) struct BodyCarrier<M = PeerMessage> {
     missing: OnceLock<MissingBodyHandler>,
     side_message: OnceLock<SideMessageHandler>,
     /// The replicas that have each body that is being offered.
-    holders: Mutex<BTreeMap<Name, watch::Sender<Tally>>>,
+    holders: Mutex<BTreeMap<Name, watch::Sender<Takers>>>,
     /// Limits the bytes of this gateway's large bodies in progress, which the peers must store.
     offered_bytes: Semaphore,
     /// Limits the bytes of each peer's complete messages on their way into the inbox.
@@ -219,24 +220,34 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     /// Offers a body until a quorum has it. The body counts against the gateway that received it.
     async fn spread(self: &Arc<Self>, body: &Body, gateway: ReplicaId) {
         let CarrierParts { me, committee, .. } = self.parts;
-        let mut alone = Tally::new(committee);
-        alone.add(me);
-        let new = || watch::Sender::new(alone);
+        let new = || {
+            watch::Sender::new(Takers {
+                fetching: Tally::new(committee),
+                holding: Tally::of(committee, [me]),
+            })
+        };
         let mut holders = locked(&self.holders).entry(body.name()).or_insert_with(new).subscribe();
-        loop {
+        let crossing_bytes = (gateway == me).then(|| body.bytes().len());
+        for number in 0.. {
+            let (round, takers) =
+                (Round { me, committee, number, crossing_bytes }, holders.borrow().clone());
             if gateway == me {
                 self.keep(body.clone());
             }
             self.offer(body.name());
-            if timeout(OFFER_INTERVAL, holders.wait_for(|it| it.is_quorum())).await.is_ok() {
+            round
+                .remote_receivers(&takers)
+                .for_each(|it| self.send_to(it, &Message::Offer(body.name())));
+            if timeout(OFFER_INTERVAL, holders.wait_for(|it| round.is_enough(it))).await.is_ok() {
                 return;
             }
         }
     }
 
-    /// Tells all peers that they will need a body, and that this replica has it.
+    /// Tells the peers in this site that they will need a body, and that this replica has it.
     pub(crate) fn offer(&self, name: Name) {
-        let others = self.parts.committee.replicas().filter(|peer| *peer != self.parts.me);
+        let CarrierParts { me, committee, .. } = self.parts;
+        let others = committee.members_of(committee.site_of(me)).filter(|peer| *peer != me);
         others.for_each(|peer| self.send_to(peer, &Message::Offer(name)));
     }
 
@@ -256,17 +267,30 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         bodies.handle(self.now(), input, &mut out);
         for effect in out {
             match effect {
-                Effect::Send(to, message) => self.send_to(to, &message),
+                Effect::Send(to, message) => {
+                    match message {
+                        Message::Have(name)
+                            if self.parts.committee.are_apart(self.parts.me, to) =>
+                        {
+                            self.offer(name)
+                        }
+                        Message::Piece(name, 0, _) => self.note(&name, |it| it.fetching.add(to)),
+                        _ => {}
+                    }
+                    self.send_to(to, &message);
+                }
                 Effect::Deliver(from, whole) => {
                     self.runtime.spawn(Arc::clone(self).deliver(from, whole));
                 }
-                Effect::PeerHas(peer, name) => {
-                    if let Some(holders) = locked(&self.holders).get(&name) {
-                        holders.send_if_modified(|holders| holders.add(peer));
-                    }
-                }
+                Effect::PeerHas(peer, name) => self.note(&name, |it| it.holding.add(peer)),
                 Effect::Malformed(peer) => self.count_malformed(peer),
             }
+        }
+    }
+
+    fn note(&self, name: &Name, change: impl FnOnce(&mut Takers) -> bool) {
+        if let Some(takers) = locked(&self.holders).get(name) {
+            takers.send_if_modified(change);
         }
     }
 

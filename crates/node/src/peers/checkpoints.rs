@@ -29,6 +29,7 @@ const WAITING_MAX: usize = 16;
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
     versions: ProgramVersions,
+    me: ReplicaId,
     committee: Committee,
     /// The number of entries between two checkpoints.
     spacing: u64,
@@ -42,13 +43,19 @@ impl Checkpoints {
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(ResetMethod::Program(plan)) = &config.instance()?.reset else { return None };
         let versions = ProgramVersions::beside(&plan.home);
-        Some(Self::new(versions, config.committee(), plan.checkpoint_entries?))
+        Some(Self::new(versions, config.me(), config.committee(), plan.checkpoint_entries?))
     }
 
-    fn new(versions: ProgramVersions, committee: Committee, spacing: u64) -> Arc<Self> {
+    fn new(
+        versions: ProgramVersions,
+        me: ReplicaId,
+        committee: Committee,
+        spacing: u64,
+    ) -> Arc<Self> {
         let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
         Arc::new(Self {
+            me,
             versions,
             committee,
             spacing,
@@ -122,7 +129,7 @@ type Outgoing = Vec<(ReplicaId, StateMessage)>;
 
 impl SyncDriver {
     fn new(checkpoints: Arc<Checkpoints>) -> Self {
-        let sync = CheckpointSync::new(checkpoints.committee);
+        let sync = CheckpointSync::new(checkpoints.me, checkpoints.committee);
         Self { checkpoints, sync, started_at: Instant::now() }
     }
 
@@ -227,7 +234,12 @@ mod tests {
                     None => ProgramVersions::beside(&home),
                 };
                 std::fs::create_dir_all(folder.path().join("versions")).unwrap();
-                SyncDriver::new(Checkpoints::new(versions, committee, 10))
+                SyncDriver::new(Checkpoints::new(
+                    versions,
+                    ReplicaId(i.try_into().unwrap()),
+                    committee,
+                    10,
+                ))
             });
             Self { replicas: replicas.collect(), folders }
         }

@@ -5,6 +5,7 @@
 
 use crate::link::Links;
 use bytes::Bytes;
+use quorate_config::Config;
 use quorate_gateway::Fault;
 use quorate_system::locked;
 use quorate_types::{Proven, ReplicaId};
@@ -26,11 +27,13 @@ const DELAYED_MAX: usize = 65_536;
 
 /// The fault that is currently injected.
 pub(crate) struct Faults {
-    links: Links,
+    network: Network,
     /// Avoids taking the lock for every message while no fault is set.
     active: AtomicBool,
     state: Mutex<State>,
     delayed: mpsc::Sender<Delayed>,
+    /// The replicas in other sites.
+    remote: Vec<ReplicaId>,
 }
 
 #[derive(Default)]
@@ -46,24 +49,66 @@ struct Delayed {
     bytes: Bytes,
 }
 
-impl Faults {
-    /// Starts without a fault. A task sends the delayed frames.
-    pub(crate) fn new(links: Links) -> Self {
-        let (delayed, mut receiver) = mpsc::channel::<Delayed>(DELAYED_MAX);
-        let sender = links.clone();
-        tokio::spawn(async move {
-            while let Some(Delayed { due, to, bytes }) = receiver.recv().await {
-                tokio::time::sleep_until(due.into()).await;
-                sender.send(to, bytes);
+/// Starts a task that passes on frames, in order, when they are due.
+fn delay_line(send: impl Fn(ReplicaId, Bytes) + Send + 'static) -> mpsc::Sender<Delayed> {
+    let (delayed, mut receiver) = mpsc::channel(DELAYED_MAX);
+    tokio::spawn(async move {
+        while let Some(Delayed { due, to, bytes }) = receiver.recv().await {
+            tokio::time::sleep_until(due.into()).await;
+            send(to, bytes);
+        }
+    });
+    delayed
+}
+
+/// The links, with the delay of `wan_delay_ms`.
+#[derive(Clone)]
+struct Network {
+    links: Links,
+    wan_peers: Vec<u16>,
+    wan_delay: Option<Duration>,
+    delayed: mpsc::Sender<Delayed>,
+}
+
+impl Network {
+    fn send(&self, to: ReplicaId, bytes: Bytes) {
+        match self.wan_delay.filter(|_| self.wan_peers.contains(&to.0)) {
+            Some(delay) => {
+                drop(self.delayed.try_send(Delayed { due: Instant::now() + delay, to, bytes }))
             }
-        });
-        Self { links, active: AtomicBool::new(false), state: Mutex::default(), delayed }
+            None => self.links.send(to, bytes),
+        }
+    }
+}
+
+impl Faults {
+    /// Starts without a fault.
+    pub(crate) fn new(links: Links, config: &Config) -> Self {
+        let network = Network {
+            links: links.clone(),
+            wan_peers: config.file().wan_peers.clone(),
+            wan_delay: config.file().wan_delay_ms.map(Duration::from_millis),
+            delayed: delay_line(move |to, bytes| links.send(to, bytes)),
+        };
+        let committee = config.committee();
+        Self {
+            network: network.clone(),
+            active: AtomicBool::new(false),
+            state: Mutex::default(),
+            delayed: delay_line(move |to, bytes| network.send(to, bytes)),
+            remote: committee
+                .replicas()
+                .filter(|it| committee.are_apart(config.me(), *it))
+                .collect(),
+        }
     }
 
     /// Sets or clears the fault. `Replay` serves the response `old`, or else the next response.
     pub(crate) fn set(&self, fault: Option<Fault>, old: Option<Proven>) {
         *locked(&self.state) = State { fault, served: old, ..State::default() };
         self.active.store(fault.is_some(), Ordering::Release);
+        let is_cut = fault == Some(Fault::Cut);
+        self.network.links.set_blocked(if is_cut { self.remote.clone() } else { Vec::new() });
     }
 
     pub(crate) fn fault(&self) -> Option<Fault> {
@@ -74,6 +119,7 @@ impl Faults {
     pub(crate) fn send(&self, to: ReplicaId, bytes: Bytes) {
         match self.fault() {
             Some(Fault::Mute) => {}
+            Some(Fault::Cut | Fault::DropWan) if self.remote.contains(&to) => {}
             Some(Fault::Delay { ms }) => {
                 let due = Instant::now() + Duration::from_millis(ms);
                 // A frame that does not fit is lost, as on a bad network.
@@ -87,12 +133,13 @@ impl Faults {
                 }
                 let old = state.sent.front().cloned();
                 drop(state);
-                self.links.send(to, bytes);
+                self.network.send(to, bytes);
                 if let Some((to, bytes)) = old {
-                    self.links.send(to, bytes);
+                    self.network.send(to, bytes);
                 }
             }
-            Some(Fault::CorruptResponses | Fault::Equivocate) | None => self.links.send(to, bytes),
+            Some(Fault::CorruptResponses | Fault::Equivocate | Fault::Cut | Fault::DropWan)
+            | None => self.network.send(to, bytes),
         }
     }
 

@@ -5,10 +5,15 @@
 //!
 //! A replica whose trusted counter restarted does not count towards a quorum until all replicas
 //! have agreed to the counter's new key. They cannot do that while one is missing.
+//!
+//! With sites, the quorum must include this replica's site, whose signatures prove its responses.
 
 use quorate_gateway::codes;
-use quorate_types::{Committee, Refusal, ReplicaId};
-use std::{collections::BTreeSet, time::Duration};
+use quorate_types::{Committee, Refusal, ReplicaId, SiteId, Tally};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -35,13 +40,16 @@ struct LinksUp {
     restarted: Vec<ReplicaId>,
     /// The time from which the missing quorum counts as an outage; `None` while there is a quorum.
     outage_at: Option<Instant>,
+    /// The sites in which too few replicas are reached, and since when.
+    silent: BTreeMap<SiteId, Instant>,
 }
 
 impl Reachability {
     /// Starts with no link up.
     pub(crate) fn new(me: ReplicaId, committee: Committee) -> Self {
         let outage_at = (committee.quorum() > 1).then(|| Instant::now() + START_GRACE);
-        let links = LinksUp { up: BTreeSet::new(), restarted: Vec::new(), outage_at };
+        let silent = committee.sites().map(|site| (site, Instant::now())).collect();
+        let links = LinksUp { up: BTreeSet::new(), restarted: Vec::new(), outage_at, silent };
         Self { me, committee, links: watch::Sender::new(links) }
     }
 
@@ -70,9 +78,14 @@ impl Reachability {
 
     /// Schedules an outage if the reachable replicas cannot order anything, or clears it.
     fn update_outage(&self, links: &mut LinksUp) {
-        let reached = links.up.len() + 1;
-        let voters = reached - self.without_vote(links).len();
-        links.outage_at = match voters >= self.committee.quorum() || reached == self.committee.n() {
+        let reached = links.up.iter().copied().chain([self.me]);
+        let voters = Tally::of(self.committee, reached.filter(|it| !links.restarted.contains(it)));
+        let since = |site| (site, links.silent.get(&site).copied().unwrap_or_else(Instant::now));
+        links.silent =
+            self.committee.sites().filter(|it| !voters.has_site_quorum(*it)).map(since).collect();
+        let is_quorum =
+            voters.is_quorum() && voters.has_site_quorum(self.committee.site_of(self.me));
+        links.outage_at = match is_quorum || links.up.len() + 1 == self.committee.n() {
             true => None,
             false => links.outage_at.or_else(|| Some(Instant::now() + OUTAGE_GRACE)),
         };
@@ -100,11 +113,26 @@ impl Reachability {
         replica == self.me || self.links.borrow().up.contains(&replica)
     }
 
+    /// Returns for how long too few replicas of a site have been reached, if they are too few.
+    pub(crate) fn silence(&self, site: SiteId) -> Option<Duration> {
+        self.links.borrow().silent.get(&site).map(Instant::elapsed)
+    }
+
     /// Builds the refusal that names the missing replicas.
     pub(crate) fn refusal(&self) -> Refusal {
         let links = self.links.borrow();
         let missing = self.committee.replicas().filter(|id| *id != self.me);
         let missing: Vec<_> = missing.filter(|id| !links.up.contains(id)).collect();
+        if self.committee.has_sites() {
+            return codes::NO_QUORUM.refusal(format!(
+                "{} does not reach {}, so it has no quorum: it needs {} replicas in each of {} \
+                 sites, including its own; try a gateway in another site",
+                self.me,
+                names(&missing),
+                self.committee.site().quorum(),
+                self.committee.site_majority(),
+            ));
+        }
         let (reached, quorum, n) =
             (links.up.len() + 1, self.committee.quorum(), self.committee.n());
         let without_vote = self.without_vote(&links);
@@ -220,5 +248,19 @@ mod tests {
             reachability.link(ReplicaId(2), true);
         }
         assert!(reachability.outage().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_quorum_of_sites_must_include_the_own_one() {
+        let committee = Committee::new(12, FaultModel::Bft).unwrap().with_sites(3).unwrap();
+        let reaching = |peers: &[u16]| {
+            let reachability = Reachability::new(ReplicaId(0), committee);
+            peers.iter().for_each(|peer| reachability.link(ReplicaId(*peer), true));
+            let silent = committee.sites().filter(|site| reachability.silence(*site).is_some());
+            (reachability.lacks_quorum(), silent.map(|site| site.0).collect::<Vec<_>>())
+        };
+        assert_eq!(reaching(&[1, 2, 4, 5, 6]), (false, vec![2]));
+        assert_eq!(reaching(&[1, 2, 3, 4, 5, 8, 9]), (true, vec![1, 2]));
+        assert_eq!(reaching(&[1, 4, 5, 6, 7, 8, 9, 10, 11]), (true, vec![0]));
     }
 }

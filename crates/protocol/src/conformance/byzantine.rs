@@ -98,7 +98,10 @@ impl<P: Equivocates> Byzantine<P> {
             Some(Behaviour::Equivocate) => match self.engine.contradiction(&message) {
                 None => out.send(to, message),
                 Some(other) => {
-                    let half = ReplicaId(u16::try_from(self.committee.n() / 2).unwrap_or(0));
+                    let half = self.committee.member_at(
+                        self.committee.site_of(self.me),
+                        self.committee.site().n() as u64 / 2,
+                    );
                     let receivers = self.receivers(&to);
                     let (low, high): (Vec<_>, Vec<_>) =
                         receivers.into_iter().partition(|replica| *replica < half);

@@ -113,6 +113,11 @@ pub trait Subject: Clone {
     fn stable_interval(&self) -> u64 {
         3
     }
+
+    /// The replica that is restarted after each of its effects.
+    fn recorded(&self) -> ReplicaId {
+        ReplicaId(1)
+    }
 }
 
 /// A certificate for a slot without cosignatures, which only these tests accept.

@@ -521,7 +521,7 @@ impl<S: Subject> Network<S> {
                 self.after(after, Event::Installed { replica, incarnation, stable });
             }
             Effect::Accuse(accusation) => node.accusations.push(accusation),
-            Effect::ToOrderer(_) => {}
+            Effect::ToOrderer(_) | Effect::Representatives(_) => {}
         }
     }
 
@@ -613,10 +613,12 @@ impl<S: Subject> Network<S> {
     /// Makes a slot stable once a quorum has committed it, and notifies all replicas.
     fn certify(&mut self) {
         let committee = self.subject.committee();
-        let mut positions: Vec<Slot> = self.nodes.iter().map(|node| node.committed).collect();
-        positions.sort_unstable();
-        positions.reverse();
-        let held = positions.get(committee.quorum() - 1).copied().unwrap_or_default();
+        let is_held = |slot: &Slot| {
+            let holders = committee.replicas().filter(|it| self.node(it.0).committed >= *slot);
+            quorate_types::Tally::of(committee, holders).is_quorum()
+        };
+        let held =
+            self.nodes.iter().map(|node| node.committed).filter(is_held).max().unwrap_or_default();
         if held.0 < self.certified.0 + self.subject.stable_interval() {
             return;
         }

@@ -14,7 +14,7 @@ const LONG: Duration = Duration::from_secs(120);
 /// Runs a cluster under load on a lossy network, while a primary crashes and returns.
 fn run_with_faults<S: Subject>(subject: S, seed: u64) -> Network<S> {
     let mut network = Network::new(subject, seed, Conditions::RELIABLE);
-    network.record(ReplicaId(1));
+    network.record(network.subject.recorded());
     network.submit(0..8);
     network.run_for(Duration::from_millis(100));
     network.conditions = Conditions::LOSSY;
@@ -56,7 +56,7 @@ pub(super) enum Output<P: Protocol> {
 /// If the check fails.
 pub fn replays_after_every_prefix_of_effects<S: Subject>(subject: &S, seed: u64) {
     let network = run_with_faults(subject.clone(), seed);
-    let me = ReplicaId(1);
+    let me = subject.recorded();
     let (behaviours, heard) = (network.outputs(), network.received());
     assert!(behaviours.len() > 40 && heard.len() > 40, "seed {seed}: nothing happened");
     let mut records = Vec::new();
@@ -110,7 +110,7 @@ impl<S: Subject> Restarted<'_, S> {
                         });
                     }
                     Effect::Attest(request) => {
-                        let answer = self.subject.attest(ReplicaId(1), &request);
+                        let answer = self.subject.attest(self.subject.recorded(), &request);
                         inputs.push_back(Input::Attested { request, answer });
                     }
                     Effect::Send { message, .. } => self.compare(&message),
@@ -121,7 +121,7 @@ impl<S: Subject> Restarted<'_, S> {
     }
 
     fn compare(&self, message: &<Engine<S> as Protocol>::Message) {
-        if let Some((position, digest)) = self.subject.vote(ReplicaId(1), message)
+        if let Some((position, digest)) = self.subject.vote(self.subject.recorded(), message)
             && let Some(known) = self.output.get(&position)
         {
             let at = self.at;

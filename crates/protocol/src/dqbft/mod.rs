@@ -632,7 +632,10 @@ impl<V: Voting> Protocol for Dqbft<V> {
                 return out.push(Effect::Returned(batch));
             }
             _ if self.lanes.is_empty() => return,
-            Input::Start { .. } | Input::Renew { .. } | Input::FromOrderer(_) => {}
+            Input::Start { .. }
+            | Input::Renew { .. }
+            | Input::FromOrderer(_)
+            | Input::Missed(_) => {}
             Input::Message { signer, via, message } => {
                 if !self.on_message(at, signer, via, message, out) {
                     return self.send_statuses(out);

@@ -225,7 +225,7 @@ impl Voting for CounterVoting {
     fn on_event<C: Command>(&mut self, state: &mut State<C>, event: Event) -> Option<Step> {
         let views = &mut self.views;
         match event {
-            Event::Resuming | Event::Timer(_) => {}
+            Event::Resuming | Event::Timer(_) | Event::Suspected | Event::Missed(_) => {}
             Event::Resumed => views.resume(state),
             Event::WindowMoved => views.vote_in_order(state),
             Event::Entered => views.leave_if_unlisted(state),

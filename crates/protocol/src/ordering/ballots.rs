@@ -129,9 +129,7 @@ pub(crate) fn distinct_signers<'a>(
 
 /// The tally of these replicas.
 pub(crate) fn tally(committee: Committee, replicas: impl IntoIterator<Item = ReplicaId>) -> Tally {
-    let mut tally = Tally::new(committee);
-    tally.extend(replicas);
-    tally
+    Tally::of(committee, replicas)
 }
 
 /// Counts a peer's `Prepare` or `Commit` in the ballots that `select` returns, and accuses a peer

@@ -55,7 +55,7 @@ impl OrderingConfig {
 
     /// The time after which a message that a peer lacks counts as lost. Every replica retransmits
     /// in every lane, so in a large cluster early retransmissions would crowd out the work.
-    pub(super) fn loss_after(&self) -> Duration {
+    pub(crate) fn loss_after(&self) -> Duration {
         let lanes = if self.instance == 0 { 0 } else { self.committee.n() };
         self.resend_after().saturating_mul(u32::try_from(lanes / 4).unwrap_or(u32::MAX).clamp(1, 4))
     }

@@ -133,6 +133,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             Input::Stable(stable) => self.raise_stable(stable),
             Input::Installed(stable) => self.on_installed(stable),
             Input::Suspect | Input::SuspectPrimary => self.suspect(),
+            Input::Missed(site) => self.notify(Event::Missed(site)),
             Input::Change { to } => self.leave(to),
             Input::Fill { through } => self.on_fill(through),
             Input::Renew { below } => restart::renew(&mut self.state, &self.voting, below),
@@ -155,6 +156,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
                 self.fetch_decided(header.slot);
                 self.advance();
             }
+            Some(Step::Proposed(slot)) => self.on_stored(slot),
             Some(Step::Enter(start)) => self.enter(start),
             Some(Step::Stable(stable)) => {
                 self.raise_stable(stable);
@@ -272,20 +274,26 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             slot.keep_payload(vote.header.digest, command);
         }
         slot.proposal = Some(Proposal { vote, judgement: Judgement::Waiting });
-        // The decision may have arrived before its payload.
-        self.advance();
-        self.judge(vote.header.slot);
+        self.on_stored(vote.header.slot);
     }
 
-    fn is_from_primary(&self, proposal: &PrePrepare<C>) -> bool {
-        proposal.vote.signer == self.state.primary(proposal.vote.header.view)
-            || seeded(Bug::ProposalFromAnybody)
+    fn on_stored(&mut self, slot: Slot) {
+        // The decision may have arrived before its payload.
+        self.advance();
+        self.judge(slot);
+    }
+
+    /// Whether a proposal comes from its view's primary, and this replica judges that view.
+    fn is_to_judge(&self, proposal: &PrePrepare<C>) -> bool {
+        let (config, view) = (&self.state.config, proposal.vote.header.view);
+        (proposal.vote.signer == self.state.primary(view) || seeded(Bug::ProposalFromAnybody))
+            && V::judges(config, view, config.me)
     }
 
     fn wants_proposal(&self, proposal: &PrePrepare<C>) -> bool {
         let vote = &proposal.vote;
         // A decided slot wants the proposal too, for its payload.
-        self.is_from_primary(proposal)
+        self.is_to_judge(proposal)
             && V::can_verify(&self.state.config, vote)
             && self.state.wants_vote(vote, |slot| slot.votes.is_new_proposal(vote))
     }
@@ -293,7 +301,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     fn on_proposal(&mut self, proposal: PrePrepare<C>) {
         let (me, vote) = (self.state.config.me, proposal.vote);
         let Header { slot, digest, .. } = vote.header;
-        if !self.is_from_primary(&proposal)
+        if !self.is_to_judge(&proposal)
             || !self.state.admit_vote(&vote, || Body::PrePrepare(proposal.clone()))
             || !self.has_room_for(&proposal)
         {
@@ -342,6 +350,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             return;
         }
         let (instance, noop) = (self.state.config.instance, self.state.noop);
+        let judges = self.state.judges(self.state.config.me);
         let fresh = !self.state.implied.contains_key(&slot);
         let known = self.state.slot(slot);
         let decided = known.decided_digest();
@@ -350,8 +359,8 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         if proposal.judgement != Judgement::Waiting {
             return;
         }
-        match decided {
-            // A decided command needs no verdict, but peers may still need the vote.
+        match decided.or((!judges).then_some(digest)) {
+            // Others have judged the command, but peers may still need the vote.
             Some(decided) if decided == digest => {
                 proposal.judgement = Judgement::Accepted;
                 self.vote(slot);
@@ -582,6 +591,9 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         if self.state.active && self.state.progress.suspect(self.state.now) {
             status::broadcast(&mut self.state);
         }
+        if self.state.active {
+            self.notify(Event::Suspected);
+        }
         self.leave_if_suspected();
     }
 
@@ -638,8 +650,9 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             return state.accuse_malformed(from);
         }
         let is_alone = state.peer_is_alone(status);
+        let has_moved = state.peers.committed(from) < Some(status.committed);
         state.peers.record(state.now, from, status, is_alone);
-        retransmission::on_status(state, &self.voting, from, status);
+        retransmission::on_status(state, &self.voting, from, status, has_moved);
         self.status.catch_up(state, from, status);
         self.leave_if_suspected();
     }
@@ -668,7 +681,11 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
                 self.state.progress.stop_waiting();
                 self.suspect();
             }
-            Expiry::TimedOut => self.leave(self.state.view.next()),
+            Expiry::TimedOut => {
+                self.state.progress.stop_waiting();
+                let step = self.voting.on_view_timeout(&mut self.state);
+                self.apply(step);
+            }
         }
     }
 

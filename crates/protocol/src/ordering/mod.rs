@@ -2,7 +2,7 @@
 //!
 //! [`SlotEngine`] owns the slots, the window, payloads, `Status` messages, retransmission, catching
 //! up and restarts. It counts no votes. A [`Voting`] decides how a proposal becomes a decision and
-//! how a view changes; [`crate::pbft`] and [`crate::hybster`] each implement one.
+//! how a view changes; [`crate::pbft`], [`crate::hybster`] and [`crate::steward`] implement one.
 //!
 //! # Messages
 //!
@@ -48,6 +48,7 @@
 //! | `bounds`, `invariants` | memory in use, with its bounds; the checks of the invariants above |
 //! | `ballots`, `view_changes` | for a `Voting`: counting votes and view-change messages |
 //! | `three_phase` | for a `Voting`: PBFT's phases, and the choice of what a new view proposes |
+//! | `signed_views`, [`evidence`] | for such a `Voting`: its view-change messages; proofs of double votes |
 //! | `collector` | for a `Voting`: votes that travel through a collector |
 
 pub(crate) mod ballots;
@@ -56,14 +57,16 @@ pub(crate) mod collector;
 mod config;
 mod early;
 mod engine;
+pub mod evidence;
 mod invariants;
 mod peers;
 mod progress;
 mod restart;
 mod retransmission;
+mod signed_views;
 mod slot;
 mod state;
-mod status;
+pub(crate) mod status;
 pub(crate) mod three_phase;
 mod timeout;
 mod view_changes;
@@ -79,6 +82,7 @@ pub use timeout::transfer_time;
 pub use voting::{Counted, Event, SlotVotes, Step, ViewStart, Voting};
 pub use window::padding;
 
+pub(crate) use signed_views::SignedViews;
 pub(crate) use timeout::ViewTimeout;
 pub(crate) use view_changes::ViewChanges;
 

@@ -80,7 +80,6 @@ impl Peers {
     pub(super) fn record(&mut self, now: Time, from: ReplicaId, status: &Status, is_alone: bool) {
         let peer = self.peers.entry(from).or_default();
         peer.heard_at = now;
-        peer.view = status.view;
         peer.suspects = status.suspects && status.active;
         peer.committed = status.committed;
         let proposed = status.stages.iter().rposition(|stage| *stage > Stage::Nothing);
@@ -90,6 +89,18 @@ impl Peers {
             peer.reached_at = now;
         }
         peer.reached = peer.reached.max(Some(reached));
+        self.note_view(now, from, status.view, is_alone);
+    }
+
+    /// The last slot that a peer has reported as committed.
+    pub(super) fn committed(&self, peer: ReplicaId) -> Option<Slot> {
+        self.peers.get(&peer).map(|peer| peer.committed)
+    }
+
+    /// Stores the view that a peer is in or waits for.
+    pub(super) fn note_view(&mut self, now: Time, from: ReplicaId, view: View, is_alone: bool) {
+        let peer = self.peers.entry(from).or_default();
+        peer.view = view;
         if is_alone {
             peer.alone_since.get_or_insert(now);
         } else {

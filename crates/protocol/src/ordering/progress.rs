@@ -44,7 +44,7 @@ impl Progress {
     }
 
     /// How long this replica has waited for an open slot or a new view, if it waits.
-    pub(super) fn waited(&self, now: Time) -> Option<Duration> {
+    pub(crate) fn waited(&self, now: Time) -> Option<Duration> {
         self.waiting_since.map(|since| now.since(since))
     }
 
@@ -116,7 +116,7 @@ impl Progress {
     }
 
     /// How long a suspicion lasts.
-    pub(super) fn suspicion_period(&self) -> Duration {
+    pub(crate) fn suspicion_period(&self) -> Duration {
         self.timeout().saturating_mul(SUSPICION_TIMEOUTS)
     }
 

@@ -13,8 +13,13 @@ pub(super) fn on_status<C: Command, V: Voting>(
     voting: &V,
     from: ReplicaId,
     status: &Status,
+    has_moved: bool,
 ) {
-    update_lagging_peer(state, voting, from, status);
+    // A status from another site is out of date when it arrives, so a busy peer only seems to lag.
+    let is_busy = has_moved && state.config.committee.are_apart(state.config.me, from);
+    if !is_busy || V::needs_view_messages(state, status) {
+        update_lagging_peer(state, voting, from, status);
+    }
     if status.pull {
         send_decisions(state, from, status);
     }
@@ -108,10 +113,11 @@ fn missing_votes<C: Command, V: Voting>(
     from: ReplicaId,
     status: &Status,
 ) -> Vec<Body<C>> {
-    let (me, now, loss_after) = (state.config.me, state.now, state.config.loss_after());
+    let (me, now, loss_after) = (state.config.me, state.now, V::loss_after(&state.config, from));
     let (first, base) = (status.committed.next(), status.stable.max(status.committed));
     let far = Slot(base.0.saturating_add(state.window.size().saturating_mul(2)));
     let proposes = state.leads() || u32::from(me.0).wrapping_add(status.round).is_multiple_of(4);
+    let proposes = proposes && state.judges(me) && state.judges(from);
     let mut bodies = Vec::new();
     for (&number, slot) in state.slots.range(first..=far.max(first)) {
         let at = usize::try_from(number.0.saturating_sub(first.0)).unwrap_or(usize::MAX);

@@ -105,6 +105,16 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         self.config.committee.primary(view)
     }
 
+    /// Whether a replica judges the proposals of the current view.
+    pub(crate) fn judges(&self, replica: ReplicaId) -> bool {
+        V::judges(&self.config, self.view, replica)
+    }
+
+    /// Notes the view of a peer that sends no `Status` here.
+    pub(crate) fn note_view(&mut self, peer: ReplicaId, view: View) {
+        self.peers.note_view(self.now, peer, view, view > self.view);
+    }
+
     /// Whether this replica may propose now.
     pub(crate) fn leads(&self) -> bool {
         self.started && self.active && self.may_vote && self.primary(self.view) == self.config.me
@@ -153,7 +163,7 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
     }
 
     /// The size in bytes of each accepted proposal that is not committed.
-    pub(super) fn open_sizes(&self) -> impl Iterator<Item = usize> + '_ {
+    pub(crate) fn open_sizes(&self) -> impl Iterator<Item = usize> + '_ {
         let open = self.slots.range(self.window.committed().next()..);
         let commands = open.filter_map(|(_, slot)| slot.preprepare(&self.noop)?.command);
         commands.map(|command| borsh::object_length(&command).unwrap_or(0))

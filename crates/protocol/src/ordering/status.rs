@@ -45,9 +45,11 @@ impl StatusExchange {
         state.round = state.round.wrapping_add(1);
         (self.armed, self.pull) = (None, None);
         broadcast(state);
-        if lags(state) && misses_decisions(state) {
+        if lags(state) {
             // Peers take turns, so one that lies about its position cannot block this replica.
-            let ahead: Vec<ReplicaId> = state.peers.ahead_of(state.window.committed()).collect();
+            let ahead = state.peers.ahead_of(state.window.committed());
+            let ahead: Vec<ReplicaId> =
+                ahead.filter(|peer| misses_decisions(state, *peer)).collect();
             let turn = usize::try_from(state.round).unwrap_or(0).checked_rem(ahead.len());
             if let Some(peer) = turn.and_then(|turn| ahead.get(turn)) {
                 self.pull_from(state, *peer);
@@ -74,7 +76,10 @@ impl StatusExchange {
             return;
         }
         let should_pull = match self.pull {
-            None => misses_decisions(state) || committed < state.window.known().slot,
+            None if state.config.committee.are_apart(state.config.me, from) => {
+                misses_decisions(state, from)
+            }
+            None => misses_decisions(state, from) || committed < state.window.known().slot,
             Some((peer, before)) => peer == from && !status.pull && committed > before,
         };
         if should_pull {
@@ -93,7 +98,7 @@ impl StatusExchange {
 }
 
 /// This replica's status. With `pull` it asks the receiver for missing decisions.
-pub(super) fn current<C: Command, V: Voting>(state: &OrderingState<C, V>, pull: bool) -> Status {
+pub(crate) fn current<C: Command, V: Voting>(state: &OrderingState<C, V>, pull: bool) -> Status {
     let committed = state.window.committed();
     let far = Slot(committed.0.saturating_add(state.window.size().saturating_mul(2)));
     let mut stages = Vec::new();
@@ -132,10 +137,11 @@ fn lags<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
 }
 
 /// Whether the votes that peers have decided on should have arrived by now. A lane is idle between
-/// two batches, so there the time counts from the proposal.
-fn misses_decisions<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
-    let after = state.config.loss_after();
+/// two batches, so there the time counts from the proposal. It does so for another site too.
+fn misses_decisions<C: Command, V: Voting>(state: &OrderingState<C, V>, peer: ReplicaId) -> bool {
+    let after = V::loss_after(&state.config, peer);
+    let is_remote = state.config.committee.are_apart(state.config.me, peer);
     let is_active_lane = state.config.instance != 0 && state.active;
-    let waited = state.progress.waited(state.now).filter(|_| is_active_lane);
+    let waited = state.progress.waited(state.now).filter(|_| is_active_lane || is_remote);
     state.progress.has_stalled_for(state.now, after) && waited.is_none_or(|it| it >= after)
 }

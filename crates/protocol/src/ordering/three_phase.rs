@@ -3,22 +3,24 @@
 //! A [`Voting`] that uses them supplies the quorum tests and the recipients in a [`ThreePhase`].
 
 use super::{
-    Counted, OrderingConfig, OrderingState, SlotVotes, Step, VIEW_CHANGE_WINDOWS, ViewStart,
-    Voting,
+    Counted, OrderingConfig, OrderingState, SlotState, SlotVotes, Step, VIEW_CHANGE_WINDOWS,
+    ViewStart, Voting,
     ballots::{Ballots, count_vote, distinct_signers},
     slot::{Judgement, Proposal},
 };
 use crate::{
     Stable, To,
     wire::{
-        Ballot, Body, Command, Header, NewView, Phase, Prepared, Stage, UNSIGNED, ViewChange, Vote,
+        Ballot, Body, Command, Header, Message, NewView, Phase, PrePrepare, Prepared, Stage,
+        UNSIGNED, ViewChange, Vote,
     },
 };
+use quorate_crypto::Claims as _;
 use quorate_types::{
     Committee, Digest, ReplicaId, Slot, Tally, View,
     bug::{Bug, seeded},
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Decides whether these signers are enough in this view.
 type QuorumTest = fn(View, &Tally) -> bool;
@@ -62,8 +64,8 @@ impl SlotVotes for PhaseVotes {
     }
 
     fn proves_proposal(&self) -> bool {
-        self.prepares.find(Tally::has_one_correct).is_some()
-            || self.commits.find(Tally::has_one_correct).is_some()
+        self.prepares.find(Tally::has_correct_in_any_site).is_some()
+            || self.commits.find(Tally::has_correct_in_any_site).is_some()
     }
 
     fn vote_count(&self) -> usize {
@@ -73,23 +75,24 @@ impl SlotVotes for PhaseVotes {
 
 impl ThreePhase {
     /// Persists the accepted proposal, and then sends it (the primary) or a `Prepare` (a backup).
-    /// This is the first of a slot's two barriers.
+    /// This is the first of a slot's two barriers. Returns whether the slot may now be prepared.
     pub(crate) fn vote<C: Command, V: Voting<Votes = PhaseVotes>>(
         &self,
         state: &mut OrderingState<C, V>,
         number: Slot,
-    ) -> Option<Step> {
+    ) -> bool {
         let (noop, view, now) = (state.noop, state.view, state.now);
         let is_open = state.window.is_open(number);
         let slot = state.slot(number);
-        let proposal = slot.preprepare(&noop).filter(|_| is_open && !slot.is_decided_in(view))?;
+        let proposal = slot.preprepare(&noop).filter(|_| is_open && !slot.is_decided_in(view));
+        let Some(proposal) = proposal else { return false };
         slot.sent_at = now;
         let header = proposal.vote.header;
         state.persist_proposal(proposal.clone());
         if state.leads() {
             let to = (self.recipients)(&state.config, Phase::PrePrepare);
             state.send(to, Body::PrePrepare(proposal));
-        } else {
+        } else if state.judges(state.config.me) {
             let vote = sign(state, Phase::Prepare, header);
             state.slot(number).votes.prepares.count(&vote);
             state.send((self.recipients)(&state.config, Phase::Prepare), Body::Prepare(vote));
@@ -97,7 +100,7 @@ impl ThreePhase {
                 show_proposal(state, vote);
             }
         }
-        self.try_commit(state, number)
+        true
     }
 
     pub(crate) fn wants_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
@@ -113,20 +116,6 @@ impl ThreePhase {
         })
     }
 
-    pub(crate) fn on_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(
-        &self,
-        state: &mut OrderingState<C, V>,
-        vote: Vote,
-    ) -> Option<Step> {
-        let Header { view, slot, .. } = vote.header;
-        let is_backup = vote.signer != state.primary(view);
-        if !is_backup || !count_vote(state, Phase::Prepare, vote, |it| &mut it.prepares) {
-            return None;
-        }
-        show_proposal(state, vote);
-        self.try_commit(state, slot)
-    }
-
     pub(crate) fn on_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
         &self,
         state: &mut OrderingState<C, V>,
@@ -136,18 +125,26 @@ impl ThreePhase {
         is_new.then(|| self.try_decide(state, vote.header.slot))?
     }
 
-    /// Persists the certificate and sends a `Commit` once the slot is prepared. This is the second
-    /// barrier.
-    fn try_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
+    /// Votes to commit the slot, if it has just become prepared.
+    pub(crate) fn try_commit<C: Command, V: Voting<Votes = PhaseVotes>>(
         &self,
         state: &mut OrderingState<C, V>,
         number: Slot,
     ) -> Option<Step> {
-        let (view, now) = (state.view, state.now);
+        let prepared = self.prepared(state, number)?;
+        self.commit(state, prepared)
+    }
+
+    /// Returns the slot's certificate, if this replica may now vote to commit it.
+    pub(crate) fn prepared<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &OrderingState<C, V>,
+        number: Slot,
+    ) -> Option<Prepared> {
         if !state.active || !state.window.is_open(number) {
             return None;
         }
-        let slot = state.slot(number);
+        let (view, slot) = (state.view, state.slots.get(&number)?);
         let Some(Proposal { vote, judgement: Judgement::Accepted }) = slot.proposal else {
             return None;
         };
@@ -158,20 +155,47 @@ impl ThreePhase {
         {
             return None;
         }
-        let prepared = Prepared {
+        Some(Prepared {
             header,
             proposal: vote.ballot(),
             prepares: prepares.of(header.digest).filter(|it| it.signer != vote.signer).collect(),
-        };
-        slot.sent_at = now;
-        state.persist_prepared(prepared);
+        })
+    }
+
+    /// Persists the certificate and sends a `Commit`. This is the second barrier.
+    pub(crate) fn commit<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &mut OrderingState<C, V>,
+        prepared: Prepared,
+    ) -> Option<Step> {
+        let header @ Header { slot: number, .. } = prepared.header;
+        state.slot(number).sent_at = state.now;
+        match seeded(Bug::SiteCommitUnrecorded) && !state.judges(state.config.me) {
+            true => state.slot(number).prepared = Some(prepared),
+            false => state.persist_prepared(prepared),
+        }
         let commit = sign(state, Phase::Commit, header);
         state.slot(number).votes.commits.count(&commit);
         state.send((self.recipients)(&state.config, Phase::Commit), Body::Commit(commit));
         self.try_decide(state, number)
     }
 
-    fn try_decide<C: Command, V: Voting<Votes = PhaseVotes>>(
+    /// Whether a certificate that others have made is valid, fits the view, and is new here.
+    pub(crate) fn wants_prepared<C: Command, V: Voting<Votes = PhaseVotes>>(
+        &self,
+        state: &OrderingState<C, V>,
+        prepared: &Prepared,
+    ) -> bool {
+        let Header { view, slot, digest } = prepared.header;
+        let known = state.slots.get(&slot).map(|it| &it.votes.prepares);
+        state.is_current(view)
+            && state.window.is_known(slot)
+            && state.implied.get(&slot).is_none_or(|implied| *implied == digest)
+            && known.is_none_or(|it| it.find(|it| (self.prepare_quorum)(view, it)).is_none())
+            && self.proves_prepared(state.config.committee, prepared)
+    }
+
+    pub(crate) fn try_decide<C: Command, V: Voting<Votes = PhaseVotes>>(
         &self,
         state: &OrderingState<C, V>,
         slot: Slot,
@@ -245,6 +269,80 @@ pub(crate) fn sign<C: Command, V: Voting>(
     Vote::sign(header, phase, *me, &state.key, domain, *instance)
 }
 
+/// Makes a wanted certificate the slot's proposal. Returns `None` if the slot has one already,
+/// which a crash between its two records leaves behind.
+pub(crate) fn store_prepared<C: Command, V: Voting<Votes = PhaseVotes>>(
+    state: &mut OrderingState<C, V>,
+    prepared: &Prepared,
+    command: Option<Arc<C>>,
+) -> Option<Step> {
+    let (header, slot) = (prepared.header, state.slot(prepared.header.slot));
+    for ballot in prepared.prepares.iter().chain([&prepared.proposal]) {
+        slot.votes.prepares.count(&ballot.vote(header));
+    }
+    if slot.proposal.is_some() {
+        return None;
+    }
+    command.into_iter().for_each(|it| slot.keep_payload(header.digest, it));
+    slot.proposal =
+        Some(Proposal { vote: prepared.proposal.vote(header), judgement: Judgement::Waiting });
+    Some(Step::Proposed(header.slot))
+}
+
+/// Counts a backup's `Prepare`. Returns whether it is new.
+pub(crate) fn count_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(
+    state: &mut OrderingState<C, V>,
+    vote: Vote,
+) -> bool {
+    let is_backup = vote.signer != state.primary(vote.header.view);
+    let is_new = is_backup && count_vote(state, Phase::Prepare, vote, |it| &mut it.prepares);
+    if is_new {
+        show_proposal(state, vote);
+    }
+    is_new
+}
+
+/// Panics if this replica has voted without the grounds for it.
+pub(crate) fn check_own_votes<C: Command, V: Voting>(
+    state: &OrderingState<C, V>,
+    number: Slot,
+    slot: &SlotState<C, PhaseVotes>,
+) {
+    let me = state.config.me;
+    if let Some(digest) = slot.votes.prepares.digest_of(me).filter(|_| !state.leads()) {
+        let is_accepted = slot.accepted_digest() == Some(digest);
+        assert!(is_accepted, "own Prepare in slot {number} without an accepted proposal");
+    }
+    if let Some(digest) = slot.votes.commits.digest_of(me) {
+        let is_prepared =
+            slot.is_prepared_in(state.view()) && slot.prepared_digest() == Some(digest);
+        assert!(is_prepared, "own Commit in slot {number} without a prepared certificate");
+    }
+}
+
+/// Returns a vote that conflicts with one of this replica, for a simulated Byzantine replica.
+pub(crate) fn contradiction<C: Command, V: Voting>(
+    state: &OrderingState<C, V>,
+    message: &Message<C>,
+) -> Option<Message<C>> {
+    let other = |phase, vote: &Vote| {
+        let known = vote.header.digest;
+        let digest = if known == state.noop { Digest([0xee; 32]) } else { state.noop };
+        sign(state, phase, Header { digest, ..vote.header })
+    };
+    let body = match &message.body {
+        _ if message.signer() != Some(state.config.me) => return None,
+        Body::PrePrepare(it) if it.command.is_some() => {
+            let vote = other(Phase::PrePrepare, &it.vote);
+            Body::PrePrepare(PrePrepare { vote, command: None })
+        }
+        Body::Prepare(vote) => Body::Prepare(other(Phase::Prepare, vote)),
+        Body::Commit(vote) => Body::Commit(other(Phase::Commit, vote)),
+        _ => return None,
+    };
+    Some(state.message(body))
+}
+
 pub(crate) fn wants_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(
     state: &OrderingState<C, V>,
     vote: &Vote,
@@ -290,10 +388,11 @@ pub(crate) fn restore_votes<C: Command, V: Voting<Votes = PhaseVotes>>(
         return;
     }
     state.restore_proposal(proposal);
-    let (me, leads) = (state.config.me, state.leads());
+    let me = state.config.me;
+    let prepares = !state.leads() && state.judges(me);
     let [prepare, commit] = [Phase::Prepare, Phase::Commit].map(|it| sign(state, it, header));
     let slot = state.slot(header.slot);
-    if !leads {
+    if prepares {
         slot.votes.prepares.count(&prepare);
     }
     if let Some(prepared) = slot.prepared.as_ref().filter(|it| it.header.view == header.view) {

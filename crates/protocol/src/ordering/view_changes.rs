@@ -84,13 +84,6 @@ impl<R> ViewChanges<R> {
         tally(self.committee, self.from(view).map(|(replica, _)| replica)).is_quorum()
     }
 
-    /// The messages for exactly this view, sorted by replica, if they come from a quorum.
-    pub(crate) fn quorum_for(&self, view: View) -> Option<Vec<&R>> {
-        let exact = || self.newest.iter().filter(move |(_, (to, _))| *to == view);
-        let quorum = tally(self.committee, exact().map(|(replica, _)| *replica)).is_quorum();
-        quorum.then(|| exact().map(|(_, (_, view_change))| view_change).collect())
-    }
-
     /// Drops the messages for this view and lower ones.
     pub(crate) fn drop_through(&mut self, view: View) {
         self.newest.retain(|_, (to, _)| *to > view);
@@ -137,7 +130,7 @@ mod tests {
     #[test]
     fn a_new_view_needs_a_quorum_of_messages_for_exactly_that_view() {
         let view_changes = view_changes(&[(0, 2), (1, 2), (2, 2), (3, 2), (4, 3)]);
-        assert!(view_changes.quorum_for(View(2)).is_none());
+        assert_eq!(view_changes.exactly(View(2)).count(), 4);
         assert!(view_changes.quorum_reached(View(2)) && !view_changes.quorum_reached(View(3)));
     }
 }

@@ -6,8 +6,8 @@ use crate::{
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, Vote},
 };
 use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
-use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Slot, Tally, View};
-use std::{collections::BTreeMap, fmt::Debug};
+use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, SiteId, Slot, Tally, View};
+use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
 /// Decides how a proposal becomes a decision, and how a view changes.
 ///
@@ -51,9 +51,20 @@ pub trait Voting: Clone + Debug {
         To::Group(others.into_iter().cycle().skip(first).take(size).collect())
     }
 
+    /// The time after which a message that this peer lacks counts as lost.
+    fn loss_after(config: &OrderingConfig, _peer: ReplicaId) -> Duration {
+        config.loss_after()
+    }
+
+    /// Whether a replica gets the proposals of a view from its primary, and judges them. Any other
+    /// replica accepts those that its voting stores ([`Step::Proposed`]).
+    fn judges(_config: &OrderingConfig, _view: View, _replica: ReplicaId) -> bool {
+        true
+    }
+
     /// Whether at least one of these replicas is correct.
     fn includes_correct(replicas: &Tally) -> bool {
-        replicas.has_one_correct()
+        replicas.has_correct_in_any_site()
     }
 
     /// Whether these votes prove a decision to any replica.
@@ -124,6 +135,11 @@ pub trait Voting: Clone + Debug {
 
     /// Leaves for the view `to`, if that is higher than the current one.
     fn leave<C: Command>(&mut self, state: &mut OrderingState<C, Self>, to: View) -> Option<Step>;
+
+    /// Reacts to a new primary that has not started its view in time.
+    fn on_view_timeout<C: Command>(&mut self, state: &mut OrderingState<C, Self>) -> Option<Step> {
+        self.leave(state, state.view().next())
+    }
 
     /// Whether enough replicas have left for this view that its primary's timeout runs.
     fn awaits_new_view(&self, config: &OrderingConfig, view: View) -> bool;
@@ -222,6 +238,8 @@ pub enum Counted {
 #[derive(Clone, Debug)]
 #[must_use]
 pub enum Step {
+    /// The voting has stored a proposal for this slot.
+    Proposed(Slot),
     /// A slot is decided, and these votes prove it.
     Decided(Header, Vec<Ballot>),
     /// This replica has entered a view, which starts like this.
@@ -252,6 +270,10 @@ pub enum Event {
     Payload,
     /// The window has moved up.
     WindowMoved,
+    /// This replica suspects the primary. The event repeats while the reason lasts.
+    Suspected,
+    /// The replica has waited too long for something from this site.
+    Missed(SiteId),
     /// The status timer has fired.
     StatusTimer,
     /// The voting's own timer with this number has fired.

@@ -80,21 +80,20 @@
 //!
 //! The files `testdata/*.txt` show what replicas do, message by message.
 
-pub mod evidence;
 #[cfg(test)]
 pub(crate) mod tests;
 mod voting;
 
+pub use crate::ordering::evidence;
 pub use evidence::is_valid_evidence;
 pub use voting::PbftVoting;
 
 use crate::{
     adversary::Equivocates,
     ordering::{OrderingConfig, SlotEngine, three_phase},
-    wire::{Body, Command, Header, Message, Phase, PrePrepare, Vote},
+    wire::{Command, Message},
 };
-use quorate_crypto::{Claims, VoteSigner};
-use quorate_types::Digest;
+use quorate_crypto::VoteSigner;
 
 /// One replica's PBFT engine.
 pub type Pbft<C> = SlotEngine<C, PbftVoting>;
@@ -111,22 +110,6 @@ impl<C: Command> Pbft<C> {
 impl<C: Command> Equivocates for Pbft<C> {
     /// The same proposal or vote for another digest.
     fn contradiction(&self, message: &Message<C>) -> Option<Message<C>> {
-        let state = self.state();
-        let other = |phase, vote: &Vote| {
-            let known = vote.header.digest;
-            let digest = if known == state.noop { Digest([0xee; 32]) } else { state.noop };
-            three_phase::sign(state, phase, Header { digest, ..vote.header })
-        };
-        let body = match &message.body {
-            _ if message.signer() != Some(state.config.me) => return None,
-            Body::PrePrepare(it) if it.command.is_some() => {
-                let vote = other(Phase::PrePrepare, &it.vote);
-                Body::PrePrepare(PrePrepare { vote, command: None })
-            }
-            Body::Prepare(vote) => Body::Prepare(other(Phase::Prepare, vote)),
-            Body::Commit(vote) => Body::Commit(other(Phase::Commit, vote)),
-            _ => return None,
-        };
-        Some(state.message(body))
+        three_phase::contradiction(self.state(), message)
     }
 }

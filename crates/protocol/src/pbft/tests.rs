@@ -11,10 +11,12 @@ use crate::{
     wire::*,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_crypto::{Claim, Delivery, Domain, Inbound, MacKeyring, Verifier, verify_batch};
+use quorate_crypto::{
+    Claim, Claims, Delivery, Domain, Inbound, MacKeyring, Verifier, verify_batch,
+};
 use quorate_proof::Origin;
 use quorate_types::{
-    Committee, FaultModel, ReplicaId, Signature, Slot, StableCertificate, Time, View, Wire,
+    Committee, Digest, FaultModel, ReplicaId, Signature, Slot, StableCertificate, Time, View, Wire,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,8 +58,8 @@ impl Claims for Checked {
 
 /// A committee of PBFT replicas that sign by MACs.
 #[derive(Clone)]
-pub(super) struct MacCluster {
-    pub(super) committee: Committee,
+pub(crate) struct MacCluster {
+    pub(crate) committee: Committee,
     pub(super) instance: u32,
     pub(super) window: u64,
     pub(super) domain: Domain,
@@ -66,7 +68,7 @@ pub(super) struct MacCluster {
 }
 
 impl MacCluster {
-    pub(super) fn new(n: u16) -> Self {
+    pub(crate) fn new(n: u16) -> Self {
         let origin = Origin::parse("dev.localhost/quorate/0123456789abcdef/bft").unwrap();
         let committee = Committee::new(n, FaultModel::Bft).unwrap();
         let keyring = MacKeyring::new(7);
@@ -76,21 +78,21 @@ impl MacCluster {
         Self { committee, instance: 0, window: 8, domain, keyring, verifier }
     }
 
-    pub(super) fn key(&self, replica: ReplicaId) -> VoteSigner {
+    pub(crate) fn key(&self, replica: ReplicaId) -> VoteSigner {
         VoteSigner::Mac { keyring: self.keyring, replica }
     }
 
-    pub(super) fn vote(&self, by: u16, phase: Phase, view: u64, slot: u64, digest: Digest) -> Vote {
+    pub(crate) fn vote(&self, by: u16, phase: Phase, view: u64, slot: u64, digest: Digest) -> Vote {
         let header = Header { view: View(view), slot: Slot(slot), digest };
         let me = ReplicaId(by);
         Vote::sign(header, phase, me, &self.key(me), &self.domain, self.instance)
     }
 
-    pub(super) fn message(&self, body: Body<TestCommand>) -> Message<TestCommand> {
+    pub(crate) fn message(&self, body: Body<TestCommand>) -> Message<TestCommand> {
         Message { instance: self.instance, body }
     }
 
-    pub(super) fn config(&self, me: ReplicaId) -> OrderingConfig {
+    pub(crate) fn config(&self, me: ReplicaId) -> OrderingConfig {
         OrderingConfig {
             instance: self.instance,
             window: self.window,

@@ -2,7 +2,7 @@
 
 use super::{
     Ack, Collected, Command, Established, HybsterNewView, HybsterViewChange, ReinstateVote,
-    vote_claim,
+    SiteMessage, vote_claim,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain, VoteSigner};
@@ -59,6 +59,8 @@ pub enum Body<C: Clone> {
     Statuses(Arc<Vec<(u32, Status)>>),
     /// DQBFT: votes to give a lane back to its owner.
     ReinstateVotes(Arc<[ReinstateVote]>),
+    /// A message between the sites of Steward.
+    Steward(SiteMessage<C>),
 }
 
 /// The three votes on a slot.
@@ -199,7 +201,7 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    fn votes(&self) -> impl Iterator<Item = (Phase, Vote)> + '_ {
+    pub(super) fn votes(&self) -> impl Iterator<Item = (Phase, Vote)> + '_ {
         let prepares =
             self.prepares.iter().map(|ballot| (Phase::Prepare, ballot.vote(self.header)));
         std::iter::once((Phase::PrePrepare, self.proposal.vote(self.header))).chain(prepares)
@@ -356,7 +358,11 @@ fn claim_view_changes(domain: &Domain, instance: u32, all: &[ViewChange], out: &
     out.extend(votes.iter().map(|(phase, vote)| vote.claim(domain, instance, *phase)));
 }
 
-fn claim_digest_matches<C: Wire>(command: Option<&C>, digest: Digest, out: &mut Vec<Claim>) {
+pub(super) fn claim_digest_matches<C: Wire>(
+    command: Option<&C>,
+    digest: Digest,
+    out: &mut Vec<Claim>,
+) {
     if digest_of(command) != digest && !seeded(Bug::DigestUnchecked) {
         out.push(Claim::Malformed("the command is not the one that the digest names"));
     }
@@ -372,7 +378,7 @@ impl<C: Command> Claims for Message<C> {
             Body::HybsterViewChange(view_change) => Some(view_change.signer),
             Body::HybsterNewView(new_view) => Some(new_view.signer),
             Body::Ack(ack) => Some(ack.signer),
-            Body::Established(_) | Body::Collected(_) => None,
+            Body::Established(_) | Body::Collected(_) | Body::Steward(_) => None,
             Body::Decided(_) | Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => None,
             Body::Payload(_) | Body::Stable(_) | Body::ReinstateVotes(_) => None,
         }
@@ -418,6 +424,7 @@ impl<C: Command> Claims for Message<C> {
                     command.claims(domain, out);
                 }
             }
+            Body::Steward(message) => message.claims(domain, instance, out),
             Body::Stable(certificate) => out.push(Claim::Stable(Arc::clone(certificate))),
             Body::ReinstateVotes(votes) => out.extend(votes.iter().map(|vote| vote.claim(domain))),
             Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => {}

@@ -16,6 +16,7 @@ mod hybster;
 mod message;
 mod record;
 mod reinstate;
+mod steward;
 mod tagged;
 
 pub use hybster::{
@@ -29,6 +30,7 @@ pub use message::{
 };
 pub use record::Record;
 pub use reinstate::ReinstateVote;
+pub use steward::{ChangeVotes, SiteAccept, SiteMessage, SiteProposal};
 pub use tagged::Tagged;
 
 use quorate_crypto::Claims;

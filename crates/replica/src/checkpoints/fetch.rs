@@ -153,10 +153,9 @@ impl Fetcher {
         }
     }
 
-    /// The number of replicas that have announced their states.
-    #[must_use]
-    pub fn announcers(&self) -> usize {
-        self.announced.len()
+    /// The replicas that have announced their states.
+    pub fn announcers(&self) -> impl Iterator<Item = ReplicaId> {
+        self.announced.keys().copied()
     }
 
     /// The number of replicas that announce a state.

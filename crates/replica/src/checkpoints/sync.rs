@@ -12,7 +12,7 @@
 use super::{ANNOUNCED_MAX, FetchEffect, FetchInput, Fetcher, PackedState};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use quorate_types::{Committee, Index, ReplicaId, Wire as _, WireError};
+use quorate_types::{Committee, Index, ReplicaId, Tally, Wire as _, WireError};
 
 /// How often [`SyncInput::Tick`] is due.
 pub const PERIOD_MS: u64 = 2_000;
@@ -126,6 +126,7 @@ impl Vouched {
 /// One replica's side of the comparison.
 #[derive(Debug)]
 pub struct CheckpointSync {
+    me: ReplicaId,
     committee: Committee,
     fetcher: Fetcher,
     vouched: Vouched,
@@ -134,9 +135,9 @@ pub struct CheckpointSync {
 impl CheckpointSync {
     /// Creates a replica that has heard of no state yet.
     #[must_use]
-    pub fn new(committee: Committee) -> Self {
+    pub fn new(me: ReplicaId, committee: Committee) -> Self {
         let fetcher = Fetcher::new(committee, PART_TIMEOUT_MS);
-        Self { committee, fetcher, vouched: Vouched::default() }
+        Self { me, committee, fetcher, vouched: Vouched::default() }
     }
 
     /// The result of the last comparison.
@@ -179,7 +180,8 @@ impl CheckpointSync {
             self.vouched.next = self.vouched.next.max(next);
             out.push(SyncEffect::Prune(next));
         }
-        self.vouched.has_compared = self.fetcher.announcers() + 1 >= self.committee.quorum();
+        self.vouched.has_compared =
+            Tally::of(self.committee, self.fetcher.announcers().chain([self.me])).is_quorum();
         let holds = StateMessage::Holds(own.iter().rev().take(ANNOUNCED_MAX).copied().collect());
         out.extend(up.iter().map(|peer| SyncEffect::Send(*peer, holds.clone())));
     }

@@ -181,7 +181,7 @@ impl Acceptances {
     /// Whether a quorum accepts that these parts of the answer to an entry's request differ.
     #[must_use]
     pub fn is_accepted(&self, entry: Index, request: &Request, parts: Parts) -> bool {
-        self.policy.is_satisfied(&self.accepting(entry, request, parts))
+        self.policy.is_global_quorum(&self.accepting(entry, request, parts))
     }
 
     /// Whether a quorum covers an entry by its number or by a prefix of its path, and not only by
@@ -192,7 +192,7 @@ impl Acceptances {
             scope.covers(entry, request) && (scope.entry == entry || scope.path != "/")
         };
         let naming: Vec<bool> = self.scopes.iter().map(|it| it.iter().any(names)).collect();
-        self.policy.is_satisfied(&naming)
+        self.policy.is_global_quorum(&naming)
     }
 
     /// The operators who accept it so far.

@@ -21,7 +21,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::ChainRules;
 use quorate_service::State;
 use quorate_types::{
-    Acceptance, DEPLOY_PATH, Digest, Exchange, Index, ReplicaId, Request, Response, Wire,
+    Acceptance, Committee, DEPLOY_PATH, Digest, Exchange, Index, ReplicaId, Request, Response,
+    Tally, Wire,
 };
 use std::collections::BTreeMap;
 
@@ -64,7 +65,12 @@ impl Deployments {
         stored.and_then(Result::ok).unwrap_or_default()
     }
 
-    fn accept(&mut self, acceptance: &Acceptance, index: Index, quorum: usize) -> Response {
+    fn accept(
+        &mut self,
+        acceptance: &Acceptance,
+        index: Index,
+        committee: Option<Committee>,
+    ) -> Response {
         let next = self.count.saturating_add(1);
         let before = self.accepted.get(&acceptance.replica);
         if acceptance.deployment != next
@@ -79,8 +85,10 @@ impl Deployments {
         }
         let accepted = Accepted { version: acceptance.version, serial: acceptance.serial };
         self.accepted.insert(acceptance.replica, accepted);
-        let equal = self.accepted.values().filter(|it| it.version == acceptance.version).count();
-        if equal < quorum {
+        let equal = self.accepted.iter().filter(|(_, it)| it.version == acceptance.version);
+        if !committee
+            .is_some_and(|it| Tally::of(it, equal.map(|(replica, _)| *replica)).is_quorum())
+        {
             return Response::new(COUNTED);
         }
         *self = Self {
@@ -118,14 +126,14 @@ pub(crate) fn answer(
     state: &mut State,
     request: &Request,
     index: Index,
-    quorum: usize,
+    committee: Option<Committee>,
 ) -> Response {
     let Some(acceptance) = Acceptance::in_request(request) else {
         // Admission refuses such a request.
         return Response::problem(400, "deploy-malformed", "this is no acceptance");
     };
     let mut deployments = Deployments::of(state);
-    let response = deployments.accept(&acceptance, index, quorum);
+    let response = deployments.accept(&acceptance, index, committee);
     state.put(KEY, deployments.to_wire());
     response
 }

@@ -46,12 +46,7 @@ use slot::{Awaited, SlotReports};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
-
-/// How long the primary waits for the remaining reports once it has a quorum's. If all are equal,
-/// it needs no outcome. It does not wait for a replica that missed the previous slot.
-const GRACE: Duration = Duration::from_millis(40);
 
 /// For how many windows above the stable slot a replica keeps reports.
 const KEPT_WINDOWS: u64 = 2;
@@ -179,6 +174,20 @@ impl Outcomes {
             assert!(awaited.slot <= next, "a slot is awaited only after all earlier ones");
             awaited.check_invariants();
         }
+    }
+
+    /// The reports on a slot that have arrived.
+    pub(crate) fn reports(&self, slot: Slot) -> impl Iterator<Item = &Report> {
+        self.slots.get(&slot).into_iter().flat_map(|known| known.reports.values())
+    }
+
+    /// Whether this is the first report of its reporter on its slot.
+    pub(crate) fn is_new(&self, report: &Report) -> bool {
+        self.slots.get(&report.slot).is_none_or(|it| !it.reports.contains_key(&report.reporter))
+    }
+
+    fn site(&self) -> To {
+        To::site_of(self.config.me, self.config.committee)
     }
 
     // --- the log -------------------------------------------------------------------------------
@@ -347,7 +356,7 @@ impl Outcomes {
             let record = Record::Report { report: report.clone(), answers };
             out.push(Effect::Persist { slot: Some(slot), record });
         }
-        out.push(Effect::Send { to: To::All, message: Message::Report(report) });
+        out.push(Effect::Send { to: self.site(), message: Message::Report(report) });
     }
 
     /// Whether a message about outcomes could still be useful.
@@ -361,8 +370,12 @@ impl Outcomes {
         match message {
             Message::Report(report) => is_useful(report),
             Message::OutcomeReports(reports) => {
+                // Another site may be ahead, and sends its reports only once.
+                let is_early =
+                    self.config.committee.has_sites() && reports.iter().any(|it| self.is_new(it));
                 reports.len() <= self.config.committee.n()
-                    && reports.iter().all(|it| is_awaited(it.slot) && is_useful(it))
+                    && reports.is_sorted_by(|one, other| one.slot == other.slot)
+                    && reports.iter().all(|it| (is_awaited(it.slot) || is_early) && is_useful(it))
             }
             Message::AskAnswer { slot, .. } => self.slots.contains_key(slot),
             Message::Answer { slot, .. } => is_awaited(*slot),
@@ -477,8 +490,9 @@ impl Outcomes {
             if *requests > 0 && !again {
                 continue;
             }
-            let holders: Vec<_> =
+            let mut holders: Vec<_> =
                 known.reporters_of(digest).filter(|it| *it != self.config.me).collect();
+            holders.sort_by_key(|it| self.config.committee.are_apart(self.config.me, *it));
             let holder = requests.checked_rem(holders.len()).and_then(|turn| holders.get(turn));
             *requests = requests.saturating_add(1);
             if let Some(to) = holder {
@@ -499,7 +513,7 @@ impl Outcomes {
     fn resend_report<P: Protocol>(&self, slot: Slot, votes: bool, out: &mut Effects<P>) {
         let own = self.slots.get(&slot).and_then(|known| known.reports.get(&self.config.me));
         if let Some(report) = own.filter(|_| votes) {
-            out.push(Effect::Send { to: To::All, message: Message::Report(report.clone()) });
+            out.push(Effect::Send { to: self.site(), message: Message::Report(report.clone()) });
         }
     }
 
@@ -533,12 +547,15 @@ impl Outcomes {
                 || self.absent.contains(&it)
                 || unreachable.contains(&it)
         });
-        if expects_no_more || now.since(owed_since) >= GRACE {
+        if expects_no_more || now.since(owed_since) >= self.config.limits.report_grace {
             awaited.proposed_in = Some(view);
             return Some(outcome);
         }
         if is_newly_owed {
-            out.push(Effect::Timer { timer: Timer::Reports, after: Some(GRACE) });
+            out.push(Effect::Timer {
+                timer: Timer::Reports,
+                after: Some(self.config.limits.report_grace),
+            });
         }
         None
     }

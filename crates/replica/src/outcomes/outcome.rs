@@ -120,7 +120,11 @@ fn result(reports: &[&Report], call: usize, committee: Committee) -> Agreed {
             equal.entry(*answer).or_insert_with(|| Tally::new(committee)).add(report.reporter);
         }
     }
-    let enough = |tally: &Tally| tally.has_one_correct() || seeded(Bug::OneReportIsEnough);
+    let enough = |tally: &Tally| {
+        tally.has_one_correct()
+            || seeded(Bug::OneReportIsEnough)
+            || seeded(Bug::OneSiteAgrees) && tally.has_correct_in_any_site()
+    };
     // If two answers have f + 1 reports each, take the more frequent, then the lower digest.
     let best = equal.iter().filter(|(_, tally)| enough(tally));
     let best = best.min_by_key(|(digest, tally)| (std::cmp::Reverse(tally.count()), **digest));
@@ -146,7 +150,8 @@ pub(crate) fn unanimous<'a>(
         }
         reporters.insert(report.reporter);
     }
-    let all = reporters.len() == committee.n();
+    let all = reporters.len() == committee.n()
+        || seeded(Bug::OneSiteIsUnanimous) && reporters.len() == committee.site().n();
     all.then(|| agreed.into_iter().map(Agreed::Answer).collect())
 }
 

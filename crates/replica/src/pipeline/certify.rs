@@ -4,6 +4,9 @@
 //! It verifies each one strictly and separately, because the signature goes into a proof. A
 //! certified head is also the engine's stable checkpoint. A response leaves only with such a head
 //! (rule `no-forged-answer`, rule `no-lost-answer`).
+//!
+//! With sites, a quorum of this replica's site releases the responses. Only a majority of sites
+//! makes the head stable (rule `global-stable`).
 
 use crate::{
     config::Config,
@@ -16,7 +19,7 @@ use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text};
 use quorate_protocol::Accusation;
 use quorate_types::{
     Committee, Cosignature, Digest, EntryFacts, Exchange, Head, Index, QueueUsage, ReplicaId,
-    Signature, Slot, StableCertificate, Tally, UnixMillis, Wire,
+    Signature, SiteId, Slot, StableCertificate, Tally, UnixMillis, Wire,
     bug::{Bug, seeded},
 };
 use std::{
@@ -87,6 +90,39 @@ struct UncertifiedSlot {
     signed: BTreeMap<ReplicaId, Signature>,
     /// Cosignatures over another head for this slot. They are evidence once this head is certified.
     different: BTreeMap<ReplicaId, Cosign>,
+    /// Whether the certificate of this replica's site has been taken.
+    is_site_certified: bool,
+}
+
+impl UncertifiedSlot {
+    fn signers(&self, committee: Committee) -> Tally {
+        Tally::of(committee, self.signed.keys().copied())
+    }
+
+    /// The cosignatures of a site, but no more than its quorum.
+    fn of_site(&self, committee: Committee, site: SiteId) -> impl Iterator<Item = Cosignature> {
+        let signed = self.signed.iter().filter(move |(it, _)| committee.site_of(**it) == site);
+        let quorum = signed.take(committee.site().quorum());
+        quorum.map(|(&replica, &signature)| Cosignature { replica, signature })
+    }
+}
+
+/// Builds the reply for an entry of the slot that a certificate ends with.
+fn certified(
+    recorded: &Recorded,
+    index: Index,
+    certificate: &Arc<StableCertificate>,
+    log_signature: Signature,
+) -> Option<Reply> {
+    let (facts, exchange, path) = recorded.at(index)?;
+    let (exchange, path, certificate) = (exchange.clone(), path.to_vec(), certificate.clone());
+    Some(Reply::Certified(Box::new(Certified {
+        facts,
+        exchange,
+        path,
+        certificate,
+        log_signature,
+    })))
 }
 
 /// A certificate, with the replies and the evidence that follow from it.
@@ -129,8 +165,8 @@ pub(crate) struct Certifier {
     open: BTreeMap<Slot, Box<UncertifiedSlot>>,
     /// Cosignatures for slots that this replica has not executed yet.
     early: BTreeMap<Slot, BTreeMap<ReplicaId, Cosign>>,
-    /// Verified proofs for slots that this replica has not executed yet, by the log's size.
-    proven: BTreeMap<u64, Arc<ExecProof>>,
+    /// Verified proofs for slots that this replica has not executed yet, by size and site.
+    proven: BTreeMap<(u64, SiteId), Arc<ExecProof>>,
     invalid_signer: Option<ReplicaId>,
     stable: Option<Arc<StableCertificate>>,
     /// The certificates of the last slots, for checking late cosignatures.
@@ -183,6 +219,10 @@ impl Certifier {
         usize::try_from(slots).unwrap_or(usize::MAX)
     }
 
+    fn proven_max(&self) -> u64 {
+        self.window.saturating_mul(self.committee.sites().len() as u64)
+    }
+
     /// The size and the bound of each collection. A slot has at most `items_max` items.
     pub(crate) fn queue_usage(&self, items_max: u64) -> [QueueUsage; 7] {
         let n = self.committee.n() as u64;
@@ -197,7 +237,7 @@ impl Certifier {
             QueueUsage::new("certify.tickets", tickets, open.saturating_mul(items_max)),
             QueueUsage::new("certify.signed-of-a-slot", signed.unwrap_or(0), n),
             QueueUsage::new("certify.early", early_count, early),
-            QueueUsage::new("certify.proven", self.proven.len(), self.window),
+            QueueUsage::new("certify.proven", self.proven.len(), self.proven_max()),
             QueueUsage::new("certify.recent", self.recent.len(), self.window),
             QueueUsage::new("certify.accused", self.accused.len(), others),
         ]
@@ -205,7 +245,7 @@ impl Certifier {
 
     pub(crate) fn check_invariants(&self) {
         assert!(self.open.len() <= self.recovered_max(), "uncertified slots are bounded");
-        assert!(self.proven.len() as u64 <= self.window, "early proofs are bounded");
+        assert!(self.proven.len() as u64 <= self.proven_max(), "early proofs are bounded");
         assert!(self.recent.len() as u64 <= self.window, "recent certificates are bounded");
         assert!(self.invalid_signer.is_none(), "an invalid cosignature is reported at once");
         let newest = self.open.last_key_value();
@@ -224,6 +264,13 @@ impl Certifier {
             return self.contradicts(from, cosign);
         }
         match self.open.get(&cosign.slot) {
+            Some(open)
+                if open.is_site_certified
+                    && open.recorded.head == cosign.head
+                    && !self.committee.are_apart(self.me, from) =>
+            {
+                false
+            }
             Some(open) => !open.signed.contains_key(&from) && !open.different.contains_key(&from),
             None => {
                 let last = self.open.last_key_value().map_or(self.stable_slot(), |(s, _)| *s);
@@ -246,7 +293,14 @@ impl Certifier {
         let signature = self.cosigner.cosign(&message);
         let signed = BTreeMap::from([(self.me, signature)]);
         let different = BTreeMap::new();
-        let open = UncertifiedSlot { recorded, message, tickets, signed, different };
+        let open = UncertifiedSlot {
+            recorded,
+            message,
+            tickets,
+            signed,
+            different,
+            is_site_certified: false,
+        };
         self.open.insert(slot, Box::new(open));
         Cosign { slot, head, time, signature }
     }
@@ -293,27 +347,39 @@ impl Certifier {
         self.invalid_signer.take()
     }
 
-    /// Whether a collector's proof could still be useful.
-    pub(crate) fn wants_proof(&self, proof: &ExecProof) -> bool {
+    /// Returns the site whose quorum a proof names. Without sites, all replicas are one site.
+    pub(crate) fn site_of(&self, proof: &ExecProof) -> Option<SiteId> {
         let mut signers = Tally::new(self.committee);
+        let are_distinct = proof.signatures.signers().all(|signer| signers.add(signer));
+        signers.only_site().filter(|site| are_distinct && signers.has_site_quorum(*site))
+    }
+
+    /// Whether the proof of a collector or of a site could still be useful.
+    pub(crate) fn wants_proof(&self, proof: &ExecProof) -> bool {
+        let is_counted = |site| {
+            let mut open = self.open.values().filter(|it| it.recorded.head == proof.head);
+            self.committee.has_sites()
+                && open.any(|it| it.signers(self.committee).has_site_quorum(site))
+        };
         !self.covers(Index(proof.head.size.saturating_sub(1)))
-            && !self.proven.contains_key(&proof.head.size)
-            && proof.signatures.signers().all(|signer| signers.add(signer))
-            && signers.is_quorum()
+            && self.site_of(proof).is_some_and(|site| {
+                !self.proven.contains_key(&(proof.head.size, site)) && !is_counted(site)
+            })
     }
 
     /// Keeps a collector's proof for [`Self::take_proof`]. Returns `false` if a signature is
     /// invalid.
     pub(crate) fn keep_proof(&mut self, proof: Arc<ExecProof>) -> bool {
-        debug_assert!(self.wants_proof(&proof));
         let message = self.message(&proof.head, proof.time);
         let holds =
             |(signer, signature)| is_signed_by(&self.verifier, signer, &message, &signature);
         if !proof.signatures.iter().all(holds) && !seeded(Bug::ExecProofUnchecked) {
             return false;
         }
-        self.proven.insert(proof.head.size, proof);
-        if self.proven.len() as u64 > self.window {
+        if let Some(site) = self.site_of(&proof).filter(|_| self.wants_proof(&proof)) {
+            self.proven.insert((proof.head.size, site), proof);
+        }
+        if self.proven.len() as u64 > self.proven_max() {
             self.proven.pop_first();
         }
         true
@@ -322,8 +388,8 @@ impl Certifier {
     /// Certifies the first executed slot that has a kept proof.
     pub(crate) fn take_proof(&mut self) -> Certification {
         let executed = self.open.last_key_value().map_or(0, |(_, open)| open.recorded.head.size);
-        while let Some(first) = self.proven.first_entry().filter(|it| *it.key() <= executed) {
-            let (size, proof) = first.remove_entry();
+        while let Some(first) = self.proven.first_entry().filter(|it| it.key().0 <= executed) {
+            let ((size, _), proof) = first.remove_entry();
             let found = self.open.iter_mut().find(|(_, open)| open.recorded.head.size == size);
             let Some((&slot, open)) = found else { continue };
             let time_s = open.recorded.record.time.seconds();
@@ -332,7 +398,10 @@ impl Certifier {
             }
             open.signed.extend(proof.signatures.iter());
             open.different.retain(|replica, _| !open.signed.contains_key(replica));
-            return self.stabilise(slot);
+            let stabilised = self.stabilise(slot)?;
+            if stabilised.is_some() || !self.committee.has_sites() {
+                return Ok(stabilised);
+            }
         }
         Ok(None)
     }
@@ -422,7 +491,7 @@ impl Certifier {
                     same.add(*replica);
                 }
             }
-            if same.has_one_correct() {
+            if same.has_correct_in_any_site() {
                 return Err(OwnHeadMismatch(slot));
             }
         }
@@ -434,17 +503,48 @@ impl Certifier {
         is_signed_by(&self.verifier, replica, &message, &cosign.signature)
     }
 
+    /// Returns this site's proof for a slot and the replies that it releases, once.
+    pub(crate) fn take_site_proof(
+        &mut self,
+        slot: Slot,
+    ) -> Option<(ExecProof, Vec<(Ticket, Reply)>)> {
+        let (committee, site) = (self.committee, self.committee.site_of(self.me));
+        let open = self.open.get_mut(&slot).filter(|it| !it.is_site_certified)?;
+        open.is_site_certified = open.signers(committee).has_site_quorum(site);
+        let cosignatures: Vec<_> =
+            open.is_site_certified.then(|| open.of_site(committee, site).collect())?;
+        let signatures = cosignatures.iter().map(|it| (it.replica, it.signature)).collect();
+        let (head, time, mut replies) = (open.recorded.head, open.recorded.record.time, Vec::new());
+        if !open.tickets.is_empty()
+            && let Some(certificate) = open.recorded.certificate(cosignatures).map(Arc::new)
+        {
+            let log_signature = self.cosigner.log_sign(head_text(&self.origin, &head).as_bytes());
+            // A repeated request is answered from the log, so it waits for the stable certificate.
+            open.tickets.retain(|&(ticket, index, fresh)| {
+                let reply = certified(&open.recorded, index, &certificate, log_signature);
+                reply.filter(|_| fresh).map(|reply| replies.push((ticket, reply))).is_none()
+            });
+        }
+        Some((ExecProof { head, time, signatures }, replies))
+    }
+
     fn stabilise(&mut self, slot: Slot) -> Certification {
         let Some(open) = self.open.get(&slot) else { return Ok(None) };
-        let mut signers = Tally::new(self.committee);
-        signers.extend(open.signed.keys().copied());
-        let early = seeded(Bug::StableTooEarly) && signers.count() + 1 == self.committee.quorum();
-        if !signers.is_quorum() && !early {
+        let (committee, signers) = (self.committee, open.signers(self.committee));
+        let own = committee.site_of(self.me);
+        let early = seeded(Bug::StableTooEarly) && signers.count() + 1 == committee.quorum_min();
+        // A client that trusts only this replica's site needs that site in every certificate.
+        let is_complete =
+            (signers.is_quorum() || seeded(Bug::OneSiteIsStable)) && signers.has_site_quorum(own);
+        if !is_complete && !early {
             return Ok(None);
         }
-        let quorum = open.signed.iter().take(self.committee.quorum());
-        let cosignatures = quorum.map(|(&replica, &signature)| Cosignature { replica, signature });
-        let certificate = open.recorded.certificate(cosignatures.collect()).map(Arc::new);
+        let others = committee.sites().filter(|it| *it != own && signers.has_site_quorum(*it));
+        let sites = [own].into_iter().chain(others).take(committee.site_majority());
+        let mut cosignatures: Vec<_> =
+            sites.flat_map(|site| open.of_site(committee, site)).collect();
+        cosignatures.sort_unstable_by_key(|it| it.replica);
+        let certificate = open.recorded.certificate(cosignatures).map(Arc::new);
         Ok(certificate.map(|certificate| self.settle(certificate)))
     }
 
@@ -463,18 +563,9 @@ impl Certifier {
             let (slot, open) = settled.remove_entry();
             let exact = slot == certificate.slot();
             for (ticket, index, fresh) in open.tickets {
-                let found = if exact && fresh { open.recorded.at(index) } else { None };
-                let answer = match found {
-                    Some((facts, exchange, path)) => Reply::Certified(Box::new(Certified {
-                        facts,
-                        exchange: exchange.clone(),
-                        path: path.to_vec(),
-                        certificate: certificate.clone(),
-                        log_signature,
-                    })),
-                    None => Reply::Earlier(index),
-                };
-                answers.push((ticket, answer));
+                let reply = (exact && fresh)
+                    .then(|| certified(&open.recorded, index, &certificate, log_signature));
+                answers.push((ticket, reply.flatten().unwrap_or(Reply::Earlier(index))));
             }
             wrong.extend(open.different.into_iter().filter(|(replica, cosign)| {
                 exact

@@ -195,7 +195,9 @@ impl Collectors {
             self.deputies <= DEPUTIES
                 && route.broadcaster.is_some_and(|it| !unreachable.contains(&it))
         };
-        let Some(route) = self.routes.get(&slot).filter(is_usable) else { return To::All };
+        let Some(route) = self.routes.get(&slot).filter(is_usable) else {
+            return To::site_of(self.config.me, self.config.committee);
+        };
         let all = route.collectors.iter().chain(route.deputies.iter().take(self.deputies));
         To::Group(all.copied().filter(|it| *it != self.config.me).collect())
     }

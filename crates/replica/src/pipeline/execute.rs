@@ -67,8 +67,8 @@ pub struct ExecutionRules {
     pub replay_signed_max: usize,
     /// Whether the service runs outside the replica, so that execution uses agreed answers.
     pub has_instances: bool,
-    /// The size of a quorum. This many operators must accept a new version of such a service.
-    pub quorum: usize,
+    /// The operators, of whom a quorum must accept a new version of such a service.
+    pub committee: Option<quorate_types::Committee>,
 }
 
 impl From<&Config> for ExecutionRules {
@@ -85,7 +85,7 @@ impl From<&Config> for ExecutionRules {
             replay_window: config.limits.replay_window,
             replay_signed_max: config.limits.replay_signed_max,
             has_instances: config.has_instances,
-            quorum: config.committee.quorum(),
+            committee: Some(config.committee),
         }
     }
 }
@@ -594,7 +594,7 @@ impl Execution {
         answers: &mut Answers<'_>,
     ) -> Response {
         if self.rules.has_instances && deploy::is_deployment(self.rules.version, request) {
-            return deploy::answer(&mut self.state, request, index, self.rules.quorum);
+            return deploy::answer(&mut self.state, request, index, self.rules.committee);
         }
         let seed = seed(&self.rules.chain, index, request);
         match answers {

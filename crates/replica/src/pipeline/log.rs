@@ -270,18 +270,30 @@ impl Log {
         result
     }
 
-    /// Counts a collector's proof, or accuses the collector if it is invalid.
-    pub(crate) fn add_proof<P: Protocol>(
+    /// Verifies the proof of a collector or a site, and keeps it for [`Self::take_early_proof`].
+    /// Returns whether it is valid.
+    pub(crate) fn keep_proof<P: Protocol>(
         &mut self,
         from: ReplicaId,
         proof: Arc<ExecProof>,
         out: &mut Effects<P>,
-    ) -> Certification {
-        if !self.certifier.keep_proof(proof) {
+    ) -> bool {
+        let is_valid = self.certifier.keep_proof(proof);
+        if !is_valid {
             out.push(Effect::accuse_unproven(from, "malformed"));
-            return Ok(None);
         }
-        self.certifier.take_proof()
+        is_valid
+    }
+
+    /// Answers a slot's clients once this replica's site has signed it, and returns that proof.
+    pub(crate) fn take_site_proof<P: Protocol>(
+        &mut self,
+        slot: Slot,
+        out: &mut Effects<P>,
+    ) -> Option<ExecProof> {
+        let (proof, replies) = self.certifier.take_site_proof(slot)?;
+        out.extend(replies.into_iter().map(|(ticket, reply)| Effect::Reply { ticket, reply }));
+        Some(proof)
     }
 
     // --- slots from the disk -------------------------------------------------------------------

@@ -13,6 +13,7 @@ pub mod order;
 pub mod record;
 pub mod replay;
 pub mod signatures;
+pub(crate) mod sites;
 
 use quorate_types::ReplicaId;
 use std::collections::BTreeSet;

@@ -15,6 +15,7 @@ pub mod entries;
 mod progress;
 pub mod rejoin;
 pub mod snapshot;
+mod sources;
 pub mod sync;
 
 use crate::{
@@ -61,7 +62,7 @@ impl Recovery {
     pub(crate) fn new(config: Arc<Config>, signer: VoteSigner) -> Self {
         Self {
             signer,
-            peers: PeerProgress::new(config.committee),
+            peers: PeerProgress::new(config.me, config.committee),
             syncer: Syncer::new(config.me, config.committee, config.limits.snapshot_lag),
             extra_timeout: Duration::ZERO,
             snapshots: Snapshots::new(config.limits.snapshot_bytes),
@@ -141,7 +142,7 @@ impl Recovery {
     /// Sends this replica's progress to all. Returns whether it has changed since the last tick.
     pub(crate) fn tick<P: Protocol>(&mut self, own: Progress, out: &mut Effects<P>) -> bool {
         self.arm_tick(out);
-        out.push(Effect::Send { to: To::All, message: Message::Progress(own) });
+        out.push(Effect::Send { to: self.peers.audience(), message: Message::Progress(own) });
         self.rejoining.iter_mut().for_each(Rejoining::tick);
         self.peers.tick(own)
     }
@@ -197,6 +198,11 @@ impl Recovery {
     /// Whether a certificate that a peer sent on request may start a transfer.
     pub(crate) fn may_transfer(&self, votes: bool) -> bool {
         self.peers.is_stalled() || !votes
+    }
+
+    /// Notes whether this replica fetches state from other sites on behalf of its own.
+    pub(crate) fn set_representative(&mut self, is_representative: bool) {
+        self.syncer.set_representative(is_representative);
     }
 
     /// Checks a peer's certificate, and returns it if it is new and its slot is executed here. A
@@ -280,7 +286,7 @@ impl Recovery {
     }
 
     pub(crate) fn finish_transfer(&mut self) {
-        self.syncer.finish();
+        self.syncer.succeed();
         self.extra_timeout = Duration::ZERO;
         self.peers.on_caught_up();
     }

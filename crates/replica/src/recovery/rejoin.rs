@@ -89,8 +89,8 @@ impl Rejoining {
 
     pub(crate) fn check_invariants(&self, config: &Config) {
         assert!(!self.reports.contains_key(&config.me), "only peers report");
-        let reports = self.offer.as_ref().map(|offer| offer.reports.len());
-        assert!(reports.is_none_or(|it| it == config.committee.quorum()), "an offer has a quorum");
+        let is_valid = self.offer.as_ref().is_none_or(|offer| is_valid(offer, config.committee));
+        assert!(is_valid, "an offer has a quorum");
     }
 
     /// The number of reports so far.
@@ -118,7 +118,8 @@ impl Rejoining {
     fn valid_offer(&self, config: &Config) -> Option<Rejoin> {
         let mut reports: Vec<_> = self.reports.values().cloned().collect();
         reports.sort_by_key(|report| report.view);
-        let quorums = reports.windows(config.committee.quorum());
+        let lengths = config.committee.quorum_min()..=config.committee.quorum();
+        let quorums = lengths.flat_map(|length| reports.windows(length));
         let offer = |reports: &[RejoinReport]| Rejoin {
             replica: config.me,
             nonce: self.nonce,
@@ -141,7 +142,9 @@ pub(crate) fn bound(rejoin: &Rejoin, window: u64) -> Slot {
 /// have moved to. Another replica leads it, because this one may not have the state yet.
 pub(crate) fn view(rejoin: &Rejoin, committee: Committee) -> View {
     let known = rejoin.reports.iter().map(|report| report.view).max().unwrap_or_default();
-    let view = View(known.0.saturating_add(2));
+    // A site can be many views ahead of a global quorum (rule `view-votes`).
+    let ahead = if committee.has_sites() { committee.n() as u64 } else { 2 };
+    let view = View(known.0.saturating_add(ahead));
     if committee.primary(view) == rejoin.replica { view.next() } else { view }
 }
 

@@ -11,6 +11,7 @@
 //! next peer takes over at the start of a slot. So each slot comes from one peer, and the replica
 //! knows whom to blame for it.
 
+use super::sources::Sources;
 use crate::{
     message::{Entries, Manifest, Page, StateMap, Sync},
     pipeline::signatures::Opened,
@@ -203,21 +204,20 @@ pub(crate) enum Step {
 /// Runs state transfer at the lagging replica.
 #[derive(Debug)]
 pub(crate) struct Syncer {
-    me: ReplicaId,
     committee: Committee,
     snapshot_lag: u64,
     session: Option<Session>,
-    next_peer: u16,
+    sources: Sources,
 }
 
 impl Syncer {
     pub(crate) fn new(me: ReplicaId, committee: Committee, snapshot_lag: u64) -> Self {
-        Self { me, committee, snapshot_lag, session: None, next_peer: me.0 }
+        Self { committee, snapshot_lag, session: None, sources: Sources::new(me, committee) }
     }
 
     pub(crate) fn check_invariants(&self) {
         let Some(Session { phase, stored, peer, .. }) = &self.session else { return };
-        assert!(*peer != self.me || self.committee.n() == 1, "a replica asks its peers");
+        assert!(self.sources.is_peer(*peer) || self.committee.n() == 1, "a replica asks its peers");
         match phase {
             Phase::Replay => assert!(stored.is_none(), "only a snapshot follows stored entries"),
             Phase::State { .. } => {
@@ -252,7 +252,7 @@ impl Syncer {
             return false;
         }
         let phase = if lag > self.snapshot_lag { Phase::Manifest } else { Phase::Replay };
-        let (peer, frontier, pending) = (self.pick_peer(), own.clone(), Vec::new());
+        let (peer, frontier, pending) = (self.sources.pick(), own.clone(), Vec::new());
         self.session = Some(Session {
             target,
             phase,
@@ -286,7 +286,7 @@ impl Syncer {
     pub(crate) fn blame(&mut self, peer: ReplicaId) -> bool {
         let Some(session) = &mut self.session else { return false };
         session.blamed.add(peer);
-        session.blamed.has_one_correct()
+        session.blamed.has_correct_in_any_site()
     }
 
     /// Ends the session, whether or not it reached its target.
@@ -329,7 +329,7 @@ impl Syncer {
     /// serves the snapshot, the session looks for another one. If there is none, it executes the
     /// log, which leads to the same state.
     pub(crate) fn retry(&mut self) {
-        let (peer, replica_count) = (self.pick_peer(), self.replica_count());
+        let (peer, replica_count) = (self.sources.pick(), self.replica_count());
         let Some(session) = &mut self.session else { return };
         if !seeded(Bug::TransferNeverTurns) {
             session.peer = peer;
@@ -560,14 +560,14 @@ impl Syncer {
         Step::Invalid { peer, charge }
     }
 
-    /// Picks the next peer in turn.
-    fn pick_peer(&mut self) -> ReplicaId {
-        let n = u16::try_from(self.committee.n()).unwrap_or(u16::MAX);
-        self.next_peer = self.next_peer.wrapping_add(1) % n;
-        if self.next_peer == self.me.0 {
-            self.next_peer = self.next_peer.wrapping_add(1) % n;
-        }
-        ReplicaId(self.next_peer)
+    /// Ends a session that has reached its target.
+    pub(super) fn succeed(&mut self) {
+        self.finish();
+        self.sources.on_success();
+    }
+
+    pub(super) fn set_representative(&mut self, is_representative: bool) {
+        self.sources.set_representative(is_representative);
     }
 }
 

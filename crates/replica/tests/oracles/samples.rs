@@ -4,7 +4,7 @@ use super::{Peer, Record};
 use bytes::Bytes;
 use quorate_protocol::wire::{
     self, Ballot, Body, Decided, Fetch, Header, Message as Pbft, NewView, Payload, PrePrepare,
-    Prepared, Stage, Status, ViewChange, Vote,
+    Prepared, SiteMessage, Stage, Status, ViewChange, Vote,
 };
 use quorate_replica::{
     Message,
@@ -148,6 +148,19 @@ fn engine() -> Vec<Body<Batch>> {
         Body::Fetch(Fetch { slot: Slot(3), digest: DIGEST }),
         Body::Payload(payload()),
         Body::Stable(certificate()),
+        Body::Steward(SiteMessage::Proposal(wire::SiteProposal {
+            prepared: prepared(),
+            command: Some(batch()),
+        })),
+        Body::Steward(SiteMessage::Accept(wire::SiteAccept {
+            header: header(),
+            commits: vec![ballot(0)],
+        })),
+        Body::Steward(SiteMessage::ChangeVotes(wire::ChangeVotes {
+            view: View(1),
+            view_vote: View(4),
+            turn_votes: vec![0, 2, 1],
+        })),
     ]
 }
 

@@ -91,7 +91,7 @@ impl Adversary {
             // Its own report is not enough, even if validly signed or repeated.
             0 => outcome.reports = vec![other],
             1 => outcome.reports = vec![other; outcome.reports.len()],
-            2 => outcome.reports.truncate(self.cluster.committee.quorum() - 1),
+            2 => outcome.reports.truncate(self.cluster.committee.quorum_min() - 1),
             _ => {
                 for report in &mut outcome.reports {
                     report.answers.clone_from(&other.answers);

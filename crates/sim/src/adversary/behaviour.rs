@@ -79,6 +79,14 @@ pub enum Behaviour {
     IgnoreLanes,
     /// As primary of the ordering instance, withholds the batches that it references.
     ServeNothing,
+    /// As a representative, it drops the leading site's proposals.
+    DropProposals,
+    /// As a representative, it drops the sites' accepts.
+    DropAccepts,
+    /// As a representative, it drops the sites' proofs.
+    DropProofs,
+    /// As a representative, it drops the sites' outcome reports.
+    DropReports,
 }
 
 impl Behaviour {
@@ -154,6 +162,10 @@ impl Behaviour {
             Self::Whisper => "whisper",
             Self::IgnoreLanes => "ignore-lanes",
             Self::ServeNothing => "serve-nothing",
+            Self::DropProposals => "drop-proposals",
+            Self::DropAccepts => "drop-accepts",
+            Self::DropProofs => "drop-proofs",
+            Self::DropReports => "drop-reports",
         }
     }
 
@@ -187,4 +199,8 @@ impl Behaviour {
         Self::IgnoreLanes,
         Self::ServeNothing,
     ];
+
+    /// The behaviours that matter only with sites.
+    pub const OF_REPRESENTATIVES: [Self; 4] =
+        [Self::DropProposals, Self::DropAccepts, Self::DropProofs, Self::DropReports];
 }

@@ -1,9 +1,9 @@
 //! The event loop of a load run.
 
-use super::{Answer, FleetConfig, Incident, LoadReport};
+use super::{Answer, FleetConfig, Incident, LoadReport, wan::WanQueues};
 use crate::{
     charge,
-    cluster::{Cluster, Tuning},
+    cluster::{Cluster, CommitteeSize, Tuning},
     cost::{Costs, Cpu, Work},
     describe::describe,
     keys::Signatures,
@@ -79,6 +79,9 @@ pub(super) struct Fleet<'a> {
     sent_at: BTreeMap<Ticket, Time>,
     answers: Vec<Answer>,
     messages: BTreeMap<&'static str, u64>,
+    wan_queues: WanQueues,
+    wan_messages: BTreeMap<&'static str, u64>,
+    wan_bytes: BTreeMap<&'static str, u64>,
 }
 
 impl<'a> Fleet<'a> {
@@ -93,7 +96,10 @@ impl<'a> Fleet<'a> {
             batch_items_max: setting.batch,
             view_timeout: setting.view_timeout,
         };
-        let cluster = Cluster::new(setting.replicas, setting.engine, Signatures::Macs, 0, tuning);
+        let wan = setting.wan.as_ref().filter(|_| setting.engine.has_sites());
+        let sites = wan.and_then(|wan| u16::try_from(wan.sizes.len()).ok());
+        let size = CommitteeSize { sites, ..setting.replicas.into() };
+        let cluster = Cluster::new(size, setting.engine, Signatures::Macs, 0, tuning);
         let cluster = Arc::new(cluster.ok_or("no committee has that size")?);
         let n = usize::from(setting.replicas);
         let mut fleet = Self {
@@ -107,6 +113,9 @@ impl<'a> Fleet<'a> {
             sent_at: BTreeMap::new(),
             answers: Vec::new(),
             messages: BTreeMap::new(),
+            wan_queues: WanQueues::default(),
+            wan_messages: BTreeMap::new(),
+            wan_bytes: BTreeMap::new(),
         };
         for me in cluster.committee.replicas() {
             let (disk, mut actions) = (MemoryDisk::new(), Vec::new());
@@ -144,6 +153,8 @@ impl<'a> Fleet<'a> {
         }
         self.now = BEGIN;
         self.messages.clear();
+        self.wan_messages.clear();
+        self.wan_bytes.clear();
         for machine in &mut self.machines {
             (machine.sent, machine.busy) = (0, Duration::ZERO);
         }
@@ -152,6 +163,7 @@ impl<'a> Fleet<'a> {
         let (living, clients) = (living.collect::<Vec<_>>(), self.setting.clients);
         for (client, index) in living.into_iter().cycle().take(clients).enumerate() {
             let begins = self.now.plus(RAMP.mul_f64(client as f64 / clients as f64));
+            let index = self.setting.wan.as_ref().map_or(index, |wan| wan.gateway_of(client));
             self.schedule(begins, Event::Request { index });
         }
         let end = BEGIN.plus(self.setting.time_max);
@@ -165,6 +177,9 @@ impl<'a> Fleet<'a> {
             sent_bytes: self.machines.iter().map(|machine| machine.sent).collect(),
             answers: self.answers,
             messages: self.messages,
+            wan_messages: self.wan_messages,
+            wan_bytes: self.wan_bytes,
+            statuses: self.machines.iter().map(|it| it.process.replica().status()).collect(),
         })
     }
 
@@ -275,6 +290,7 @@ impl<'a> Fleet<'a> {
                 }
                 Action::Disk(work) => {
                     let duration = match work {
+                        _ if self.setting.wan.is_some() => Duration::ZERO,
                         process::DiskWork::Write => Duration::ZERO,
                         process::DiskWork::Sync | process::DiskWork::Wait => FSYNC,
                     };
@@ -303,7 +319,8 @@ impl<'a> Fleet<'a> {
             To::One(one) => vec![usize::from(one.0)],
         };
         let (bytes, kind) = (charge::length(message), describe(message).kind);
-        if self.machines[from].incident == Some(Incident::Withholds(kind)) {
+        if matches!(self.machines[from].incident, Some(Incident::Withholds(kinds)) if kinds.split(' ').any(|it| it == kind))
+        {
             return;
         }
         for to in receivers {
@@ -312,7 +329,13 @@ impl<'a> Fleet<'a> {
             }
             *self.messages.entry(kind).or_default() += 1;
             self.machines[from].sent += bytes;
-            if let [Some(hop), _] = self.transport.send(self.now, from, to, bytes) {
+            if let Some(link) = self.setting.wan.as_ref().and_then(|wan| wan.between(from, to)) {
+                *self.wan_messages.entry(kind).or_default() += 1;
+                *self.wan_bytes.entry(kind).or_default() += bytes;
+                let input = Input::Deliver { from: replica(from), message: message.clone() };
+                let arrival = self.wan_queues.send(self.now, link, bytes);
+                self.schedule(arrival, Event::Input { index: to, input });
+            } else if let [Some(hop), _] = self.transport.send(self.now, from, to, bytes) {
                 self.schedule_hop((from, to), message.clone(), bytes, hop);
             }
         }

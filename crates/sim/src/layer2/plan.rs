@@ -232,6 +232,7 @@ fn draw_base(
     let faults = (0..count).map(fault).collect();
     let [delay, jitter] = [(); 2].map(|()| Duration::from_millis(rng.range(2, 12)));
     let plan = BasePlan {
+        sites: None,
         seed,
         n: REPLICAS,
         engine,

@@ -9,6 +9,7 @@ mod linearizability;
 mod negative;
 mod pruning;
 mod running;
+mod sites;
 
 use quorate_ledger::memory_disk;
 use quorate_sim::{

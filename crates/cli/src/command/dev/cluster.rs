@@ -235,7 +235,8 @@ impl Cluster {
     /// Fails if too few replicas are alive for the cluster to ever become ready.
     fn check_quorum(&self) -> Result<(), Failure> {
         let Some(first) = self.replicas.first() else { return Ok(()) };
-        if self.alive().count() >= first.config.committee().quorum() {
+        let alive = self.alive().map(|(it, _)| it.config.me());
+        if quorate_types::Tally::of(first.config.committee(), alive).is_quorum() {
             return Ok(());
         }
         let dead = |(_, child): &(&Replica, &Child)| child.pid().is_none();

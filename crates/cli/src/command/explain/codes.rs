@@ -44,11 +44,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The Content-Digest does not match the body. The body was changed after the digest was \
          computed. Do not trust it; ask another gateway.";
     "field-unbound":
-        "A request header did not reach the service as it was sent. The response's \
-         Bound-Request-Fields lacks it, or has another value. Either a gateway or proxy changed \
-         it, or the Idempotency-Key was first used for a request with other headers. Use a new key \
-         for each new request, or ask another gateway. With layer 2, the receipt of another \
-         exchange can have this code too, and the message then says so.";
+        "The service did not get the request as it was sent: a header was added, removed or \
+         changed, or the signer differs. Either a gateway or proxy did that, or the \
+         Idempotency-Key was first used with other headers. The request may have been executed, so \
+         do not repeat a write under a new key. If the difference is harmless, allow it with \
+         `--incidental NAME`, or with `--accept-first-answer` for a retry. With layer 2, the \
+         receipt of another exchange can have this code too, and the message then says so.";
     "covers-name":
         "Quorate-Covers lists something that is not a lower-case header name. Either the \
          service's configuration is wrong, or something rewrote the header. Correct the \
@@ -99,12 +100,14 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The exchange that you received is not the one that the replicas agreed on. The response, \
          a covered header or the executed request was changed on the way. This is what a corrupt \
          gateway looks like. Ask another gateway for the correct response; `quorate status` at \
-         another replica may name the faulty one.";
+         another replica may name the faulty one. A front end that guesses a missing Content-Type \
+         has the same effect.";
     "signature-wrong":
         "A signature under the name of a replica in the policy does not verify. Either the head \
          was changed after signing, or another key signed it. Do not trust the response; ask \
          another gateway. With status 401 from layer 2, the client's signature does not match the \
-         request; sign it again.";
+         request; sign it again. Another copy of the request may still be executed, so keep its \
+         Idempotency-Key.";
     "log-signature-missing":
         "None of the policy's log keys signed the head, which C2SP requires. Check that the \
          policy is this cluster's, or ask another gateway.";
@@ -430,6 +433,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "status-is-sequencer":
         "The URL is a sequencer's, but the command needs a replica's gateway or operations \
          listener. `quorate status URL` shows a sequencer.";
+    "site-unknown":
+        "The cluster or the policy has no site of this name. The message lists those that it has. \
+         Only the engine `steward` has sites.";
     "replica-unknown":
         "The cluster has no replica with that number. `quorate status` lists the replicas.";
     "operations-unknown":

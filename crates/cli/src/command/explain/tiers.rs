@@ -34,10 +34,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The sequencer accepts no new requests for now; the detail says why. Usually the replicas \
          are seconds behind what it ordered, so it could not keep further promises. Its service \
          instance may also be busy or being restored. Check the replicas with `quorate status`, \
-         and retry.";
+         and retry. Another copy of the request may still be executed, so keep its \
+         Idempotency-Key.";
     "layer2-not-final":
         "The sequencer answered, but the quorum's proof did not arrive in time. The request was \
-         ordered. Retry with the same Idempotency-Key, or fetch the receipt later.";
+         ordered. Retry with the same Idempotency-Key, or fetch the receipt later. A request that \
+         signs its `Prefer` header must ask for `proof=final` itself.";
     "layer2-answered-before":
         "The request was executed long ago, or by the replicas alone, so the sequencer has no \
          response with a receipt. It was not executed again. Ask a replica for the path that the \
@@ -149,5 +151,5 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          less memory.";
     "forced-queue-full":
         "Too many forced requests are waiting at the replicas for a sequencer. Ask a sequencer \
-         directly, or retry in a few seconds with a new Idempotency-Key.";
+         directly. Another copy of the request may still be executed, so keep its Idempotency-Key.";
 };

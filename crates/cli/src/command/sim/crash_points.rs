@@ -54,6 +54,9 @@ impl CrashPoints {
         let all = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
         let threads = self.threads.unwrap_or(all);
         let engine = self.engine.kind(None)?;
+        if engine.has_sites() {
+            return Err(super::without_sites("crash-points"));
+        }
         let (one_in, at, losses) = (self.one_in, self.at, self.losses);
         let options = CrashOptions { engine, one_in, at, losses, threads };
         let chosen =

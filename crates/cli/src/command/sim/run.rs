@@ -57,7 +57,8 @@ pub(crate) struct Run {
     #[arg(long, value_name = "KIND")]
     signatures: Option<SignatureKind>,
     /// Run the plan in this file instead of a scenario
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["scenario", "seed", "replicas"])]
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["scenario", "seed", "replicas", "sites"])]
     plan: Option<PathBuf>,
     /// Write the plan to a file, which you can edit and run with --plan; - is standard output. With
     /// --minimise, the minimised plan is written, by default to minimal.toml
@@ -76,6 +77,8 @@ pub(crate) struct Run {
     drawing: DiagramArguments,
     #[command(flatten)]
     engine: Engine,
+    #[command(flatten)]
+    sites: super::Sites,
 }
 
 /// The arguments for a message sequence diagram.
@@ -187,7 +190,13 @@ impl Run {
                     return Err(Failure::usage("scenario-unknown", message)
                         .hint("use --engine dqpbft, dqhybster or destiny"));
                 }
-                scenario.plan_with_engine(engine, self.seed, self.replicas)
+                let sites = self.sites.checked(engine, self.replicas)?;
+                match engine.has_sites() {
+                    true => scenario
+                        .plan_with_sites(self.seed, self.replicas, sites)
+                        .ok_or_else(|| super::without_sites(name))?,
+                    false => scenario.plan_with_engine(engine, self.seed, self.replicas),
+                }
             }
         };
         if let Some(commands) = self.commands {
@@ -209,6 +218,7 @@ impl Run {
             (None, name) => {
                 let name = name.as_deref().unwrap_or_default();
                 command += &format!(" {name} --seed {} --replicas {}", plan.seed, plan.n);
+                command.extend(plan.sites.map(|sites| format!(" --sites {}", sites.count)));
             }
         }
         if self.plan.is_none() && plan.engine != EngineKind::Pbft {

@@ -69,6 +69,8 @@ pub(crate) struct Swarm {
     threads: Option<NonZero<usize>>,
     #[command(flatten)]
     engine: Engine,
+    #[command(flatten)]
+    sites: super::Sites,
 }
 
 fn mixes() -> PossibleValuesParser {
@@ -81,6 +83,7 @@ impl Swarm {
         options.engine = self.engine.kind(self.replicas)?;
         options.mix = Mix::ALL.into_iter().find(|mix| mix.name() == self.mix).unwrap_or(Mix::Swarm);
         options.replicas = self.replicas;
+        options.sites = self.sites.checked(options.engine, self.replicas)?;
         options.commands = self.commands;
         options.real_one_in = self.real_one_in;
         options.threads = self.threads.unwrap_or(options.threads);

@@ -1,12 +1,12 @@
 //! Keeps each replica's last status, and builds a snapshot of the cluster from them.
 
 use crate::{
-    Failure,
+    Failure, sites,
     status::{evidence_text, is_silent},
 };
 use quorate_client::Endpoint;
-use quorate_gateway::{LaneSummary, LastHead, Layer2Status, Status};
-use quorate_types::{Committee, FaultModel};
+use quorate_gateway::{LaneSummary, LastHead, Layer2Status, SiteStatus, Status};
+use quorate_types::Committee;
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -80,6 +80,11 @@ pub(super) struct ClusterSnapshot {
     pub(super) ready: usize,
     /// The number of ready replicas that the cluster needs.
     pub(super) quorum: usize,
+    #[serde(skip)]
+    pub(super) committee: Option<Committee>,
+    /// The sites, as reported by a ready replica with the highest view.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) sites: Vec<SiteStatus>,
     /// The number of replicas in the cluster.
     pub(super) members: usize,
     /// The number of replicas that have no known URL, but have a link to a replica that answers.
@@ -261,7 +266,8 @@ impl Board {
         let any =
             self.listeners.iter().find_map(|it| it.last_status.as_ref()).map(|(_, status)| status);
         let n = any.map_or(0, |status| status.replicas);
-        let newest = statuses.values().max_by_key(|status| status.view);
+        let newest = statuses.values().max_by_key(|status| (status.view, status.ready));
+        let committee = any.and_then(|status| sites::committee(status));
         let mut rates: Vec<f64> =
             self.listeners.iter().filter(is_fresh).filter_map(Listener::rate).collect();
         rates.sort_by(f64::total_cmp);
@@ -277,7 +283,9 @@ impl Board {
             development: any.is_some_and(|status| status.development),
             answering: statuses.len(),
             ready: statuses.values().filter(|status| status.ready).count(),
-            quorum: quorum(n, &text(|status| &status.fault_model)),
+            quorum: committee.map_or(0, |it| it.quorum_min()),
+            committee,
+            sites: newest.map_or_else(Vec::new, |status| status.sites.clone()),
             members: n.into(),
             linked: rows.iter().filter(linked).count(),
             view: newest.map_or(0, |status| status.view),
@@ -381,14 +389,6 @@ fn details(status: &Status, rate: Option<f64>) -> ReplicaDetails {
         last_head: status.last_head.clone(),
         version: status.version.clone(),
     }
-}
-
-/// Returns the quorum size, or 0 if this build does not know the fault model.
-fn quorum(n: u16, model: &str) -> usize {
-    let models = [FaultModel::Bft, FaultModel::Hybrid];
-    let model = models.into_iter().find(|known| known.as_str() == model);
-    let committee = model.and_then(|model| Committee::new(n, model).ok());
-    committee.map_or(0, |committee| committee.quorum())
 }
 
 fn accused(statuses: &BTreeMap<u16, &Status>) -> Vec<Accused> {

@@ -1,7 +1,11 @@
 //! Renders a snapshot of the cluster as lines of text.
 
 use super::board::{Accused, ClusterSnapshot, Fork, ReplicaDetails, Row};
-use crate::status::{heights_text, lanes_text, leader_text};
+use crate::{
+    sites::{quorum_text, view_text},
+    status::{heights_text, lanes_text, leader_text},
+};
+use quorate_gateway::SiteStatus;
 use std::fmt::Write as _;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -28,6 +32,14 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     line(Style::Heading, format!("{origin}   {engine} ({fault_model}), {service}{development}"));
     let (style, text) = summary(snapshot);
     line(style, text);
+    if !snapshot.sites.is_empty() {
+        let are_well = snapshot.sites.iter().all(|site| has_quorum(site, snapshot));
+        let sites: Vec<_> = snapshot.sites.iter().map(|site| site_text(site, snapshot)).collect();
+        line(
+            if are_well { Style::Plain } else { Style::Alarm },
+            format!("sites: {}", sites.join("   ")),
+        );
+    }
     if let Some(lanes) = lanes_text(&snapshot.lanes) {
         line(Style::Plain, format!("lanes: {lanes}"));
     }
@@ -68,14 +80,34 @@ fn summary(snapshot: &ClusterSnapshot) -> (Style, String) {
     if linked > 0 {
         let _ = write!(text, ", {linked} more connected (pass their URLs to poll them)");
     }
-    let lacks_quorum = ready + linked < quorum;
+    let sites = snapshot.sites.iter().filter(|site| has_quorum(site, snapshot)).count();
+    let (lacks_quorum, quorum) = match snapshot.committee.filter(|it| it.has_sites()) {
+        Some(committee) => (sites < committee.site_majority(), quorum_text(committee)),
+        None => (ready + linked < quorum, quorum.to_string()),
+    };
     if lacks_quorum {
         let _ = write!(text, ", quorum needs {quorum}");
     }
+    let view = view_text(view, primary, &snapshot.sites);
     let rate = snapshot.requests_per_second.map_or("-".to_owned(), |rate| format!("{rate:.1}"));
-    let _ =
-        write!(text, "   view {view} (primary r{primary})   height {height}   {rate} requests/s");
+    let _ = write!(text, "   view {view}   height {height}   {rate} requests/s");
     (if lacks_quorum { Style::Alarm } else { Style::Plain }, text)
+}
+
+/// Whether enough of a site's replicas are ready, or at least connected if they cannot be polled.
+fn has_quorum(site: &SiteStatus, snapshot: &ClusterSnapshot) -> bool {
+    let rows =
+        snapshot.replicas.iter().filter(|row| row.id.is_some_and(|id| site.replicas.contains(&id)));
+    let works = |row: &&Row| {
+        row.details.as_ref().map_or(row.url.is_none() && row.linked_by > 0, |it| it.ready)
+    };
+    snapshot.committee.is_some_and(|it| rows.filter(works).count() >= it.site().quorum())
+}
+
+fn site_text(site: &SiteStatus, snapshot: &ClusterSnapshot) -> String {
+    let [first, last] = [site.replicas.first(), site.replicas.last()].map(|id| id.unwrap_or(&0));
+    let state = if has_quorum(site, snapshot) { "ready" } else { "NOT READY" };
+    format!("{} (r{first}-r{last}) {state}", site.name)
 }
 
 fn heading() -> String {

@@ -6,7 +6,7 @@ use quorate_types::FaultModel;
 use std::process::Command;
 
 /// All modes.
-pub(super) static MODES: [Mode; 19] = [
+pub(super) static MODES: [Mode; 21] = [
     ordered("pbft-kv", "pbft", Service::Kv),
     ordered("pbft-program", "pbft", Service::Program),
     ordered("dqpbft-kv", "dqpbft", Service::Kv),
@@ -26,6 +26,8 @@ pub(super) static MODES: [Mode; 19] = [
     layer2("layer2-cometbft-kv", "cometbft", Service::Kv),
     layer2("layer2-cometbft-program", "cometbft", Service::Program),
     Mode { name: "session", tier: Tier::Session, engine: None, service: Service::Program },
+    ordered("steward-kv", "steward", Service::Kv),
+    ordered("steward-program", "steward", Service::Program),
 ];
 
 /// One way to run a service.
@@ -95,13 +97,18 @@ impl Mode {
         self.engine_kind() == Some(EngineKind::CometBft)
     }
 
+    pub(super) fn has_sites(&self) -> bool {
+        self.engine_kind().is_some_and(EngineKind::has_sites)
+    }
+
     fn has_counters(&self) -> bool {
         self.engine_kind().is_some_and(|kind| kind.fault_model() == FaultModel::Hybrid)
     }
 
     /// Returns how many replicas tolerate one fault.
     pub(super) fn replicas(&self) -> u16 {
-        if self.has_counters() { 3 } else { 4 }
+        let sites = if self.has_sites() { 3 } else { 1 };
+        sites * if self.has_counters() { 3 } else { 4 }
     }
 
     /// Returns the reason why this mode never prunes its log, if any.

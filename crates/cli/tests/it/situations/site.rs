@@ -39,7 +39,7 @@ pub(super) struct Options {
     pub(super) binary: PathBuf,
     /// An earlier release, for the upgrade.
     pub(super) older: Option<PathBuf>,
-    /// The first port. The site owns the ten ports from there, and those 100, 200 and 300 above.
+    /// The first port. The site owns the 20 ports from there, and those 100, 200 and 300 above.
     pub(super) port: u16,
     pub(super) small_disks: bool,
     /// Whether an earlier release started the chain, which then lacks the newer settings.

@@ -283,7 +283,7 @@ pub(super) fn largest_body(site: &mut Site) {
 
 /// Injects a fault in the middle of a burst. Afterwards the burst must be answered, every process
 /// must take part, and retries must get their first responses.
-fn under_load(site: &mut Site, what: &str, inject: impl FnOnce(&mut Site)) {
+pub(super) fn under_load(site: &mut Site, what: &str, inject: impl FnOnce(&mut Site)) {
     let (clients, before) = (site.clients(), site.clients().answered());
     let burst = site.spawn(clients.clone().burst());
     site.wait("a burst to begin", |_| clients.answered() > before + 2 || burst.is_finished());
@@ -333,9 +333,13 @@ fn check_has_installed(site: &mut Site, sequencer: usize) {
     assert!(status["installs"].as_u64() > Some(0), "{status}");
 }
 
-/// Returns another process of the same kind.
+/// Returns another process of the same kind. For a replica in a site, it is in that site.
 fn another(site: &Site, process: usize) -> usize {
-    site.all(site.processes[process].kind).into_iter().rfind(|it| *it != process).unwrap()
+    let is_near = |other: usize| !site.mode.has_sites() || other / 4 == process / 4;
+    site.all(site.processes[process].kind)
+        .into_iter()
+        .rfind(|it| *it != process && is_near(*it))
+        .unwrap()
 }
 
 /// Returns the most important process of a kind, or its parent if Quorate starts that kind.

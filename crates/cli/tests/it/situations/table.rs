@@ -3,11 +3,11 @@
 use super::{
     modes::{MODES, Mode, Tier},
     site::{Options, Site},
-    steps, stored,
+    steps, stored, wide_area,
 };
 
 /// All situations.
-pub(super) const SITUATIONS: [Situation; 10] = [
+pub(super) const SITUATIONS: [Situation; 12] = [
     Situation { name: "restart-one", needs: Needs::Nothing, run: steps::restart_one },
     Situation { name: "restart-all", needs: Needs::Nothing, run: steps::restart_all },
     Situation { name: "kill", needs: Needs::Nothing, run: steps::kill },
@@ -19,6 +19,8 @@ pub(super) const SITUATIONS: [Situation; 10] = [
     // This site starts with the upgrade. The restart checks that the data it wrote since opens too.
     Situation { name: "upgrade", needs: Needs::OlderData, run: steps::restart_all },
     Situation { name: "deploy", needs: Needs::Program, run: steps::deploy },
+    Situation { name: "cut-site", needs: Needs::Sites, run: wide_area::cut_site },
+    Situation { name: "lose-site", needs: Needs::Sites, run: wide_area::lose_site },
 ];
 
 /// Something that happens to a running service.
@@ -35,6 +37,8 @@ enum Needs {
     Nothing,
     Replicas,
     Pruning,
+    /// The engine divides the replicas into sites.
+    Sites,
     /// The replicas run a program.
     Program,
     /// Each data directory is its own small file system.
@@ -56,6 +60,8 @@ impl Situation {
                  trusted, and come back from a backup",
             ),
             Needs::Pruning => mode.never_prunes(),
+            Needs::Sites if !mode.has_sites() => Some("this mode has no sites"),
+            Needs::OlderData if mode.has_sites() => Some("no earlier release has this engine"),
             Needs::Program if !mode.has_program() || mode.tier == Tier::Session => {
                 Some("only a program that replicas run is deployed")
             }

@@ -283,9 +283,11 @@ pub(super) fn summary(effects: &Effects) -> String {
         Effect::Returned(command) => format!("returned({})", command.0),
         Effect::Behind { stable } => format!("behind({})", stable.slot),
         Effect::Accuse(it) => format!("accuse({}, {})", it.replica, it.charge),
-        Effect::Timer { .. } | Effect::Attest(_) | Effect::Vet { .. } | Effect::ToOrderer(_) => {
-            String::new()
-        }
+        Effect::Timer { .. }
+        | Effect::Attest(_)
+        | Effect::Vet { .. }
+        | Effect::ToOrderer(_)
+        | Effect::Representatives(_) => String::new(),
     };
     let words: Vec<String> = effects.iter().map(word).filter(|word| !word.is_empty()).collect();
     words.join(" ")

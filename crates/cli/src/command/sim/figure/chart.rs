@@ -1,12 +1,10 @@
 //! Draws a figure as SVG.
 
-use super::Row;
 use plotters::prelude::*;
-use quorate_protocol::EngineKind;
 use std::error::Error;
 
 const SIZE: (u32, u32) = (960, 380);
-const COLOURS: [RGBColor; EngineKind::SIMULATED.len()] = [
+const COLOURS: [RGBColor; 6] = [
     RGBColor(138, 90, 0),
     RGBColor(31, 111, 92),
     RGBColor(40, 82, 160),
@@ -15,22 +13,35 @@ const COLOURS: [RGBColor; EngineKind::SIMULATED.len()] = [
     RGBColor(190, 60, 40),
 ];
 
+/// One point of a line. Its first numbers are the variable, the throughput and the latency.
+pub(super) struct Row {
+    pub(super) series: String,
+    pub(super) numbers: Vec<f64>,
+}
+
 /// Draws throughput on the left, latency on the right, and the legend below.
-pub(super) fn draw(columns: &[&str], rows: &[Row]) -> Result<String, Box<dyn Error>> {
+pub(super) fn draw(
+    columns: &[&str],
+    rows: &[Row],
+    note: Option<&str>,
+) -> Result<String, Box<dyn Error>> {
     let mut svg = String::new();
     {
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         area.fill(&WHITE)?;
-        let (panels, legend) = area.split_vertically(SIZE.1 - 26);
+        let (panels, legend) = area.split_vertically(SIZE.1 - if note.is_some() { 46 } else { 26 });
+        if let Some(note) = note {
+            legend.draw(&Text::new(note, (70, 26), ("sans-serif", 14)))?;
+        }
         let (left, right) = panels.split_horizontally(SIZE.0 / 2);
         let formula = columns.iter().position(|column| *column == "formula_per_s");
         let dashed = if formula.is_some() { " (dashed: bandwidth limit)" } else { "" };
         let x_label = columns.first().copied().unwrap_or_default().replace('_', " in ");
         panel(&left, rows, &format!("requests per second{dashed}"), &x_label, 1, formula)?;
         panel(&right, rows, "median latency in ms", &x_label, 2, None)?;
-        for ((engine, colour), x) in engines(rows).zip((70..).step_by(145)) {
+        for ((name, colour), x) in series(rows).zip((70..).step_by(145)) {
             legend.draw(&PathElement::new([(x, 10), (x + 18, 10)], colour.stroke_width(3)))?;
-            legend.draw(&Text::new(engine.name(), (x + 24, 4), ("sans-serif", 15)))?;
+            legend.draw(&Text::new(name, (x + 24, 4), ("sans-serif", 15)))?;
         }
         area.present()?;
     }
@@ -39,9 +50,9 @@ pub(super) fn draw(columns: &[&str], rows: &[Row]) -> Result<String, Box<dyn Err
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 
-fn engines(rows: &[Row]) -> impl Iterator<Item = (EngineKind, RGBColor)> {
-    let all = EngineKind::SIMULATED.into_iter().zip(COLOURS);
-    all.filter(|(engine, _)| rows.iter().any(|row| row.engine == *engine))
+fn series(rows: &[Row]) -> impl Iterator<Item = (&str, RGBColor)> {
+    let lines = rows.chunk_by(|one, other| one.series == other.series);
+    lines.filter_map(|rows| Some(rows.first()?.series.as_str())).zip(COLOURS)
 }
 
 /// Plots the column `solid`, and optionally the column `dashed`, against the first column.
@@ -73,11 +84,10 @@ fn panel(
         .x_label_formatter(&|x| format!("{x:.0}"))
         .y_label_formatter(&|y| format!("{y:.0}"))
         .draw()?;
-    for (engine, colour) in engines(rows) {
+    for (name, colour) in series(rows) {
         let line = |column: usize| {
-            let engine_rows = rows.iter().filter(move |row| row.engine == engine);
-            engine_rows
-                .filter_map(move |row| Some((*row.numbers.first()?, *row.numbers.get(column)?)))
+            let points = rows.iter().filter(move |row| row.series == name);
+            points.filter_map(move |row| Some((*row.numbers.first()?, *row.numbers.get(column)?)))
         };
         chart.draw_series(LineSeries::new(line(solid), colour.stroke_width(2)).point_size(2))?;
         if let Some(dashed) = dashed {

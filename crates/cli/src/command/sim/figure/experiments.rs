@@ -33,16 +33,6 @@ pub(super) enum Experiment {
 }
 
 impl Experiment {
-    /// Returns the base name of the output files.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Replicas => "replicas",
-            Self::Batch => "batch",
-            Self::Failed => "failed",
-            Self::Timeline => "timeline",
-        }
-    }
-
     /// Returns the column names. The first three are always the variable, throughput and latency.
     pub(super) fn columns(self) -> &'static [&'static str] {
         match self {
@@ -172,7 +162,7 @@ fn formula(config: &FleetConfig) -> f64 {
     let (bytes_per_s, others) = (config.bits_per_s as f64 / 8.0, n - 1.0);
     let own_batch = others * (payload + 3.0 * VOTE_BYTES);
     let batches = match config.engine {
-        EngineKind::Pbft | EngineKind::CometBft => bytes_per_s / own_batch,
+        EngineKind::Pbft | EngineKind::CometBft | EngineKind::Steward => bytes_per_s / own_batch,
         EngineKind::Hybster => bytes_per_s / (others * (payload + VOTE_BYTES)),
         EngineKind::LinearHybster => bytes_per_s / own_batch,
         EngineKind::Destiny => {

@@ -29,6 +29,7 @@ fn status(id: u16) -> Status {
         divergent: Vec::new(),
         acknowledged: Vec::new(),
         agreed_time_ahead_ms: None,
+        sites: Vec::new(),
         lanes: Vec::new(),
         layer2: None,
         log: None,

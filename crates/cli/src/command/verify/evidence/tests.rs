@@ -26,6 +26,7 @@ impl Cluster {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("c");
         let plan = ClusterPlan {
+            sites: Default::default(),
             replicas: 4,
             dir: dir.clone(),
             engine: "pbft".into(),

@@ -283,7 +283,7 @@ impl ReplicaState {
             (self.spent, engine.state().fingerprint()),
         );
         let _ = write!(text, "{plain:?}");
-        if let Some(new_view) = &engine.voting().new_view {
+        if let Some(new_view) = engine.voting().views.new_view() {
             let chosen = choose(&new_view.view_changes, engine.state().noop);
             let _ = write!(text, "new view {} {chosen:?}", new_view.view);
         }
@@ -291,7 +291,7 @@ impl ReplicaState {
             .cluster
             .committee
             .replicas()
-            .filter_map(|it| engine.voting().view_changes.of(it))
+            .filter_map(|it| engine.voting().views.received().of(it))
         {
             // Only a view's primary reads these messages.
             let collects =
@@ -418,7 +418,8 @@ impl Transition<'_> {
             | Effect::Room(_)
             | Effect::Returned(_)
             | Effect::Behind { .. }
-            | Effect::ToOrderer(_) => {}
+            | Effect::ToOrderer(_)
+            | Effect::Representatives(_) => {}
         }
         Ok(())
     }

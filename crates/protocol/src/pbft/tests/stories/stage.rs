@@ -342,7 +342,9 @@ impl Stage {
                 (true, format!("accuses {} of {}, with {proof}", it.replica, it.charge))
             }
             Effect::Forget { below } => (false, format!("forgets what is below s{below}")),
-            Effect::Room(_) | Effect::ToOrderer(_) => (false, String::new()),
+            Effect::Room(_) | Effect::ToOrderer(_) | Effect::Representatives(_) => {
+                (false, String::new())
+            }
         })
     }
 

@@ -34,7 +34,7 @@ fn charge_of(phase: Phase) -> &'static str {
 }
 
 /// The accusation for two conflicting votes.
-pub(super) fn charge(instance: u32, phase: Phase, first: Vote, second: Vote) -> Accusation {
+pub(crate) fn charge(instance: u32, phase: Phase, first: Vote, second: Vote) -> Accusation {
     let wire = |vote| SignedVote { instance, phase, vote }.to_wire();
     let evidence = vec![wire(first), wire(second)];
     Accusation { replica: second.signer, charge: charge_of(phase), evidence }

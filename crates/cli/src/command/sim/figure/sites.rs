@@ -1,0 +1,115 @@
+//! The runs behind figures 1, 2 and 5 to 8 of the paper on Steward.
+//!
+//! Five sites of 16 replicas run against PBFT with 16 replicas in all. Both survive five faults.
+
+use quorate_protocol::EngineKind;
+use quorate_sim::fleet::{FleetConfig, Wan, WanLink};
+use std::time::Duration;
+
+pub(super) const ENGINES: [EngineKind; 2] = [EngineKind::Pbft, EngineKind::Steward];
+
+pub(super) const COLUMNS: &[&str] = &[
+    "clients",
+    "requests_per_s",
+    "p50_ms",
+    "slowest_kbit_per_s",
+    "wan_messages_per_slot",
+    "wan_bytes_per_request",
+];
+
+/// The paper's range of clients, which the chart shows.
+pub(super) const CLIENTS: [u16; 7] = [1, 5, 10, 15, 20, 25, 30];
+
+/// This many clients fill the slowest link.
+pub(super) const SATURATING_CLIENTS: u16 = 3_000;
+
+/// The delay in ms and the kbit/s between the US, Brazil, Sweden, Korea and Australia. The paper
+/// gives only the extremes: 59, 289, 405 and 1,300.
+const PLANETLAB: [&[(u64, u64)]; 5] = [
+    &[],
+    &[(110, 800)],
+    &[(80, 1_100), (140, 600)],
+    &[(59, 1_200), (289, 405), (160, 700)],
+    &[(95, 1_300), (200, 500), (180, 600), (130, 800)],
+];
+
+/// The sites of CAIRN that are in the east.
+const EASTERN_SITES: usize = 3;
+
+/// The paper's networks.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
+pub(super) enum Topology {
+    /// Five sites, 50 ms apart, with links of 10, 5 and 2.5 Mbit/s
+    #[value(name = "sites-bandwidth")]
+    Even,
+    /// Five sites on five continents
+    #[value(name = "sites-planetlab")]
+    PlanetLab,
+    /// Five sites on two coasts, with one link between the coasts
+    #[value(name = "sites-cairn")]
+    Cairn,
+}
+
+fn link(ms: u64, kbit_per_s: u64, queue: usize) -> WanLink {
+    WanLink { delay: Duration::from_millis(ms), bits_per_s: kbit_per_s * 1_000, queue }
+}
+
+impl Topology {
+    /// Returns what the chart says about the network.
+    pub(super) fn note(self) -> &'static str {
+        match self {
+            Self::Even => "Simulated. Each pair of sites has a link of 50 ms.",
+            Self::PlanetLab => "Simulated. The links are assumed, between the paper's extremes.",
+            Self::Cairn => "Simulated. Three sites are assumed in the east, and two in the west.",
+        }
+    }
+
+    /// Returns one engine's clusters, each with the name of its line.
+    pub(super) fn clusters(self, engine: EngineKind) -> Vec<(String, FleetConfig)> {
+        let sizes = || if engine.has_sites() { vec![16; 5] } else { vec![4, 3, 3, 3, 3] };
+        let own_queue = |from: usize, to: usize| 2 + from * 5 + to;
+        let cluster = |suffix: &str, wan| {
+            (format!("{}{suffix}", engine.name()), FleetConfig::in_sites(engine, wan))
+        };
+        match self {
+            Self::Even => [(" 10 Mbit/s", 10_000), (" 5 Mbit/s", 5_000), (" 2.5 Mbit/s", 2_500)]
+                .map(|(name, rate)| {
+                    cluster(name, Wan::even(sizes(), Duration::from_millis(50), rate * 1_000))
+                })
+                .into(),
+            Self::PlanetLab => {
+                let between = |from: usize, to: usize| {
+                    let (ms, rate) = PLANETLAB[from.max(to)][from.min(to)];
+                    link(ms, rate, own_queue(from, to))
+                };
+                vec![cluster("", Wan::new(sizes(), between))]
+            }
+            Self::Cairn => {
+                let between = |from, to| match (from < EASTERN_SITES) == (to < EASTERN_SITES) {
+                    true => link(2, 100_000, own_queue(from, to)),
+                    false => link(38, 1_860, usize::from(from < to)),
+                };
+                vec![cluster("", Wan::new(sizes(), between))]
+            }
+        }
+    }
+}
+
+/// Runs a cluster with this many clients, and returns the numbers that [`COLUMNS`] names.
+pub(super) fn run(cluster: &FleetConfig, clients: u16) -> Result<Vec<f64>, String> {
+    let requests = usize::from(clients) * if clients > 100 { 5 } else { 24 };
+    let load = FleetConfig { clients: clients.into(), requests, ..cluster.clone() }.run()?;
+    if load.answers.len() < requests {
+        return Err("the run stalled".to_owned());
+    }
+    let links = cluster.wan.iter().flat_map(|wan| wan.links.values());
+    let slots = load.statuses.iter().map(|it| it.executed.0).max().unwrap_or(1);
+    Ok(vec![
+        clients.into(),
+        load.requests_per_s(),
+        load.median(|_| true).as_secs_f64() * 1e3,
+        links.map(|it| it.bits_per_s).min().unwrap_or(0) as f64 / 1e3,
+        load.wan_messages.values().sum::<u64>() as f64 / slots as f64,
+        load.wan_bytes.values().sum::<u64>() as f64 / requests as f64,
+    ])
+}
