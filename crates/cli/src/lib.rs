@@ -12,6 +12,7 @@
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
 //! | `http`, `status`, `operations` | send plain and operator requests, and fetch a status |
+//! | `groups` | has the options for groups, selects one's policy, and asks for their status |
 //! | `sites` | describes the sites in a status |
 //! | `audit`, `backup` | check a whole log, and a backup's manifest |
 //! | `session` | holds what the commands of the session tier share |
@@ -30,6 +31,7 @@ mod command;
 mod console;
 mod failure;
 mod files;
+mod groups;
 mod http;
 mod keys;
 mod log;

@@ -3,10 +3,11 @@
 use crate::{
     Failure,
     arguments::parse_url,
-    files, http, sites, status,
+    files, groups, http, sites, status,
     trust::{CacertArgument, transport_hint},
 };
-use quorate_client::{Authorities, Endpoint, plain};
+use quorate_client::{Endpoint, plain};
+use quorate_gateway::Status;
 use quorate_types::{Committee, ReplicaId, Tally};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -22,9 +23,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(clap::Args)]
 pub(crate) struct TargetArguments {
     /// The quorate.toml of this organisation's replica, which runs on this machine. `deploy` also
-    /// takes a sequencer's
+    /// takes a sequencer's, or one for each group
     #[arg(long, value_name = "FILE", conflicts_with = "url")]
-    pub(crate) config: Option<PathBuf>,
+    pub(crate) config: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) cacert: CacertArgument,
     /// A gateway of a cluster on this machine
@@ -33,16 +34,41 @@ pub(crate) struct TargetArguments {
 }
 
 impl TargetArguments {
+    async fn status(&self) -> Result<Status, Failure> {
+        status::fetch(&self.cacert.authorities(), &parse_url(&self.url)?.endpoint).await
+    }
+
+    /// Returns the replicas of one group.
     pub(crate) async fn replicas(&self) -> Result<TargetReplicas, Failure> {
-        match &self.config {
-            Some(path) => TargetReplicas::from_config(path),
-            None => TargetReplicas::from_cluster(&self.cacert.authorities(), &self.url).await,
+        match &self.config[..] {
+            [] => TargetReplicas::from_cluster(&self.status().await?),
+            [path] => TargetReplicas::from_config(path),
+            _ => Err(Failure::usage("arguments", "this command takes only one --config")),
         }
+    }
+
+    /// Returns the replicas of each group, or why that group cannot be reached.
+    pub(crate) async fn all_groups(&self) -> Result<Vec<Result<TargetReplicas, Failure>>, Failure> {
+        if !self.config.is_empty() {
+            return self.config.iter().map(|it| TargetReplicas::from_config(it).map(Ok)).collect();
+        }
+        let status = self.status().await?;
+        let mut all = vec![Ok(TargetReplicas::from_cluster(&status)?)];
+        for group in status.groups.iter().filter(|it| Some(&it.name) != status.group.as_ref()) {
+            let down = || {
+                Failure::failed("deploy-unanswered", format!("{} cannot be reached", group.name))
+            };
+            let status = groups::status_of(&self.cacert.authorities(), group).await;
+            all.push(status.ok_or_else(down).and_then(|it| TargetReplicas::from_cluster(&it)));
+        }
+        Ok(all)
     }
 }
 
 /// The replicas that receive an operator's request.
 pub(crate) struct TargetReplicas {
+    /// Their group, if the chain has groups.
+    pub(crate) group: Option<String>,
     /// Their operations listeners.
     pub(crate) operations: Vec<Endpoint>,
     /// The key folder and the chain's origin, if requests must be signed.
@@ -61,13 +87,13 @@ impl TargetReplicas {
             operations: vec![listener(config.file().listen.operations)?],
             keys: Some((config.keys(), config.policy().origin_text().to_owned())),
             committee: None,
+            group: config.policy().group().map(|it| it.to_string()),
             voters: vec![Some(config.me())],
         })
     }
 
-    /// Returns all replicas of the development cluster that has a gateway at `url`.
-    async fn from_cluster(authorities: &Authorities, url: &str) -> Result<Self, Failure> {
-        let status = status::fetch(authorities, &parse_url(url)?.endpoint).await?;
+    /// Returns all replicas of the development cluster or group that a status describes.
+    fn from_cluster(status: &Status) -> Result<Self, Failure> {
         let others = status.peers.iter().map(|peer| peer.operations.as_ref());
         let all: Option<Vec<_>> = [status.operations.as_ref()].into_iter().chain(others).collect();
         let Some(all) = all.filter(|_| status.development) else {
@@ -77,7 +103,7 @@ impl TargetReplicas {
                 .hint("each organisation runs it with --config and its own quorate.toml"));
         };
         let operations = all.into_iter().map(|url| parse_url(url).map(|url| url.endpoint));
-        let committee = sites::committee(&status).ok_or_else(|| {
+        let committee = sites::committee(status).ok_or_else(|| {
             Failure::failed("config-no-quorum", "the status describes no valid cluster")
         })?;
         let is_silent =
@@ -86,6 +112,7 @@ impl TargetReplicas {
         Ok(Self {
             operations: operations.collect::<Result<_, _>>()?,
             keys: None,
+            group: status.group.clone(),
             committee: Some(committee),
             voters: ids.map(|id| (!is_silent(id)).then_some(ReplicaId(id))).collect(),
         })

@@ -1,5 +1,6 @@
 //! A client of one service behind any number of gateways.
 
+mod forward;
 mod layered;
 mod one_key;
 

@@ -8,17 +8,19 @@
 mod bounds;
 mod counter;
 mod error;
+pub(crate) mod groups;
 mod instance;
 mod layer2;
 mod log;
 mod policy;
-mod public_urls;
+pub(crate) mod public_urls;
 mod replay_table;
 mod service;
 mod sites;
 
 pub use counter::counter_lock_path;
 pub use error::ConfigError;
+pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
 pub use layer2::{LinkPeer, SequencerTable};
 pub use log::LogTable;
@@ -175,6 +177,8 @@ pub struct ConfigFile {
     pub instance: InstanceTable,
     /// A sequencer's size limits.
     pub thresholds: Option<Thresholds>,
+    /// The groups of the chain.
+    pub groups: Option<GroupsTable>,
     /// All replicas.
     pub members: Vec<MemberFile>,
     /// The sequencers' addresses and TLS keys.
@@ -347,6 +351,8 @@ pub struct Config {
     committee: Committee,
     members: Vec<Member>,
     policy: Policy,
+    /// The policies of all groups, once their file is read.
+    bundle: Option<Policy>,
     layer2: Vec<LayerMember>,
     sequencer_links: Vec<LinkPeer>,
     counter_identities: Vec<quorate_types::PublicKey>,
@@ -374,7 +380,7 @@ impl Config {
     /// Reads and checks a replica's configuration file. It refuses a sequencer's.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = read_text(path)?;
-        let config = Self::parse(&text, folder_of(path)?)?;
+        let mut config = Self::parse(&text, folder_of(path)?)?;
         config.check_policy()?;
         Ok(config)
     }
@@ -453,6 +459,7 @@ impl Config {
             committee,
             members,
             policy,
+            bundle: None,
             layer2,
             instance,
             public_urls,
@@ -510,7 +517,7 @@ impl Config {
         sites::names(&self.members)
     }
 
-    /// Returns the policy against which clients verify responses.
+    /// Returns the policy of this cluster, which with groups is only this group's.
     pub fn policy(&self) -> &Policy {
         &self.policy
     }

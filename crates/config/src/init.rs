@@ -12,8 +12,10 @@
 //! Each `rK` is self-contained, so it can be handed to the organisation that runs replica K. Only
 //! this module creates an empty vote log, because a replica that finds none has lost its disk.
 
+pub(crate) mod groups;
 mod sites;
 
+pub use groups::GroupPlan;
 pub use sites::SitePlan;
 
 use crate::{
@@ -27,6 +29,7 @@ use crate::{
     member::MemberFile,
     secrets::{Secrets, save_common_secret},
 };
+use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{FilesError, Preamble, Readiness, copy_files};
@@ -38,7 +41,7 @@ use quorate_system::{
     clock::wall_clock,
     files::{self, Staging},
 };
-use quorate_types::{Chain, ReplicaId};
+use quorate_types::Chain;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -106,9 +109,26 @@ pub struct ClusterPlan {
     pub answers: AnswerRules,
     /// The sites.
     pub sites: SitePlan,
+    /// The groups. With them, `replicas` counts those of one group.
+    pub groups: GroupPlan,
 }
 
 impl ClusterPlan {
+    /// Counts the replicas of all groups. One group's hosts serve every group.
+    fn as_one_cluster(&self) -> Self {
+        let replicas = self.replicas.saturating_mul(self.groups.count.unwrap_or(1));
+        let hosts = if self.hosts.len() == usize::from(self.replicas) {
+            replicas.into()
+        } else {
+            self.hosts.len()
+        };
+        Self {
+            replicas,
+            hosts: self.hosts.iter().cycle().take(hosts).cloned().collect(),
+            ..self.clone()
+        }
+    }
+
     /// Returns a plan for four replicas of the key-value service, for tests.
     pub fn example(folder: &Path) -> Self {
         Self {
@@ -122,6 +142,7 @@ impl ClusterPlan {
             name: "dev.localhost".to_owned(),
             answers: AnswerRules::default(),
             sites: SitePlan::default(),
+            groups: GroupPlan::default(),
         }
     }
 }
@@ -224,10 +245,19 @@ pub fn init_with_layer2(
     plan: &ClusterPlan,
     layer2: &[String],
 ) -> Result<CreatedCluster, InitError> {
+    let (division, size) = (
+        Division::new(&plan.groups, plan.groups.place(plan.replicas)?)?,
+        usize::from(plan.replicas),
+    );
+    let plan = &plan.as_one_cluster();
     let hosts = check_plan(plan)?;
+    check_absent(
+        &plan.dir,
+        (0..plan.replicas).map(|it| division.label(it)).chain([POLICY_FILE.to_owned()]),
+    )?;
     let secrets =
         (0..plan.replicas).map(|_| Secrets::generate()).collect::<Result<Vec<_>, KeyError>>()?;
-    let mut files = config_files(plan, &hosts, &secrets)?;
+    let mut files = config_files(plan, &hosts, &secrets, &division)?;
     let ports = (plan.port + plan.replicas..).take(layer2.len());
     let host = hosts.first().map(|host| bracketed(host)).unwrap_or_default();
     let sequencers: Vec<_> = ports.map(|port| format!("http://{host}:{port}")).collect();
@@ -235,27 +265,30 @@ pub fn init_with_layer2(
         add_layer2(file, layer2.to_vec(), sequencers.clone());
     }
     let staging = begin_staging(&plan.dir)?;
-    let folder = |file: &ConfigFile| staging.path().join(ReplicaId(file.number()).to_string());
+    let folder = |file: &ConfigFile| staging.path().join(division.label(file.number()));
     let configs = files
         .iter()
-        .map(|file| Config::check(file.clone(), folder(file)))
+        .map(|file| Config::check(division.narrow(file)?, folder(file)))
         .collect::<Result<Vec<_>, _>>()?;
-    // This process generated all shares, so the replicas need not exchange them later.
-    let secret = CommonSecret::from_shares(secrets.iter().map(|secrets| &secrets.share));
-    for ((config, file), secrets) in configs.iter().zip(&files).zip(&secrets) {
-        make_folder(&folder(file))?;
-        secrets.save(&config.keys())?;
-        save_common_secret(&secret, &config.keys())?;
-        DataFolder::create(config)?;
-        copy_program(plan, &folder(file))?;
-        write_new(&folder(file).join(POLICY_FILE), config.policy().text())?;
-        write_new(&folder(file).join("quorate.toml"), &config_text(file))?;
+    let first = files.first().ok_or(InitError::Ports { replicas: 0, port: plan.port })?;
+    let policy = division.policy(first, &folder(first))?;
+    for (configs, secrets) in configs.chunks(size).zip(secrets.chunks(size)) {
+        // This process generated all shares, so the replicas need not exchange them later.
+        let secret = CommonSecret::from_shares(secrets.iter().map(|secrets| &secrets.share));
+        for (config, secrets) in configs.iter().zip(secrets) {
+            make_folder(config.folder())?;
+            secrets.save(&config.keys())?;
+            save_common_secret(&secret, &config.keys())?;
+            DataFolder::create(config)?;
+            copy_program(plan, config.folder())?;
+            write_new(&config.folder().join(POLICY_FILE), policy.text())?;
+            write_new(&config.folder().join("quorate.toml"), &config_text(config.file()))?;
+        }
     }
-    let text = configs.first().map(|config| config.policy().text()).unwrap_or_default();
-    write_new(&staging.path().join(POLICY_FILE), text)?;
+    write_new(&staging.path().join(POLICY_FILE), policy.text())?;
     commit_staging(staging, &plan.dir)?;
     let policy = plan.dir.join(POLICY_FILE);
-    let path = |config: &Config| plan.dir.join(config.me().to_string()).join("quorate.toml");
+    let path = |config: &Config| plan.dir.join(config.label()).join("quorate.toml");
     let exposed = configs.iter().filter(|config| config.is_exposed()).map(path).collect();
     Ok(CreatedCluster { policy, configs: configs.iter().map(path).collect(), exposed })
 }
@@ -304,8 +337,6 @@ fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
     if plan.replicas > 1 && is_external && !plan.service.contains(REPLICA_PLACEHOLDER) {
         return Err(InitError::SharedInstance(plan.service.clone()));
     }
-    let names = (0..plan.replicas).map(|i| ReplicaId(i).to_string());
-    check_absent(&plan.dir, names.chain([POLICY_FILE.to_owned()]))?;
     Ok(hosts)
 }
 
@@ -313,6 +344,7 @@ fn config_files(
     plan: &ClusterPlan,
     hosts: &[String],
     secrets: &[Secrets],
+    division: &Division<'_>,
 ) -> Result<Vec<ConfigFile>, InitError> {
     let mut random = [0; 32];
     getrandom::fill(&mut random).map_err(KeyError::Randomness)?;
@@ -321,7 +353,9 @@ fn config_files(
     let members: Vec<_> = (0..plan.replicas)
         .zip(hosts)
         .zip(secrets)
-        .map(|((id, host), secrets)| member_entry(plan, id, host, secrets, development))
+        .map(|((id, host), secrets)| {
+            member_entry(plan, id, &division.label(id), host, secrets, development)
+        })
         .collect();
     let genesis_ms = wall_clock().0;
     let aliases = aliases(plan, hosts);
@@ -396,6 +430,7 @@ pub(crate) fn config_file(
         limits: Limits::default(),
         instance: instance_table(plan),
         thresholds: None,
+        groups: None,
         members: cluster.members.clone(),
         layer2_sequencers: Vec::new(),
     }
@@ -434,6 +469,7 @@ fn derive_chain(secrets: &[Secrets], random: &[u8; 32]) -> Chain {
 fn member_entry(
     plan: &ClusterPlan,
     id: u16,
+    label: &str,
     host: &str,
     secrets: &Secrets,
     development: bool,
@@ -444,7 +480,7 @@ fn member_entry(
     let scheme = if is_loopback(host) { "http" } else { "https" };
     MemberFile {
         id,
-        name: format!("{}/r{id}", plan.name),
+        name: format!("{}/{label}", plan.name),
         site: plan.site_name(id),
         address: address_at(2),
         gateway: format!("{scheme}://{}", address_at(0)),

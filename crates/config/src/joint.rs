@@ -29,7 +29,7 @@ use crate::{
     init::{
         ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, add_layer2,
         begin_staging, check_absent, commit_staging, config_file, config_text, copy_program,
-        write_new,
+        groups::Division, write_new,
     },
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
     settings::{SettingDifference, SharedSettings},
@@ -62,6 +62,8 @@ pub struct NewMember {
     pub name: String,
     /// A replica's site, for the engine `steward`.
     pub site: Option<String>,
+    /// A replica's group, if the chain has groups.
+    pub group: Option<String>,
     /// The host at which clients and the other replicas reach it.
     pub host: String,
     /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
@@ -155,6 +157,13 @@ pub struct JoinedCluster {
     pub members: Vec<String>,
     /// The replicas' sites, by replica id. The list is empty if the engine has none.
     pub sites: Vec<String>,
+    /// The replicas' short names, such as `r2` or `g1-r2`. With groups, these lists and `role`
+    /// count through all of them.
+    pub labels: Vec<String>,
+    /// This replica's group and its id there, if the chain has groups.
+    pub group: Option<(String, ReplicaId)>,
+    /// What is unwise about these members.
+    pub warnings: Vec<String>,
     /// The sequencers' names in their member files, in the policy's order.
     pub sequencers: Vec<String>,
     /// The policy file.
@@ -224,7 +233,9 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     let roster = Roster::read(files, since_epoch() + CLOCK_SKEW_MAX)?;
     let keys = plan.dir.join("keys");
     let role = roster.role_of(&plan.dir)?;
-    let (file, agreement) = derive_config(plan, &roster, role);
+    let division = Division::new(&plan.groups, roster.groups()?)?;
+    let (whole, agreement) = derive_config(plan, &roster, role);
+    let (policy, file) = (division.policy(&whole, &plan.dir)?, division.narrow(&whole)?);
     let config = Config::check_either(file.clone(), plan.dir.clone())?;
     let staging = begin_staging(&plan.dir)?;
     // Existing files come from an earlier run, and the operator may have edited them since.
@@ -232,9 +243,7 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     if is_missing(PROGRAM_DIR) {
         copy_program(plan, staging.path())?;
     }
-    for (name, text) in
-        [(POLICY_FILE, config.policy().text()), ("quorate.toml", &config_text(&file))]
-    {
+    for (name, text) in [(POLICY_FILE, policy.text()), ("quorate.toml", &config_text(&file))] {
         if is_missing(name) {
             write_new(&staging.path().join(name), text)?;
         }
@@ -247,6 +256,9 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
         role,
         members: roster.replicas.iter().map(|replica| replica.name.clone()).collect(),
         sites: roster.replicas.iter().filter_map(|replica| replica.site.clone()).collect(),
+        labels: whole.members.iter().map(|it| division.label(it.id)).collect(),
+        group: file.groups.map(|it| (it.own, config.me())),
+        warnings: roster.warnings(config.committee().model()),
         sequencers: roster.sequencers.iter().map(|sequencer| sequencer.name.clone()).collect(),
         policy: plan.dir.join(POLICY_FILE),
         config: plan.dir.join("quorate.toml"),
@@ -285,9 +297,29 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     }
     let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
     let endpoints = contacts.iter().flat_map(|(table, contact)| contact.setup_fields(table));
-    let agreement = SharedSettings::from_config(&file).with(endpoints.chain(run)).text();
+    let agreement = SharedSettings::from_config(&file)
+        .with(endpoints.chain(run))
+        .with(group_settings(plan, roster))
+        .text();
     file.chain = Chain::of(&sha256(agreement.as_bytes())).to_string();
     (file, agreement)
+}
+
+/// Returns what the members agree on about their groups.
+fn group_settings(plan: &ClusterPlan, roster: &Roster) -> Vec<(String, String)> {
+    let members = roster.replicas.iter().enumerate();
+    let groups =
+        members.filter_map(|(id, it)| Some((format!("members[{id}].group"), it.group.clone()?)));
+    let shared = plan
+        .groups
+        .shared
+        .iter()
+        .enumerate()
+        .map(|(at, it)| (format!("groups.shared[{at}]"), it.clone()));
+    groups
+        .chain(shared)
+        .chain(plan.groups.by.clone().map(|it| ("groups.by".to_owned(), it)))
+        .collect()
 }
 
 fn add_sequencers(file: &mut ConfigFile, sequencers: &[PublicSequencer]) {

@@ -33,12 +33,14 @@ pub mod settings;
 
 pub use answers::{AnswerRules, AnswerRulesError};
 pub use config::{
-    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, InstancePlan, InstanceTable, LinkPeer,
-    ListenTable, LogTable, OrderingTable, PROGRAM_SERVICE, RestoreMode, START_WAIT_MS_MAX,
-    SequencerTable, SnapshotsTable, TlsTable, WAN_DELAY_MS_MAX, chain_limits, counter_lock_path,
-    create_service, is_development_name, is_external,
+    Config, ConfigError, ConfigFile, FRAME_BYTES_MAX, GroupsTable, InstancePlan, InstanceTable,
+    LinkPeer, ListenTable, LogTable, OrderingTable, PROGRAM_SERVICE, RestoreMode,
+    START_WAIT_MS_MAX, SequencerTable, SnapshotsTable, TlsTable, WAN_DELAY_MS_MAX, chain_limits,
+    counter_lock_path, create_service, is_development_name, is_external,
 };
-pub use init::{ClusterPlan, CreatedCluster, InitError, SitePlan, init, init_with_layer2};
+pub use init::{
+    ClusterPlan, CreatedCluster, GroupPlan, InitError, SitePlan, init, init_with_layer2,
+};
 pub use joint::{
     JoinedCluster, JointSetupError, MemberRole, NewMember, join, new_member, new_sequencer,
 };

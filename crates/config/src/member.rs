@@ -194,7 +194,7 @@ fn is_host_and_port(text: &str) -> bool {
 }
 
 /// Checks that a URL has only a scheme and an authority, and returns it without a trailing slash.
-fn parse_url(text: &str) -> Option<String> {
+pub(crate) fn parse_url(text: &str) -> Option<String> {
     let uri: http::Uri = text.parse().ok()?;
     let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let has_host = uri.authority().is_some_and(|authority| !authority.host().is_empty());

@@ -106,7 +106,7 @@ impl SequencerConfig {
         match FileKind::of(&text) {
             FileKind::SequencerToml | FileKind::Unknown => SequencerFile::load(path)?.check(path),
             FileKind::Sequencer | FileKind::Replica => {
-                let config = Config::check_either(ConfigFile::parse(&text)?, folder_of(path)?)?;
+                let mut config = Config::check_either(ConfigFile::parse(&text)?, folder_of(path)?)?;
                 config.check_policy()?;
                 Self::from_config(&config)
             }

@@ -1,7 +1,7 @@
 //! The interface from a gateway to its replica, and the types of the replica's status.
 
 use bytes::Bytes;
-use quorate_proof::Policy;
+use quorate_proof::{GroupId, Policy};
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -39,6 +39,30 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// proof's cosignatures into one line.
     fn policy(&self) -> Option<&Policy> {
         None
+    }
+
+    /// Returns the group that must serve a request, unless this replica does.
+    ///
+    /// # Errors
+    /// A [`Refusal`] if no group may serve it.
+    fn route(&self, _request: &Request) -> Result<Option<GroupId>, Refusal> {
+        Ok(None)
+    }
+
+    /// Gets a verified response from the group that [`Self::route`] named. The implementation needs
+    /// its own timeout. `hops` counts the gateways that have passed the request on, with this one.
+    ///
+    /// # Errors
+    /// A [`Refusal`] if no verified response arrived.
+    fn forward(
+        &self,
+        group: GroupId,
+        _request: Request,
+        _hops: u8,
+    ) -> impl Future<Output = Result<Proven, Refusal>> + Send {
+        std::future::ready(Err(
+            crate::codes::GROUP_WRONG.refusal(format!("ask a gateway of {group}"))
+        ))
     }
 }
 
@@ -167,6 +191,12 @@ pub struct Status {
     /// The sites in order, if the engine has any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<SiteStatus>,
+    /// This replica's group, if the chain has groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// All groups, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<GroupGateways>,
     /// The status of layer 2, if the replica knows the sequencers' gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layer2: Option<Layer2Status>,
@@ -396,6 +426,15 @@ pub struct NewAcceptance {
 pub struct RecordedAcceptance {
     /// The log entry that records the acceptance.
     pub entry: u64,
+}
+
+/// Where a group takes requests.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct GroupGateways {
+    /// The group's name.
+    pub name: String,
+    /// The URLs of its gateways, the preferred one first.
+    pub gateways: Vec<String>,
 }
 
 /// A site, as one replica sees it.

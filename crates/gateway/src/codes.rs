@@ -207,6 +207,35 @@ codes! {
     REQUEST_RUNNING = 409 "request-running" retry 1:
         "A request with this Idempotency-Key is being ordered. Retry in a moment: the same request \
          then gets the first one's response.";
+    TENANT_MISSING = 400 "tenant-missing":
+        "This service is divided into groups by tenant, and the request names none. Nothing was \
+         executed. The detail says where the tenant belongs. Only the routes that `init --shared` \
+         listed need no tenant; no group could answer for all tenants.";
+    TENANT_AMBIGUOUS = 400 "tenant-ambiguous":
+        "The program might read another tenant in this request than the gateway does, and would \
+         then use the wrong group's data. Nothing was executed. Write the path exactly as the rule \
+         does, without dot segments, and use only ASCII letters, digits, `-` and `_` in a tenant.";
+    SIGNATURE_UNCOVERED = 401 "signature-uncovered":
+        "The signature does not cover the header that names the tenant, so anybody could send the \
+         request again for another tenant. Add that header to the signature's components.";
+    FORWARDED_MALFORMED = 400 "forwarded-malformed":
+        "Quorate-Forwarded must be one small number. Only gateways set this header, so remove it.";
+    GROUP_WRONG = 421 "group-wrong":
+        "A replica got a request for a tenant that another group owns, and did not execute it. \
+         Send requests to a gateway, which passes them to the right group.";
+    GROUP_DOWN = 503 "group-down" retry 1:
+        "This gateway reached no gateway of the group that owns the tenant, so it executed \
+         nothing. Other groups' tenants are not affected. `quorate status` shows each group. Check \
+         that the group runs, and check `gateways` and `cacert` in `[groups]`.";
+    GROUP_SILENT = 504 "group-silent" retry 1:
+        "The request went to the group that owns its tenant, but no response came back. It may or \
+         may not have been executed. Retry with the same Idempotency-Key. For a request with a \
+         key, the gateway tries the group's other gateways by itself.";
+    GROUP_FAILED = 502 "group-failed":
+        "A gateway of the group that owns the tenant responded without a valid proof for this \
+         request, so its response was discarded. The request may have been executed. Retry with \
+         the same Idempotency-Key. If a front end between the gateways adds a header, list it in \
+         `incidental` in `[groups]`.";
     CERTIFY_TIMEOUT = 504 "certify-timeout" retry 1:
         "No quorum certified a response in time. The request may or may not have been ordered, and \
          nothing is proven. Retry with the same Idempotency-Key, here or at another gateway. The \

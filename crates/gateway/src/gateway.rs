@@ -9,10 +9,14 @@ use crate::{
     response::{ProofPreference, Reply},
     well_known::{self, PLAIN_TEXT, Page},
 };
-use quorate_proof::certificate::with_certificate;
-use quorate_types::{Refusal, Request};
+use http::{HeaderMap, HeaderValue};
+use quorate_proof::{GroupId, Policy, certificate::with_certificate};
+use quorate_types::{Proven, Refusal, Request};
 use std::time::Duration;
 use tokio::time::timeout;
+
+/// A request that gateways have passed on this often is going round in circles.
+const HOPS_MAX: u8 = 3;
 
 /// An HTTP gateway in front of one replica.
 pub type Gateway<B> = Listener<ReplicaHandler<B>>;
@@ -49,11 +53,56 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
     }
 
     async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
+        let Some(own) = self.backend.policy().and_then(Policy::group) else {
+            return self
+                .answer(call, request, permits, ProofPreference::from_headers(&call.head.headers))
+                .await;
+        };
+        let (hops, other) = (hops(&call.head.headers)?, self.backend.route(&request)?);
+        // A link to the proof would name another entry at another group's gateway. The header
+        // `Prefer` stays as the client sent it, because the proof binds it.
+        let preference = match ProofPreference::from_headers(&call.head.headers) {
+            asked if hops == 0 && other.is_none() => asked,
+            asked @ Some(ProofPreference::None) if hops == 0 => asked,
+            asked @ Some(ProofPreference::Certificate) => asked,
+            _ => Some(ProofPreference::Inline),
+        };
+        let (mut reply, in_flight) = match other {
+            None => self.answer(call, request, permits, preference).await?,
+            Some(group) => {
+                let (proven, in_flight) =
+                    permits.hold_during(relay(self.backend.clone(), group, request, hops)).await?;
+                (
+                    call.writer.certified(
+                        proven,
+                        None,
+                        call.head.method.as_str(),
+                        call.origin,
+                        preference,
+                    )?,
+                    in_flight,
+                )
+            }
+        };
+        if let Ok(group) = HeaderValue::try_from(other.unwrap_or(own).to_string()) {
+            reply.0.headers_mut().insert("quorate-group", group);
+        }
+        Ok((reply, in_flight))
+    }
+}
+
+impl<B: Backend> ReplicaHandler<B> {
+    async fn answer(
+        &self,
+        call: Call<'_>,
+        request: Request,
+        permits: Permits,
+        mut preference: Option<ProofPreference>,
+    ) -> Forwarded {
         let limit = call.limits.certify_timeout_for(request.body.len());
         let ordering = order(self.backend.clone(), limit, request);
         let (TimedResponse { mut proven, timing }, in_flight) =
             permits.hold_during(ordering).await?;
-        let mut preference = ProofPreference::from_headers(&call.head.headers);
         if preference == Some(ProofPreference::Certificate) {
             match self.backend.policy().and_then(|policy| with_certificate(policy, &proven.proof)) {
                 Some(shorter) => proven.proof = shorter,
@@ -64,6 +113,29 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let reply = call.writer.certified(proven, Some(timing), method, call.origin, preference)?;
         Ok((reply, in_flight))
     }
+}
+
+/// Returns how many gateways have passed a request on.
+fn hops(headers: &HeaderMap) -> Result<u8, Refusal> {
+    let mut values = headers.get_all("quorate-forwarded").iter();
+    let Some(first) = values.next() else { return Ok(0) };
+    let hops =
+        first.to_str().ok().and_then(|it| it.parse().ok()).filter(|_| values.next().is_none());
+    hops.ok_or_else(|| codes::FORWARDED_MALFORMED.refusal("Quorate-Forwarded is not one number"))
+}
+
+async fn relay(
+    backend: impl Backend,
+    group: GroupId,
+    request: Request,
+    hops: u8,
+) -> Result<Proven, Refusal> {
+    if hops >= HOPS_MAX {
+        return Err(codes::GROUP_DOWN.refusal(format!(
+            "{hops} gateways have passed this request on without reaching {group}"
+        )));
+    }
+    backend.forward(group, request, hops + 1).await
 }
 
 async fn ready(backend: &impl Backend) -> Result<ResourceBody, Refusal> {

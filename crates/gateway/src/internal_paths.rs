@@ -11,34 +11,16 @@ pub fn is_internal_path(internal_paths: &[String], path: &str) -> bool {
 }
 
 /// Normalises a path as the most lenient server would.
-fn normalize(path: &str) -> String {
-    let decoded = percent_decode(path).to_lowercase();
+fn normalize(path: &str) -> Vec<String> {
     let mut parts = Vec::new();
-    for part in decoded.split(['/', '\\']) {
-        match part.split(';').next().unwrap_or_default() {
-            "" | "." => {}
+    for part in quorate_proof::tenant::lenient_segments(path) {
+        match part.as_str() {
+            "." => {}
             ".." => _ = parts.pop(),
-            part => parts.push(part),
+            _ => parts.push(part),
         }
     }
-    parts.join("/")
-}
-
-fn percent_decode(path: &str) -> String {
-    let mut bytes = path.bytes();
-    let mut decoded = Vec::with_capacity(path.len());
-    while let Some(byte) = bytes.next() {
-        let hex = |digit: Option<u8>| digit.and_then(|digit| char::from(digit).to_digit(16));
-        let mut ahead = bytes.clone();
-        match (byte, hex(ahead.next()), hex(ahead.next())) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push(u8::try_from(high * 16 + low).unwrap_or(b'%'));
-                bytes = ahead;
-            }
-            _ => decoded.push(byte),
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
+    parts
 }
 
 #[cfg(test)]

@@ -63,10 +63,10 @@ mod well_known;
 
 pub use backend::{
     AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, DivergentReplica,
-    InstanceStatus, LaneSummary, LastHead, Layer2Status, LogStatus, NewAcceptance, NewVersion,
-    PeerStatus, ProgramRules, ProgramWarning, RecordedAcceptance, Resource, ResourceBody,
-    SandboxGap, SandboxStatus, SequencerStatus, SiteStatus, StagedVersion, Status, TimedResponse,
-    Timing,
+    GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status, LogStatus, NewAcceptance,
+    NewVersion, PeerStatus, ProgramRules, ProgramWarning, RecordedAcceptance, Resource,
+    ResourceBody, SandboxGap, SandboxStatus, SequencerStatus, SiteStatus, StagedVersion, Status,
+    TimedResponse, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;

@@ -68,10 +68,12 @@ function describeGaps(sent, received) {
   return gaps;
 }
 
-function describeProof({ names, time, state, size, place }, { status, fields }) {
+function describeProof({ names, time, state, size, place, origin }, { status, fields }) {
+  const group = origin.split("/")[4];
   const [, location = ""] = fields.find(([name]) => name.toLowerCase() === "location") ?? [];
   const isForced = status === 202 && location.startsWith("/.well-known/quorate-layer2/answer/");
   return [
+    ...(group === undefined ? [] : [["group", group]]),
     ["signed by", names.join(", ")],
     ["agreed at", moment(time)],
     ["head", `${size} entries`],

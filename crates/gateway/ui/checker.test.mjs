@@ -82,3 +82,15 @@ test("the form shows a final receipt as a proof, and a soft one only as a promis
     assert.deepEqual(await check({ request, response }), [false, false, "not verified"]);
   }
 });
+
+test("the form names the group of a response, which must own the tenant", async () => {
+  const file = new URL("../../proof/testdata/groups/cases.json", import.meta.url);
+  const { policies, exchanges } = JSON.parse(readFileSync(file, "utf8"));
+  for (const { name, policy, request, response, error } of exchanges) {
+    const pasted = { request: parsePasted(request), response: parsePasted(response) };
+    const { details } = await checkExchange({ policy: pastedPolicy(policies[policy]), ...pasted });
+    const shown = new Map(details);
+    assert.deepEqual([shown.get("code") ?? null, shown.has("group")], [error, !error], name);
+  }
+  assert.ok(!new Map((await checkExchange(example())).details).has("group"));
+});

@@ -3,7 +3,7 @@
 import { connect, moment } from "./checker.mjs";
 import { sequencerNames } from "./receipt.mjs";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, describePrimary,
+  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describePrimary,
   describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
@@ -52,7 +52,7 @@ async function refresh(shownSize) {
   const size = status.last_head?.size ?? 0;
   if (size !== shownSize) {
     policy ??= await readPolicy();
-    await Promise.all([showHead(), showEntries(size)]);
+    await Promise.all([showHead(status), showEntries(size)]);
   }
   return size;
 }
@@ -79,9 +79,10 @@ function showSequencer(status) {
 }
 
 function showStatus(status) {
-  const { replica, replicas, origin, engine, service, development } = status;
-  document.title = `r${replica} \u2013 ${origin.split("/")[0]}`;
-  setText("title", `r${replica} of ${replicas}`);
+  const { replica, replicas, origin, engine, service, development, group } = status;
+  const inGroup = group ? ` in ${group}` : "";
+  document.title = `r${replica}${inGroup} \u2013 ${origin.split("/")[0]}`;
+  setText("title", `r${replica} of ${replicas}${inGroup}`);
   const keys = development ? " \u00b7 development keys" : "";
   setText("subtitle", `${origin} \u00b7 ${engine} \u00b7 service ${service}${keys}`);
   setText("version", `Quorate ${status.version}`);
@@ -98,6 +99,7 @@ function showStatus(status) {
     setText("sequencer", sequencer, kind);
     setText("heights", heights);
   }
+  showGroups(status);
   showSites(status);
   showReplicas(status);
   const { diverged, silent } = splitDivergent(status);
@@ -110,6 +112,13 @@ function showStatus(status) {
 function describeReadiness({ ready, reason, reason_code: code }) {
   if (ready) return "this replica can answer requests";
   return `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
+}
+
+function showGroups(status) {
+  const groups = describeGroups(status);
+  byId("of-groups").hidden = groups.length === 0;
+  byId("groups").replaceChildren(...groups.map(({ name, tenants, gateways }) =>
+    element("tr", [name, tenants, gateways].map((text) => element("td", text)))));
 }
 
 function showSites(status) {
@@ -176,10 +185,12 @@ function showDivergent(divergent) {
   ]));
 }
 
-async function showHead() {
+async function showHead({ origin }) {
+  // A whole bundle would also accept the head of another group.
+  const part = policy.parts.find((it) => it.origin === origin) ?? policy;
   const checkpoint = await (await fetchOk(`${WELL_KNOWN}/log/checkpoint`)).text();
   try {
-    const { size, signers, replicas } = await verifyCheckpoint({ policy, checkpoint });
+    const { size, signers, replicas } = await verifyCheckpoint({ policy: part, checkpoint });
     setText("head", `${size} entries`);
     setText("signed", `signed by ${signers} of ${replicas}, checked here`, "good");
   } catch (error) {

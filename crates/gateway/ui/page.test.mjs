@@ -16,8 +16,10 @@ const STATUS = {
   layer_version: 2,
 };
 
-/** Returns the media type and the body of a page. The listener has no log. */
-function pageAt(path, status) {
+/** Returns the media type and the body of a page. `published` has more well-known pages. */
+function pageAt(path, status, published) {
+  const text = published[path.replace("/.well-known/quorate/", "")];
+  if (text !== undefined) return ["text/plain", text];
   if (path === "/status") return ["application/json", JSON.stringify(status)];
   if (path === "/.well-known/quorate/policy") return ["text/plain", example("policy.txt")];
   if (path === "/ui") return ["text/html", read("index.html")];
@@ -27,9 +29,9 @@ function pageAt(path, status) {
 
 const skip = browser === undefined && "Chromium is not installed";
 
-async function openWith(t, status) {
+async function openWith(t, status, published = {}) {
   const server = createServer((request, response) => {
-    const [type, body] = pageAt(request.url, status) ?? [];
+    const [type, body] = pageAt(request.url, status, published) ?? [];
     response.writeHead(type ? 200 : 404, { "content-type": type ?? "text/plain" }).end(body);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
@@ -70,4 +72,35 @@ test("the page shows a sequencer's status, and a promise as a promise", { skip }
   await page.run(`${form}.requestSubmit()`);
   assert.match(await page.until(`${form}.querySelector("output").innerText`), /^soft: sequencer /);
   assert.equal(await page.run(`${form}.querySelector("output").className`), "verdict warn");
+});
+
+test("the page lists the groups, and verifies another group's response", { skip }, async (t) => {
+  const { policies, exchanges } = JSON.parse(read("../../proof/testdata/groups/cases.json"));
+  const [own, other] = ["g10", "g11"].map((group) =>
+    exchanges.find(({ name }) => name === `${group} of uneven groups`));
+  const headOf = ({ response }) => Buffer.from(/quorate-proof: :(.*):/.exec(response)[1], "base64")
+    .toString().replace(/^.*?\n\n/s, "");
+  const status = {
+    replica: 0, replicas: 1, origin: headOf(own).split("\n")[0], primary: 0, divergent: [],
+    peers: [], group: "g10",
+    groups: ["g0", "g10", "g11"].map((name) => ({ name, gateways: [`<b>${name}</b>`] })),
+  };
+  const published = { "policy": policies[own.policy], "log/checkpoint": headOf(own) };
+  const page = await openWith(t, status, published);
+  const signed = 'document.getElementById("signed").textContent';
+  assert.equal(await page.until(signed), "signed by 1 of 1, checked here");
+  const shown = await page.run("document.body.innerText");
+  assert.match(shown, /r0 of 1 in g10[^]*g0\s+1\/2\s+<b>g0<\/b>\s+g10 \(this group\)\s+1\/4/);
+
+  const form = 'document.getElementById("checker")';
+  for (const name of ["request", "response"]) {
+    await page.run(`${form}.elements.namedItem("${name}").value = ${JSON.stringify(other[name])}`);
+  }
+  await page.run(`${form}.requestSubmit()`);
+  const verdict = await page.until(`${form}.querySelector("output").innerText`);
+  assert.match(verdict, /^verified[^]*group\s+g11/);
+
+  published["log/checkpoint"] = headOf(other);
+  status.last_head = { size: 1 };
+  await page.until(`${signed}.includes("origin-differs")`);
 });

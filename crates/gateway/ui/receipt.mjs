@@ -20,8 +20,8 @@ import { parseRequest, parseResponse, steps } from "./verify.mjs";
 
 const {
   ascii, base64, byteSequence, checkBoundHeaders, checkEntry, contentDigest, exchangeDigest,
-  exchangeLines, isFresh, isSigned, isSoundPoint, number, plain, required, rootOfPath, sha256,
-  single, toPolicy, unbase64, utf8, utf8Bytes,
+  exchangeLines, isFresh, isSigned, isSoundPoint, number, ownerOf, plain, required, rootOfPath,
+  sha256, single, toPolicy, unbase64, utf8, utf8Bytes,
 } = steps;
 /** @type {Wrong} */
 const fail = steps.fail;
@@ -49,10 +49,11 @@ const malformed = (what) => fail("receipt-malformed", `the receipt is malformed:
  * @returns {Promise<Final | Soft>}
  */
 export async function verifyReceipt({ policy, request, response }) {
-  const trusted = await toPolicy(policy);
+  const pinned = await toPolicy(policy);
+  const sent = request instanceof Uint8Array ? parseRequest(request) : request;
+  const trusted = await ownerOf(pinned, sent);
   const sequencers = parseSequencers(trusted.text);
   sequencers.size > 0 || fail("receipt-no-layer", "the policy names no sequencer");
-  const sent = request instanceof Uint8Array ? parseRequest(request) : request;
   const received = response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
   const final = single(received.fields, "quorate-final");
   if (final !== undefined) return await verifyFinal(trusted, parseFinal(final), sent, received);
@@ -83,7 +84,8 @@ export const hasLayer2 = (policy) => sequencerNames(policy).length > 0;
  *
  * @param {Policy} policy
  */
-export const sequencerNames = (policy) => [...parseSequencers(policy.text).keys()];
+export const sequencerNames = (policy) =>
+  [...parseSequencers((policy.parts?.[0] ?? policy).text).keys()];
 
 /**
  * Returns whether a response claims to come from a sequencer. It verifies nothing.

@@ -91,6 +91,16 @@ export function describeSiteQuorums({ sites = [] }) {
     `${quorum} of one site. At most ${faults} of each site's ${size} replicas may be faulty.`;
 }
 
+/** Describes each group as { name, tenants, gateways }. The list is empty without groups. */
+export function describeGroups({ group, groups = [] }) {
+  return groups.map(({ name, gateways }) => ({
+    name: name === group ? `${name} (this group)` : name,
+    // Each binary digit in a group's name halves its shard.
+    tenants: name === "order" ? "none" : name === "g" ? "all" : `1/${2 ** (name.length - 1)}`,
+    gateways: gateways.join(", "),
+  }));
+}
+
 /** Describes the leader of layer 2 and both layers' progress as { sequencer, heights, kind }. */
 export function describeLayer2({ leader, epoch, paired, soft, final, members, ...unposted }) {
   const others = members.filter(({ name }) => name !== leader);

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  describeEvidence, describeInstance, describeLane, describeLayer2, describePrimary,
+  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describePrimary,
   describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 
@@ -130,4 +130,12 @@ test("quorums are counted by site", () => {
   assert.match(text(3, 4), /3 replicas in each of 2 sites.* 3 of one site. At most 1 /);
   assert.match(text(4, 5), /4 replicas in each of 3 sites.* 4 of one site. At most 1 /);
   assert.match(text(5, 7), /5 replicas in each of 3 sites.* 5 of one site. At most 2 /);
+});
+
+test("each group is shown with its part of the tenants", () => {
+  assert.deepEqual(describeGroups({}), []);
+  const groups = ["g10", "g0", "g", "order"].map((name) => ({ name, gateways: ["a", "b"] }));
+  const [own, ...others] = describeGroups({ group: "g10", groups });
+  assert.deepEqual(own, { name: "g10 (this group)", tenants: "1/4", gateways: "a, b" });
+  assert.deepEqual(others.map(({ tenants }) => tenants), ["1/2", "all", "none"]);
 });

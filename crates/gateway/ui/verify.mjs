@@ -16,7 +16,7 @@
 
 /** @import { Checkpoint, Fields, Inputs, PolicyInput, Proof, ReceivedResponse, SentRequest,
  *   Verdict } from "../types/index.mjs" */
-/** @import { Coverage, Done, Entry, Head, Inclusion, Key, Part, Seen, Wrong }
+/** @import { Coverage, Done, Entry, Head, Inclusion, Key, Part, Seen, TenantRule, Wrong }
  *   from "../types/internal.mjs" */
 
 /** The response must not be trusted. `code` is stable, and `message` is a sentence for people. */
@@ -63,9 +63,10 @@ const MAX = {
  * @type {(inputs: Inputs) => Promise<Proof>}
  */
 export async function verify({ policy, request, response }) {
-  const trusted = await toPolicy(policy);
+  const pinned = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
+  const trusted = await ownerOf(pinned, sent);
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
@@ -79,10 +80,12 @@ export async function verify({ policy, request, response }) {
   };
 }
 
-/** Checks a signed log head.
+/** Checks a signed log head. Under a bundle, the head's origin selects the group.
  * @type {(inputs: { policy: PolicyInput, checkpoint: string }) => Promise<Checkpoint>} */
 export async function verifyCheckpoint({ policy, checkpoint }) {
-  return await checkHead(await toPolicy(policy), parseNote(checkpoint));
+  const { parts } = await toPolicy(policy);
+  const head = parseNote(checkpoint);
+  return await checkHead(parts.find(({ origin }) => origin === head.origin) ?? parts[0], head);
 }
 
 /** Formats a verdict as the line that `quorate verify` prints. */
@@ -237,8 +240,8 @@ async function checkBoundHeaders(policy, sent, received, salt) {
 
 /** Unknown rules may bind headers in another way, so they count as rules 1. */
 function bindsHeaders(/** @type {{ text: string }} */ { text }) {
-  const rules = text.split("\n").filter((line) => line.startsWith("# quorate-rules/"));
-  return rules.length === 1 && rules[0] === "# quorate-rules/2";
+  const rules = comments(text, "rules");
+  return rules.length === 1 && rules[0] === "2";
 }
 
 const bindsSigner = (/** @type {{ text: string }} */ policy) =>
@@ -420,7 +423,7 @@ async function checkHead(policy, { origin, size, root, head, signatures }) {
     const summary = `${names.length} of ${counted.size} replicas signed`;
     fail("quorum-missing", `${summary}, which is not a quorum of the policy`);
   }
-  return { signers: names.length, replicas: counted.size, names, size: plain(size), root };
+  return { signers: names.length, replicas: counted.size, names, size: plain(size), root, origin };
 }
 
 /** Returns the cosignature lines that the compact certificates of these witnesses replace.
@@ -447,6 +450,8 @@ async function expandCertificates(witnesses, lines) {
 
 const LOG = 1;
 const COSIGNER = 4;
+const ORIGIN =
+  /^[!-*,-.0-@[-~]+\/quorate\/[0-9a-f]{16}\/(bft|hybrid|bft\/order|(bft|ring)\/g[01]{0,32})$/;
 const NO_QUORUM = /** @type {Part} */ ({ threshold: 1, members: [], depth: 0 });
 const UNKNOWN_NAME = "the name is unknown, or is `none`";
 const EDITS = /** @type {const} */ ([
@@ -454,13 +459,27 @@ const EDITS = /** @type {const} */ ([
   [/\r/, ", but its lines end with CRLF"], [/[^\n]$/, ", but its last line does not"],
 ]);
 
-/** A parsed C2SP tlog-policy, which defines whose signatures count. */
+/**
+ * A parsed C2SP tlog-policy, which defines whose signatures count. It can also be a bundle, which
+ * has the policies of a service's groups, and no keys of its own.
+ */
 class Policy {
   text = "";
   origin = "";
   keys = /** @type {Map<string, Key>} */ (new Map()); // by "NAME ID", in the policy's order
   names = /** @type {Map<string, Part>} */ (new Map());
   quorum = NO_QUORUM;
+  tenantRule = /** @type {TenantRule | undefined} */ (undefined);
+  bundled = /** @type {Policy[]} */ ([]);
+
+  /** @returns {Policy[]} */
+  get parts() {
+    return this.bundled.length > 0 ? this.bundled : [this];
+  }
+
+  get group() {
+    return this.origin.split("/").at(4);
+  }
 
   /** The origin's NAME, which is the authority in every exchange. */
   get authority() {
@@ -482,17 +501,33 @@ export async function parsePolicy(/** @type {string | Uint8Array} */ text) {
     const cause = EDITS.find(([pattern]) => pattern.test(latin1(bytes)))?.[1] ?? "";
     fail("policy-malformed", `the policy must be lines of UTF-8 text that end with LF${cause}`);
   }
+  return await (source.startsWith(BUNDLE) ? parseBundle(source) : parseLines(source, 1));
+}
+
+/** @type {(source: string, firstLine: number) => Promise<Policy>} */
+async function parseLines(source, firstLine) {
   const policy = new Policy();
   policy.text = source;
   const seen = { keys: new Set(), cosigners: new Set(), members: new Set(), lines: {} };
   for (const [at, line] of source.slice(0, -1).split("\n").entries()) {
     const words = line.split(/[ \t]+/).filter((word) => word !== "");
     if (words.length === 0 || words[0].startsWith("#")) continue;
-    await policyLine(policy, seen, words, (code, what) => fail(code, `line ${at + 1}: ${what}`));
+    await policyLine(policy, seen, words, wrongAt(firstLine + at));
   }
   policy.origin !== "" || fail("policy-no-log", "the policy names no log");
   policy.quorum !== NO_QUORUM || fail("policy-quorum", "the policy names no quorum");
+  if (policy.group !== undefined) policy.tenantRule = parseTenantRule(policy);
   return policy;
+}
+
+/** @type {(line: number) => Wrong} */
+const wrongAt = (line) => (code, what) => fail(code, `line ${line}: ${what}`);
+
+/** Returns the rest of each line that starts with `# quorate-KIND/`. The text is one part's.
+ * @type {(text: string, kind: string) => string[]} */
+function comments(text, kind) {
+  const start = `# quorate-${kind}/`;
+  return text.split("\n").filter((it) => it.startsWith(start)).map((it) => it.slice(start.length));
 }
 
 /** Parses a policy, unless it is already parsed. */
@@ -513,8 +548,7 @@ async function policyLine(policy, seen, words, wrong) {
   seen.lines[kind] = (seen.lines[kind] ?? 0) + 1;
   if (kind === "log" && [2, 3].includes(words.length)) {
     const key = await policyKey(policy, seen, name, LOG, wrong);
-    const isOrigin = /^[!-*,-.0-@[-~]+\/quorate\/[0-9a-f]{16}\/(bft|hybrid)$/.test(key.name);
-    if (!isOrigin || (policy.origin || key.name) !== key.name) {
+    if (!ORIGIN.test(key.name) || (policy.origin || key.name) !== key.name) {
       wrong("policy-origin", "the log's name is not an origin, or differs from an earlier one");
     }
     policy.origin = key.name;
@@ -588,6 +622,106 @@ function isSatisfied(part, signed) {
 
 /** @type {(part: Part) => Key[]} */
 const witnessesOf = (part) => ("key" in part ? [part.key] : part.members.flatMap(witnessesOf));
+
+// ---- Sharded groups --------------------------------------------------------------------------
+
+const BUNDLE = "quorate-groups/1\n";
+const TENANT_LINE = /^1 (?:path (\/(?:(?!\.\.?\/)[\w.~-]+\/)*)\{tenant\}|header ([a-z][a-z\d-]*))$/;
+const SHARED_LINE = /^1 (\/[!"$-)+->@-~]*\*?)$/;
+
+/** Returns whether the policy is that of a group which owns only some of the tenants. */
+const hasShard = (/** @type {Policy} */ { group = "" }) => /^g[01]/.test(group);
+
+/** Selects the part that must prove the response, so that no group can answer for another.
+ * @type {(policy: PolicyInput, request: SentRequest) => Promise<Policy>} */
+async function ownerOf(policy, request) {
+  return (await findOwner(await toPolicy(policy), request)) ??
+    fail("origin-differs", "the request has no tenant that a group of the policy owns");
+}
+
+/** @type {(policy: Policy, request: SentRequest) => Promise<Policy | undefined>} */
+async function findOwner({ parts }, request) {
+  const [first] = parts;
+  if (!hasShard(first)) return first;
+  const tenant = first.tenantRule && tenantOf(first.tenantRule, request);
+  if (tenant === undefined) return undefined;
+  // Programs may read `A` as `a`, and `007` as 7.
+  const hash = await sha256(ascii(lowerAscii(tenant).replace(/^0+/, "")));
+  const name = `g${new DataView(hash.buffer).getUint32(0).toString(2).padStart(32, "0")}`;
+  return parts.find(({ group }) => group && name.startsWith(group));
+}
+
+/** Returns the request's tenant, with one character per byte.
+ * @type {(rule: TenantRule, request: SentRequest) => string | undefined} */
+function tenantOf({ prefix, header, shared }, { path, fields }) {
+  const inPath = path.startsWith(prefix) ? path.slice(prefix.length).split("/", 1) : [];
+  const [raw = "", ...more] = header === undefined ? inPath : valuesOf(fields, header);
+  const isShared = shared.some((route) =>
+    (route.endsWith("*") ? path.startsWith(route.slice(0, -1)) : path === route));
+  if (more.length > 0 || (raw === "" && !isShared)) return undefined;
+  return raw.replace(/%([0-9a-f]{2})/gi, (_, digits) => String.fromCharCode(parseInt(digits, 16)));
+}
+
+/** @type {(policy: Policy) => TenantRule | undefined} */
+function parseTenantRule(policy) {
+  const [rules, routes] = [comments(policy.text, "tenant"), comments(policy.text, "shared")];
+  if (rules.length === 0 && routes.length === 0 && !hasShard(policy)) return undefined;
+  rules.length === 1 || fail("policy-malformed", "the tenant line is missing or repeated");
+  const malformed = () =>
+    fail("policy-malformed", "a tenant line or a shared route is malformed or unknown");
+  const [, prefix = "", header] = TENANT_LINE.exec(rules[0]) ?? malformed();
+  if (REQUEST_HEADERS.includes(header)) malformed();
+  return { prefix, header, shared: routes.map((it) => SHARED_LINE.exec(it)?.[1] ?? malformed()) };
+}
+
+async function parseBundle(/** @type {string} */ text) {
+  const [front, ...sections] = text.split(/(?<=\n)policy /);
+  let line = 2;
+  if (front !== BUNDLE || sections.length === 0) {
+    wrongAt(line)("policy-malformed", "expected `policy GROUP`");
+  }
+  const bundled = [];
+  for (const section of sections) {
+    const [[name, source = ""], wrong] = [splitOnce(section, "\n"), wrongAt(line)];
+    source !== "" || wrong("policy-malformed", "the part is empty");
+    const part = await parseLines(source, line + 1);
+    part.group === name || wrong("policy-origin", "the part's origin does not end in this name");
+    bundled.push(part);
+    line += source.split("\n").length;
+  }
+  checkOneService(bundled);
+  const keys = bundled.flatMap((part) => [...part.keys.values()].map(({ key }) => hex(key)));
+  new Set(keys).size === keys.length || fail("key-twice", "two groups have the same key");
+  const origin = bundled[0].origin.split("/", 4).join("/");
+  return Object.assign(new Policy(), { text, origin, bundled });
+}
+
+/** Checks that the parts are all the groups of one chain. */
+function checkOneService(/** @type {Policy[]} */ parts) {
+  const refuse = (/** @type {string} */ what) => fail("policy-origin", what);
+  const areEqual = (/** @type {unknown[]} */ values) =>
+    new Set(values.map((value) => JSON.stringify(value))).size === 1;
+  const modelOf = (/** @type {Policy} */ { origin }) => origin.split("/")[3];
+  const rules = comments(parts[0].text, "rules");
+  if (rules.length !== 1 || rules[0] === "1") refuse("groups need rules 2 or later");
+  areEqual(parts.map(({ origin, text }) => [origin.split("/", 3), comments(text, "rules")])) ||
+    refuse("the groups differ in their service, chain or rules");
+  const hasOrder = parts.at(-1)?.group === "order";
+  hasOrder === (modelOf(parts[0]) === "ring") ||
+    refuse("`order` must be last, and only `ring` has it");
+  const owners = hasOrder ? parts.slice(0, -1) : parts;
+  areEqual(owners.map((part) => [modelOf(part), part.tenantRule])) ||
+    refuse("the groups differ in their fault model, tenant line or shared routes");
+  const unowned = "the groups must ascend, and give every tenant exactly one owner";
+  let owned = 0;
+  for (const { group = "" } of owners) {
+    // A group owns a range of 32-bit hashes, which must start where the previous one ends.
+    const bits = group.slice(1);
+    if (group === "order" || parseInt(bits.padEnd(32, "0"), 2) !== owned) refuse(unowned);
+    owned += 2 ** (32 - bits.length);
+  }
+  owned === 2 ** 32 || refuse(unowned);
+}
 
 // ---- Saved files -----------------------------------------------------------------------------
 
@@ -822,8 +956,8 @@ const contentDigest = async (/** @type {Uint8Array} */ body) =>
 export const steps = {
   ascii, base64, binding, bindingsOf, bindsHeaders, bindsSigner, boundHeaders, byteSequence,
   checkBoundHeaders, checkEntry, checkHead, checkLines, contentDigest, coverageOf, coveredValue,
-  entryFacts, exchangeDigest, exchangeLines, extraHeaders, fail, hex, isFresh, isSigned,
-  isSoundPoint, number, parseCoverage, parseNote, parsePolicy, passingHeaders, plain,
+  entryFacts, exchangeDigest, exchangeLines, extraHeaders, fail, findOwner, hex, isFresh, isSigned,
+  isSoundPoint, number, ownerOf, parseCoverage, parseNote, parsePolicy, passingHeaders, plain,
   REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS, responseLines, rootOfPath, sha256,
   SIGNER, single, subtle, TOKEN, toPolicy, unbase64, uncheckedHeaders, utf8, utf8Bytes, valuesOf,
 };

@@ -8,6 +8,7 @@
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
 //! | `base_server` | serves the sequencers of layer 2 over their links |
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
+//! | `router` | passes requests to the groups that own their tenants |
 //! | `sites` | reports the sites, and waits for their certificates |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 
@@ -16,6 +17,7 @@ pub(crate) mod backend;
 pub(crate) mod base_server;
 pub(crate) mod deploy;
 pub(crate) mod published;
+pub(crate) mod router;
 pub(crate) mod sequencers;
 mod sites;
 pub(crate) mod ticks;

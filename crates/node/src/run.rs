@@ -7,6 +7,7 @@ use crate::{
         backend::{Node, NodeParts},
         base_server,
         published::PublishedLog,
+        router::{self, Router},
         sequencers::SequencerPoller,
     },
     cometbft::{CometBft, CometBftStatus},
@@ -116,8 +117,11 @@ impl Running {
         let inbox = Arc::clone(&node.inbox);
         let counter = counter.filter(|_| config.file().development);
         let limits = config.file().limits.clone();
-        let allowed =
-            descriptors::connection_limits(config.committee().n(), limits.connections_max);
+        let allowed = descriptors::connection_limits(
+            config.committee().n(),
+            router::connections(&config),
+            limits.connections_max,
+        );
         let gateway_config = GatewayConfig {
             aliases: config.file().aliases.clone(),
             cors_origins: config.file().cors_origins.clone(),
@@ -207,9 +211,8 @@ impl Assembled {
         let log = Arc::new(LogWriter::new(log));
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, &log)?.unzip();
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
-        let pruning = pruner.status();
+        let (pruning, replies) = (pruner.status(), Arc::new(Replies::default()));
         let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
-        let replies = Arc::new(Replies::default());
         let outlet = Outlet {
             me,
             committee,
@@ -256,6 +259,7 @@ impl Assembled {
             sequencers: SequencerPoller::start(config),
             counters: OnceLock::new(),
             disk_use: DiskUse::of(config.data()),
+            router: Router::start(config)?,
         }));
         server.map(|(feed, events)| base_server::start(&node, feed, events, fatal)).transpose()?;
         Ok(Self { node, log, driver, counter: trust.counter })
@@ -386,6 +390,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
         coverage,
         has_instances: config.instance().is_some(),
         has_lanes: config.engine().has_lanes(),
+        shard: config.policy().shard().cloned(),
         has_collectors: config.engine().collects_cosignatures(config.committee().n()),
         bootstrap: config.file().bootstrap,
         window: ordering.window,
@@ -473,7 +478,9 @@ fn start_links(
 ) -> Result<PeerServices, RunError> {
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
     let (committee, policy) = (membership.committee, membership.policy.digest());
-    let settings = SharedSettings::from_config(config.file());
+    let bundle = config.policy().group().map(|_| config.pinned_policy().digest().to_string());
+    let settings =
+        SharedSettings::from_config(config.file()).with(bundle.map(|it| ("policy".to_owned(), it)));
     let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
     let others = committee.replicas().filter(|id| *id != config.me());
     let peers: Vec<_> = others

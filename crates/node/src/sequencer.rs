@@ -96,6 +96,7 @@ impl Running {
         let executor = executor(&config, service)?;
         let allowed = descriptors::connection_limits(
             config.committee.n(),
+            0,
             config.gateway_config.limits.connections_max,
         );
         let limits = config.gateway_config.limits.clone();

@@ -96,6 +96,8 @@ pub(crate) struct BarrierMetrics {
 pub(crate) struct NodeMetrics {
     pub(crate) requests: Counter,
     pub(crate) refused: Counter,
+    pub(crate) forwarded: Counter,
+    pub(crate) forwards_failed: Counter,
     pub(crate) entries: Counter,
     pub(crate) messages: Counter,
     pub(crate) messages_unwanted: Counter,
@@ -308,6 +310,8 @@ impl NodeMetrics {
         let counters = [
             ("requests", "Requests handed to the replica", &self.requests),
             ("requests_refused", "Requests that the replica refused", &self.refused),
+            ("requests_forwarded", "Requests passed to other groups", &self.forwarded),
+            ("forwards_failed", "Of those, the ones without a response", &self.forwards_failed),
             ("entries", "Entries appended to the log", &self.entries),
             ("messages", "Messages from peers that were verified", &self.messages),
             ("messages_unwanted", "Messages dropped as unneeded", &self.messages_unwanted),

@@ -43,6 +43,11 @@ impl ChainRulesError {
     }
 }
 
+/// Returns the versions that a policy names. All parts of a bundle name the same.
+pub(crate) fn versions(text: &str) -> impl Iterator<Item = &str> {
+    crate::policy::bundle::own_lines(text).filter_map(|line| line.strip_prefix(LINE_PREFIX))
+}
+
 impl ChainRules {
     /// The version that new chains use.
     pub const NEWEST: Self = Self::V2;
@@ -71,7 +76,7 @@ impl ChainRules {
     /// # Errors
     /// [`ChainRulesError`] if the version is unknown or named twice. It is never ignored.
     pub fn of_policy(text: &str) -> Result<Self, ChainRulesError> {
-        let mut named = text.lines().filter_map(|line| line.strip_prefix(LINE_PREFIX));
+        let mut named = versions(text);
         let Some(first) = named.next() else { return Ok(Self::V1) };
         if named.next().is_some() {
             return Err(ChainRulesError::Twice);

@@ -19,6 +19,7 @@
 //! | [`certificate`] | all cosignatures of a head in one line |
 //! | [`tlog_proof`] | the C2SP proof text |
 //! | [`policy`] | the trust root: a C2SP policy with nested groups |
+//! | [`tenant`], [`shard`] | a request's tenant, and the group that owns it |
 //! | [`chain_rules`] | the version of the rules that a chain follows |
 //! | [`strict`] | strict Ed25519 verification, which all proofs use |
 //! | [`mod@verify`] | the verifier for responses and stable certificates |
@@ -52,7 +53,9 @@ pub mod request_check;
 pub mod request_rules;
 pub mod resaved;
 pub mod saved;
+pub mod shard;
 pub mod strict;
+pub mod tenant;
 mod text;
 pub mod tlog_proof;
 pub mod tree;
@@ -73,14 +76,16 @@ pub use exchange::{
 pub use head::head_text;
 pub use identity::{Client, client_of, fingerprint};
 pub use key::{KeyError, KeyKind, VerifierKey};
-pub use origin::{Origin, OriginError};
+pub use origin::{GroupOrigin, Origin, OriginError};
 pub use passing::{FieldRules, joined_fields};
-pub use policy::{Policy, PolicyError, flat_policy, sites_policy};
+pub use policy::{Policy, PolicyError, flat_policy, group_policy, sites_policy};
 pub use public_url::PublicUrl;
 pub use request_check::{RequestFault, check_request, split_target};
 pub use request_rules::RequestRules;
 pub use saved::{SavedError, parse_request, parse_response, write_request, write_response};
+pub use shard::{GroupId, Shard};
 pub use strict::{SignatureCheck, SoundKey, Strict, is_sound_key};
+pub use tenant::{TenantRule, TenantRuleError};
 pub use text::{digest_value, salt_value};
 pub use tlog_proof::{TlogProof, TlogProofError, proof_text};
 pub use tree::{Frontier, empty_root, leaf_hash, node_hash, root_from_path, sha256};

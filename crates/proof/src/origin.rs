@@ -1,5 +1,6 @@
 //! The origin: the permanent name of a chain's log.
 
+use crate::shard::GroupId;
 use quorate_types::{Chain, FaultModel};
 use std::fmt;
 use thiserror::Error;
@@ -71,5 +72,38 @@ fn is_name(name: &str) -> bool {
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/quorate/{}/{}", self.name, self.chain, self.model.as_str())
+    }
+}
+
+/// `NAME/quorate/CHAIN/MODEL/GROUP`: the origin of one of a chain's groups. Earlier verifiers
+/// refuse it, which is necessary because they would not check who owns a tenant.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupOrigin {
+    /// The part before the group. Its model is written as `bft`, or as `ring` for 2f + 1 members.
+    pub base: Origin,
+    /// The group.
+    pub group: GroupId,
+}
+
+impl GroupOrigin {
+    /// Parses a group's origin. `Display` reproduces the text.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (rest, group) = text.rsplit_once('/')?;
+        let ((start, model), group) = (rest.rsplit_once('/')?, GroupId::parse(group)?);
+        let model = match model {
+            "bft" => FaultModel::Bft,
+            "ring" if group != GroupId::ORDER => FaultModel::Hybrid,
+            _ => return None,
+        };
+        Some(Self { base: Origin::parse(&format!("{start}/{}", model.as_str())).ok()?, group })
+    }
+}
+
+impl fmt::Display for GroupOrigin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Origin { name, chain, model } = &self.base;
+        let model = if *model == FaultModel::Bft { "bft" } else { "ring" };
+        write!(f, "{name}/quorate/{chain}/{model}/{}", self.group)
     }
 }

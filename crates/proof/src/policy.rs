@@ -1,13 +1,16 @@
-//! The trust root: one C2SP tlog-policy, with nested groups.
+//! The trust root: one C2SP tlog-policy, with nested groups, or a bundle of such policies.
 
+pub(crate) mod bundle;
 mod sites;
 
 pub use sites::sites_policy;
 
 use crate::{
     key::{KeyError, KeyKind, VerifierKey},
-    origin::Origin,
+    origin::{GroupOrigin, Origin},
+    shard::{GroupId, Shard},
     strict::is_sound_key,
+    tenant::TenantRule,
     text::number,
     tree::sha256,
 };
@@ -36,6 +39,11 @@ pub struct Policy {
     groups: Vec<Group>,
     quorum: Member,
     in_quorum: Vec<bool>,
+    /// The group of replicas that serves a shard. `groups` are C2SP's groups of witnesses.
+    group: Option<GroupId>,
+    shard: Option<Shard>,
+    /// Empty, unless this is a bundle.
+    parts: Vec<Policy>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -77,7 +85,7 @@ pub enum PolicyError {
     #[error("line {0}: a duplicate key")]
     SameKey(usize),
     /// The log's name is not a valid origin, or differs from that of an earlier log.
-    #[error("line {0}: the log's name is not an origin, or differs from an earlier log's")]
+    #[error("line {0}: the log's name is not an origin, or does not fit those of the other logs")]
     Origin(usize),
     /// The name of a witness, group or cosigner is a duplicate, or is `none`.
     #[error("line {0}: a duplicate or reserved name")]
@@ -133,7 +141,7 @@ impl PolicyError {
 }
 
 impl Policy {
-    /// Parses a policy. [`Self::text`] reproduces the text byte for byte.
+    /// Parses a policy or a bundle. [`Self::text`] reproduces the text byte for byte.
     ///
     /// # Errors
     /// [`PolicyError`] for the first problem, with its line number if it has one.
@@ -142,13 +150,10 @@ impl Policy {
             return Err(PolicyError::TooLong);
         }
         let control = |c: char| c.is_ascii_control() && c != '\t' && c != '\n';
-        let lines = text.strip_suffix('\n').ok_or(PolicyError::Text)?;
-        if text.contains(control) {
+        if text.contains(control) || !text.ends_with('\n') {
             return Err(PolicyError::Text);
         }
-        let mut parser = Parser::default();
-        lines.split('\n').try_for_each(|line| parser.line(line))?;
-        parser.finish(text)
+        if bundle::is_bundle(text) { bundle::parse(text) } else { Parser::parse(text, 0) }
     }
 
     /// The text that was parsed.
@@ -228,7 +233,7 @@ fn is_member_satisfied(member: Member, signed: &[bool], satisfied: &[bool]) -> b
 #[derive(Default)]
 struct Parser {
     line_number: usize,
-    origin: Option<Origin>,
+    origin: Option<(Origin, Option<GroupId>)>,
     logs: Vec<VerifierKey>,
     witnesses: Vec<VerifierKey>,
     groups: Vec<Group>,
@@ -246,6 +251,22 @@ struct Definition {
 }
 
 impl Parser {
+    /// Parses one policy, which follows `offset` lines of its file.
+    fn parse(text: &str, offset: usize) -> Result<Policy, PolicyError> {
+        let mut parser = Self { line_number: offset, ..Self::default() };
+        let lines = text.strip_suffix('\n').ok_or(PolicyError::Text)?;
+        lines.split('\n').try_for_each(|line| parser.line(line))?;
+        let mut policy = parser.finish(text)?;
+        if let Some(group) = policy.group {
+            let rule = TenantRule::of_policy(text).map_err(|it| PolicyError::Line(offset + it))?;
+            if group.bits() > 0 {
+                policy.shard =
+                    Some(Shard { group, rule: rule.ok_or(PolicyError::Line(offset + 1))? });
+            }
+        }
+        Ok(policy)
+    }
+
     fn line(&mut self, line: &str) -> Result<(), PolicyError> {
         self.line_number += 1;
         let items: Vec<&str> = line.split([' ', '\t']).filter(|item| !item.is_empty()).collect();
@@ -264,7 +285,12 @@ impl Parser {
 
     fn log(&mut self, key: &str) -> Result<(), PolicyError> {
         let key = self.key(key, KeyKind::Log)?;
-        let origin = Origin::parse(&key.name).map_err(|_| PolicyError::Origin(self.line_number))?;
+        let origin = match GroupOrigin::parse(&key.name) {
+            Some(GroupOrigin { base, group }) => (base, Some(group)),
+            None => {
+                (Origin::parse(&key.name).map_err(|_| PolicyError::Origin(self.line_number))?, None)
+            }
+        };
         if *self.origin.get_or_insert_with(|| origin.clone()) != origin {
             return Err(PolicyError::Origin(self.line_number));
         }
@@ -361,7 +387,7 @@ impl Parser {
     }
 
     fn finish(self, text: &str) -> Result<Policy, PolicyError> {
-        let origin = self.origin.ok_or(PolicyError::NoLog)?;
+        let (origin, group) = self.origin.ok_or(PolicyError::NoLog)?;
         let quorum = self.quorum.ok_or(PolicyError::NoQuorum)?;
         let mut in_quorum = vec![false; self.witnesses.len()];
         let mut members = vec![quorum];
@@ -381,13 +407,16 @@ impl Parser {
         }
         Ok(Policy {
             text: text.to_owned(),
-            origin_text: origin.to_string(),
+            origin_text: self.logs.first().map(|it| it.name.clone()).unwrap_or_default(),
             origin,
             logs: self.logs,
             witnesses: self.witnesses,
             groups: self.groups,
             quorum,
             in_quorum,
+            group,
+            shard: None,
+            parts: Vec::new(),
         })
     }
 }
@@ -401,6 +430,24 @@ pub fn flat_policy(
     members: &[(String, PublicKey, PublicKey)],
     threshold: usize,
 ) -> String {
+    threshold_policy(origin, members, threshold)
+}
+
+/// Like [`flat_policy`], for one of a chain's groups. The lines of its [`TenantRule`] come first.
+#[must_use]
+pub fn group_policy(
+    origin: &GroupOrigin,
+    members: &[(String, PublicKey, PublicKey)],
+    threshold: usize,
+) -> String {
+    threshold_policy(origin, members, threshold)
+}
+
+fn threshold_policy(
+    origin: &impl ToString,
+    members: &[(String, PublicKey, PublicKey)],
+    threshold: usize,
+) -> String {
     let mut out = key_lines(origin, members);
     let _ = write!(out, "group replicas {threshold}");
     for replica in 0..members.len() {
@@ -410,7 +457,7 @@ pub fn flat_policy(
     out
 }
 
-fn key_lines(origin: &Origin, members: &[(String, PublicKey, PublicKey)]) -> String {
+fn key_lines(origin: &impl ToString, members: &[(String, PublicKey, PublicKey)]) -> String {
     let mut out = String::with_capacity(256 * members.len());
     let name = origin.to_string();
     for (_, _, log) in members {

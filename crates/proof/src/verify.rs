@@ -138,7 +138,7 @@ pub enum VerifyError {
         /// The index in the headers.
         claimed: Index,
     },
-    /// The head belongs to a different log.
+    /// The head belongs to a different log, or to a group that does not own the request's tenant.
     #[error("the head belongs to another log")]
     Origin,
     /// The inclusion path does not lead from the entry to the head's root.
@@ -214,6 +214,7 @@ pub fn verify(
     request: &SentRequest,
     response: &ReceivedResponse,
 ) -> Result<Verdict, VerifyError> {
+    let policy = policy.for_request(request).ok_or(VerifyError::Origin)?;
     let covered = CoveredExchange::new(request, response)?;
     let facts = parse_facts(&response.fields)?;
     let EntryFacts { index, epoch, time, state, salt } = facts;

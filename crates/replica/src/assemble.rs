@@ -47,7 +47,7 @@ impl std::error::Error for AssembleError {}
 
 /// Builds a replica whose engine, verifier, certifier and collectors all use one membership.
 ///
-/// The membership and the engine's kind override `committee`, `policy`, `has_lanes` and
+/// The membership and the engine's kind override `committee`, `policy`, `shard`, `has_lanes` and
 /// `has_collectors` in `config`.
 pub fn assemble(
     membership: &Membership,
@@ -62,6 +62,7 @@ pub fn assemble(
     let mut config = Config {
         committee,
         policy: membership.policy.digest(),
+        shard: membership.policy.shard().cloned(),
         has_lanes: kind.has_lanes(),
         has_collectors: kind.collects_cosignatures(committee.n()),
         ..config

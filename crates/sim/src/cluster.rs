@@ -255,6 +255,7 @@ impl Cluster {
             coverage: Coverage::default(),
             has_instances: self.instances,
             has_lanes: self.engine.has_lanes(),
+            shard: None,
             has_collectors: self.engine.collects_cosignatures(self.committee.n()),
             bootstrap: false,
             window: self.tuning.window,

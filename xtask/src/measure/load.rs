@@ -109,8 +109,8 @@ impl Load {
     ) -> Result<Sample, String> {
         let mut command = match self.generator {
             Generator::Wrk => self.wrk(duration, quorate, dir)?,
-            _ if self.keys > 0 => return Err("repeated keys need wrk; install it".to_owned()),
             Generator::Bench => self.bench(quorate),
+            _ if self.keys > 0 => return Err("repeated keys need wrk; install it".to_owned()),
             Generator::Etcd => self.etcd()?,
         };
         let name = self.generator.name();
@@ -167,6 +167,7 @@ impl Load {
             .args(["bench", "--output", "json", "--warm-up", "0s", "--target", &urls.join(",")])
             .args(["--connections", &self.connections.to_string()])
             .args(["--method", method, "--path", path])
+            .args((self.keys > 0).then(|| format!("--keys={}", self.keys)))
             .args(self.rate.map(|rate| format!("--rate={rate}")));
         match *media_type {
             OCTET_STREAM => command.args(["--payload", &body.len().to_string()]),

@@ -4,6 +4,7 @@ mod compare;
 mod endurance;
 mod engines;
 mod faults;
+mod groups;
 mod growth;
 mod latency;
 mod layer2;
@@ -29,7 +30,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 14] = [
+pub(super) const SCENARIOS: [Scenario; 15] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
@@ -37,6 +38,7 @@ pub(super) const SCENARIOS: [Scenario; 14] = [
     growth::SCENARIO,
     engines::SCENARIO,
     sites::SCENARIO,
+    groups::SCENARIO,
     programs::SCENARIO,
     layer2::SCENARIO,
     layer2_restarts::SCENARIO,

@@ -13,8 +13,9 @@ use crate::{
     },
     backup::Manifest,
     files,
+    groups::GroupChoice,
     runtime::block_on,
-    trust,
+    status, trust,
     verdict::unverified,
 };
 use quorate_proof::Policy;
@@ -39,6 +40,8 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Audit {
     #[command(flatten)]
     policy: trust::PolicyArgument,
+    #[command(flatten)]
+    group: GroupChoice,
     /// The first entry to check. Earlier entries only count towards the Merkle root, and no request
     /// is executed again, because the state before this entry is unknown
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -146,7 +149,20 @@ impl Audit {
             Failure::usage("policy-needed", "auditing a folder needs a trusted policy")
                 .hint("pass it with --policy or $QUORATE_POLICY")
         })?;
-        trust::read_policy(&file)
+        let policy = trust::read_policy(&file)?;
+        let origin = self.group.is_open(&policy).then(|| self.origin_of_files()).flatten();
+        self.group.select(&policy, origin.as_deref())
+    }
+
+    /// Returns the origin that a backup names, or a configuration that is given or near the folder.
+    fn origin_of_files(&self) -> Option<String> {
+        let path = Path::new(&self.source);
+        if Manifest::exists_in(path) {
+            return Manifest::read_and_check(path).ok().map(|it| it.origin);
+        }
+        let near = ["quorate.toml", "../quorate.toml"].map(|it| path.join(it));
+        let config = self.config.iter().chain(&near).find_map(|it| files::load_config(it).ok())?;
+        Some(config.policy().origin_text().to_owned())
     }
 
     async fn open_source(&self) -> AuditResult<(Policy, LogSource)> {
@@ -170,7 +186,12 @@ impl Audit {
         files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
         let trusted = self.policy.find(&endpoint).await?;
-        let source = LogSource::gateway(endpoint, &trusted.policy, self.policy.authorities());
-        Ok((trusted.policy, source))
+        let origin = match self.group.is_open(&trusted.policy) {
+            true => Some(status::fetch(&self.policy.authorities(), &endpoint).await?.origin),
+            false => None,
+        };
+        let policy = self.group.select(&trusted.policy, origin.as_deref())?;
+        let source = LogSource::gateway(endpoint, &policy, self.policy.authorities());
+        Ok((policy, source))
     }
 }

@@ -171,8 +171,12 @@ impl Curl {
         }
         self.save(&answer.sent, &answer.response, &answer.endpoint)?;
         let first_use = trusted.ground == Ground::FirstUse;
-        let report = AnyReport::new(&answer.assurance, trusted.policy.origin_text(), first_use)
-            .with_elapsed(answer.elapsed);
+        let report = AnyReport::new(
+            &answer.assurance,
+            crate::groups::origin_for(&trusted.policy, &answer.sent),
+            first_use,
+        )
+        .with_elapsed(answer.elapsed);
         self.print(&report, &answer.endpoint, &answer.response, console)?;
         trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
@@ -291,10 +295,13 @@ impl Curl {
             }
         };
         let served = served_policy(&url.endpoint, &self.policy.authorities()).await.ok()?;
-        // A policy that trusts only some of the served sites is no change.
+        // A policy that trusts only some of the served sites or groups is no change.
         let is_narrowed =
             !served.site_names().is_empty() && served.origin_text() == trusted.policy.origin_text();
-        if is_narrowed || served.text() == trusted.policy.text() {
+        if is_narrowed
+            || served.parts().contains(&trusted.policy)
+            || served.text() == trusted.policy.text()
+        {
             return None;
         }
         let message = format!(

@@ -80,44 +80,65 @@ impl Deploy {
     /// Proposes the version, or accepts it.
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         block_on(async {
-            if let Some(path) = &self.target.config
+            if let [path] = &self.target.config[..]
                 && let Some(config) = load_sequencer(path)?
             {
                 sequencer::deploy(path, &config, self.request(None)?, console).await?;
                 return Ok(Exit::Done);
             }
-            let target = self.target.replicas().await?;
-            let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
-            let authorities = self.target.cacert.authorities();
-            rules::check_replicas(
-                &target.operations,
-                &authorities,
-                !self.agree.is_empty(),
-                console,
-            )
-            .await?;
-            let (StagedVersion { version, is_running, .. }, reached) =
-                propose(&target, request, console).await?;
-            if !console.is_json() {
-                console.line(format_args!("version   {version}"));
+            let (mut changed, mut unchanged, mut missed) = (false, None, None);
+            let groups = self.target.all_groups().await?;
+            let is_alone = groups.len() == 1;
+            for target in groups {
+                match async { self.deploy_to(&target?, console).await }.await {
+                    Ok(()) => changed = true,
+                    Err(failure) if is_alone => return Err(failure),
+                    Err(failure) if failure.code == "deploy-same-version" => {
+                        unchanged = Some(failure)
+                    }
+                    Err(failure)
+                        if ["deploy-unanswered", "connect", "no-quorum"]
+                            .contains(&&*failure.code) =>
+                    {
+                        missed = Some(failure.hint("repeat the command once that group is back"));
+                    }
+                    // A version that fails in one group must not reach the others.
+                    Err(failure) => return Err(failure),
+                }
             }
-            let progress = wait_for_rollout(&reached, &version, is_running).await?;
-            let sequencers = sequencers_of(&reached).await;
-            let is_local = target.keys.is_none();
-            if is_local && matches!(progress, Progress::Running(_)) {
-                sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
-                    .await?;
-            }
-            print_progress(console, &version, &progress);
-            if !(is_local || is_running || sequencers.is_empty() || console.is_json()) {
-                console
-                    .note("the sequencers need the version too: their operators run this command");
-            }
-            if is_running && !console.is_json() && matches!(progress, Progress::Running(_)) {
-                console.note("this version was already deployed: a quorum had accepted it");
-            }
+            missed.or(unchanged.filter(|_| !changed)).map_or(Ok(()), Err)?;
             Ok(Exit::Done)
         })?
+    }
+
+    async fn deploy_to(&self, target: &TargetReplicas, console: &Console) -> Result<(), Failure> {
+        if let Some(group) = target.group.as_ref().filter(|_| !console.is_json()) {
+            console.line(format_args!("group     {group}"));
+        }
+        let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
+        let authorities = self.target.cacert.authorities();
+        rules::check_replicas(&target.operations, &authorities, !self.agree.is_empty(), console)
+            .await?;
+        let (StagedVersion { version, is_running, .. }, reached) =
+            propose(target, request, console).await?;
+        if !console.is_json() {
+            console.line(format_args!("version   {version}"));
+        }
+        let progress = wait_for_rollout(&reached, &version, is_running).await?;
+        let sequencers = sequencers_of(&reached).await;
+        let is_local = target.keys.is_none();
+        if is_local && matches!(progress, Progress::Running(_)) {
+            sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
+                .await?;
+        }
+        print_progress(console, target.group.as_deref(), &version, &progress);
+        if !(is_local || is_running || sequencers.is_empty() || console.is_json()) {
+            console.note("the sequencers need the version too: their operators run this command");
+        }
+        if is_running && !console.is_json() && matches!(progress, Progress::Running(_)) {
+            console.note("this version was already deployed: a quorum had accepted it");
+        }
+        Ok(())
     }
 
     fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
@@ -293,26 +314,30 @@ fn runs_version(status: &Status, version: &str) -> bool {
     instance.is_some_and(|it| it.state == "in-step" && it.version.as_deref() == Some(version))
 }
 
-fn print_progress(console: &Console, version: &str, progress: &Progress) {
-    match progress {
-        Progress::Running(decided) => {
-            let json = json!({ "version": version, "running": true, "decided": decided });
-            console.result(&json, format_args!("running   decided by entry {decided}"));
-        }
-        Progress::StoredForReplay => {
-            let json = json!({ "version": version, "running": false, "taken_in": true });
-            console.result(&json, "stored, to replay the requests that this version executed");
-        }
-        Progress::AwaitingQuorum(status) if console.is_json() => console.json(&json!({
-            "version": version, "running": false, "accepted": status.accepted,
-            "needed": status.needed,
-        })),
-        Progress::AwaitingQuorum(status) => {
-            console.line(format_args!("accepted  {}", acceptances_text(status)));
-            console.note(
-                "the other operators must run the same command; if they get a different version, \
-                 their command line or files differ",
-            );
-        }
+fn print_progress(console: &Console, group: Option<&str>, version: &str, progress: &Progress) {
+    let (mut json, text) = match progress {
+        Progress::Running(decided) => (
+            json!({ "running": true, "decided": decided }),
+            format!("running   decided by entry {decided}"),
+        ),
+        Progress::StoredForReplay => (
+            json!({ "running": false, "taken_in": true }),
+            "stored, to replay the requests that this version executed".to_owned(),
+        ),
+        Progress::AwaitingQuorum(status) => (
+            json!({ "running": false, "accepted": status.accepted, "needed": status.needed }),
+            format!("accepted  {}", acceptances_text(status)),
+        ),
+    };
+    json["version"] = version.into();
+    if let Some(group) = group {
+        json["group"] = group.into();
+    }
+    console.result(&json, text);
+    if matches!(progress, Progress::AwaitingQuorum(_)) && !console.is_json() {
+        console.note(
+            "the other operators must run the same command; if they get a different version, \
+             their command line or files differ",
+        );
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | this | the arguments, the state folder and the output |
+//! | this | the arguments and the state folder |
+//! | [`report`] | the output |
 //! | [`cluster`] | starts, watches, restarts and stops the replicas |
 //! | [`process`] | the command line of a replica or a sequencer |
 //! | [`instances`] | the state of the replicas' service instances |
@@ -17,6 +18,7 @@ mod instances;
 mod layer2;
 mod probe;
 mod process;
+mod report;
 mod session;
 mod sites;
 mod unused;
@@ -24,6 +26,7 @@ mod unused;
 use crate::{
     Console, Exit, Failure, Program,
     files::{self, create_temp_folder, remove_folder},
+    groups,
     runtime::block_on,
     setup,
 };
@@ -37,8 +40,8 @@ use quorate_node::cometbft;
 use quorate_protocol::EngineKind;
 use quorate_system::{Restart, files::Staging};
 use quorate_types::FaultModel;
+use report::{ReadyReport, print_died, print_ready, print_restarted};
 use rustix::fs::{FlockOperation, flock};
-use serde_json::json;
 use std::{
     fs::{self, File, OpenOptions},
     path::{Path, PathBuf},
@@ -53,6 +56,7 @@ use tokio::sync::mpsc;
                         quorate dev --dir cluster        # keeps its state, and resumes it\n  \
                         quorate dev --engine cometbft    # ordered by CometBFT\n  \
                         quorate dev --engine steward --sites 3 --wan-delay 50\n  \
+                        quorate dev --groups 4 --by 'path:/shops/{tenant}' --run 'node a.mjs'\n  \
                         quorate dev --layer2             # answers at once, proven a moment later")]
 pub(crate) struct Dev {
     /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
@@ -63,6 +67,8 @@ pub(crate) struct Dev {
     engine: Option<String>,
     #[command(flatten)]
     sites: sites::SiteArguments,
+    #[command(flatten)]
+    groups: groups::GroupArguments,
     /// The CometBFT binary for --engine cometbft [default: the one on PATH, or where Go installs
     /// it]
     #[arg(long, value_name = "PROGRAM")]
@@ -149,12 +155,12 @@ impl Dev {
                     // The receiver lives as long as the cluster runs.
                     let _ = ready_sender.send(report);
                 }
-                ClusterEvent::Died { id, pid, reason } => {
-                    print_died(console, id, pid, &reason, !self.no_restart)
+                ClusterEvent::Died { replica, pid, reason } => {
+                    print_died(console, replica, pid, &reason, !self.no_restart)
                 }
-                ClusterEvent::Restarted { id, pid } => print_restarted(console, id, pid),
-                ClusterEvent::Instance { id, problem } => {
-                    instances::print_change(console, id, problem)
+                ClusterEvent::Restarted { replica, pid } => print_restarted(console, replica, pid),
+                ClusterEvent::Instance { replica, problem } => {
+                    instances::print_change(console, replica, problem)
                 }
             });
             let result = tokio::select! {
@@ -219,6 +225,7 @@ impl Dev {
             name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
             answers: self.answers.rules(),
             sites: self.sites.plan(),
+            groups: self.groups.plan(),
         };
         let layer2 = self.layer2.create_keys(dir)?;
         let created = quorate_config::init_with_layer2(&plan, &layer2);
@@ -239,17 +246,23 @@ impl Dev {
     }
 
     fn load_replicas(&self, dir: &Path, program: &Program) -> Result<Vec<Replica>, Failure> {
-        let load = |id: u16| {
-            let path = dir.join(format!("r{id}")).join("quorate.toml");
-            let config = files::load_config(&path)?;
-            Ok(Replica { path, config })
+        let load = |prefix: &str, id: usize| {
+            let path = dir.join(format!("{prefix}r{id}")).join("quorate.toml");
+            files::load_config(&path).map(|config| Replica { path, config })
         };
-        let first = load(0)?;
-        let service = first.config.service(program.services());
-        service.map_err(|error| Failure::config(&first.path, &error))?;
-        let n = u16::try_from(first.config.committee().n()).unwrap_or(u16::MAX);
-        let all = [Ok(first)].into_iter().chain((1..n).map(load)).collect::<Result<Vec<_>, _>>()?;
-        self.check_resumed(&all.iter().map(|it| &it.config).collect::<Vec<_>>(), n, dir)?;
+        let groups = match dir.join("r0").exists() {
+            true => Vec::new(),
+            false => groups::names(&crate::trust::read_policy(&dir.join("policy.txt"))?),
+        };
+        let (mut all, prefixes) = (Vec::new(), groups.iter().map(|it| format!("{it}-")));
+        for prefix in prefixes.chain(groups.is_empty().then(String::new)) {
+            let Replica { path, config } = load(&prefix, 0)?;
+            config.service(program.services()).map_err(|error| Failure::config(&path, &error))?;
+            for id in 0..config.committee().n() {
+                all.push(load(&prefix, id)?);
+            }
+        }
+        self.check_resumed(&all.iter().map(|it| &it.config).collect::<Vec<_>>(), dir)?;
         Ok(all)
     }
 
@@ -266,15 +279,24 @@ impl Dev {
     }
 
     /// Rejects options that differ from an existing cluster's settings, rather than ignoring them.
-    fn check_resumed(&self, all: &[&Config], n: u16, dir: &Path) -> Result<(), Failure> {
+    fn check_resumed(&self, all: &[&Config], dir: &Path) -> Result<(), Failure> {
         let Some(config) = all.first() else { return Ok(()) };
         let file = config.file();
-        let (requested, defaults) = (self.answers.rules(), AnswerRules::default());
+        let (mut requested, defaults) = (self.answers.rules(), AnswerRules::default());
+        // The header that names the tenant is covered without an option.
+        let header = config.policy().shard().and_then(|it| it.rule.header()).map(str::to_owned);
+        let added =
+            header.filter(|it| requested != defaults && !requested.request_fields.contains(it));
+        requested.request_fields.extend(added);
         let (service, program) = (self.service_of(config.me().0), &self.program);
         let differs = [
-            ("--replicas", self.replicas.is_some_and(|replicas| replicas != n)),
+            (
+                "--replicas",
+                self.replicas.is_some_and(|it| usize::from(it) != config.committee().n()),
+            ),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
             ("--sites or --wan-delay", self.sites.differ(all)),
+            ("--groups, --by or --shared", self.groups.differ(config)),
             ("--service", service.is_some_and(|it| it != file.service)),
             (CHECKPOINTS_OPTION, program.checkpoints_differ(&file.instance)),
             ("--run", program.differs(&file.instance)),
@@ -332,7 +354,7 @@ fn pin_policy(
         for ((url, port), Replica { config, .. }) in gateways {
             for url in [url, format!("localhost:{port}"), format!("{}:{port}", config.file().name)]
             {
-                held.push(pins.hold(&Url::parse(&url)?.endpoint, config.policy())?);
+                held.push(pins.hold(&Url::parse(&url)?.endpoint, config.pinned_policy())?);
             }
         }
         Ok(())
@@ -341,99 +363,4 @@ fn pin_policy(
         console.note(format_args!("the policy could not be pinned ({reason}); use --policy"));
     }
     held
-}
-
-/// The output for a cluster that is ready.
-struct ReadyReport {
-    json: serde_json::Value,
-    text: String,
-}
-
-/// Prints each report once layer 2 is ready too. Returns when the channel closes.
-async fn print_ready(
-    mut ready: mpsc::UnboundedReceiver<ReadyReport>,
-    sequencers: &[layer2::LocalSequencer],
-    console: &Console,
-) {
-    while let Some(ReadyReport { json, text }) = ready.recv().await {
-        layer2::wait_until_ready(sequencers).await;
-        console.result(&json, text);
-    }
-}
-
-impl ReadyReport {
-    fn new(
-        program: &Program,
-        folder: &StateFolder,
-        policy: &Path,
-        replicas: &[(&Replica, u32)],
-        sequencers: &[layer2::SequencerReport],
-    ) -> Self {
-        let gateways: Vec<_> = replicas.iter().map(|(replica, _)| replica.gateway_url()).collect();
-        let operations = replicas.iter().map(|(it, _)| format!("http://{}", it.operations()));
-        let operations: Vec<_> = operations.collect();
-        let replica_json = |(replica, pid): &(&Replica, u32)| {
-            let service = &replica.config.file().service;
-            json!({ "id": replica.id(), "pid": pid, "dir": replica.dir(), "service": service })
-        };
-        let mut json = json!({
-            "event": "ready",
-            "policy": policy,
-            "dir": folder.path.to_string_lossy(),
-            "gateways": gateways,
-            "operations": operations,
-            "replicas": replicas.iter().map(replica_json).collect::<Vec<_>>(),
-        });
-        if !sequencers.is_empty() {
-            json["sequencers"] = json!(sequencers);
-        }
-        let Some((first, _)) = replicas.first() else { return Self { json, text: String::new() } };
-        let file = first.config.file();
-        let pids = replicas.iter().map(|(_, pid)| *pid).chain(sequencers.iter().map(|it| it.pid));
-        let pids: Vec<_> = pids.map(|pid| pid.to_string()).collect();
-        let (service, instances) = instances::describe(replicas);
-        let example_gateway = sequencers.first().map(|it| &it.gateway).or(gateways.first());
-        let path = match file.service.as_str() {
-            "kv" => "kv/greeting",
-            "cart" => "cart/items",
-            _ => "",
-        };
-        let text = format!(
-            "ready: {} replicas of {} under {}\n{}{}\
-             gateways   {}\n\
-             operations {}\n\
-             page       {}/ui\n\
-             processes  {}\n\
-             policy     {}\n\
-             keys       for development only: anyone on this machine may have them\n\n\
-             try        {} curl {}{}\n\
-             stop       Ctrl-C{}",
-            replicas.len(),
-            service,
-            file.engine,
-            instances,
-            layer2::describe(sequencers) + &sites::describe(&first.config),
-            gateways.join(" "),
-            operations.join(" "),
-            operations.first().map_or("", String::as_str),
-            pids.join(" "),
-            policy.display(),
-            program.name(),
-            if file.service == "kv" { "-X PUT -d hello " } else { "" },
-            example_gateway.map_or(String::new(), |gateway| format!("{gateway}/{path}")),
-            if folder.temporary { ", which also removes all state" } else { "" },
-        );
-        Self { json, text }
-    }
-}
-
-fn print_died(console: &Console, id: u16, pid: u32, reason: &str, restart: bool) {
-    let json = json!({ "event": "died", "id": id, "pid": pid, "reason": reason });
-    let suffix = if restart { "; starting it again in 3 s" } else { "" };
-    console.result(&json, format_args!("r{id} (process {pid}) died: {reason}{suffix}"));
-}
-
-fn print_restarted(console: &Console, id: u16, pid: u32) {
-    let json = json!({ "event": "restarted", "id": id, "pid": pid });
-    console.result(&json, format_args!("r{id} was started again (process {pid})"));
 }

@@ -2,6 +2,7 @@
 
 use crate::{
     Console, Exit, Failure, Program,
+    groups::{GroupArguments, print_conditions},
     setup::{AnswerArguments, ENGINE_HELP, ProgramArguments, failure, service_for},
 };
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
@@ -54,10 +55,13 @@ pub(crate) struct Init {
     /// The public file of each member, including this one. Creates only this organisation's part of
     /// the cluster: every organisation runs this command with its own folder. The files of two
     /// sequencers add layer 2
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["replicas", "sites", "host", "port"])]
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["replicas", "sites", "groups", "host", "port"])]
     member: Vec<PathBuf>,
     #[command(flatten)]
     answers: AnswerArguments,
+    #[command(flatten)]
+    groups: GroupArguments,
 }
 
 impl Init {
@@ -75,13 +79,18 @@ impl Init {
             hosts: self.host,
             name: self.name,
             answers: self.answers.rules(),
+            groups: self.groups.plan(),
         };
         let printed = if self.member.is_empty() {
             quorate_config::init(&plan).map(|created| print_created(program, console, &created))
         } else {
             quorate_config::join(&plan, &self.member).map(|it| print_joined(program, console, &it))
         };
-        printed.map(|()| Exit::Done).map_err(|error| failure(&error))
+        printed.map_err(|error| failure(&error))?;
+        if self.groups.is_given() {
+            print_conditions(console);
+        }
+        Ok(Exit::Done)
     }
 }
 
@@ -107,8 +116,18 @@ fn print_created(program: &Program, console: &Console, created: &CreatedCluster)
 }
 
 fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
-    let JoinedCluster { fingerprint, role, members, sites, sequencers, policy, config, exposed } =
-        joined;
+    let JoinedCluster {
+        fingerprint,
+        role,
+        members,
+        sites,
+        sequencers,
+        policy,
+        config,
+        exposed,
+        ..
+    } = joined;
+    joined.warnings.iter().for_each(|it| console.note(format_args!("warning: {it}")));
     if console.is_json() {
         let mut json = json!({
             "fingerprint": fingerprint, "members": members,
@@ -117,6 +136,9 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
         match role {
             MemberRole::Replica(id) => json["replica"] = id.0.into(),
             MemberRole::Sequencer(position) => json["sequencer"] = (*position).into(),
+        }
+        if let Some((group, id)) = &joined.group {
+            (json["group"], json["replica"]) = (json!(group), json!(id.0));
         }
         if !sites.is_empty() {
             json["sites"] = json!(sites);
@@ -128,10 +150,10 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
         return;
     }
     let marker = |other: MemberRole| if other == *role { "   (this one)" } else { "" };
-    for (name, id) in members.iter().zip(0..) {
+    for ((name, label), id) in members.iter().zip(&joined.labels).zip(0..) {
         let marker = marker(MemberRole::Replica(ReplicaId(id)));
         let site = sites.get(usize::from(id)).map_or(String::new(), |it| format!("  in site {it}"));
-        console.line(format_args!("replica r{id}  {name}{site}{marker}"));
+        console.line(format_args!("replica {label}  {name}{site}{marker}"));
     }
     for (name, position) in sequencers.iter().zip(0..) {
         let marker = marker(MemberRole::Sequencer(position));

@@ -30,6 +30,9 @@ pub(crate) struct New {
     /// The replica's site, for --engine steward. Each site needs independent operators
     #[arg(long, value_name = "NAME", conflicts_with = "sequencer")]
     site: Option<String>,
+    /// The replica's group: g0 or g1 with two groups; g00, g01, g10 or g11 with four
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["sequencer", "site"])]
+    group: Option<String>,
     /// The host at which clients and the other members reach it
     #[arg(long)]
     host: String,
@@ -49,8 +52,9 @@ pub(crate) struct New {
 
 impl MemberCommand {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let Self::New(New { sequencer, name, site, host, port, gateway, address, dir }) = self;
-        let member = NewMember { name, site, host, port, gateway, address, dir };
+        let Self::New(New { sequencer, name, site, group, host, port, gateway, address, dir }) =
+            self;
+        let member = NewMember { name, site, group, host, port, gateway, address, dir };
         let create = if sequencer { new_sequencer } else { new_member };
         let file = create(&member).map_err(|error| failure(&error))?;
         if console.is_json() {

@@ -43,6 +43,8 @@ pub(crate) struct Show {
     /// Show a policy that trusts only this site, and verifies the responses of its gateways
     #[arg(long, value_name = "NAME")]
     site: Option<String>,
+    #[command(flatten)]
+    group: crate::groups::GroupChoice,
     /// The gateway's URL
     url: Option<String>,
 }
@@ -80,6 +82,8 @@ struct PolicyReport<'a> {
     /// The names of layer 2's sequencers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sequencers: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    groups: Vec<String>,
     text: &'a str,
 }
 
@@ -119,6 +123,7 @@ impl Show {
             }
         };
         let policy = match &self.site {
+            None if self.group.group.is_some() => self.group.select(&policy, None)?,
             None => policy,
             Some(name) => {
                 let site = policy
@@ -131,7 +136,7 @@ impl Show {
             console.bytes(policy.text().as_bytes());
             return Ok(Exit::Done);
         }
-        let answers = AnswerRules::from_policy(policy.text())
+        let answers = AnswerRules::from_policy(policy.parts().first().unwrap_or(&policy).text())
             .map_err(|error| Failure::failed(error.code(), error).hint("--raw shows the text"))?;
         let answers_text = answers.to_string();
         let report = PolicyReport::new(&policy, ground, &answers);
@@ -173,9 +178,11 @@ impl<'a> PolicyReport<'a> {
             Ground::Pinned(path) => ("pinned", Some(path)),
             Ground::FirstUse => ("served", None),
         };
-        let mut in_quorum = vec![false; policy.witnesses().len()];
-        policy.quorum_witnesses().for_each(|index| in_quorum[index] = true);
-        let replicas = policy.witnesses().iter().zip(in_quorum);
+        let replicas = policy.parts().iter().flat_map(|part| {
+            let mut in_quorum = vec![false; part.witnesses().len()];
+            part.quorum_witnesses().for_each(|index| in_quorum[index] = true);
+            part.witnesses().iter().zip(in_quorum)
+        });
         Self {
             origin: policy.origin_text(),
             name: &policy.origin().name,
@@ -198,6 +205,7 @@ impl<'a> PolicyReport<'a> {
                 .flatten()
                 .map(|it| it.name)
                 .collect(),
+            groups: crate::groups::names(policy),
             text: policy.text(),
         }
     }

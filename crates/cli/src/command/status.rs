@@ -6,6 +6,7 @@ mod sequencer;
 use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
+    groups::{self, GroupSummary},
     runtime::block_on,
     sites,
     status::{
@@ -41,13 +42,18 @@ impl StatusCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let endpoint = parse_url(&self.url)?.endpoint;
         let authorities = self.cacert.authorities();
-        let document = block_on(fetch_document(&authorities, &endpoint))??;
+        let mut document = block_on(fetch_document(&authorities, &endpoint))??;
+        let listed: Vec<_> = serde_json::from_value(document["groups"].clone()).unwrap_or_default();
+        let groups = block_on(groups::survey(&authorities, &listed))?;
+        if !groups.is_empty() {
+            document["groups"] = serde_json::json!(groups);
+        }
         if console.is_json() {
             console.json(&document);
         } else if is_sequencer(&document) {
             console.line(sequencer::text(&parse(document, &endpoint)?).trim_end());
         } else {
-            console.line(text(&parse(document, &endpoint)?).trim_end());
+            console.line(text(&parse(document, &endpoint)?, &groups).trim_end());
         }
         Ok(Exit::Done)
     }
@@ -72,7 +78,7 @@ fn engine_text(status: &Status) -> String {
     format!("{} ({}){}", status.engine, status.fault_model, sites.unwrap_or_default())
 }
 
-fn text(status: &Status) -> String {
+fn text(status: &Status, groups: &[GroupSummary]) -> String {
     let mut out = String::new();
     let mut line = |name: &str, value: String| {
         let name = if name.is_empty() { String::new() } else { format!("{name}:") };
@@ -87,6 +93,10 @@ fn text(status: &Status) -> String {
     }
     line("service", status.service.clone());
     line("ready", ready_text(status));
+    if let Some(group) = &status.group {
+        line("group", groups::share_text(group));
+        line("groups", groups::summary_text(groups));
+    }
     line("view", sites::view_text(status.view, status.primary, &status.sites));
     sites::links_text(&status.sites).into_iter().for_each(|links| line("sites", links));
     lanes_text(&status.lanes).into_iter().for_each(|lanes| line("lanes", lanes));

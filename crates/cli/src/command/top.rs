@@ -7,6 +7,7 @@ mod screen;
 use crate::{
     Console, Exit, Failure,
     arguments::{parse_duration, parse_endpoints},
+    groups::{GroupSummary, survey},
     runtime::block_on,
     status,
     trust::CacertArgument,
@@ -22,7 +23,10 @@ use std::{
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    sync::{
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        watch,
+    },
     time::{MissedTickBehavior, interval, sleep_until, timeout},
 };
 
@@ -76,6 +80,7 @@ impl Top {
             let stop = stop_signal().map_err(|error| Failure::failed("signals", error))?;
             let mut monitor = Monitor::new(endpoints, self.cacert.authorities(), self.interval)?;
             monitor.wait_for_first_polls(FIRST_WAIT.max(self.interval)).await?;
+            monitor.watch_groups().await;
             let output = match is_interactive {
                 true => Output::Screen(Screen::enter(&monitor.key_sender)?),
                 false => Output::Lines(console.clone()),
@@ -109,6 +114,7 @@ impl Output {
 /// The state of the main loop, and the sources of its events.
 struct Monitor {
     board: Board,
+    groups: watch::Sender<Vec<GroupSummary>>,
     authorities: Authorities,
     interval: Duration,
     polls: UnboundedReceiver<Poll>,
@@ -129,6 +135,7 @@ impl Monitor {
         let (key_sender, keys) = unbounded_channel();
         let monitor = Self {
             board: Board::new(endpoints, interval),
+            groups: watch::Sender::default(),
             authorities,
             interval,
             polls,
@@ -158,6 +165,20 @@ impl Monitor {
                 if poll_sender.send(Poll { index, at: Instant::now(), result }).is_err() {
                     return;
                 }
+                sleep_until((started + interval).into()).await;
+            }
+        });
+    }
+
+    /// Asks all groups once, and then goes on in a task.
+    async fn watch_groups(&self) {
+        let (listed, latest) = (self.board.groups(), self.groups.clone());
+        let (authorities, interval) = (self.authorities.clone(), self.interval);
+        latest.send_replace(survey(&authorities, &listed).await);
+        tokio::spawn(async move {
+            while !listed.is_empty() {
+                let started = Instant::now();
+                latest.send_replace(survey(&authorities, &listed).await);
                 sleep_until((started + interval).into()).await;
             }
         });
@@ -221,6 +242,9 @@ impl Monitor {
     }
 
     fn snapshot(&self) -> ClusterSnapshot {
-        self.board.snapshot(Instant::now(), wall_clock().0)
+        ClusterSnapshot {
+            groups: self.groups.borrow().clone(),
+            ..self.board.snapshot(Instant::now(), wall_clock().0)
+        }
     }
 }

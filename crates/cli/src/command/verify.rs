@@ -29,6 +29,8 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Verify {
     #[command(flatten)]
     policy: PolicyFile,
+    #[command(flatten)]
+    group: crate::groups::GroupChoice,
     /// The saved request, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "response")]
     #[arg(required_unless_present_any = ["evidence", "archive"])]
@@ -59,13 +61,13 @@ pub(crate) struct Verify {
 impl Verify {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if let Some(path) = &self.evidence {
-            return evidence::run(console, &self.policy, path, self.config.as_deref());
+            return evidence::run(console, &self.policy, &self.group, path, self.config.as_deref());
         }
         if let Some(path) = &self.archive {
             if self.max_age.is_some() {
                 console.note("warning: --max-age does not apply to an archive");
             }
-            return archive::run(console, &self.policy, path, self.entry);
+            return archive::run(console, &self.policy, &self.group, path, self.entry);
         }
         let (Some(request), Some(response)) = (&self.request, &self.response) else {
             return Err(Failure::usage("arguments", "no exchange, evidence or archive was given"));
@@ -82,7 +84,10 @@ impl Verify {
         response: &Path,
         console: &Console,
     ) -> Result<AnyReport, Failure> {
-        let policy = self.policy.read()?;
+        let mut policy = self.policy.read()?;
+        if !self.group.is_open(&policy) {
+            policy = self.group.select(&policy, None)?;
+        }
         let (saved_request, saved_response) =
             (SavedMessage::read(request)?, SavedMessage::read(response)?);
         let report = self.check(&policy, &saved_request, &saved_response, console);
@@ -114,7 +119,11 @@ impl Verify {
         } else {
             let verdict = verify(policy, &Strict, &sent, &received)
                 .map_err(|error| Failure::not_verified(error.code(), &error))?;
-            AnyReport::Proven(VerdictReport::new(&verdict, policy.origin_text(), false))
+            AnyReport::Proven(VerdictReport::new(
+                &verdict,
+                crate::groups::origin_for(policy, &sent),
+                false,
+            ))
         };
         check_age(report.time(), self.max_age)?;
         // A saved request may lack headers that its client added, so this is no error.

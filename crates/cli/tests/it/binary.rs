@@ -37,6 +37,11 @@ impl User {
         self.run_with(arguments, &[], b"")
     }
 
+    /// Runs a command line whose arguments have no spaces.
+    pub(crate) fn line(&self, line: &str) -> Run {
+        self.run(&line.split(' ').collect::<Vec<_>>())
+    }
+
     /// Runs the binary with environment variables and standard input.
     pub(crate) fn run_with(
         &self,

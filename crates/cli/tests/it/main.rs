@@ -17,6 +17,7 @@ mod deployments;
 mod dev;
 mod doctor;
 mod faults;
+mod groups;
 mod health;
 mod instances;
 mod kill_loop;

@@ -154,11 +154,12 @@ fn executed(url: &str) -> Option<Vec<Value>> {
     serde_json::from_slice(&response.body).ok()
 }
 
-fn check(has_layer2: bool, seeds: usize) {
+fn check(options: &[&str], seeds: usize) {
+    let has_layer2 = options.contains(&"--layer2");
     let Some(python) = python() else { return };
     let (user, run, port) = (User::new(), format!("{python} echo.py"), layer2::free_ports());
     let mut arguments = vec!["--port", &port, "--files", FILES, "--run", &run];
-    arguments.extend(has_layer2.then_some("--layer2"));
+    arguments.extend(options);
     let dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");
     let real = match has_layer2 {
@@ -208,17 +209,23 @@ fn check(has_layer2: bool, seeds: usize) {
 
 #[test]
 fn an_accepted_proof_answers_the_request_that_was_sent() {
-    check(false, 60);
+    check(&[], 60);
 }
 
 #[test]
 fn an_accepted_receipt_answers_the_request_that_was_sent() {
-    check(true, 60);
+    check(&["--layer2"], 60);
+}
+
+/// The first gateway belongs to g0, and g1 serves the shared routes.
+#[test]
+fn a_proof_that_a_router_relays_answers_the_request_that_was_sent() {
+    check(&["--groups", "2", "--by", "header:x-shop", "--shared", "/*"], 60);
 }
 
 #[test]
 #[ignore = "slow"]
 fn every_mutation_in_every_order_is_noticed_slow() {
-    check(false, 200);
-    check(true, 200);
+    check(&[], 200);
+    check(&["--layer2"], 200);
 }

@@ -1,17 +1,12 @@
 //! The commands for replicas in sites.
 
 use crate::{
-    binary::{Run, User},
+    binary::User,
     running::{Dev, gateway, many_free_ports, wait_for},
 };
 use quorate_client::{Call, Url, plain};
 use serde_json::{Value, json};
 use std::{fs, path::Path, time::Duration};
-
-#[track_caller]
-fn run(user: &User, line: &str) -> Run {
-    user.run(&line.split(' ').collect::<Vec<_>>())
-}
 
 /// Returns the bytes that all replicas have sent to other sites.
 fn wan_bytes(ready: &Value) -> u64 {
@@ -32,7 +27,7 @@ fn sites_prove_their_answers_and_replace_a_faulty_representative() {
     let mut dev = Dev::start(&user, &["--engine", "steward", "--wan-delay", "50", "--port", &port]);
     let ready = dev.event("ready");
     let [a, b, c] = [1, 5, 9].map(|replica| gateway(&ready, replica));
-    let ok = |line: String| run(&user, &line).exits(0);
+    let ok = |line: String| user.line(&line).exits(0);
     let put =
         |at: &str, options: &str| ok(format!("curl --max-time 120 -X PUT {options} {at}/kv/k"));
     let status = |at: &str| ok(format!("status --output json {at}")).json();
@@ -41,10 +36,10 @@ fn sites_prove_their_answers_and_replace_a_faulty_representative() {
     put(&a, "-d 1 -H Prefer:proof=link");
     user.write("b.txt", ok(format!("policy show --site b --raw {b}")).stdout);
     wait_for("site b to prove an answer", || {
-        run(&user, &format!("curl --policy b.txt {b}/kv/k")).stdout == "1"
+        user.line(&format!("curl --policy b.txt {b}/kv/k")).stdout == "1"
     });
-    assert_ne!(run(&user, &format!("curl --policy b.txt {c}/kv/k")).exit, 0);
-    run(&user, &format!("policy show --site d {b}")).fails(2, "site-unknown");
+    assert_ne!(user.line(&format!("curl --policy b.txt {c}/kv/k")).exit, 0);
+    user.line(&format!("policy show --site d {b}")).fails(2, "site-unknown");
     let text = ok(format!("status {b}")).stdout;
     assert!(text.contains("3 sites of 4; this is b") && text.contains("a through r"), "{text}");
 
@@ -64,7 +59,7 @@ fn sites_prove_their_answers_and_replace_a_faulty_representative() {
     let sites = status(&a)["sites"].take();
     assert!(sites[1]["representatives"] != pair && sites[2]["silent_ms"].is_u64(), "{sites}");
     ok(format!("fault clear --site c --url {a}"));
-    wait_for("site c to catch up", || run(&user, &format!("curl {c}/kv/k")).stdout == "3");
+    wait_for("site c to catch up", || user.line(&format!("curl {c}/kv/k")).stdout == "3");
     assert_eq!(dev.stop(), Some(0));
 }
 
@@ -84,7 +79,7 @@ fn wrong_sites_are_refused_and_leave_nothing_behind() {
         ("sim figure replicas --out out --engine steward", "sim-figure"),
         ("sim figure sites-cairn --out out --replicas 7", "sim-figure"),
     ] {
-        run(&user, line).fails(2, code);
+        user.line(line).fails(2, code);
         assert!(!Path::new(&user.path("out")).exists(), "{line}");
     }
 }
@@ -92,7 +87,7 @@ fn wrong_sites_are_refused_and_leave_nothing_behind() {
 #[test]
 fn a_figure_of_sites_compares_steward_with_pbft() {
     let user = User::new();
-    let output = run(&user, "sim figure sites-planetlab --out out --clients 1 --output json");
+    let output = user.line("sim figure sites-planetlab --out out --clients 1 --output json");
     let rows: Vec<Value> =
         output.exits(0).stdout.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
     assert_eq!(json!([rows[0]["engine"], rows[1]["engine"]]), json!(["pbft", "steward"]));

@@ -72,6 +72,9 @@ pub enum ConfigError {
     /// The members do not form valid sites.
     #[error("{0}")]
     Sites(String),
+    /// The groups are invalid, or do not suit another setting.
+    #[error("{0}")]
+    Groups(String),
     /// The engine is unknown.
     #[error("unknown engine {0:?}; this build has: {known}", known = engine_names())]
     UnknownEngine(String),
@@ -187,6 +190,7 @@ impl ConfigError {
             Self::NotAMember(_) => "config-not-a-member",
             Self::Quorum(_) => "config-no-quorum",
             Self::Sites(_) => "config-sites",
+            Self::Groups(_) => "config-groups",
             Self::UnknownEngine(_) => "config-unknown-engine",
             Self::UnknownService { .. } => "config-unknown-service",
             Self::NotForDevelopment(_) => "config-not-for-development",

@@ -278,7 +278,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     closed.extend(siblings);
     Ok(ProgramPlan {
         command,
-        number: file.number(),
+        number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
         files: table.files.as_ref().map(|files| folder.join(files)),
         inherits: None,
         home: data.join("program"),

@@ -3,7 +3,7 @@
 use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_table, sites};
 use crate::{answers::AnswerRules, member::Member};
 use quorate_proof::{
-    ChainRules, Origin, Policy, RequestRules, digest_value, flat_policy,
+    ChainRules, GroupOrigin, Origin, Policy, RequestRules, digest_value, flat_policy, group_policy,
     receipt::{LayerMember, layer_lines},
     sha256, sites_policy,
 };
@@ -12,10 +12,10 @@ use quorate_types::{Chain, Committee, Digest};
 
 impl Config {
     /// Checks that the file named by `policy` equals the policy that this configuration produces.
-    pub(crate) fn check_policy(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check_policy(&mut self) -> Result<(), ConfigError> {
         let Some(name) = &self.file.policy else { return Ok(()) };
         let path = self.folder.join(name);
-        let text = read_text(&path)?;
+        let text = self.take_bundle(read_text(&path)?, &path)?;
         if text == self.policy.text() {
             return Ok(());
         }
@@ -37,6 +37,18 @@ impl Config {
     pub fn check_genesis(&self, expected: &Digest) -> Result<(), ConfigError> {
         if *expected == self.policy.digest() {
             return Ok(());
+        }
+        if let Some(group) = self
+            .pinned_policy()
+            .parts()
+            .iter()
+            .find(|it| it.digest() == *expected)
+            .and_then(Policy::group)
+        {
+            return Err(ConfigError::Groups(format!(
+                "the data folder belongs to the group {group}, but this is {}",
+                self.label()
+            )));
         }
         let no_checkpoints = LayerRules { checkpoint_positions: None, ..layer2::rules(&self.file) };
         self.check_layer_rules(no_checkpoints, expected)?;
@@ -115,10 +127,15 @@ pub(super) fn build_policy(
     let comments = comments + &layer2::rules(file).lines();
     let comments = comments + &replay_table::policy_line(file, rules)?;
     let comments = comments + request_rules(file, rules)?.policy_line();
-    let groups = match committee.has_sites() {
-        true => sites_policy(&origin, &keys, &sites::names(members), committee.site().quorum()),
-        false => flat_policy(&origin, &keys, committee.quorum()),
+    let signers = match file.groups.as_ref().map(|it| it.check(file)).transpose()? {
+        Some((group, lines)) => {
+            lines + &group_policy(&GroupOrigin { base: origin, group }, &keys, committee.quorum())
+        }
+        None if committee.has_sites() => {
+            sites_policy(&origin, &keys, &sites::names(members), committee.site().quorum())
+        }
+        None => flat_policy(&origin, &keys, committee.quorum()),
     };
-    let text = comments + &groups;
+    let text = comments + &signers;
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
 }

@@ -16,7 +16,7 @@ pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> 
     file.public_urls.iter().enumerate().map(parse).collect()
 }
 
-fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
+pub(crate) fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
     // `sequencers` does not count, because it would change what existing chains' programs see.
     let sequencers = file.layer2_sequencers.iter().map(|sequencer| &sequencer.gateway);
     let gateways = file.members.iter().map(|member| &member.gateway).chain(sequencers);

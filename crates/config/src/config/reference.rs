@@ -89,6 +89,12 @@ fn sections() -> Vec<Section> {
             "`[thresholds]`",
             toml::Table::try_from(Thresholds::default()).unwrap(),
         ),
+        section(
+            include_str!("groups.rs"),
+            "GroupsTable",
+            "`[groups]`",
+            toml::from_str("offset = 0").unwrap(),
+        ),
         section(MEMBER, "MemberFile", "`[[members]]`", none()),
         section(LAYER2, "SequencerTable", "`[[layer2_sequencers]]`", none()),
     ]
@@ -141,6 +147,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
         "Vec<String>" | "Vec<Allowance>" => "strings",
         "Vec<PathBuf>" => "paths",
         "Vec<u16>" => "integers",
+        "BTreeMap<String, Vec<String>>" => "table",
         "Limits" | "Thresholds" | "Vec<MemberFile>" => return None,
         table if table.contains("Table") => return None,
         other => panic!("add a label for the type {other}"),

@@ -68,7 +68,7 @@ mod tests {
     fn an_existing_chain_refuses_other_bounds() {
         let (_folder, config) = example_config();
         assert_eq!(StatedBounds::parse(config.policy().text()), None);
-        let smaller = with_bounds(&config, [Some(64), None]).unwrap();
+        let mut smaller = with_bounds(&config, [Some(64), None]).unwrap();
         assert!(smaller.check_policy().is_err());
         assert!(smaller.check_genesis(&config.policy().digest()).is_err());
         assert!(config.check_genesis(&smaller.policy().digest()).is_err());

@@ -10,9 +10,11 @@ impl Config {
     pub fn service(&self, services: &Services) -> Result<Box<dyn Service>, ConfigError> {
         if let Some(instance) = self.instance() {
             let AnswerRules { request_fields, response_fields, .. } = instance.answers.clone();
+            self.check_tenant_is_covered(&request_fields)?;
             return Ok(Box::new(Elsewhere { request_fields, response_fields }));
         }
         let service = create_service(&self.file.service, services)?;
+        self.check_tenant_is_covered(&service.coverage().0)?;
         if self.layer2.is_empty() {
             return Ok(service);
         }

@@ -2,11 +2,12 @@
 
 use super::{JointSetupError, NewMember, contact::Contact};
 use crate::{
-    config::is_development_name,
+    config::{ConfigError, groups::parse_group, is_development_name},
     init::{PORT_STEP, bracketed, is_loopback},
     member::{MemberFile, parse_members},
     secrets::Secrets,
 };
+use quorate_proof::GroupId;
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
 
@@ -18,6 +19,8 @@ pub struct PublicMember {
     pub name: String,
     /// Its site, for the engine `steward`.
     pub site: Option<String>,
+    /// Its group, if the chain has groups.
+    pub group: Option<String>,
     /// The file's creation time, in Unix milliseconds. The chain begins at the newest file's time.
     pub made_ms: u64,
     /// 1 in the files of releases after 0.3.0. If no file has it, the chain gets the rules of that
@@ -48,6 +51,7 @@ impl PublicMember {
         Self {
             name: member.name.clone(),
             site: member.site.as_deref().map(str::to_ascii_lowercase),
+            group: member.group.as_deref().map(str::to_ascii_lowercase),
             made_ms,
             request_rules: Some(1),
             port,
@@ -68,7 +72,12 @@ impl PublicMember {
 
     /// Checks the member's port, name, addresses and keys.
     pub(super) fn check(&self, path: &Path) -> Result<(), JointSetupError> {
-        self.contact().check(path, parse_members(&[self.to_entry(0, "")]).map(drop))
+        self.contact()
+            .check(path, parse_members(&[self.to_entry(0, "")]).and(self.group()).map(drop))
+    }
+
+    pub(super) fn group(&self) -> Result<Option<GroupId>, ConfigError> {
+        self.group.as_ref().map(|name| parse_group("group", name)).transpose()
     }
 
     /// Returns whether the file belongs to these keys and this share.

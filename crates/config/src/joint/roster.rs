@@ -6,10 +6,11 @@ use super::{
 };
 use crate::{
     config::ConfigError,
-    init::InitError,
+    init::{InitError, groups::organisation},
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
 };
-use quorate_types::{ReplicaId, plain_text};
+use quorate_proof::GroupId;
+use quorate_types::{Committee, FaultModel, ReplicaId, plain_text};
 use serde::de::DeserializeOwned;
 use std::{
     fs::File,
@@ -21,7 +22,7 @@ use std::{
 /// The maximum size of a member file.
 const FILE_BYTES_MAX: u64 = 16 << 10;
 
-/// All members of a new cluster, sorted by site and then by name.
+/// All members of a new cluster, sorted by group or site, and then by name.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     pub(super) replicas: Vec<PublicMember>,
@@ -48,9 +49,9 @@ impl Roster {
                 roster.replicas.push(replica);
             }
         }
-        roster
-            .replicas
-            .sort_by(|a, b| (&a.site, &a.name, &a.vote).cmp(&(&b.site, &b.name, &b.vote)));
+        roster.replicas.sort_by(|a, b| {
+            (&a.group, &a.site, &a.name, &a.vote).cmp(&(&b.group, &b.site, &b.name, &b.vote))
+        });
         roster.sequencers.sort_by(|a, b| a.name.cmp(&b.name));
         match &roster.sequencers[..] {
             [a, b] if a.name == b.name => Err(ConfigError::DuplicateName(a.name.clone()).into()),
@@ -60,6 +61,42 @@ impl Roster {
                 Err(JointSetupError::Sequencers(names.collect()).into())
             }
         }
+    }
+
+    /// Returns each replica's group. The list is empty if none names one.
+    pub(super) fn groups(&self) -> Result<Vec<GroupId>, ConfigError> {
+        let groups: Vec<_> = self
+            .replicas
+            .iter()
+            .filter_map(|it| it.group().transpose())
+            .collect::<Result<_, _>>()?;
+        match self.replicas.iter().find(|it| it.group.is_none() && !groups.is_empty()) {
+            Some(PublicMember { name, .. }) => {
+                Err(ConfigError::Groups(format!("{name} has no `group`, but other members have")))
+            }
+            None => Ok(groups),
+        }
+    }
+
+    /// Names each organisation that has more replicas in a group than may be faulty.
+    pub(super) fn warnings(&self, model: FaultModel) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for group in self.replicas.chunk_by(|a, b| a.group == b.group) {
+            let committee =
+                u16::try_from(group.len()).ok().and_then(|n| Committee::new(n, model).ok());
+            let f = committee.map_or(0, |it| it.f());
+            for own in group.chunk_by(|a, b| organisation(&a.name) == organisation(&b.name)) {
+                if let [PublicMember { name, group: Some(group), .. }, ..] = own
+                    && own.len() > f
+                {
+                    let (name, count) = (organisation(name), own.len());
+                    warnings.push(format!(
+                        "{name} has {count} replicas in {group}, of which only {f} may be faulty"
+                    ));
+                }
+            }
+        }
+        warnings
     }
 
     /// Returns the role of the member whose keys are in the folder `dir`.

@@ -30,6 +30,7 @@ impl Organisations {
             host: format!("{name}.example"),
             port: 7400,
             site: None,
+            group: None,
             gateway: None,
             address: None,
             dir: self.dir(name),
@@ -52,6 +53,7 @@ impl Organisations {
             name: "shop.example".to_owned(),
             answers: AnswerRules::default(),
             sites: Default::default(),
+            groups: Default::default(),
         }
     }
 
@@ -222,6 +224,7 @@ fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
         let (address, gateway) = (format!("{i}.example:7600"), format!("https://{i}.example:7400"));
         PublicMember {
             site: None,
+            group: None,
             name,
             made_ms,
             request_rules: None,
@@ -258,4 +261,30 @@ fn members_are_numbered_site_after_site_whatever_their_names() {
     assert_eq!([a.role, c.role], [8, 0].map(|id| MemberRole::Replica(ReplicaId(id))));
     assert_eq!(a.fingerprint, c.fingerprint);
     assert_eq!(Config::load(&a.config).unwrap().policy().site_names(), ["asia", "eu", "us"]);
+}
+
+#[test]
+fn the_members_of_all_groups_get_one_fingerprint_and_prefer_their_own_gateways() {
+    let organisations = Organisations { folder: tempfile::tempdir().unwrap() };
+    let names = ["a0", "b0", "c0", "d0", "b1", "c1", "d1", "dd1"];
+    for name in names {
+        let group = Some(format!("G{}", &name[name.len() - 1..]));
+        new_member(&NewMember {
+            name: format!("{}.example/{name}", &name[..1]),
+            group,
+            ..organisations.member(name)
+        })
+        .unwrap();
+    }
+    let joined =
+        |name, members: &[&str]| join(&organisations.plan(name), &organisations.files(members));
+    for (count, reason) in [(4, "one owner"), (7, "group g1")] {
+        assert!(joined("a0", &names[..count]).unwrap_err().to_string().contains(reason));
+    }
+    let [a, c] = ["a0", "c1"].map(|name| joined(name, &names).unwrap());
+    assert_eq!((&a.fingerprint, c.group), (&c.fingerprint, Some(("g1".to_owned(), ReplicaId(1)))));
+    assert_eq!(a.warnings, ["d.example has 2 replicas in g1, of which only 1 may be faulty"]);
+    let [a, c] = [a.config, c.config].map(|it| Config::load(&it).unwrap());
+    assert_eq!(a.pinned_policy(), c.pinned_policy());
+    assert_eq!(c.file().groups.as_ref().unwrap().gateways["g0"][0], "https://c0.example:7400");
 }

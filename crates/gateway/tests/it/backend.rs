@@ -231,6 +231,8 @@ pub(crate) fn status() -> Status {
         acknowledged: Vec::new(),
         agreed_time_ahead_ms: None,
         sites: Vec::new(),
+        group: None,
+        groups: Vec::new(),
         lanes: Vec::new(),
         layer2: None,
         log: None,

@@ -4,6 +4,7 @@ use crate::{
     api::{
         deploy,
         published::PublishedLog,
+        router::Router,
         sequencers::{self, SequencerPoller},
     },
     cometbft,
@@ -21,11 +22,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
-    AnswerStatus, Backend, Counters, Fault, InstanceStatus, LaneSummary, LastHead, LogStatus,
-    NewAcceptance, NewVersion, OperationsBackend, PeerStatus, RecordedAcceptance, Resource,
-    ResourceBody, StagedVersion, Status, TimedResponse, Timing, codes,
+    AnswerStatus, Backend, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead,
+    LogStatus, NewAcceptance, NewVersion, OperationsBackend, PeerStatus, RecordedAcceptance,
+    Resource, ResourceBody, StagedVersion, Status, TimedResponse, Timing, codes,
 };
 use quorate_host::{InstanceState, program::versions::ProgramVersions};
+use quorate_proof::GroupId;
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{ReplicaStatus, Reply, Ticket};
 use quorate_system::clock::wall_clock;
@@ -66,6 +68,7 @@ pub(crate) struct NodeParts {
     /// The gateway's own counters, once it exists.
     pub(crate) counters: OnceLock<Counters>,
     pub(crate) disk_use: DiskUse,
+    pub(crate) router: Option<Router>,
 }
 
 impl Deref for Node {
@@ -248,6 +251,7 @@ impl Node {
         });
         let development = config.file().development;
         let (divergent, acknowledged) = self.status.divergent();
+        let groups = config.file().groups.iter().flat_map(|it| it.gateways.clone());
         let operations_url = format!("http://{}", config.file().listen.operations);
         Status {
             replica: config.me().0,
@@ -275,6 +279,8 @@ impl Node {
             log: self.log(),
             lanes: latest.lanes.iter().map(lane).collect(),
             sites: self.sites(&latest),
+            group: config.policy().group().map(|it| it.to_string()),
+            groups: groups.map(|(name, gateways)| GroupGateways { name, gateways }).collect(),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
@@ -403,6 +409,22 @@ impl Backend for Node {
 
     fn policy(&self) -> Option<&quorate_proof::Policy> {
         Some(self.config.policy())
+    }
+
+    fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
+        self.router.as_ref().map_or(Ok(None), |it| it.route(request))
+    }
+
+    async fn forward(&self, group: GroupId, request: Request, hops: u8) -> Result<Proven, Refusal> {
+        let router = self
+            .router
+            .as_ref()
+            .ok_or_else(|| codes::GROUP_WRONG.refusal("there are no groups"))?;
+        self.status.metrics.forwarded.inc();
+        let proven = router.forward(group, request, hops).await;
+        proven
+            .map(|it| self.faults.serve(it))
+            .inspect_err(|_| _ = self.status.metrics.forwards_failed.inc())
     }
 }
 

@@ -27,6 +27,8 @@ const JSON: &str = "application/json";
 pub(crate) struct PublishedLog {
     me: ReplicaId,
     policy: Policy,
+    /// The text of the policy that clients pin.
+    pinned: Bytes,
     cosigner: Cosigner,
     reader: LogReader<FileDisk>,
     /// Whether everybody may read exchanges.
@@ -43,7 +45,8 @@ impl PublishedLog {
             let signed = SignedPeers::sign(&config.replica_links(), me, &cosigner, &policy);
             json!(signed).to_string().into()
         });
-        Self { me, policy, cosigner, reader, shows_exchanges, peers }
+        let pinned = config.pinned_policy().text().to_owned().into();
+        Self { me, policy, pinned, cosigner, reader, shows_exchanges, peers }
     }
 
     /// Builds the proven response to a request whose entry was just certified.
@@ -120,7 +123,7 @@ impl PublishedLog {
     pub(crate) fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         let fetched = |content_type, body: Bytes| ResourceBody { content_type, body };
         Ok(match resource {
-            Resource::Policy => fetched(TEXT, self.policy.text().to_owned().into()),
+            Resource::Policy => fetched(TEXT, self.pinned.clone()),
             Resource::Peers => {
                 let peers = self.peers.clone();
                 fetched(JSON, peers.ok_or_else(|| not_found("this chain has no layer 2"))?)

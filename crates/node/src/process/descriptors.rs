@@ -28,13 +28,18 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// Limits `connections_max` so that a replica in a cluster of `n` keeps enough descriptors.
-pub(crate) fn connection_limits(n: usize, connections_max: usize) -> ConnectionLimits {
+/// Limits `connections_max` so that a replica in a cluster of `n` keeps enough descriptors, also
+/// for its `outgoing` connections to other groups.
+pub(crate) fn connection_limits(
+    n: usize,
+    outgoing: usize,
+    connections_max: usize,
+) -> ConnectionLimits {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
         return ConnectionLimits { gateway: connections_max, operations: connections_max };
     };
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let allowed = split_limit(limit, n, connections_max);
+    let allowed = split_limit(limit - outgoing.min(limit / 2), n, connections_max);
     if allowed.gateway < connections_max {
         warn!(
             limit,

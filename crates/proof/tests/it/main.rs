@@ -4,6 +4,7 @@ mod certificate;
 mod client_signing;
 mod decoders;
 mod example;
+mod groups;
 mod invalid_files;
 mod invalid_headers;
 mod invalid_policies;

@@ -12,7 +12,7 @@ use quorate_proof::{
 use quorate_types::{Digest, Epoch, Head, Index, ReplicaId, UnixMillis};
 
 /// Generates copies of a text with a few bytes set, deleted, inserted or flipped.
-fn mutated(text: &'static str) -> impl Strategy<Value = String> {
+pub(crate) fn mutated(text: &'static str) -> impl Strategy<Value = String> {
     let edit = (any::<prop::sample::Index>(), any::<u8>(), 0..4_u8);
     prop::collection::vec(edit, 1..4).prop_map(move |edits| {
         let mut bytes = text.as_bytes().to_vec();

@@ -6,7 +6,7 @@ use crate::{
     wire::{Body, ChangeVotes, Phase, Prepared, SiteAccept, SiteMessage, SiteProposal, digest_of},
 };
 use quorate_crypto::Delivery;
-use quorate_types::{Digest, Slot};
+use quorate_types::Digest;
 
 type TestMessage = Message<TestCommand>;
 

@@ -5,11 +5,11 @@
 
 use crate::{
     config::{Config, Limits},
-    outcomes::{deploy, outcome},
+    outcomes::{acceptance::SignedScope, deploy, outcome},
     recovery::rejoin,
 };
 use quorate_crypto::Verified;
-use quorate_proof::{FieldRules, client_signature::rules_of_signature};
+use quorate_proof::{FieldRules, Shard, client_signature::rules_of_signature};
 use quorate_protocol::Verdict;
 use quorate_types::{Acceptance, Batch, Item, Refusal, Rejoin, Request, UnixMillis};
 use std::{collections::BTreeSet, sync::Arc};
@@ -99,7 +99,24 @@ impl Admission {
             let detail = "the signature must have the parameter `alg`, and must not have `expires`";
             return Err(Refusal::new(401, "signature-malformed", detail));
         }
-        Ok(Admitted(proposal.0))
+        self.check_tenant(request).map(|()| Admitted(proposal.0))
+    }
+
+    /// Without this, a Byzantine gateway could run a request in two groups (rule `owner-executes`).
+    fn check_tenant(&self, request: &Request) -> Result<(), Refusal> {
+        let Config { shard: Some(Shard { group, rule }), has_instances, .. } = &self.config else {
+            return Ok(());
+        };
+        let is_from_operator = *has_instances
+            && request.fields.is_empty()
+            && (deploy::is_deployment(self.config.rules, request)
+                || SignedScope::in_request(request).is_some());
+        match is_from_operator || group.owns(&rule.check(request, *has_instances)?) {
+            true => Ok(()),
+            false => {
+                Err(Refusal::new(421, "group-wrong", format!("{group} does not own this tenant")))
+            }
+        }
     }
 
     /// Judges a proposed batch whose signatures are verified.

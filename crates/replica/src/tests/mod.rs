@@ -12,6 +12,7 @@ mod outcomes;
 mod pruned;
 mod rejoining;
 mod replaying;
+mod shard;
 mod signer;
 mod signing;
 mod transfer;
@@ -72,6 +73,7 @@ fn config() -> Config {
         coverage: Coverage::default(),
         has_instances: false,
         has_lanes: false,
+        shard: None,
         has_collectors: false,
         bootstrap: false,
         window: 16,

@@ -319,7 +319,8 @@ impl<'a> Fleet<'a> {
             To::One(one) => vec![usize::from(one.0)],
         };
         let (bytes, kind) = (charge::length(message), describe(message).kind);
-        if matches!(self.machines[from].incident, Some(Incident::Withholds(kinds)) if kinds.split(' ').any(|it| it == kind))
+        if let Some(Incident::Withholds(kinds)) = self.machines[from].incident
+            && kinds.split(' ').any(|it| it == kind)
         {
             return;
         }

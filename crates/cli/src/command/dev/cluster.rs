@@ -44,6 +44,15 @@ impl Replica {
         self.config.me().0
     }
 
+    /// Adds the replica's id and group to a JSON object.
+    pub(super) fn named(&self, mut json: serde_json::Value) -> serde_json::Value {
+        json["id"] = self.id().into();
+        if let Some(group) = self.config.policy().group() {
+            json["group"] = group.to_string().into();
+        }
+        json
+    }
+
     pub(super) fn dir(&self) -> &Path {
         self.path.parent().unwrap_or(Path::new("."))
     }
@@ -66,11 +75,11 @@ pub(super) enum ClusterEvent<'a> {
     /// All live replicas are ready, and they form a quorum.
     Ready(Vec<(&'a Replica, u32)>),
     /// A replica exited.
-    Died { id: u16, pid: u32, reason: String },
+    Died { replica: &'a Replica, pid: u32, reason: String },
     /// A replica was restarted.
-    Restarted { id: u16, pid: u32 },
+    Restarted { replica: &'a Replica, pid: u32 },
     /// A replica's service instance fell out of step (`problem` says why), or is in step again.
-    Instance { id: u16, problem: Option<&'a InstanceProblem> },
+    Instance { replica: &'a Replica, problem: Option<&'a InstanceProblem> },
 }
 
 /// The environment variable that sets the number of a replica's tokio threads.
@@ -171,7 +180,7 @@ impl Cluster {
             let changed = differs(known) != differs(&state.problem);
             *known = state.problem;
             if changed {
-                on_event(ClusterEvent::Instance { id: replica.id(), problem: known.as_ref() });
+                on_event(ClusterEvent::Instance { replica, problem: known.as_ref() });
             }
         }
     }
@@ -205,7 +214,7 @@ impl Cluster {
             })?;
             if let Some((pid, status)) = exited {
                 let reason = describe_exit(status, &replica.log());
-                on_event(ClusterEvent::Died { id: replica.id(), pid, reason });
+                on_event(ClusterEvent::Died { replica, pid, reason });
             }
         }
         Ok(())
@@ -217,7 +226,7 @@ impl Cluster {
                 let pid =
                     child.restart(&mut command(replica, self.workers, self.cometbft.as_deref())?);
                 let pid = pid.map_err(|error| not_started(replica.config.me(), &error))?;
-                on_event(ClusterEvent::Restarted { id: replica.id(), pid });
+                on_event(ClusterEvent::Restarted { replica, pid });
             }
         }
         Ok(())
@@ -234,9 +243,14 @@ impl Cluster {
 
     /// Fails if too few replicas are alive for the cluster to ever become ready.
     fn check_quorum(&self) -> Result<(), Failure> {
-        let Some(first) = self.replicas.first() else { return Ok(()) };
-        let alive = self.alive().map(|(it, _)| it.config.me());
-        if quorate_types::Tally::of(first.config.committee(), alive).is_quorum() {
+        let has_quorum = |Replica { config, .. }: &Replica| {
+            let alive = self
+                .alive()
+                .map(|it| &it.0.config)
+                .filter(|it| it.policy().group() == config.policy().group());
+            quorate_types::Tally::of(config.committee(), alive.map(Config::me)).is_quorum()
+        };
+        if self.replicas.iter().all(has_quorum) {
             return Ok(());
         }
         let dead = |(_, child): &(&Replica, &Child)| child.pid().is_none();

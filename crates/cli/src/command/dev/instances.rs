@@ -69,8 +69,10 @@ pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
     let Some((first, _)) = replicas.first() else { return Default::default() };
     let (service, run) = (&first.config.file().service, &first.config.file().instance.run);
     if let Some(run) = run {
+        let any = if first.config.policy().group().is_some() { "/g*/" } else { "/r*/" };
         let log = first.config.data().join("program/output.log");
-        let log = log.display().to_string().replacen("/r0/", "/r*/", 1);
+        let log =
+            log.display().to_string().replacen(&format!("/{}/", first.config.label()), any, 1);
         return (format!("`{run}`"), format!("output     {log}\n"));
     }
     if !service.contains("://") {
@@ -81,13 +83,18 @@ pub(super) fn describe(replicas: &[(&Replica, u32)]) -> (String, String) {
 }
 
 /// Reports that an instance is out of step, or in step again.
-pub(super) fn print_change(console: &Console, id: u16, problem: Option<&InstanceProblem>) {
+pub(super) fn print_change(
+    console: &Console,
+    replica: &Replica,
+    problem: Option<&InstanceProblem>,
+) {
+    let name = replica.config.label();
     let event = if problem.is_some() { "instance-lost" } else { "instance-restored" };
     let (code, reason) = problem.map(|it| (&it.code, &it.reason)).unzip();
     let text = match problem {
-        Some(it) if it.code == "replay-differs" => format!("r{id}: {}", it.reason),
-        Some(it) => format!("r{id}'s instance is being restored: {}", it.reason),
-        None => format!("r{id}'s instance is in step again"),
+        Some(it) if it.code == "replay-differs" => format!("{name}: {}", it.reason),
+        Some(it) => format!("{name}'s instance is being restored: {}", it.reason),
+        None => format!("{name}'s instance is in step again"),
     };
-    console.result(&json!({ "event": event, "id": id, "code": code, "reason": reason }), text);
+    console.result(&replica.named(json!({ "event": event, "code": code, "reason": reason })), text);
 }

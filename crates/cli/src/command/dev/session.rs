@@ -62,6 +62,7 @@ pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     let inapplicable = [
         ("--engine", dev.engine.is_some()),
         ("--service", dev.service.is_some()),
+        ("--groups, --by or --shared", dev.groups.is_given()),
         ("--name", dev.name.is_some()),
         ("--layer2", dev.layer2.layer2),
     ];

@@ -433,6 +433,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "status-is-sequencer":
         "The URL is a sequencer's, but the command needs a replica's gateway or operations \
          listener. `quorate status URL` shows a sequencer.";
+    "group-needed":
+        "This command works on one group's log, and cannot tell which group is meant. Name one of \
+         the policy's groups with `--group`. `quorate policy show` lists them.";
     "site-unknown":
         "The cluster or the policy has no site of this name. The message lists those that it has. \
          Only the engine `steward` has sites.";

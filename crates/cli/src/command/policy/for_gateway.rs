@@ -33,11 +33,12 @@ impl ForGateway {
         files::check_is_url(&self.url)?;
         let trusted = block_on(self.policy.find(&endpoint))??;
         let checkpoint = block_on(self.fetch_head(&endpoint))??;
-        verify_checkpoint(&trusted.policy, &Strict, &checkpoint).map_err(|error| {
+        let policy = trusted.policy.for_origin(&checkpoint.origin).unwrap_or(&trusted.policy);
+        verify_checkpoint(policy, &Strict, &checkpoint).map_err(|error| {
             Failure::not_verified(error.code(), format!("the head of {endpoint}: {error}"))
         })?;
         pin_on_first_use(&trusted, &endpoint, console)?;
-        let text = without_other_logs(&trusted.policy, &checkpoint);
+        let text = without_other_logs(policy, &checkpoint);
         console.result(&serde_json::json!({ "text": text }), &text);
         Ok(Exit::Done)
     }

@@ -9,7 +9,6 @@ use crate::{
     verdict::{check_age, receipt_cause},
     wait::Wait,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{
     Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, SendError, Unanswered,
     receipt::{NOT_FINAL, NOT_LEADING},
@@ -116,6 +115,10 @@ impl Inner {
         let policy = self.client.policy();
         if RequestRules::of_policy(policy.text()) != RequestRules::None {
             drop_forbidden_headers(&mut request);
+        }
+        // The gateways' own refusal would reach the client only as a 502.
+        if let Some(shard) = policy.parts().first().and_then(|it| it.shard()) {
+            shard.rule.check(&request, false)?;
         }
         let is_write = !matches!(request.method.as_str(), "GET" | "HEAD");
         let call = call(request, &policy.origin().name, self.wait);
@@ -270,28 +273,15 @@ fn drop_forbidden_headers(request: &mut Request) {
 /// Builds the request for the gateways. `Host` is the service's name, which every gateway accepts.
 /// The request asks for an inline proof, so that one round trip is enough. A signed `Prefer` has to
 /// stay as it is.
-fn call(request: Request, authority: &str, wait: Wait) -> Call {
-    let Request { method, path, query, fields: client_headers, body, salt: _, signature } = request;
-    let may_prefer = !signature.as_ref().is_some_and(|it| signs_header(it, "prefer"));
-    let mut preference = "proof=inline".to_owned();
-    let mut headers = vec![("host".to_owned(), authority.to_owned())];
-    for (name, value) in client_headers {
-        if name == "prefer" && may_prefer {
-            // The first `proof` preference wins.
-            preference.push_str(", ");
-            preference.push_str(&value);
-        } else {
-            headers.push((name, value));
-        }
+fn call(mut request: Request, authority: &str, wait: Wait) -> Call {
+    if request.signature.as_ref().is_some_and(|it| signs_header(it, "prefer")) {
+        return Call::from_request(request, authority);
     }
-    headers.extend(may_prefer.then(|| ("prefer".to_owned(), preference)));
-    if let Some(signature) = signature {
-        let bytes = STANDARD.encode(signature.signature.0);
-        headers.push(("signature-input".to_owned(), format!("quorate={}", signature.params)));
-        headers.push(("signature".to_owned(), format!("quorate=:{bytes}:")));
-    }
-    let call = Call { method, path, query, fields: headers, body };
-    if may_prefer { wait.apply(call) } else { call }
+    // The first `proof` preference wins.
+    let given = request.fields.extract_if(.., |it| it.0 == "prefer").map(|it| it.1);
+    let preferences: Vec<_> = ["proof=inline".to_owned()].into_iter().chain(given).collect();
+    request.fields.push(("prefer".to_owned(), preferences.join(", ")));
+    wait.apply(Call::from_request(request, authority))
 }
 
 /// Turns the errors from all gateways into one refusal. It never keeps a gateway's status, because

@@ -125,7 +125,7 @@ impl Figure {
                 rows.push(Row { series: series.clone(), numbers });
             }
             if self.clients.is_none() {
-                table.add(config.engine, &run(sites::SATURATING_CLIENTS)?);
+                table.add(config.engine, &run(topology.saturating_clients())?);
             }
         }
         self.write(&table, &rows, Some(topology.note()))

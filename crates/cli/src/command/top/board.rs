@@ -85,6 +85,9 @@ pub(super) struct ClusterSnapshot {
     /// The sites, as reported by a ready replica with the highest view.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) sites: Vec<SiteStatus>,
+    /// All groups of the chain. The other members describe one of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) groups: Vec<crate::groups::GroupSummary>,
     /// The number of replicas in the cluster.
     pub(super) members: usize,
     /// The number of replicas that have no known URL, but have a link to a replica that answers.
@@ -188,6 +191,12 @@ impl Board {
         self.listeners.iter().all(|it| it.last_status.is_some() || it.failure.is_some())
     }
 
+    /// Returns the groups that a status lists.
+    pub(super) fn groups(&self) -> Vec<quorate_gateway::GroupGateways> {
+        let any = self.listeners.iter().find_map(|it| it.last_status.as_ref());
+        any.map_or_else(Vec::new, |(_, status)| status.groups.clone())
+    }
+
     /// Whether any listener has answered.
     pub(super) fn has_status(&self) -> bool {
         self.origin.is_some()
@@ -285,6 +294,7 @@ impl Board {
             ready: statuses.values().filter(|status| status.ready).count(),
             quorum: committee.map_or(0, |it| it.quorum_min()),
             committee,
+            groups: Vec::new(),
             sites: newest.map_or_else(Vec::new, |status| status.sites.clone()),
             members: n.into(),
             linked: rows.iter().filter(linked).count(),

@@ -40,6 +40,10 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
             format!("sites: {}", sites.join("   ")),
         );
     }
+    for groups in snapshot.groups.chunks(4) {
+        let style = if groups.iter().all(|it| it.ready) { Style::Plain } else { Style::Alarm };
+        line(style, format!("groups: {}", crate::groups::summary_text(groups)));
+    }
     if let Some(lanes) = lanes_text(&snapshot.lanes) {
         line(Style::Plain, format!("lanes: {lanes}"));
     }

@@ -15,10 +15,11 @@ use std::path::Path;
 pub(super) fn run(
     console: &Console,
     policy: &PolicyFile,
+    group: &crate::groups::GroupChoice,
     path: &Path,
     entry: Option<u64>,
 ) -> Result<Exit, Failure> {
-    let policy = policy.read()?;
+    let policy = group.select(&policy.read()?, None)?;
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
     let result = ArchiveFiles::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
@@ -145,7 +146,14 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/example/policy.txt");
         let (console, policy) =
             (Console::new(OutputFormat::Text), PolicyFile { policy: Some(path) });
-        let failure = run(&console, &policy, dir.path(), Some(5)).unwrap_err();
+        let failure = run(
+            &console,
+            &policy,
+            &crate::groups::GroupChoice { group: None },
+            dir.path(),
+            Some(5),
+        )
+        .unwrap_err();
         assert_eq!(failure.message, "the archive holds entries 0 to 4");
     }
 }

@@ -82,13 +82,18 @@ impl Conviction {
 pub(super) fn run(
     console: &Console,
     policy: &PolicyFile,
+    group: &crate::groups::GroupChoice,
     evidence: &Path,
     config: Option<&Path>,
 ) -> Result<Exit, Failure> {
     let convicted = (|| {
         let policy = policy.read()?;
         let config = config.map(files::load_config).transpose()?;
-        check_all(&files::read_input(evidence, BYTES_MAX)?, &policy, config.as_ref())
+        let bytes = files::read_input(evidence, BYTES_MAX)?;
+        let status: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let origin =
+            config.as_ref().map(|it| it.policy().origin_text()).or(status["origin"].as_str());
+        check_all(&bytes, &group.select(&policy, origin)?, config.as_ref())
     })();
     for conviction in convicted.inspect_err(|failure| print_unverified(console, failure))? {
         console.result(&conviction, conviction.line());

@@ -8,10 +8,10 @@
 //! | messages name the cause | each refusal has a detail, and a code that `quorate explain` knows; nothing panicked |
 
 use super::{
-    modes::{Kind, Tier},
+    modes::Tier,
     route::{Servers, header},
     site::Site,
-    thresholds::{kept_from, key_window, newest_index, send},
+    thresholds::{group_of, kept_from, key_window, newest_index, send},
 };
 use crate::kill_loop::{
     checks::{assert_matches_log, check_indices_are_unique},
@@ -36,7 +36,7 @@ impl RecentResponses {
     /// Retries the requests whose keys are still in the window, and compares the responses.
     pub(super) fn check_retries(self, site: &mut Site) {
         for first in self.0 {
-            if first.index + key_window(&site.mode) < newest_index(site) + UNSEEN_ENTRIES {
+            if first.index + key_window(&site.mode) < newest_index(site, &first) + UNSEEN_ENTRIES {
                 site.note(&format!("the key of response {} is too old for a retry", first.index));
                 continue;
             }
@@ -71,19 +71,17 @@ pub(super) fn check_site(site: &mut Site) {
     let acknowledged = clients.acknowledged.lock().unwrap().clone();
     if site.mode.tier == Tier::Session {
         check_session_evidence(site, &acknowledged);
-    } else {
-        check_indices_are_unique(&acknowledged);
-        check_replicas_agree(site);
+    }
+    for (number, replicas) in site.groups().iter().enumerate() {
+        let mut own = acknowledged.clone();
+        own.retain(|it| group_of(it) == site.mode.groups.get(number).copied());
+        check_indices_are_unique(&own);
+        check_replicas_agree(site, replicas);
         site.note("all replicas have the same head");
-        site.quorate(&[
-            "audit",
-            "--policy",
-            "policy.txt",
-            &format!("http://{}", site.endpoint(1).authority()),
-        ]);
+        site.quorate(&["audit", "--policy", "policy.txt", &site.endpoint(replicas[1]).to_string()]);
+        check_log(site, replicas, &own);
     }
     site.note("the evidence verifies");
-    check_log(site, &acknowledged);
 
     assert_eq!(*clients.route.violations.lock().unwrap(), [""; 0], "clients saw violations");
     let refusals = clients.route.refusals.lock().unwrap().clone();
@@ -105,10 +103,10 @@ pub(super) fn check_site(site: &mut Site) {
 }
 
 /// Checks that all replicas reach the same head, and that none has evidence against another.
-fn check_replicas_agree(site: &mut Site) {
+fn check_replicas_agree(site: &mut Site, replicas: &[usize]) {
     let mut statuses = Vec::new();
     site.wait("all replicas to have the same head", |site| {
-        statuses = site.all(Kind::Replica).into_iter().map(|it| site.status(it)).collect();
+        statuses = replicas.iter().copied().map(|it| site.status(it)).collect();
         statuses
             .iter()
             .all(|it| it["last_head"].is_object() && it["last_head"] == statuses[0]["last_head"])
@@ -121,11 +119,10 @@ fn check_replicas_agree(site: &mut Site) {
 }
 
 /// Checks that each acknowledged exchange is in the log as its client saw it, unless it is pruned.
-fn check_log(site: &mut Site, acknowledged: &[Acknowledged]) {
+fn check_log(site: &mut Site, replicas: &[usize], acknowledged: &[Acknowledged]) {
     let clients = site.clients();
     let Servers::Replicas(policy, gateways) = &clients.route.servers else { return };
-    let replica =
-        site.all(Kind::Replica).into_iter().min_by_key(|it| kept_from(site, *it)).unwrap();
+    let replica = replicas.iter().copied().min_by_key(|it| kept_from(site, *it)).unwrap();
     let (first, gateway) = (kept_from(site, replica), gateways[replica].clone());
     let is_small = |it: &Acknowledged| it.sent.body.len() + it.body.len() < 1 << 20;
     let kept = acknowledged.iter().filter(|it| it.index >= first && is_small(it));

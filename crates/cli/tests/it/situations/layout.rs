@@ -8,6 +8,7 @@ use super::{
 };
 use quorate_config::Config;
 use quorate_crypto::{Role, SecretKey};
+use quorate_proof::Policy;
 use std::{fs, path::Path, process::Command};
 use toml::{Table, Value};
 
@@ -22,6 +23,10 @@ pub(super) fn create(site: &mut Site) {
     let (mode, port) = (site.mode, site.options.port.to_string());
     let (replicas, engine) = (mode.replicas().to_string(), mode.engine.expect("an engine"));
     let mut options = vec!["--engine", engine];
+    let groups = mode.groups.len().to_string();
+    if !mode.groups.is_empty() {
+        options.extend(["--groups", &groups, "--by", "path:/kv/{tenant}"]);
+    }
     let line = mode.has_program().then(|| write_program(site));
     options.extend(line.iter().flat_map(|line| ["--run", line, "--files", "app"]));
     let mut settings = thresholds::replica_settings(site);
@@ -35,10 +40,10 @@ pub(super) fn create(site: &mut Site) {
             settings.insert("layer2".into(), keys.to_vec().into());
         }
     }
-    for replica in 0..mode.replicas() {
-        edit(&site.path(format!("r{replica}/quorate.toml")), |it| merge(it, settings.clone()));
+    for folder in mode.folders() {
+        edit(&site.path(folder).join("quorate.toml"), |it| merge(it, settings.clone()));
     }
-    write_policy(&site.path(""), mode.replicas());
+    write_policy_in(&site.path(""), &mode.folders());
     for name in SEQUENCERS.into_iter().filter(|_| site.has_member_sequencers()) {
         edit(&site.path(name).join("quorate.toml"), |config| {
             merge(config, settings.clone());
@@ -69,10 +74,19 @@ pub(crate) fn join(quorate: impl Fn(&[&str]), port: u16, options: &[&str]) {
 
 /// Rewrites the policy of a cluster that has never run, after one of its settings was changed.
 pub(crate) fn write_policy(cluster: &Path, replicas: u16) {
-    let text = fs::read_to_string(cluster.join("r0/quorate.toml")).unwrap();
-    let config = Config::parse(&text, cluster.join("r0")).unwrap();
-    for folder in (0..replicas).map(|replica| format!("r{replica}")).chain([".".into()]) {
-        fs::write(cluster.join(folder).join("policy.txt"), config.policy().text()).unwrap();
+    write_policy_in(cluster, &(0..replicas).map(|it| format!("r{it}")).collect::<Vec<_>>());
+}
+
+fn write_policy_in(cluster: &Path, folders: &[String]) {
+    let part = |folder: &String| {
+        let text = fs::read_to_string(cluster.join(folder).join("quorate.toml")).unwrap();
+        Config::parse(&text, cluster.join(folder)).unwrap().policy().clone()
+    };
+    let mut parts: Vec<_> = folders.iter().filter(|it| it.ends_with("r0")).map(part).collect();
+    let policy =
+        if parts[0].group().is_some() { Policy::bundle(&parts).unwrap() } else { parts.remove(0) };
+    for folder in folders.iter().map(String::as_str).chain(["."]) {
+        fs::write(cluster.join(folder).join("policy.txt"), policy.text()).unwrap();
     }
 }
 
@@ -80,10 +94,10 @@ pub(crate) fn write_policy(cluster: &Path, replicas: u16) {
 /// ports.
 pub(super) fn adopt(site: &mut Site) {
     let (replicas, port) = (site.mode.replicas(), site.options.port);
-    for replica in 0..replicas {
-        let (name, config) = (format!("r{replica}"), format!("r{replica}/quorate.toml"));
+    for (replica, name) in (0..).zip(site.mode.folders()) {
+        let config = format!("{name}/quorate.toml");
         edit(&site.path(&config), |config| {
-            if !site.has_member_sequencers() {
+            if !site.has_member_sequencers() && site.mode.groups.is_empty() {
                 move_ports(config, replica, port);
             }
             merge(config, thresholds::newer_replica_settings(site));

@@ -1,12 +1,13 @@
 //! The table of modes. A new mode is one row.
 
 use super::session;
+use quorate_proof::GroupId;
 use quorate_protocol::EngineKind;
 use quorate_types::FaultModel;
 use std::process::Command;
 
 /// All modes.
-pub(super) static MODES: [Mode; 21] = [
+pub(super) static MODES: [Mode; 23] = [
     ordered("pbft-kv", "pbft", Service::Kv),
     ordered("pbft-program", "pbft", Service::Program),
     ordered("dqpbft-kv", "dqpbft", Service::Kv),
@@ -25,9 +26,17 @@ pub(super) static MODES: [Mode; 21] = [
     layer2("layer2-pbft-program", "pbft", Service::Program),
     layer2("layer2-cometbft-kv", "cometbft", Service::Kv),
     layer2("layer2-cometbft-program", "cometbft", Service::Program),
-    Mode { name: "session", tier: Tier::Session, engine: None, service: Service::Program },
+    Mode {
+        name: "session",
+        tier: Tier::Session,
+        engine: None,
+        service: Service::Program,
+        groups: &[],
+    },
     ordered("steward-kv", "steward", Service::Kv),
     ordered("steward-program", "steward", Service::Program),
+    Mode { groups: &["g0", "g1"], ..ordered("groups-kv", "dqpbft", Service::Kv) },
+    Mode { groups: &["g0", "g1"], ..ordered("groups-program", "pbft", Service::Program) },
 ];
 
 /// One way to run a service.
@@ -37,6 +46,7 @@ pub(super) struct Mode {
     pub(super) tier: Tier,
     pub(super) engine: Option<&'static str>,
     pub(super) service: Service,
+    pub(super) groups: &'static [&'static str],
 }
 
 /// The processes that clients send their requests to.
@@ -77,11 +87,11 @@ pub(crate) enum Kind {
 }
 
 const fn ordered(name: &'static str, engine: &'static str, service: Service) -> Mode {
-    Mode { name, tier: Tier::Ordered, engine: Some(engine), service }
+    Mode { name, tier: Tier::Ordered, engine: Some(engine), service, groups: &[] }
 }
 
 const fn layer2(name: &'static str, engine: &'static str, service: Service) -> Mode {
-    Mode { name, tier: Tier::Layer2, engine: Some(engine), service }
+    Mode { name, tier: Tier::Layer2, engine: Some(engine), service, groups: &[] }
 }
 
 impl Mode {
@@ -109,6 +119,30 @@ impl Mode {
     pub(super) fn replicas(&self) -> u16 {
         let sites = if self.has_sites() { 3 } else { 1 };
         sites * if self.has_counters() { 3 } else { 4 }
+    }
+
+    /// Returns the folders of all replicas.
+    pub(super) fn folders(&self) -> Vec<String> {
+        let prefixes = self
+            .groups
+            .iter()
+            .map(|it| format!("{it}-"))
+            .chain(self.groups.is_empty().then(String::new));
+        prefixes.flat_map(|it| (0..self.replicas()).map(move |id| format!("{it}r{id}"))).collect()
+    }
+
+    /// Returns a key with this prefix for each group.
+    pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
+        let of = |group: &&str| {
+            (0..)
+                .map(|it| format!("{prefix}{it}"))
+                .find(|it| GroupId::parse(group).unwrap().owns(it.as_bytes()))
+        };
+        self.groups
+            .iter()
+            .filter_map(of)
+            .chain(self.groups.is_empty().then(|| prefix.to_owned()))
+            .collect()
     }
 
     /// Returns the reason why this mode never prunes its log, if any.

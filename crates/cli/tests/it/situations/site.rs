@@ -55,7 +55,7 @@ pub(super) struct Site {
     pub(super) tolerated: Vec<&'static str>,
     clients: Option<Arc<Clients>>,
     /// The root of the log at each size that a replica has reported.
-    heads: BTreeMap<u64, String>,
+    heads: BTreeMap<(String, u64), String>,
     runtime: Runtime,
     began: Instant,
     folder: TempDir,
@@ -279,19 +279,29 @@ impl Site {
     /// Waits until the service has answered a new write.
     #[track_caller]
     pub(super) fn wait_for_write(&mut self, when: &str) {
-        self.run(
-            &format!("service {when}"),
-            self.clients().send_with_retries(put("probe", b"1".to_vec())),
-        );
+        for key in self.mode.keys("probe") {
+            self.run(
+                &format!("service {when}"),
+                self.clients().send_with_retries(put(&key, b"1".to_vec())),
+            );
+        }
+    }
+
+    /// Returns the replicas of each log.
+    pub(super) fn groups(&self) -> Vec<Vec<usize>> {
+        self.all(Kind::Replica).chunks(self.mode.replicas().into()).map(<[_]>::to_vec).collect()
     }
 
     /// Waits until the service is back, and every process takes part in it.
     #[track_caller]
     pub(super) fn recover(&mut self) {
         self.wait_for_write("to return");
-        let replicas = self.all(Kind::Replica);
         let height = |site: &mut Self, replica| site.status(replica)["height"].as_u64();
-        let reached = replicas.iter().filter_map(|replica| height(self, *replica)).max();
+        let mut reached = Vec::new();
+        for group in self.groups() {
+            let highest = group.iter().filter_map(|replica| height(self, *replica)).max();
+            reached.extend(group.into_iter().map(|replica| (replica, highest)));
+        }
         let mut served = Instant::now();
         self.wait("every process to take part", |site| {
             if served.elapsed() > PROBE_INTERVAL {
@@ -299,7 +309,7 @@ impl Site {
                 served = Instant::now();
             }
             (0..site.processes.len()).all(|process| site.takes_part(process))
-                && replicas.iter().all(|replica| height(site, *replica) >= reached)
+                && reached.iter().all(|(replica, reached)| height(site, *replica) >= *reached)
         });
         self.note("recovered");
     }
@@ -341,7 +351,10 @@ impl Site {
         let status = self.unchecked_status(process);
         let head = &status["last_head"];
         if let (Some(size), Some(root)) = (head["size"].as_u64(), head["root"].as_str()) {
-            let known = self.heads.entry(size).or_insert_with(|| root.to_owned());
+            let known = self
+                .heads
+                .entry((status["origin"].to_string(), size))
+                .or_insert_with(|| root.to_owned());
             assert_eq!(known, root, "two heads of size {size}");
         }
         status

@@ -158,7 +158,8 @@ pub(super) fn after_pruning(site: &mut Site) {
         site.reap(standby);
     }
     let victim = *site.all(Kind::Replica).last().unwrap();
-    let others: Vec<_> = site.all(Kind::Replica).into_iter().filter(|it| *it != victim).collect();
+    let others: Vec<_> =
+        site.groups().pop().unwrap().into_iter().filter(|it| *it != victim).collect();
     let first_missing = site.status(victim)["last_head"]["size"].as_u64().unwrap() + 1;
     // Kill it, so that its trusted counter keeps running, as after a long crash.
     site.processes[victim].signal(Signal::KILL);
@@ -333,9 +334,10 @@ fn check_has_installed(site: &mut Site, sequencer: usize) {
     assert!(status["installs"].as_u64() > Some(0), "{status}");
 }
 
-/// Returns another process of the same kind. For a replica in a site, it is in that site.
+/// Returns another process of the same kind. For a replica, it is in the same site or group.
 fn another(site: &Site, process: usize) -> usize {
-    let is_near = |other: usize| !site.mode.has_sites() || other / 4 == process / 4;
+    let is_near =
+        |other: usize| site.processes[process].kind != Kind::Replica || other / 4 == process / 4;
     site.all(site.processes[process].kind)
         .into_iter()
         .rfind(|it| *it != process && is_near(*it))

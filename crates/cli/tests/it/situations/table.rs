@@ -61,7 +61,9 @@ impl Situation {
             ),
             Needs::Pruning => mode.never_prunes(),
             Needs::Sites if !mode.has_sites() => Some("this mode has no sites"),
-            Needs::OlderData if mode.has_sites() => Some("no earlier release has this engine"),
+            Needs::OlderData if mode.has_sites() || !mode.groups.is_empty() => {
+                Some("no earlier release has this mode")
+            }
             Needs::Program if !mode.has_program() || mode.tier == Tier::Session => {
                 Some("only a program that replicas run is deployed")
             }

@@ -15,7 +15,7 @@
 use super::{
     clients::{get, put},
     modes::{Kind, Mode, Tier},
-    route::{Outcome, Servers},
+    route::{Outcome, Servers, header},
     site::Site,
 };
 use crate::kill_loop::load::Acknowledged;
@@ -92,7 +92,7 @@ pub(super) fn cross(site: &mut Site) {
         advance(site);
         let now = marks(site).into_iter().zip(&before).filter(|(now, before)| now.1 <= before.1);
         let mut remaining: Vec<_> = now.map(|(now, _)| now.0).collect();
-        if has_small_window && newest_index(site) <= first.index + forgotten_after {
+        if has_small_window && newest_index(site, &first) <= first.index + forgotten_after {
             remaining.push("key window".to_owned());
         }
         if remaining != waiting {
@@ -112,15 +112,29 @@ pub(super) fn cross(site: &mut Site) {
 /// Runs one burst, and writes filler bytes that bring the next snapshot closer.
 pub(super) fn advance(site: &mut Site) {
     site.run("a burst", site.clients().burst());
-    site.run(
-        "a long write",
-        site.clients().send_with_retries(put("filler", vec![b'.'; FILLER_BYTES])),
-    );
+    for key in site.mode.keys("filler") {
+        site.run(
+            "a long write",
+            site.clients().send_with_retries(put(&key, vec![b'.'; FILLER_BYTES])),
+        );
+    }
 }
 
-/// Returns the highest index, or layer 2 position, in any client's response.
-pub(super) fn newest_index(site: &Site) -> u64 {
-    site.clients().acknowledged.lock().unwrap().iter().map(|it| it.index).max().unwrap_or(0)
+pub(super) fn group_of(response: &Acknowledged) -> Option<&str> {
+    header(&response.headers, "quorate-group")
+}
+
+/// Returns the highest index, or layer 2 position, in any response from the same log as `like`.
+pub(super) fn newest_index(site: &Site, like: &Acknowledged) -> u64 {
+    site.clients()
+        .acknowledged
+        .lock()
+        .unwrap()
+        .iter()
+        .filter(|it| group_of(it) == group_of(like))
+        .map(|it| it.index)
+        .max()
+        .unwrap_or(0)
 }
 
 /// Returns the first entry whose exchange a replica keeps.

@@ -20,8 +20,8 @@ pub(super) const COLUMNS: &[&str] = &[
 /// The paper's range of clients, which the chart shows.
 pub(super) const CLIENTS: [u16; 7] = [1, 5, 10, 15, 20, 25, 30];
 
-/// This many clients fill the slowest link.
-pub(super) const SATURATING_CLIENTS: u16 = 3_000;
+/// A run ends after this long, because an engine may collapse on a full link.
+const TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The delay in ms and the kbit/s between the US, Brazil, Sweden, Korea and Australia. The paper
 /// gives only the extremes: 59, 289, 405 and 1,300.
@@ -33,8 +33,8 @@ const PLANETLAB: [&[(u64, u64)]; 5] = [
     &[(95, 1_300), (200, 500), (180, 600), (130, 800)],
 ];
 
-/// The sites of CAIRN that are in the east.
-const EASTERN_SITES: usize = 3;
+/// The sites of CAIRN that are in the west. The first one leads, so every quorum needs the trunk.
+const WESTERN_SITES: usize = 2;
 
 /// The paper's networks.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
@@ -60,8 +60,13 @@ impl Topology {
         match self {
             Self::Even => "Simulated. Each pair of sites has a link of 50 ms.",
             Self::PlanetLab => "Simulated. The links are assumed, between the paper's extremes.",
-            Self::Cairn => "Simulated. Three sites are assumed in the east, and two in the west.",
+            Self::Cairn => "Simulated. Three sites are assumed in the east; the west leads.",
         }
+    }
+
+    /// Returns a number of clients that fills the slowest of the leading site's links.
+    pub(super) fn saturating_clients(self) -> u16 {
+        if self == Self::Even { 600 } else { 200 }
     }
 
     /// Returns one engine's clusters, each with the name of its line.
@@ -85,7 +90,7 @@ impl Topology {
                 vec![cluster("", Wan::new(sizes(), between))]
             }
             Self::Cairn => {
-                let between = |from, to| match (from < EASTERN_SITES) == (to < EASTERN_SITES) {
+                let between = |from, to| match (from < WESTERN_SITES) == (to < WESTERN_SITES) {
                     true => link(2, 100_000, own_queue(from, to)),
                     false => link(38, 1_860, usize::from(from < to)),
                 };
@@ -97,19 +102,19 @@ impl Topology {
 
 /// Runs a cluster with this many clients, and returns the numbers that [`COLUMNS`] names.
 pub(super) fn run(cluster: &FleetConfig, clients: u16) -> Result<Vec<f64>, String> {
-    let requests = usize::from(clients) * if clients > 100 { 5 } else { 24 };
-    let load = FleetConfig { clients: clients.into(), requests, ..cluster.clone() }.run()?;
-    if load.answers.len() < requests {
-        return Err("the run stalled".to_owned());
-    }
+    let requests = usize::from(clients) * if clients > 100 { 8 } else { 16 };
+    let load =
+        FleetConfig { clients: clients.into(), requests, time_max: TIME_MAX, ..cluster.clone() }
+            .run()?;
+    let (answers, is_complete) = (load.answers.len() as f64, load.answers.len() >= requests);
     let links = cluster.wan.iter().flat_map(|wan| wan.links.values());
-    let slots = load.statuses.iter().map(|it| it.executed.0).max().unwrap_or(1);
+    let slots = load.statuses.iter().map(|it| it.executed.0).fold(1, u64::max);
     Ok(vec![
         clients.into(),
-        load.requests_per_s(),
-        load.median(|_| true).as_secs_f64() * 1e3,
+        if is_complete { load.requests_per_s() } else { answers / TIME_MAX.as_secs_f64() },
+        if load.answers.is_empty() { TIME_MAX } else { load.median(|_| true) }.as_secs_f64() * 1e3,
         links.map(|it| it.bits_per_s).min().unwrap_or(0) as f64 / 1e3,
         load.wan_messages.values().sum::<u64>() as f64 / slots as f64,
-        load.wan_bytes.values().sum::<u64>() as f64 / requests as f64,
+        load.wan_bytes.values().sum::<u64>() as f64 / answers.max(1.0),
     ])
 }

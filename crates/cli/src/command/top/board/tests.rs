@@ -30,6 +30,8 @@ fn status(id: u16) -> Status {
         acknowledged: Vec::new(),
         agreed_time_ahead_ms: None,
         sites: Vec::new(),
+        group: None,
+        groups: Vec::new(),
         lanes: Vec::new(),
         layer2: None,
         log: None,

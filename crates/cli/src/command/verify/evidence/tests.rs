@@ -27,6 +27,7 @@ impl Cluster {
         let dir = temp.path().join("c");
         let plan = ClusterPlan {
             sites: Default::default(),
+            groups: Default::default(),
             replicas: 4,
             dir: dir.clone(),
             engine: "pbft".into(),

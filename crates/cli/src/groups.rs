@@ -1,0 +1,202 @@
+//! What commands need for a chain with groups: their options, one group's policy, and their status.
+
+use crate::{Console, Failure, arguments::parse_url, status};
+use quorate_client::Authorities;
+use quorate_config::{Config, GroupPlan};
+use quorate_gateway::{GroupGateways, Status};
+use quorate_proof::{GroupId, Policy, SentRequest, TenantRule};
+use serde::Serialize;
+use std::time::{Duration, Instant};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+/// How long a group's gateways may take to send their status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time between the two statuses that give a group's rate.
+const RATE_PERIOD: Duration = Duration::from_millis(500);
+
+/// The options that divide a new chain into groups.
+#[derive(clap::Args)]
+pub(crate) struct GroupArguments {
+    /// Divide the tenants among this many groups, a power of two. Each has --replicas replicas
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=32))]
+    groups: Option<u16>,
+    /// With groups, where a request names its tenant: 'path:/shops/{tenant}' or header:NAME
+    #[arg(long, value_name = "RULE")]
+    by: Option<String>,
+    /// With groups, a path that needs no tenant; it may end in *. One group serves all of them
+    #[arg(long, value_name = "ROUTE")]
+    shared: Vec<String>,
+}
+
+impl GroupArguments {
+    pub(crate) fn plan(&self) -> GroupPlan {
+        GroupPlan { count: self.groups, by: self.by.clone(), shared: self.shared.clone() }
+    }
+
+    pub(crate) fn is_given(&self) -> bool {
+        self.groups.is_some() || self.by.is_some() || !self.shared.is_empty()
+    }
+
+    /// Whether an option differs from those with which a chain was created.
+    pub(crate) fn differ(&self, config: &Config) -> bool {
+        let Some(table) = &config.file().groups else { return self.is_given() };
+        let rule = |by: &Option<String>| by.as_ref().map(|by| TenantRule::parse(by, &[]));
+        let parts = config.pinned_policy().parts().iter();
+        self.groups.is_some_and(|it| {
+            usize::from(it) != parts.filter(|it| it.group() != Some(GroupId::ORDER)).count()
+        }) || self.by.is_some() && rule(&self.by) != rule(&table.by)
+            || !self.shared.is_empty() && self.shared != table.shared
+    }
+}
+
+/// Tells the creator of groups what Quorate cannot check.
+pub(crate) fn print_conditions(console: &Console) {
+    if !console.is_json() {
+        console.note(
+            "note: a request sees only its own group's data, and nothing detects a program that\n\
+             reads another tenant's. Verifiers of 0.3.0 and earlier refuse this policy",
+        );
+    }
+}
+
+/// The option of commands that work on one log.
+#[derive(clap::Args)]
+pub(crate) struct GroupChoice {
+    /// In a chain with groups, the one that is meant, such as g01
+    #[arg(long, value_name = "NAME")]
+    pub(crate) group: Option<String>,
+}
+
+impl GroupChoice {
+    /// Whether a policy has several parts, and the option names none.
+    pub(crate) fn is_open(&self, policy: &Policy) -> bool {
+        self.group.is_none() && policy.parts().len() > 1
+    }
+
+    /// Returns the named part of a policy, or else its only one, or else the one with `origin`.
+    pub(crate) fn select(&self, policy: &Policy, origin: Option<&str>) -> Result<Policy, Failure> {
+        let part = match (&self.group, policy.parts()) {
+            (Some(name), parts) => GroupId::parse(&name.to_ascii_lowercase())
+                .and_then(|group| parts.iter().find(|it| it.group() == Some(group))),
+            (None, [only]) => Some(only),
+            (None, _) => origin.and_then(|it| policy.for_origin(it)),
+        };
+        part.cloned().ok_or_else(|| match (names(policy).join(", "), origin) {
+            (names, _) if names.is_empty() => {
+                Failure::usage("group-needed", "this policy has no groups").hint("omit --group")
+            }
+            (_, Some(origin)) if self.group.is_none() => Failure::not_verified(
+                "origin-differs",
+                format!("{origin} is no group of this policy"),
+            ),
+            (names, _) => {
+                Failure::usage("group-needed", format!("this policy has the groups {names}"))
+                    .hint("name one of them with --group")
+            }
+        })
+    }
+}
+
+/// Returns the names of a policy's groups.
+pub(crate) fn names(policy: &Policy) -> Vec<String> {
+    policy.parts().iter().filter_map(|it| Some(it.group()?.to_string())).collect()
+}
+
+/// Returns the origin of the log that answers a request.
+pub(crate) fn origin_for<'a>(policy: &'a Policy, sent: &SentRequest) -> &'a str {
+    policy.for_request(sent).unwrap_or(policy).origin_text()
+}
+
+/// Asks all gateways of a group. Returns the first status that is ready, or else any.
+pub(crate) async fn status_of(authorities: &Authorities, group: &GroupGateways) -> Option<Status> {
+    let (mut asked, mut found) = (JoinSet::new(), None);
+    for url in group.gateways.iter().filter_map(|it| parse_url(it).ok()) {
+        let authorities = authorities.clone();
+        asked.spawn(timeout(STATUS_TIMEOUT, async move {
+            status::fetch(&authorities, &url.endpoint).await
+        }));
+    }
+    while found.as_ref().is_none_or(|it: &Status| !it.ready)
+        && let Some(answer) = asked.join_next().await
+    {
+        let status = answer.ok().and_then(|it| it.ok()?.ok());
+        found = status.filter(|it| it.group.as_ref() == Some(&group.name)).or(found);
+    }
+    found
+}
+
+/// A group, as one of its gateways reports it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct GroupSummary {
+    #[serde(flatten)]
+    group: GroupGateways,
+    pub(crate) ready: bool,
+    answers: bool,
+    /// The growth of its log.
+    requests_per_second: Option<f64>,
+    /// The version of its program.
+    version: Option<String>,
+}
+
+/// Asks every group twice, all at once.
+pub(crate) async fn survey(
+    authorities: &Authorities,
+    groups: &[GroupGateways],
+) -> Vec<GroupSummary> {
+    let asked = groups.iter().map(|it| summarise(authorities.clone(), it.clone()));
+    let mut all = asked.collect::<JoinSet<_>>().join_all().await;
+    all.sort_by(|a, b| a.group.name.cmp(&b.group.name));
+    all
+}
+
+async fn summarise(authorities: Authorities, group: GroupGateways) -> GroupSummary {
+    let (first, since) = (status_of(&authorities, &group).await, Instant::now());
+    let (mut rate, size) = (None, |it: &Status| it.last_head.as_ref().map_or(1, |it| it.size));
+    if let Some(first) = first.as_ref().filter(|it| it.ready) {
+        sleep(RATE_PERIOD).await;
+        let grown =
+            status_of(&authorities, &group).await.map(|it| size(&it).saturating_sub(size(first)));
+        rate = grown.map(|it| (it as f64 / since.elapsed().as_secs_f64()).round());
+    }
+    let (answers, ready) = (first.is_some(), first.as_ref().is_some_and(|it| it.ready));
+    GroupSummary {
+        group,
+        ready,
+        answers,
+        requests_per_second: rate,
+        version: first.and_then(|it| it.instance?.version),
+    }
+}
+
+/// Describes all groups in one line. It names their programs' versions if those differ.
+pub(crate) fn summary_text(all: &[GroupSummary]) -> String {
+    let mut versions = all.iter().filter_map(|it| it.version.as_ref());
+    let differ = versions.next().is_some_and(|first| versions.any(|it| it != first));
+    let describe = |it: &GroupSummary| {
+        let state = match (it.answers, it.ready) {
+            (_, true) => format!("ready {}/s", it.requests_per_second.unwrap_or(0.0)),
+            (true, false) => "NOT READY".to_owned(),
+            (false, false) => "UNREACHABLE".to_owned(),
+        };
+        let version =
+            it.version.as_ref().filter(|_| differ).map(|it| format!(", program {it:.12}"));
+        format!("{} {state}{}", it.group.name, version.unwrap_or_default())
+    };
+    all.iter().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+/// Describes a group's share of the tenants.
+pub(crate) fn share_text(name: &str) -> String {
+    let share = match GroupId::parse(name).filter(|it| *it != GroupId::ORDER).map(GroupId::bits) {
+        None => "none".to_owned(),
+        Some(0) => "all".to_owned(),
+        Some(1) => "half".to_owned(),
+        Some(2) => "a quarter".to_owned(),
+        Some(bits) => format!("1/{}", 1_u64 << bits),
+    };
+    format!("{name}, {share} of the tenants")
+}

@@ -1,0 +1,155 @@
+//! Defines and checks `[groups]`, which makes a cluster one of a chain's groups.
+
+use super::{Config, ConfigError, ConfigFile, invalid};
+use crate::member::parse_url;
+use quorate_proof::{ChainRules, GroupId, Policy, TenantRule, Tolerance};
+use quorate_protocol::EngineKind;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+/// Where the service `kv` has its tenants.
+pub(crate) const KV_TENANTS: &str = "path:/kv/{tenant}";
+
+/// Only in a chain with [groups](../guide/groups.md). `[[members]]` then lists this group, and the
+/// file that `policy` names has the policies of all groups.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct GroupsTable {
+    /// This replica's group, such as `g01`. Fixed.
+    pub own: String,
+    /// Where a request names its tenant: `path:/shops/{tenant}` or `header:NAME`. Required, except
+    /// in the group `g`. Fixed.
+    pub by: Option<String>,
+    /// The paths that need no tenant. Each may end in `*`. Fixed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared: Vec<String>,
+    /// What is added to this replica's id for `{i}` in `copy.run`, so that it counts through all
+    /// groups.
+    #[serde(default)]
+    pub offset: u16,
+    /// The authorities to trust for other groups' gateways, in PEM, instead of the system's.
+    pub cacert: Option<PathBuf>,
+    /// The headers that a front end before those gateways may add or change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incidental: Vec<String>,
+    /// The URLs of each group's gateways, the preferred one first.
+    pub gateways: BTreeMap<String, Vec<String>>,
+}
+
+fn refuse<T>(reason: impl ToString) -> Result<T, ConfigError> {
+    Err(ConfigError::Groups(reason.to_string()))
+}
+
+/// Parses the name of a group.
+pub(crate) fn parse_group(field: &str, name: &str) -> Result<GroupId, ConfigError> {
+    let group = GroupId::parse(name).filter(|it| *it != GroupId::ORDER);
+    group.ok_or_else(|| {
+        invalid(field, name, "expected g and binary digits: g0 or g1, or g00, g01, g10 or g11")
+    })
+}
+
+impl GroupsTable {
+    /// Returns the rule for tenants, if there is one.
+    pub fn rule(&self) -> Result<Option<TenantRule>, ConfigError> {
+        self.by.as_ref().map(|by| TenantRule::parse(by, &self.shared).or_else(refuse)).transpose()
+    }
+
+    /// Checks the table against the rest of the file. Returns the group, and its policy's lines.
+    pub(super) fn check(&self, file: &ConfigFile) -> Result<(GroupId, String), ConfigError> {
+        let (own, rule) = (parse_group("groups.own", &self.own)?, self.rule()?);
+        let has_groups = |it| matches!(it, EngineKind::Pbft | EngineKind::DqPbft);
+        let is_unfit = |name: &str| !Tolerance::default().is_essential(name, "");
+        let problems = [
+            (
+                !EngineKind::from_name(&file.engine).is_some_and(has_groups),
+                "groups need the engine pbft or dqpbft",
+            ),
+            (!file.layer2.is_empty(), "a chain with groups has no layer 2"),
+            (file.rules == ChainRules::V1.number(), "groups need `rules` of 2"),
+            (
+                file.policy.is_none(),
+                "groups need `policy`, the file with the policies of all groups",
+            ),
+            (
+                file.service == "cart" && own.bits() > 0,
+                "`cart` has one stock for everybody, so it cannot be divided",
+            ),
+            (
+                rule.is_none() && (own.bits() > 0 || !self.shared.is_empty()),
+                "say where a request names its tenant, as in --by 'path:/shops/{tenant}'",
+            ),
+            (
+                file.service == "kv" && self.by.as_ref().is_some_and(|by| by != KV_TENANTS),
+                "the tenants of `kv` are its keys: path:/kv/{tenant}",
+            ),
+            (
+                rule.as_ref().and_then(TenantRule::header).is_some_and(is_unfit),
+                "gateways or proxies may change this header, so it cannot name a tenant",
+            ),
+        ];
+        if let Some((_, reason)) = problems.into_iter().find(|it| it.0) {
+            return refuse(reason);
+        }
+        for (group, urls) in &self.gateways {
+            if let Some(url) = urls.iter().find(|it| parse_url(it).is_none()) {
+                return Err(invalid(
+                    format!("groups.gateways.{group}"),
+                    url,
+                    "expected http://HOST[:PORT]",
+                ));
+            }
+        }
+        Ok((own, rule.map(|it| it.policy_lines()).unwrap_or_default()))
+    }
+}
+
+impl Config {
+    /// Returns the policy that clients pin. With groups, it is the bundle of all their policies.
+    pub fn pinned_policy(&self) -> &Policy {
+        self.bundle.as_ref().unwrap_or(&self.policy)
+    }
+
+    /// Returns this replica's short name: `r2`, or `g1-r2` with groups.
+    pub fn label(&self) -> String {
+        self.policy.group().map_or(self.me().to_string(), |group| format!("{group}-{}", self.me()))
+    }
+
+    /// Keeps the bundle in a policy file, if the chain has groups. Returns this group's policy.
+    pub(super) fn take_bundle(&mut self, text: String, path: &Path) -> Result<String, ConfigError> {
+        let Some(GroupsTable { own, gateways, .. }) = &self.file.groups else { return Ok(text) };
+        let bundle =
+            Policy::parse(&text).or_else(|error| refuse(format!("{}: {error}", path.display())))?;
+        let part = bundle.parts().iter().find(|it| it.group() == self.policy.group());
+        let Some(part) = part.filter(|_| bundle.group().is_none()).map(|it| it.text().to_owned())
+        else {
+            return refuse(format!(
+                "{} must have the policies of all groups, including {own}",
+                path.display()
+            ));
+        };
+        let names: Vec<_> =
+            bundle.parts().iter().filter_map(|it| Some(it.group()?.to_string())).collect();
+        if !gateways.keys().eq(&names) || gateways.values().any(Vec::is_empty) {
+            return refuse(format!(
+                "`groups.gateways` must list URLs for exactly {}",
+                names.join(", ")
+            ));
+        }
+        self.bundle = Some(bundle);
+        Ok(part)
+    }
+
+    /// Checks that proofs cover a header that names the tenant. Otherwise a retry with another
+    /// tenant would get the first one's response.
+    pub(super) fn check_tenant_is_covered(&self, covered: &[String]) -> Result<(), ConfigError> {
+        match self.policy.shard().and_then(|it| it.rule.header()) {
+            Some(name) if !covered.iter().any(|it| it == name) => {
+                refuse(format!("the service must cover the header {name}, which names the tenant"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

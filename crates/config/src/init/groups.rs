@@ -1,0 +1,221 @@
+//! Divides the members of a new chain into groups.
+//!
+//! The members are first configured as one cluster. So ports and `{i}` count through all groups,
+//! and all gateways accept the same hosts. Each member's file is then narrowed to its group.
+
+use crate::{
+    config::{
+        Config, ConfigError, ConfigFile, GroupsTable, OrderingTable, PROGRAM_SERVICE,
+        groups::KV_TENANTS, is_external, public_urls::default_urls, window_max,
+    },
+    member::{MemberFile, parse_members},
+};
+use quorate_proof::{GroupId, Policy, TenantRule};
+use std::path::Path;
+
+/// The groups of a chain to create. The default is a chain without groups.
+#[derive(Clone, Debug, Default)]
+pub struct GroupPlan {
+    /// Their number, a power of two. Member files name their groups instead.
+    pub count: Option<u16>,
+    /// Where a request names its tenant.
+    pub by: Option<String>,
+    /// The paths that need no tenant.
+    pub shared: Vec<String>,
+}
+
+impl GroupPlan {
+    /// Returns the group of each replica. The list is empty without groups.
+    pub(super) fn place(&self, replicas_each: u16) -> Result<Vec<GroupId>, ConfigError> {
+        let Some(count) = self.count else { return Ok(Vec::new()) };
+        let reason =
+            || ConfigError::Groups(format!("{count} groups: the number must be a power of two"));
+        let groups = GroupId::equal_shares(count).ok_or_else(reason)?.into_iter();
+        Ok(groups.flat_map(|it| vec![it; replicas_each.into()]).collect())
+    }
+}
+
+/// The group of each member of a new chain, in order. It is empty for a chain without groups.
+pub(crate) struct Division<'a> {
+    plan: &'a GroupPlan,
+    groups: Vec<GroupId>,
+}
+
+/// Returns the part of a member's name before its slash.
+pub(crate) fn organisation(name: &str) -> &str {
+    name.split('/').next().unwrap_or_default()
+}
+
+impl<'a> Division<'a> {
+    pub(crate) fn new(plan: &'a GroupPlan, groups: Vec<GroupId>) -> Result<Self, ConfigError> {
+        let division = Self { plan, groups };
+        let names: Vec<_> = division.distinct().map(|it| it.to_string()).collect();
+        let reason = match names.is_empty() {
+            true if plan.by.is_some() || !plan.shared.is_empty() => {
+                "--by and --shared need --groups, or member files that name their groups".to_owned()
+            }
+            false if !GroupId::is_partition(division.distinct()) => format!(
+                "the groups {} do not give every tenant one owner, as g0 and g1 do, or g00, g01, \
+                 g10 and g11",
+                names.join(", ")
+            ),
+            _ => return Ok(division),
+        };
+        Err(ConfigError::Groups(reason))
+    }
+
+    fn distinct(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.chunk_by(GroupId::eq).filter_map(|it| it.first().copied())
+    }
+
+    /// Returns the position of a group's first member.
+    fn offset(&self, group: GroupId) -> u16 {
+        u16::try_from(self.groups.partition_point(|it| *it < group)).unwrap_or(u16::MAX)
+    }
+
+    fn members<'f>(
+        &self,
+        whole: &'f ConfigFile,
+        group: GroupId,
+    ) -> impl Iterator<Item = &'f MemberFile> {
+        whole.members.iter().zip(&self.groups).filter(move |it| *it.1 == group).map(|it| it.0)
+    }
+
+    /// Returns a member's short name: `r2`, or `g1-r2` with groups.
+    pub(crate) fn label(&self, member: u16) -> String {
+        match self.groups.get(usize::from(member)) {
+            Some(group) => format!("{group}-r{}", member - self.offset(*group)),
+            None => format!("r{member}"),
+        }
+    }
+
+    /// Narrows a member's configuration from the whole chain to its group.
+    pub(crate) fn narrow(&self, whole: &ConfigFile) -> Result<ConfigFile, ConfigError> {
+        let (mut file, position) = (whole.clone(), usize::from(whole.number()));
+        let Some((&own, me)) = self.groups.get(position).zip(whole.members.get(position)) else {
+            return Ok(file);
+        };
+        let offset = self.offset(own);
+        let gateways = |group: GroupId| {
+            let mut members: Vec<_> = self.members(whole, group).collect();
+            let turn = usize::from(me.id - offset).checked_rem(members.len());
+            members.rotate_left(turn.unwrap_or(0));
+            members.sort_by_key(|it| organisation(&it.name) != organisation(&me.name));
+            (group.to_string(), members.iter().map(|it| it.gateway.clone()).collect())
+        };
+        let table = GroupsTable {
+            own: own.to_string(),
+            by: self
+                .plan
+                .by
+                .clone()
+                .or_else(|| (whole.service == "kv").then(|| KV_TENANTS.to_owned())),
+            shared: self.plan.shared.clone(),
+            offset,
+            cacert: None,
+            incidental: Vec::new(),
+            gateways: self.distinct().map(gateways).collect(),
+        };
+        if let Some(header) = table.rule()?.as_ref().and_then(TenantRule::header)
+            && (whole.service == PROGRAM_SERVICE || is_external(&whole.service))
+            && !file.instance.request_fields.iter().any(|it| it == header)
+        {
+            file.instance.request_fields.push(header.to_owned());
+        }
+        file.members = self
+            .members(whole, own)
+            .map(|it| MemberFile { id: it.id - offset, ..it.clone() })
+            .collect();
+        let n = u16::try_from(file.members.len()).unwrap_or(u16::MAX);
+        file.ordering.window = OrderingTable::default().window.min(window_max(n));
+        file.public_urls = default_urls(whole)
+            .iter()
+            .map(|it| format!("{}://{}", it.scheme(), it.authority))
+            .collect();
+        Ok(ConfigFile { replica: Some(me.id - offset), groups: Some(table), ..file })
+    }
+
+    /// Returns the policy that clients pin, from any member's configuration of the whole chain.
+    pub(crate) fn policy(&self, whole: &ConfigFile, folder: &Path) -> Result<Policy, ConfigError> {
+        let of = |file| Ok(Config::check_either(file, folder.to_owned())?.policy().clone());
+        if self.groups.is_empty() {
+            return of(whole.clone());
+        }
+        // No two groups may share a name, an address or a key.
+        parse_members(&whole.members)?;
+        let part = |group| {
+            let first =
+                ConfigFile { replica: Some(self.offset(group)), sequencer: None, ..whole.clone() };
+            of(self.narrow(&first)?).map_err(|error| match error {
+                ConfigError::Quorum(error) => {
+                    ConfigError::Groups(format!("group {group}: {error}"))
+                }
+                error => error,
+            })
+        };
+        let parts = self.distinct().map(part).collect::<Result<Vec<_>, _>>()?;
+        Policy::bundle(&parts).map_err(|error| ConfigError::Policy(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClusterPlan, init};
+    use std::fs;
+
+    fn plan(folder: &Path) -> ClusterPlan {
+        let groups = GroupPlan {
+            count: Some(2),
+            by: Some("header:X-Shop".into()),
+            shared: vec!["/".into()],
+        };
+        ClusterPlan {
+            groups,
+            service: "http://127.0.0.1:900{i}".into(),
+            ..ClusterPlan::example(folder)
+        }
+    }
+
+    #[test]
+    fn groups_count_their_ports_together_and_their_replicas_apart() {
+        let folder = tempfile::tempdir().unwrap();
+        let created = init(&plan(folder.path())).unwrap();
+        assert!(created.configs[6].ends_with("g1-r2/quorate.toml"));
+        let [first, other] = [0, 6].map(|it| Config::load(&created.configs[it]).unwrap());
+        assert_eq!(
+            (other.me().0, other.members().len(), other.file().listen.gateway.port()),
+            (2, 4, 7406)
+        );
+        assert_eq!(other.file().service, "http://127.0.0.1:9006");
+        assert_eq!(other.file().instance.request_fields, ["x-shop"]);
+        assert_eq!(
+            other.file().groups.as_ref().unwrap().gateways["g0"][0],
+            "http://127.0.0.1:7402"
+        );
+        assert_eq!(first.public_urls(), other.public_urls());
+        assert_eq!(first.pinned_policy().parts(), [first.policy().clone(), other.policy().clone()]);
+        let secret = |it: &Config| fs::read(it.keys().join("common.key")).unwrap();
+        assert_ne!(secret(&first), secret(&other));
+    }
+
+    #[test]
+    fn a_replica_of_a_group_needs_the_whole_bundle_and_all_gateways() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = init(&plan(folder.path())).unwrap().configs.remove(0);
+        let (config, text) = (Config::load(&path).unwrap(), fs::read_to_string(&path).unwrap());
+        let bundle = config.pinned_policy().text();
+        let error = |settings: &str, policy: &str| {
+            fs::write(&path, settings).unwrap();
+            fs::write(path.with_file_name("policy.txt"), policy).unwrap();
+            Config::load(&path).err().map(|it| it.code())
+        };
+        assert_eq!(error(&text, &format!("\u{feff}{}", bundle.replace('\n', "\r\n"))), None);
+        assert_eq!(error(&text, config.policy().text()), Some("config-groups"));
+        assert_eq!(error(&text.replace("\ng1 =", "\ng11 ="), bundle), Some("config-groups"));
+        assert_eq!(
+            error(&text.replace("own = \"g0", "own = \"g1"), bundle),
+            Some("config-policy-differs")
+        );
+    }
+}

@@ -1,0 +1,262 @@
+//! Passes a request to the group that owns its tenant, and verifies the response.
+//!
+//! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
+//! the first. Otherwise it could be executed twice (rule `resend-with-key`).
+
+use crate::error::RunError;
+use quorate_client::{
+    Authorities, Call, Client, Endpoint, Options, SendError, TransportError, Url,
+};
+use quorate_config::{Config, GroupsTable};
+use quorate_gateway::{Limits, codes};
+use quorate_proof::{
+    GroupId, Policy, PublicUrl, Shard, Tolerance, idempotency, public_url::FORWARDED,
+};
+use quorate_system::locked;
+use quorate_types::{Proven, Refusal, Request};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
+use tracing::{debug, warn};
+
+/// The most requests that wait for one group, so that a dead group cannot fill the gateway.
+const WAITING_MAX: usize = 512;
+
+/// How much longer than the other gateway this one waits, so that its refusal can arrive.
+const MARGIN: Duration = Duration::from_secs(1);
+
+/// How often a preferred gateway that has failed is asked whether it is ready.
+const PROBE_PERIOD: Duration = Duration::from_secs(10);
+
+/// The refusals that a client can act on. It could mistake another for the service's response.
+const PASSED_ON: [u16; 7] = [401, 409, 410, 429, 431, 503, 504];
+
+pub(crate) struct Router {
+    shard: Shard,
+    is_program: bool,
+    /// The authority of the first public URL.
+    authority: String,
+    limits: Limits,
+    client: Client,
+    others: BTreeMap<GroupId, Arc<Gateways>>,
+}
+
+/// The gateways of another group.
+struct Gateways {
+    group: GroupId,
+    /// The order in which they are tried.
+    order: Mutex<Vec<Endpoint>>,
+    waiting: Semaphore,
+}
+
+/// Returns how many connections the router may need.
+pub(crate) fn connections(config: &Config) -> usize {
+    WAITING_MAX * (config.pinned_policy().parts().len() - 1)
+}
+
+impl Router {
+    /// Returns `None` unless the chain has several groups.
+    pub(crate) fn start(config: &Config) -> Result<Option<Self>, RunError> {
+        let Some((shard, table)) = config.policy().shard().zip(config.file().groups.as_ref())
+        else {
+            return Ok(None);
+        };
+        let (client, mut others) =
+            (client(config, table, config.pinned_policy())?, BTreeMap::new());
+        for group in config
+            .pinned_policy()
+            .parts()
+            .iter()
+            .filter_map(Policy::group)
+            .filter(|it| *it != shard.group)
+        {
+            let order = Mutex::new(endpoints(table, group)?);
+            let gateways =
+                Arc::new(Gateways { group, order, waiting: Semaphore::new(WAITING_MAX) });
+            tokio::spawn(Arc::clone(&gateways).restore_preferred(client.clone()));
+            others.insert(group, gateways);
+        }
+        Ok(Some(Self {
+            shard: shard.clone(),
+            is_program: config.instance().is_some(),
+            authority: config
+                .public_urls()
+                .first()
+                .map_or(&config.file().name, |it| &it.authority)
+                .clone(),
+            limits: config.file().limits.clone(),
+            client,
+            others,
+        }))
+    }
+
+    pub(crate) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
+        let tenant = self.shard.rule.check(request, self.is_program)?;
+        let owner = self.client.policy().for_tenant(&tenant).and_then(Policy::group);
+        Ok(owner.filter(|it| *it != self.shard.group))
+    }
+
+    pub(crate) async fn forward(
+        &self,
+        group: GroupId,
+        request: Request,
+        hops: u8,
+    ) -> Result<Proven, Refusal> {
+        let mut refusal =
+            codes::GROUP_DOWN.refusal(format!("no gateway of {group} can be reached"));
+        let Some(gateways) = self.others.get(&group) else { return Err(refusal) };
+        let full = |_| codes::OVERLOADED.refusal(format!("too many requests wait for {group}"));
+        let _waiting = gateways.waiting.try_acquire().map_err(full)?;
+        let has_key = request.field(idempotency::HEADER).is_some();
+        let (started, limit) =
+            (Instant::now(), self.limits.certify_timeout_for(request.body.len()) + MARGIN);
+        let url = request.field(FORWARDED).and_then(PublicUrl::of_forwarded);
+        let call =
+            Call::from_request(request, url.as_ref().map_or(&self.authority, |it| &it.authority));
+        let order = locked(&gateways.order).clone();
+        for (number, endpoint) in order.iter().enumerate() {
+            let Some(left) = limit.checked_sub(started.elapsed()) else { break };
+            // A gateway that hangs leaves time for the next.
+            let left = if has_key && number == 0 && order.len() > 1 { left / 2 } else { left };
+            let mut attempt = Attempt { gateways, endpoint, started: Some(Instant::now()) };
+            let result = self.client.forward(endpoint, call.clone(), hops, left).await;
+            attempt.started = None;
+            let error = match result {
+                Ok(proven) => return Ok(proven),
+                Err(error) => error,
+            };
+            gateways.note_failure(endpoint, &error);
+            let Some(next) = refusal_for(group, &error) else { continue };
+            // Once the request may have been executed, no later refusal may suggest otherwise.
+            if !matches!(refusal.status, 502 | 504) {
+                refusal = next;
+            }
+            if !has_key {
+                break;
+            }
+        }
+        Err(refusal)
+    }
+}
+
+/// Returns a client for other groups' gateways.
+pub(crate) fn client(
+    config: &Config,
+    table: &GroupsTable,
+    policy: &Policy,
+) -> Result<Client, RunError> {
+    let path = table.cacert.as_ref().map(|it| config.folder().join(it));
+    if let Some(path) = &path {
+        std::fs::File::open(path).map_err(|error| {
+            RunError::new("tls-authorities", format!("groups.cacert: {}: {error}", path.display()))
+        })?;
+    }
+    let authorities = path.as_ref().map_or_else(Authorities::of_system, Authorities::of_file);
+    let tolerance =
+        table.incidental.iter().fold(Tolerance::default(), |all, it| all.with_incidental(it));
+    let client = Client::new(
+        Arc::new(policy.clone()),
+        Vec::new(),
+        Options { authorities, ..Options::default() },
+    );
+    Ok(client.tolerating(tolerance).allowing_per_mebibyte(MARGIN))
+}
+
+/// Returns a group's gateways, the preferred one first.
+pub(crate) fn endpoints(table: &GroupsTable, group: GroupId) -> Result<Vec<Endpoint>, RunError> {
+    let urls = table.gateways.get(&group.to_string()).into_iter().flatten();
+    urls.map(|url| {
+        Url::parse(url).map(|it| it.endpoint).map_err(|error| {
+            RunError::new("config-value", format!("groups.gateways: {url}: {error}"))
+        })
+    })
+    .collect()
+}
+
+/// Returns what a client is told of a failed attempt, unless the request never left. It omits the
+/// other gateway's text, which nothing proves.
+fn refusal_for(group: GroupId, error: &SendError) -> Option<Refusal> {
+    use TransportError::{Authorities, Connect, Handshake, Untrusted};
+    let uncertain =
+        |what: &str| format!("a gateway of {group} {what}; the request may have been executed");
+    Some(match error {
+        SendError::Unsendable(_)
+        | SendError::Transport(Connect(_) | Authorities(_) | Untrusted(_) | Handshake(_)) => {
+            return None;
+        }
+        SendError::Transport(_) => codes::GROUP_SILENT.refusal(uncertain("did not respond")),
+        SendError::NotVerified(_) => codes::GROUP_FAILED
+            .refusal(uncertain(&format!("gave no valid proof ({})", error.code()))),
+        SendError::Refused(refused) => {
+            let known = codes::explain(&refused.code).map(|it| it.name);
+            let detail = uncertain(&format!(
+                "refused with {} {}",
+                refused.status,
+                known.unwrap_or("and an unknown code")
+            ));
+            match PASSED_ON.contains(&refused.status) {
+                true => Refusal {
+                    retry_after_s: refused.retry_after_s.map(|it| it.min(10)),
+                    ..Refusal::new(
+                        refused.status,
+                        known.unwrap_or(codes::GROUP_FAILED.name),
+                        detail,
+                    )
+                },
+                false => codes::GROUP_FAILED.refusal(detail),
+            }
+        }
+    })
+}
+
+impl Gateways {
+    fn put_last(&self, endpoint: &Endpoint) {
+        locked(&self.order).sort_by_key(|it| it == endpoint);
+    }
+
+    fn note_failure(&self, gateway: &Endpoint, error: &SendError) {
+        self.put_last(gateway);
+        let (group, code) = (self.group, error.code());
+        match error.is_passing() || matches!(error, SendError::Refused(_)) {
+            true => debug!(%group, %gateway, %error, "another group's gateway gave no response"),
+            false => warn!(%group, %gateway, %error, code, "another group's gateway failed"),
+        }
+    }
+
+    /// Puts the first configured gateway in front whenever it is ready again.
+    async fn restore_preferred(self: Arc<Self>, client: Client) {
+        let Some(preferred) = locked(&self.order).first().cloned() else { return };
+        loop {
+            sleep(PROBE_PERIOD).await;
+            let is_first = locked(&self.order).first() == Some(&preferred);
+            if !is_first
+                && client.fetch(&preferred, "readyz").await.is_ok_and(|it| it.status == 200)
+            {
+                locked(&self.order).sort_by_key(|it| *it != preferred);
+            }
+        }
+    }
+}
+
+/// Puts a gateway last if the client gives up waiting for it. Otherwise a gateway that hangs would
+/// stay first for as long as all clients are less patient than the router.
+struct Attempt<'a> {
+    gateways: &'a Gateways,
+    endpoint: &'a Endpoint,
+    /// `None` once the attempt has ended.
+    started: Option<Instant>,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if self.started.is_some_and(|it| it.elapsed() >= MARGIN / 2) {
+            self.gateways.put_last(self.endpoint);
+        }
+    }
+}

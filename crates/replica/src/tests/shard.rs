@@ -1,0 +1,38 @@
+//! A group admits only its own tenants, whatever a gateway does.
+
+use super::*;
+use crate::pipeline::admit::{Admission, Proposal};
+use quorate_proof::{GroupId, Shard, TenantRule};
+
+/// The hash of `b` begins with the bit 0, and that of `a` with 1.
+fn refusal_in_g0(by: &str, request: Request) -> Option<&'static str> {
+    let shard =
+        Shard { group: GroupId::parse("g0").unwrap(), rule: TenantRule::parse(by, &[]).unwrap() };
+    let admission = Admission::new(&Config { shard: Some(shard), has_instances: true, ..config() });
+    admission.admit(Proposal::part_of_verified(request.into())).err().map(|it| it.code)
+}
+
+#[test]
+fn a_tenant_of_another_group_is_refused() {
+    for (path, code) in [
+        ("/shops/b", None),
+        ("/shops/00%42/x", None),
+        ("/shops/a", Some("group-wrong")),
+        ("/shops/b/../a", Some("tenant-ambiguous")),
+        (crate::acceptance::ACCEPT_PATH, Some("tenant-missing")),
+    ] {
+        let request =
+            Request { path: path.into(), fields: Vec::new(), signature: None, ..signed(1, 0) };
+        assert_eq!(refusal_in_g0("path:/shops/{tenant}", request), code, "{path}");
+    }
+}
+
+#[test]
+fn a_signature_must_cover_the_header_that_names_the_tenant() {
+    let mut request = signed(1, 0);
+    request.fields.push(("x-shop".to_owned(), "b".to_owned()));
+    assert_eq!(refusal_in_g0("header:x-shop", request.clone()), Some("signature-uncovered"));
+    let params = &mut request.signature.as_mut().unwrap().params;
+    *params = params.replace(')', " \"x-shop\")");
+    assert_eq!(refusal_in_g0("header:x-shop", request), None);
+}
