@@ -371,6 +371,14 @@ stage_organisations() {
     executed ${#jobs[@]} "chains set up by six organisations"
 }
 
+# Runs a shop with one login in two groups, under `quorate dev` and as four organisations.
+stage_groups() {
+    node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null ||
+        skipped "Node 20 is not installed"
+    QUORATE_PORT=${QUORATE_PORT:-6000} examples/groups/check.sh "$BUILT/debug/quorate"
+    executed 2 "chains with two groups served and deployed"
+}
+
 COMETBFT=$LOGS/comet/cometbft
 
 PATH=$PATH:/usr/local/go/bin
