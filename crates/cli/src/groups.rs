@@ -85,6 +85,15 @@ impl GroupChoice {
             (None, [only]) => Some(only),
             (None, _) => origin.and_then(|it| policy.for_origin(it)),
         };
+        let actual = origin.and_then(|it| policy.for_origin(it)?.group());
+        if let Some((named, actual)) =
+            part.and_then(Policy::group).zip(actual).filter(|it| it.0 != it.1)
+        {
+            return Err(Failure::not_verified(
+                "origin-differs",
+                format!("this belongs to {actual}, not to {named}"),
+            ));
+        }
         part.cloned().ok_or_else(|| match (names(policy).join(", "), origin) {
             (names, _) if names.is_empty() => {
                 Failure::usage("group-needed", "this policy has no groups").hint("omit --group")

@@ -37,8 +37,8 @@ impl ProxyUrl {
         strip_origin(origin, &self.0) == Some("")
     }
 
-    /// Replaces the relay's URL in `Origin` and `Referer`, unless the client signed the header.
-    /// Awaits `service_url` only if there is something to replace.
+    /// Replaces the relay's URL in `Origin`, `Referer` and WebDAV's `Destination`, unless the
+    /// client signed the header. Awaits `service_url` only if there is something to replace.
     pub(crate) async fn translate_request(
         &self,
         request: &mut Request,
@@ -46,7 +46,7 @@ impl ProxyUrl {
     ) {
         let signed = request.signature.as_ref().map_or("", |signature| &signature.params);
         let is_translated = |(name, value): &&mut (String, String)| {
-            matches!(name.as_str(), "origin" | "referer")
+            matches!(name.as_str(), "origin" | "referer" | "destination")
                 && !signed.contains(&format!("\"{name}\""))
                 && strip_origin(value, &self.0).is_some()
         };

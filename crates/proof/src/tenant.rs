@@ -191,12 +191,12 @@ impl TenantRule {
     }
 
     fn check_is_clear(&self, path: &str, tenant: &[u8]) -> Result<(), &'static str> {
+        let segments = lenient_segments(path);
+        if segments.iter().any(|it| it == "." || it == "..") {
+            return Err("the path has a dot segment");
+        }
         let mut is_spelt_out = false;
         if let Source::Path(prefix) = &self.source {
-            let segments = lenient_segments(path);
-            if segments.iter().any(|it| it == "." || it == "..") {
-                return Err("the path has a dot segment");
-            }
             let lenient =
                 segments.strip_prefix(&lenient_segments(prefix)[..]).and_then(<[_]>::first);
             if lenient.map_or("", String::as_str) != String::from_utf8_lossy(tenant).to_lowercase()

@@ -57,9 +57,9 @@ const LETTER_WIDTH: f64 = 5.9;
 const GROUPS: [(&str, &str, &[&str]); 10] = [
     ("client", "#111827", &["asks", "answers"]),
     ("forwarded request", "#64748b", &["Forward"]),
-    ("proposal", "#2563eb", &["PrePrepare", "Payload", "Fetch", "Decided"]),
+    ("proposal", "#2563eb", &["PrePrepare", "SiteProposal", "Payload", "Fetch", "Decided"]),
     ("prepare", "#0891b2", &["Prepare"]),
-    ("commit", "#15803d", &["Commit", "Collected"]),
+    ("commit", "#15803d", &["Commit", "Collected", "SiteAccept"]),
     ("cosignature", "#b45309", &["Cosign", "ExecProof", "Stable"]),
     ("outcome", "#a3a30a", &["Report", "OutcomeReports", "AskAnswer", "Answer"]),
     ("view change", "#9333ea", VIEW_CHANGE),
@@ -68,6 +68,7 @@ const GROUPS: [(&str, &str, &[&str]); 10] = [
 ];
 const VIEW_CHANGE: &[&str] = &[
     "ViewChange",
+    "ChangeVotes",
     "NewView",
     "HybsterViewChange",
     "HybsterNewView",

@@ -256,6 +256,9 @@ impl<'a> LogWalk<'a> {
         }
         match (index, &entry.kind) {
             (0, EntryKind::Policy(digest)) if *digest == self.policy.digest() => {}
+            (0, EntryKind::Policy(_)) if !self.policy.site_names().is_empty() => {
+                return invalid("the log begins with another policy; an audit needs all sites");
+            }
             (0, EntryKind::Policy(_)) => return invalid("the log begins with another policy"),
             (0, _) => return invalid("the log does not begin with its policy"),
             (_, EntryKind::Policy(_)) => {
@@ -407,13 +410,23 @@ impl<'a> LogWalk<'a> {
     }
 }
 
-/// Checks that `digest` is the digest of this exchange. The error describes the mismatch.
+/// Checks that `digest` is the digest of this exchange, and that the policy's group owns it.
 pub(crate) fn check_exchange(
     policy: &Policy,
     digest: &Digest,
     exchange: &Exchange,
 ) -> Result<(), String> {
     let Exchange { request, response } = exchange;
+    if let Some(shard) = policy.shard()
+        && ![quorate_types::DEPLOY_PATH, quorate_replica::acceptance::ACCEPT_PATH]
+            .contains(&&*request.path)
+        && !shard
+            .rule
+            .tenant(&request.path, &request.fields)
+            .is_some_and(|it| shard.group.owns(&it))
+    {
+        return Err(format!("{} does not own the request's tenant", shard.group));
+    }
     let coverage = match response.field("quorate-covers") {
         Some(value) => Coverage::parse(value).map_err(|error| error.to_string())?,
         None => Coverage::default(),

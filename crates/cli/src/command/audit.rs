@@ -126,6 +126,12 @@ impl Audit {
             return archive::audit(&policy, &files, self.from, services, replayer, console).await;
         }
         let (policy, mut source) = self.open_source().await?;
+        if let Some(group) =
+            policy.group().filter(|_| self.group.group.is_none() && !console.is_json())
+        {
+            console
+                .note(format_args!("note: this audits only {group}; each group has its own log"));
+        }
         let replayer = self.replayer(&policy).await?;
         audit(&policy, &mut source, self.from, services, replayer, console).await
     }
@@ -150,7 +156,7 @@ impl Audit {
                 .hint("pass it with --policy or $QUORATE_POLICY")
         })?;
         let policy = trust::read_policy(&file)?;
-        let origin = self.group.is_open(&policy).then(|| self.origin_of_files()).flatten();
+        let origin = (policy.parts().len() > 1).then(|| self.origin_of_files()).flatten();
         self.group.select(&policy, origin.as_deref())
     }
 
@@ -186,7 +192,7 @@ impl Audit {
         files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
         let trusted = self.policy.find(&endpoint).await?;
-        let origin = match self.group.is_open(&trusted.policy) {
+        let origin = match trusted.policy.parts().len() > 1 {
             true => Some(status::fetch(&self.policy.authorities(), &endpoint).await?.origin),
             false => None,
         };

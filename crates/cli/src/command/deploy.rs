@@ -94,7 +94,8 @@ impl Deploy {
                     Ok(()) => changed = true,
                     Err(failure) if is_alone => return Err(failure),
                     Err(failure) if failure.code == "deploy-same-version" => {
-                        unchanged = Some(failure)
+                        console.note("this group already runs the version");
+                        unchanged = Some(failure);
                     }
                     Err(failure)
                         if ["deploy-unanswered", "connect", "no-quorum"]

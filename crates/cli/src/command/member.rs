@@ -67,6 +67,9 @@ impl MemberCommand {
              {} init --name NAME --dir DIR --member FILE --member FILE ..",
             program.name()
         ));
+        if member.group.is_some() {
+            console.note("with --by and the files of all groups, once for each of their folders");
+        }
         Ok(Exit::Done)
     }
 }

@@ -126,7 +126,7 @@ impl Snapshot {
         console: &Console,
     ) -> Result<Manifest, Failure> {
         let copied = copy(config, dir)?;
-        files::write(&dir.join("policy.txt"), config.policy().text())?;
+        files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
         let manifest = Manifest {
             format: FORMAT.to_owned(),

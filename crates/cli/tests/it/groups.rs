@@ -81,7 +81,7 @@ fn groups_serve_through_any_gateway_and_keep_their_logs_apart() {
     for source in [&*other, "c/g0-r2/data", "backup"] {
         user.line(&format!("audit --policy c/policy.txt {source}")).exits(0);
     }
-    user.line("audit --policy c/policy.txt --group g0 backup").exits(3);
+    user.line("audit --policy c/policy.txt --group g0 backup").fails(3, "origin-differs");
     user.line("policy show --policy c/policy.txt --group g11").fails(2, "group-needed");
 
     for replica in 4..8 {

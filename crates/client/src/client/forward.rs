@@ -9,7 +9,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{
-    SentRequest, Tolerance, VerifyError, idempotency, public_url::FORWARDED, request_rules::SIGNER,
+    SentRequest, VerifyError, idempotency, public_url::FORWARDED, request_rules::SIGNER,
 };
 use quorate_types::{Proven, Request};
 use std::time::Duration;
@@ -35,7 +35,8 @@ impl Client {
     ///
     /// It adds no idempotency key, because the proof must fit that client's request. Without a key,
     /// a random header shows that the response is new. With one, this may be a retry, whose proof
-    /// binds the extra headers of the first attempt. Only the other client can judge those.
+    /// binds the first attempt's values of the extra headers. Only the other client can judge
+    /// those. A header that this request lacks is refused in both cases.
     ///
     /// # Errors
     /// [`SendError`] if this gateway gives no verified response within `limit`.
@@ -50,8 +51,9 @@ impl Client {
         let has_key = fields.iter().any(|it| it.0.eq_ignore_ascii_case(idempotency::HEADER));
         let nonce = format!("forward-nonce-{hops}");
         let lenient = has_key.then(|| {
+            let tolerance = self.tolerance.clone().accepting_first_answer(true);
             self.clone()
-                .tolerating(Tolerance::default().with_incidental("*").accepting_first_answer(true))
+                .tolerating(fields.iter().fold(tolerance, |all, it| all.with_incidental(&it.0)))
         });
         if !has_key {
             fields.retain(|it| !it.0.eq_ignore_ascii_case(&nonce));

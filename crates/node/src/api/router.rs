@@ -146,11 +146,7 @@ impl Router {
 }
 
 /// Returns a client for other groups' gateways.
-pub(crate) fn client(
-    config: &Config,
-    table: &GroupsTable,
-    policy: &Policy,
-) -> Result<Client, RunError> {
+fn client(config: &Config, table: &GroupsTable, policy: &Policy) -> Result<Client, RunError> {
     let path = table.cacert.as_ref().map(|it| config.folder().join(it));
     if let Some(path) = &path {
         std::fs::File::open(path).map_err(|error| {
@@ -169,7 +165,7 @@ pub(crate) fn client(
 }
 
 /// Returns a group's gateways, the preferred one first.
-pub(crate) fn endpoints(table: &GroupsTable, group: GroupId) -> Result<Vec<Endpoint>, RunError> {
+fn endpoints(table: &GroupsTable, group: GroupId) -> Result<Vec<Endpoint>, RunError> {
     let urls = table.gateways.get(&group.to_string()).into_iter().flatten();
     urls.map(|url| {
         Url::parse(url).map(|it| it.endpoint).map_err(|error| {
@@ -194,7 +190,11 @@ fn refusal_for(group: GroupId, error: &SendError) -> Option<Refusal> {
         SendError::NotVerified(_) => codes::GROUP_FAILED
             .refusal(uncertain(&format!("gave no valid proof ({})", error.code()))),
         SendError::Refused(refused) => {
-            let known = codes::explain(&refused.code).map(|it| it.name);
+            // `group-down` promises that nothing was executed, which only this gateway can know.
+            let known = codes::explain(&refused.code)
+                .filter(|it| **it != codes::GROUP_DOWN)
+                .map(|it| it.name);
+            let known = known.or((refused.code == "replay-differs").then_some("replay-differs"));
             let detail = uncertain(&format!(
                 "refused with {} {}",
                 refused.status,

@@ -106,6 +106,7 @@ fn a_path_that_a_program_might_read_otherwise_is_refused() {
     {
         assert_eq!(shops(path).as_deref(), Ok(tenant), "{path}");
     }
+    assert_eq!(admitted("header:x-shop", &["/static/*"], "/static/../a"), Err("tenant-ambiguous"));
     assert_eq!(admitted("path:/shops/{tenant}", &["/"], "/shops"), Err("tenant-missing"));
 }
 

@@ -116,10 +116,10 @@ impl Inner {
         if RequestRules::of_policy(policy.text()) != RequestRules::None {
             drop_forbidden_headers(&mut request);
         }
-        // The gateways' own refusal would reach the client only as a 502.
-        if let Some(shard) = policy.parts().first().and_then(|it| it.shard()) {
-            shard.rule.check(&request, false)?;
-        }
+        // The gateways' own refusals would reach the client only as a 502.
+        let rule = policy.parts().first().and_then(|it| it.shard()).map(|it| &it.rule);
+        rule.map(|it| it.check(&request, false)).transpose()?;
+        let ambiguous = rule.and_then(|it| it.check(&request, true).err());
         let is_write = !matches!(request.method.as_str(), "GET" | "HEAD");
         let call = call(request, &policy.origin().name, self.wait);
         let order = self.health.order(Instant::now());
@@ -137,7 +137,10 @@ impl Inner {
             }
             Err(Unanswered { key, failures, .. }) => {
                 self.record_failures(&failures, false);
-                let mut refusal = refusal(&failures);
+                let is_confirmed =
+                    |own: &Refusal| failures.iter().all(|it| it.1.code() == own.code);
+                let mut refusal =
+                    ambiguous.filter(is_confirmed).unwrap_or_else(|| refusal(&failures));
                 if is_write {
                     refusal.detail += &format!("; the outcome is unknown, and the key is {key}");
                 }
