@@ -375,7 +375,7 @@ stage_organisations() {
 stage_groups() {
     node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null ||
         skipped "Node 20 is not installed"
-    QUORATE_PORT=${QUORATE_PORT:-6000} examples/groups/check.sh "$BUILT/debug/quorate"
+    QUORATE_PORT=${QUORATE_PORT:-6020} examples/groups/check.sh "$BUILT/debug/quorate"
     executed 2 "chains with two groups served and deployed"
 }
 

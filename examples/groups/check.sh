@@ -4,12 +4,12 @@
 #
 #   examples/groups/check.sh QUORATE_BINARY
 #
-# It needs Node 20 and curl, and uses the 400 ports from $QUORATE_PORT, or from 6000.
+# It needs Node 20 and curl, and uses the 400 ports from $QUORATE_PORT, or from 6020.
 set -eu
 [ $# -eq 1 ] || { echo "usage: $0 QUORATE_BINARY" >&2; exit 2; }
 quorate=$(realpath "$(command -v "$1" || echo "$1")")
 here=$(realpath "$(dirname "$0")")
-port=${QUORATE_PORT:-6000}
+port=${QUORATE_PORT:-6020}
 work=$(mktemp -d)
 pids=''
 stop_all() { for pid in $pids; do kill "$pid" 2>/dev/null || true; done; wait; pids=''; }
