@@ -7,6 +7,10 @@ use crate::{
 };
 use quorate_types::{ReplicaId, Slot};
 
+/// The most decisions that one pull brings across the wide area. The peer pulls again before all
+/// have arrived, so longer answers would overlap.
+const REMOTE_PULL_SLOTS: u64 = 16;
+
 /// Answers a peer's status.
 pub(super) fn on_status<C: Command, V: Voting>(
     state: &mut OrderingState<C, V>,
@@ -15,15 +19,20 @@ pub(super) fn on_status<C: Command, V: Voting>(
     status: &Status,
     has_moved: bool,
 ) {
+    let is_remote = state.config.committee.are_apart(state.config.me, from);
     // A status from another site is out of date when it arrives, so a busy peer only seems to lag.
-    let is_busy = has_moved && state.config.committee.are_apart(state.config.me, from);
+    let is_busy = has_moved && is_remote;
     if !is_busy || V::needs_view_messages(state, status) {
         update_lagging_peer(state, voting, from, status);
     }
     if status.pull {
         send_decisions(state, from, status);
     }
-    if status.active && state.is_current(status.view) {
+    // Another site that is far below the stable slot pulls or transfers. It needs no votes yet.
+    let stable = state.window.known().slot.min(state.window.committed());
+    let is_catching_up =
+        is_remote && status.committed.0.saturating_add(REMOTE_PULL_SLOTS) < stable.0;
+    if status.active && state.is_current(status.view) && !is_catching_up {
         for body in missing_votes(state, voting, from, status) {
             if state.may_answer(from) {
                 answer(state, from, body);
@@ -89,7 +98,9 @@ fn send_decisions<C: Command, V: Voting>(
     from: ReplicaId,
     status: &Status,
 ) {
-    let far = Slot(status.committed.0.saturating_add(state.window.size()));
+    let is_remote = state.config.committee.are_apart(state.config.me, from);
+    let count = state.window.size().min(if is_remote { REMOTE_PULL_SLOTS } else { u64::MAX });
+    let far = Slot(status.committed.0.saturating_add(count));
     let slots = state.slots.range(status.committed.next()..=far);
     let decisions: Vec<_> = slots.filter_map(|(_, slot)| slot.decision(&state.noop)).collect();
     for decision in decisions {
