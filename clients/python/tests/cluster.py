@@ -51,6 +51,7 @@ class Cluster:
         return subprocess.run(command, env=self.environment, check=True, stdout=subprocess.PIPE)
 
     def service(self, gateways=None, **options):
+        options.setdefault("hedge_after", TIMEOUT_S)
         limits = {"max_time": 2 * TIMEOUT_S, "attempt_time": TIMEOUT_S}
         return Service(self.policy, gateways or self.gateways, **limits, **options)
 

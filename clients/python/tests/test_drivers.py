@@ -23,7 +23,8 @@ from quorum import POLICY, new_key, prove, refuse
 
 
 def service(*urls, **options):
-    return Service(POLICY, urls, **{"max_time": TIMEOUT_S, "attempt_time": TIMEOUT_S, **options})
+    limits = dict.fromkeys(["max_time", "attempt_time", "hedge_after"], TIMEOUT_S)
+    return Service(POLICY, urls, **{**limits, **options})
 
 
 def failure(kind, driver, *arguments, **options):

@@ -101,3 +101,10 @@ def test_a_retry_may_change_incidental_headers(cluster, connect):
     for attempt in "01":
         headers = {"Idempotency-Key": name, "User-Agent": attempt, "X-Retry-Count": attempt}
         assert driver.request("POST", f"{cluster.gateways[0]}/{name}", headers).text == "1"
+
+
+def test_a_write_to_all_gateways_at_once_is_executed_once(cluster, connect):
+    for signer in None, Signer.from_file(cluster.key):
+        driver = connect(cluster.service(hedge_after=0, signer=signer))
+        url = f"{cluster.gateways[0]}/{uuid.uuid4()}"
+        assert [driver.request("POST", url).text for _ in range(5)] == list("12345")

@@ -173,3 +173,11 @@ def test_a_redirect_gets_a_key_that_is_derived_from_the_callers():
     derived = world.keys()[1]
     assert derived != b"mine"
     assert world.keys() == [b"mine", derived, b"mine", derived, b"mine"]
+
+
+def test_a_front_end_is_not_asked_before_its_retry_after():
+    world = World({A: [Response(429, [(b"retry-after", b"2")]), prove]})
+    assert (world.call(), world.now) == (200, 2)
+    late = Response(503, [(b"retry-after", b"Fri, 01 Jan 2100 00:00:00 GMT")])
+    world = World({A: [late], B: [BUSY, prove]})
+    assert (world.call(), world.order()) == (200, "abb")

@@ -15,7 +15,8 @@ NEVER_S = 100 * TIMEOUT_S
 
 
 def service(*mocks):
-    return Service(LAYER2, [it.url for it in mocks], max_time=2 * NEVER_S, attempt_time=NEVER_S)
+    urls = [it.url for it in mocks]
+    return Service(LAYER2, urls, max_time=2 * NEVER_S, attempt_time=NEVER_S, hedge_after=NEVER_S)
 
 
 def status(**members):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import email.utils
 import json
+import math
 import re
+import time
 from dataclasses import dataclass, field, replace
 
 from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
@@ -87,6 +90,14 @@ class Exchange:
             headers.append((b"content-length", b"%d" % len(response.body)))
         return [*headers, (b"quorate-verdict", b"verified" if self.verdict.verified else b"soft")]
 
+    def proven_response(self) -> Response:
+        """Returns the response without the headers that nothing covers. It still verifies."""
+        proven = set(self.proven_headers())
+        return replace(self.response, fields=[
+            (name, value) for name, value in self.response.fields
+            if (name.lower(), value.strip(b" \t")) in proven or name.lower() == b"quorate-covers"
+        ])
+
 
 def check(
     policy: Policy, request: Request, response: Response, allows_receipt: bool,
@@ -157,7 +168,13 @@ def inconclusive(code: str, response: Response, verdict: Verdict | Promise) -> I
 
 def retry_after_of(response: Response) -> int:
     after = b",".join(every(response.fields, b"retry-after"))
-    return int(after) if re.fullmatch(rb"[0-9]{1,9}", after) else 0
+    if re.fullmatch(rb"[0-9]{1,9}", after):
+        return int(after)
+    try:
+        date = email.utils.parsedate_tz(after.decode())
+        return max(0, math.ceil(email.utils.mktime_tz(date) - time.time())) if date else 0
+    except (ValueError, OverflowError, IndexError):
+        return 0
 
 
 def has_receipt(response: Response) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from concurrent import futures
 from typing import TypeVar, cast
 
-from .steps import Download, Outcome, Send, Sleep, Steps, Watched
+from .steps import Download, Finished, Outcome, Send, Sleep, Steps, Watched, send_of
 from .verifier import QuorateError, Response
 
 T = TypeVar("T")
@@ -19,39 +19,84 @@ Sender = Callable[[Send, Download], Response]
 
 
 def run(steps: Steps[T], sender: Sender) -> T:
-    outcome: Outcome = None
-    while True:
-        try:
-            step = steps.send(outcome)
-        except StopIteration as end:
-            return cast(T, end.value)
-        if isinstance(step, Sleep):
-            time.sleep(step.seconds)
-            outcome = None
-        elif isinstance(step, Watched):
-            outcome = run_watched(step, sender)
-        else:
-            with contextlib.closing(Attempt(step, sender)) as attempt:
-                wait_for_any([attempt])
-                outcome = attempt.outcome()
-
-
-def run_watched(watched: Watched, sender: Sender) -> Outcome:
-    outcome: Outcome = None
-    with contextlib.closing(Attempt(watched.send, sender)) as attempt:
-        while attempt.remaining_s() > 0:
+    jobs: list[Job] = []
+    try:
+        step = next(steps)
+        while True:
             try:
-                step = watched.watch.send(outcome)
-            except StopIteration as end:
-                return cast(QuorateError, end.value)
-            outcome = None
-            if isinstance(step, Sleep):
-                wait_for_any([attempt], step.seconds)
-                continue
-            with contextlib.closing(Attempt(step, sender)) as other, contextlib.suppress(Exception):
-                wait_for_any([attempt, other])
-                outcome = other.outcome()
-        return attempt.outcome()
+                outcome = perform(step, jobs, sender)
+            except BaseException as error:  # noqa: BLE001, because the steps raise it.
+                step = steps.throw(error)
+            else:
+                step = steps.send(outcome)
+    except StopIteration as end:
+        return cast(T, end.value)
+    finally:
+        for job in jobs:
+            job.close()
+
+
+def perform(step: Send | Watched | Sleep, jobs: list[Job], sender: Sender) -> Outcome:
+    if isinstance(step, Sleep):
+        return take_finished(jobs, step.seconds)
+    if send_of(step).is_background:
+        jobs.append(Job(step, sender))
+        return None
+    with contextlib.closing(Job(step, sender)) as job:
+        return cast(Finished, take_finished([job], math.inf)).outcome
+
+
+def take_finished(jobs: list[Job], seconds: float) -> Finished | None:
+    """Removes the first job that ends within this time."""
+    end = time.monotonic() + seconds
+    while True:
+        for job in jobs:
+            if (outcome := job.poll()) is not None:
+                jobs.remove(job)
+                job.close()
+                return Finished(job.step, outcome)
+        if (now := time.monotonic()) >= end:
+            return None
+        if jobs:
+            attempts = [it for job in jobs for it in (job.attempt, job.probe) if it]
+            wait_for_any(attempts, min(end, *(job.wake_at for job in jobs)) - now)
+        else:
+            time.sleep(end - now)
+
+
+class Job:
+    """A step in progress: its attempt, and the current step of its watch."""
+
+    def __init__(self, step: Send | Watched, sender: Sender) -> None:
+        self.step, self.sender, self.attempt = step, sender, Attempt(send_of(step), sender)
+        self.probe: Attempt | None = None
+        self.wake_at = time.monotonic() if isinstance(step, Watched) else math.inf
+
+    def poll(self) -> Response | QuorateError | None:
+        """Advances the watch without waiting. Returns the outcome if the step has ended."""
+        if self.attempt.remaining_s() <= 0:
+            return self.attempt.outcome()
+        is_due = self.probe.remaining_s() <= 0 if self.probe else time.monotonic() >= self.wake_at
+        if not is_due:
+            return None
+        outcome: Outcome = None
+        if self.probe:
+            with contextlib.closing(self.probe), contextlib.suppress(Exception):
+                outcome = self.probe.outcome()
+        try:
+            step = cast(Watched, self.step).watch.send(outcome)
+        except StopIteration as end:
+            return cast(QuorateError, end.value)
+        if isinstance(step, Sleep):
+            self.probe, self.wake_at = None, time.monotonic() + step.seconds
+        else:
+            self.probe, self.wake_at = Attempt(step, self.sender), math.inf
+        return None
+
+    def close(self) -> None:
+        self.attempt.close()
+        if self.probe:
+            self.probe.close()
 
 
 class Attempt:

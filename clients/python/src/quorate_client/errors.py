@@ -6,7 +6,7 @@ import contextlib
 import ssl
 from collections.abc import Iterator
 
-from .verifier import NotVerified, QuorateError
+from .verifier import NotVerified, QuorateError, blank_error
 
 NOT_LEADING = "layer2-not-leading"
 NOT_FINAL = "layer2-not-final"
@@ -32,11 +32,16 @@ class Inconclusive(Refused):
 
 
 class NoResponse(QuorateError):
-    """No complete response arrived. The request may have been executed."""
+    """No complete response arrived."""
+
+    def __init__(self, code: str, message: str) -> None:
+        QuorateError.__init__(self, code, message)
+        # This describes one attempt, whereas `may_have_executed` describes the whole call.
+        self.is_unsent = code in ("connect", "tls-handshake", *PERMANENT)
 
 
 class Unsendable(QuorateError):
-    """The request, a key or a URL is unusable. Nothing was sent."""
+    """The request, a key or a URL is unusable. After a redirect, this means the next request."""
 
 
 def refusal(status: int, code: str, detail: object, retry_after_s: int = 0) -> Refused:
@@ -49,14 +54,21 @@ def printable(text: str, length_max: int) -> str:
     return "".join(it if it.isprintable() else "?" for it in text[:length_max])
 
 
-def no_response(code: str, error: Exception) -> NoResponse:
+def no_response(code: str, error: Exception, is_unsent: bool = False) -> NoResponse:
     """Wraps a library's error. It tells a failure of TLS apart from other failures to connect."""
     if code == "connect":
         if any(isinstance(it, ssl.SSLCertVerificationError) for it in causes(error)):
             code = "tls-untrusted"
         elif any(isinstance(it, ssl.SSLError) for it in causes(error)):
             code = "tls-handshake"
-    return NoResponse(code, str(error) or type(error).__name__)
+    wrapped = NoResponse(code, str(error) or type(error).__name__)
+    wrapped.is_unsent |= is_unsent
+    return wrapped
+
+
+def was_unsent(error: BaseException) -> bool:
+    """Returns whether an attempt with this error cannot have reached its server."""
+    return isinstance(error, Unsendable) or (isinstance(error, NoResponse) and error.is_unsent)
 
 
 def causes(error: BaseException) -> Iterator[BaseException]:
@@ -85,20 +97,29 @@ def is_temporary(error: Exception) -> bool:
 
 def relevance(error: Exception) -> int:
     """Ranks errors, so that a standby's refusal does not hide what the leader did."""
+    if was_unsent(error):
+        # Programs repeat a write after a failure to connect, so it must hide no other error.
+        return -1
     if not isinstance(error, Refused):
         return 4 if isinstance(error, NotVerified) else 0
     return 1 if error.code == NOT_LEADING else 2 if is_temporary(error) else 3
 
 
 @contextlib.contextmanager
-def reporting_key(key: bytes | None) -> Iterator[None]:
-    """Gives every error the key with which the caller can repeat its request, if there is one."""
+def reporting_key(key: bytes | None, may_have_executed: bool = False) -> Iterator[None]:
+    """Applies `report` to every error, including a cancellation."""
     try:
         yield
-    except QuorateError as error:
-        if key is not None:
-            error.idempotency_key = key.decode("latin-1")
+    except BaseException as error:
+        report(error, key, may_have_executed)
         raise
+
+
+def report(error: BaseException, key: bytes | None, may_have_executed: bool) -> None:
+    """Gives an error the key with which the caller can repeat its request, if there is one."""
+    known = vars(error)
+    known["idempotency_key"] = key.decode("latin-1") if key else known.get("idempotency_key")
+    known["may_have_executed"] = may_have_executed or known.get("may_have_executed", False)
 
 
 def also_a(kind: type[Exception], error: QuorateError, **attributes: object) -> Exception:
@@ -107,12 +128,21 @@ def also_a(kind: type[Exception], error: QuorateError, **attributes: object) -> 
     Each library has many kinds of errors, and programs catch the specific ones. So the classes are
     combined on demand, instead of being listed.
     """
-    ours = type(error)
-    if (ours, kind) not in COMBINED:
-        COMBINED[ours, kind] = type(ours.__name__, (ours, kind), {"__module__": ours.__module__})
-    both = COMBINED[ours, kind]
-    copy = both.__new__(both)
+    copy = blank_combined(type(error), kind)
     kind.__init__(copy, error.message)
     for name, value in {**vars(error), **attributes}.items():
         setattr(copy, name, value)
     return copy
+
+
+def blank_combined(ours: type[Exception], kind: type[Exception]) -> Exception:
+    def reduce(error: Exception) -> tuple[object, ...]:
+        # No module has this class, so another process must combine it again.
+        return blank_combined, (ours, kind), {**vars(error), "args": error.args}
+
+    if issubclass(ours, kind):
+        return blank_error(ours)
+    if (ours, kind) not in COMBINED:
+        members = {"__module__": ours.__module__, "__reduce__": reduce}
+        COMBINED[ours, kind] = type(ours.__name__, (ours, kind), members)
+    return blank_error(COMBINED[ours, kind])

@@ -20,8 +20,18 @@ from collections.abc import Iterator, Sequence
 
 from . import blocking
 from .answer import Exchange, is_refusal, refusal_in
-from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response
-from .request import KEY_HEADER, origin_of, target_of, with_key, with_wait
+from .body import chunks_of
+from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response, report, was_unsent
+from .request import (
+    KEY_HEADER,
+    collect,
+    key_of,
+    origin_of,
+    preparing,
+    target_of,
+    with_key,
+    with_wait,
+)
 from .service import MAX_TIME_S, Service
 from .steps import Download, Send, Steps, perform
 from .verifier import Policy, Request, Response, Verdict, every
@@ -47,7 +57,9 @@ def send(
             policy, [url, *also], wait=wait, max_age=max_age, max_time=max_time,
             incidental=incidental, accept_first_answer=accept_first_answer,
         )
-    request = prepare(url, method, fields, body, "soft")
+        with preparing(next(iter(every(list(fields), KEY_HEADER)), None), None):
+            body = body if isinstance(body, bytes) else collect(chunks_of(body))
+            request = prepare(url, method, fields, body, "soft")
     return run(service.send([url, *also], request, not every(list(fields), KEY_HEADER)))
 
 
@@ -56,13 +68,13 @@ def fetch_verified(
     max_age: float | None = None, *, also: Sequence[str] = (), max_time: float | None = None,
     incidental: Sequence[str] = (), accept_first_answer: bool = False,
 ) -> tuple[Verdict, Response]:
-    """Like `send`, but never accepts a promise. Returns the verdict and the response."""
+    """Like `send`, but never accepts a promise. The response has only proven headers."""
     sent = send(
         url, policy, method, fields, body, max_age, also=also, wait="final", max_time=max_time,
         incidental=incidental, accept_first_answer=accept_first_answer,
     )
     assert isinstance(sent.verdict, Verdict)
-    return sent.verdict, sent.response
+    return sent.verdict, sent.proven_response()
 
 
 def fetch_final(exchange: Exchange, policy: Policy, max_time: float = MAX_TIME_S) -> Exchange:
@@ -102,10 +114,15 @@ def fail_over(
 
 def ask(url: str, request: Request, timeout: float = 30) -> Response:
     """Sends the request unchanged, and returns the unverified response."""
+    step = Send(url, request, timeout, timeout, 33 << 20)
     with standard_errors():
-        response = blocking.run(perform(Send(url, request, timeout, timeout, 33 << 20)), transmit)
-    if is_refusal(response) and (refused := refusal_in(response)):
-        raise refused
+        try:
+            response = blocking.run(perform(step), transmit)
+            if is_refusal(response) and (refused := refusal_in(response)):
+                raise refused
+        except BaseException as error:
+            report(error, key_of(request), not was_unsent(error))
+            raise
     return response
 
 
@@ -124,7 +141,10 @@ def standard_errors() -> Iterator[None]:
         cause = error.__cause__
         if isinstance(cause, NO_RESPONSE):
             # The standard library's errors have attributes that callers read, such as `errno`.
-            vars(cause).update(code=error.code, idempotency_key=error.idempotency_key)
+            vars(cause).update(
+                code=error.code, idempotency_key=error.idempotency_key,
+                may_have_executed=error.may_have_executed,
+            )
             raise cause from None
         raise also_a(socket.timeout if error.code == "timed-out" else OSError, error) from None
 
@@ -146,7 +166,7 @@ def transmit(step: Send, download: Download) -> Response:
                     raise http.client.IncompleteRead(bytes(download.body), received.length)
     except NO_RESPONSE as error:
         is_timeout = isinstance(error, socket.timeout)
-        raise no_response("timed-out" if is_timeout else code, error) from error
+        raise no_response("timed-out" if is_timeout else code, error, code == "connect") from error
     fields = [(n.encode("latin-1"), v.encode("latin-1")) for n, v in received.getheaders()]
     return Response(received.status, fields, bytes(download.body))
 

@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import cast
+from typing import Any, cast
 
 import anyio
 import httpx
 
-from . import blocking
+from . import blocking, nonblocking
 from .answer import Exchange
-from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response
-from .request import append, collect, from_library, target_of
+from .errors import UNWRITABLE, NoResponse, Unsendable, also_a, no_response, reporting_key
+from .request import append, collect, from_library, preparing, target_of
 from .service import Service
-from .steps import Download, Outcome, Send, Sleep, Steps, Watch, Watched
+from .steps import Download, Send, Steps
 from .verifier import NotVerified, QuorateError, Request, Response
 
 __all__ = ["AsyncQuorateTransport", "QuorateTransport", "exchange_of"]
@@ -37,7 +37,8 @@ class QuorateTransport(httpx.BaseTransport):
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         with httpx_errors(request):
-            body = collect(cast(httpx.SyncByteStream, request.stream))
+            with reading(request):
+                body = collect(cast(httpx.SyncByteStream, request.stream))
             return self._run(call(self.service, request, body), request)
 
     def settle(self, response: httpx.Response, max_time: float | None = None) -> httpx.Response:
@@ -61,7 +62,7 @@ class QuorateTransport(httpx.BaseTransport):
                         download.add(chunk)
             return Response(received.status_code, received.headers.raw, bytes(download.body))
 
-        return proven_response(blocking.run(steps, transmit), original)
+        return proven_response(blocking.run(steps, transmit), original, self.service)
 
 
 class AsyncQuorateTransport(httpx.AsyncBaseTransport):
@@ -73,8 +74,9 @@ class AsyncQuorateTransport(httpx.AsyncBaseTransport):
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         with httpx_errors(request):
             body = bytearray()
-            async for chunk in cast(httpx.AsyncByteStream, request.stream):
-                append(body, chunk)
+            with reading(request):
+                async for chunk in cast(httpx.AsyncByteStream, request.stream):
+                    append(body, chunk)
             return await self._run(call(self.service, request, bytes(body)), request)
 
     async def settle(
@@ -91,55 +93,8 @@ class AsyncQuorateTransport(httpx.AsyncBaseTransport):
         await self.transport.aclose()
 
     async def _run(self, steps: Steps[Exchange], original: httpx.Request) -> httpx.Response:
-        outcome: Outcome = None
-        while True:
-            try:
-                step = steps.send(outcome)
-            except StopIteration as end:
-                return proven_response(end.value, original)
-            if isinstance(step, Sleep):
-                await anyio.sleep(step.seconds)
-                outcome = None
-                continue
-            try:
-                if isinstance(step, Watched):
-                    outcome = await self._transmit_watched(step, original)
-                else:
-                    outcome = await self._transmit(step, original)
-            except QuorateError as error:
-                outcome = error
-
-    async def _transmit_watched(self, step: Watched, original: httpx.Request) -> Response:
-        results: list[Response | Exception] = []
-
-        async def watch() -> None:
-            results.append(await self._watch(step.watch, original))
-            tasks.cancel_scope.cancel()
-
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(watch)
-            try:
-                results.append(await self._transmit(step.send, original))
-            except Exception as error:  # noqa: BLE001, because the task group would wrap it.
-                results.append(error)
-            tasks.cancel_scope.cancel()
-        if isinstance(results[0], Exception):
-            raise results[0]
-        return results[0]
-
-    async def _watch(self, watch: Watch, original: httpx.Request) -> QuorateError:
-        outcome: Outcome = None
-        while True:
-            try:
-                step = watch.send(outcome)
-            except StopIteration as end:
-                return cast(QuorateError, end.value)
-            outcome = None
-            if isinstance(step, Sleep):
-                await anyio.sleep(step.seconds)
-                continue
-            with contextlib.suppress(Exception):
-                outcome = await self._transmit(step, original)
+        exchange = await nonblocking.run(steps, lambda step: self._transmit(step, original))
+        return proven_response(exchange, original, self.service)
 
     async def _transmit(self, step: Send, original: httpx.Request) -> Response:
         download = Download(step)
@@ -166,11 +121,17 @@ def exchange_of(response: httpx.Response) -> Exchange:
 
 def call(service: Service, request: httpx.Request, body: bytes) -> Steps[Exchange]:
     after = request.extensions.get(REDIRECT)
-    exchange = yield from service.call(str(request.url), take(request, body), after)
+    with reading(request):
+        sent = take(request, body)
+    exchange = yield from service.call(str(request.url), sent, after)
     if after or exchange.redirect:
         # httpx copies the extensions to the request that follows a redirect.
         request.extensions = {**request.extensions, REDIRECT: exchange.redirect}
     return exchange
+
+
+def reading(request: httpx.Request) -> contextlib.AbstractContextManager[None]:
+    return preparing(request.headers.get("idempotency-key"), request.extensions.get(REDIRECT))
 
 
 def take(request: httpx.Request, body: bytes) -> Request:
@@ -199,9 +160,27 @@ def attempt_request(step: Send, original: httpx.Request) -> httpx.Request:
     )
 
 
-def proven_response(exchange: Exchange, original: httpx.Request) -> httpx.Response:
-    return httpx.Response(
-        exchange.response.status, headers=exchange.proven_headers(), request=original,
+class ProvenResponse(httpx.Response):
+    """Keeps its exchange in a copy, from which httpx would drop all extensions."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {**super().__getstate__(), "extensions": {"quorate": self.extensions.get("quorate")}}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        super().__setstate__(state)
+        self.extensions = state["extensions"]
+
+    def raise_for_status(self) -> httpx.Response:
+        with reporting_key(exchange_of(self).retry_key, may_have_executed=True):
+            return super().raise_for_status()
+
+
+def proven_response(
+    exchange: Exchange, original: httpx.Request, service: Service
+) -> httpx.Response:
+    headers = service.headers_for(str(original.url), exchange)
+    return ProvenResponse(
+        exchange.response.status, headers=headers, request=original,
         stream=httpx.ByteStream(exchange.response.body), extensions={"quorate": exchange},
     )
 
@@ -213,7 +192,8 @@ def attempt_errors() -> Iterator[None]:
     except httpx.LocalProtocolError as error:
         raise Unsendable(UNWRITABLE, str(error)) from error
     except httpx.TimeoutException as error:
-        raise no_response("timed-out", error) from error
+        is_unsent = isinstance(error, (httpx.ConnectTimeout, httpx.PoolTimeout))
+        raise no_response("timed-out", error, is_unsent) from error
     except (httpx.ConnectError, httpx.ProxyError) as error:
         raise no_response("connect", error) from error
     except (httpx.TransportError, OSError) as error:

@@ -7,9 +7,11 @@ import secrets
 import threading
 import urllib.parse
 from collections.abc import Iterable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 
-from .errors import UNWRITABLE, Unsendable
+from .body import bytes_of
+from .errors import UNWRITABLE, Unsendable, reporting_key
 from .verifier import (
     TOKEN,
     Headers,
@@ -60,6 +62,7 @@ def collect(chunks: Iterable[bytes]) -> bytes:
 
 
 def append(body: bytearray, chunk: bytes) -> None:
+    chunk = bytes_of(chunk)
     if len(body) + len(chunk) > BODY_BYTES_MAX:
         raise Unsendable("body-too-large", f"the body has more than {BODY_BYTES_MAX} bytes")
     body += chunk
@@ -176,6 +179,12 @@ class Redirect:
         return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())
 
 
+def preparing(own_key: str | bytes | None, after: Redirect | None) -> AbstractContextManager[None]:
+    """Reports the key in the errors that arise while a driver reads a library's request."""
+    key = own_key.encode("latin-1", "replace") if isinstance(own_key, str) else own_key
+    return reporting_key(after.key if after else key, after is not None)
+
+
 class Redirects:
     """Gives a redirected request its own idempotency key, if the caller chose the first one.
 
@@ -186,6 +195,10 @@ class Redirects:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.chains: dict[bytes, Redirect] = {}  # by the caller's key
+
+    def __reduce__(self) -> tuple[object, ...]:
+        with self.lock:
+            return Redirects, (), {"chains": dict(self.chains)}
 
     def record(self, request: Request, response: Response) -> None:
         if (key := key_of(request)) is None:

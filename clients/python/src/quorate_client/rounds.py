@@ -28,12 +28,21 @@ class Rounds:
         if is_temporary(error):
             self.errors[server] = error
         else:
-            self.usable.remove(server)
+            self.drop(server)
             self.has_permanent_error = True
+
+    def move_to_end(self, server: str) -> None:
+        self.usable.remove(server)
+        self.usable.append(server)
+
+    def drop(self, server: str) -> None:
+        # An attempt can outlast the round that dropped its server.
+        self.usable = [it for it in self.usable if it != server]
+        self.errors.pop(server, None)
 
     def forced(self, server: str) -> None:
         """Records that a replica's gateway has queued the request."""
-        self.usable.remove(server)
+        self.drop(server)
         self.is_forced = True
 
     def end_round(self) -> float | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from .errors import KEY_REUSED, Inconclusive, is_temporary
+from .errors import KEY_REUSED, Inconclusive, is_temporary, was_unsent
 from .request import key_of, new_key, with_header, with_key
 from .verifier import QuorateError, Request
 
@@ -26,6 +26,7 @@ class Sending:
         self.unsigned = with_key(request) if is_key_generated else request
         self.is_key_generated, self.sign, self.created_s = is_key_generated, sign, int(now_s)
         self.request = self.signed()
+        self.deliveries = 0  # the attempts that may have reached a server
         self.key_seen_by: set[str] = set()
         self.signed_again_for: set[str] = set()
         self.rekeyed_for: set[str] = set()
@@ -37,9 +38,18 @@ class Sending:
     def signed(self) -> Request:
         return self.sign(self.unsigned, self.created_s) if self.sign else self.unsigned
 
-    def recover(self, server: str, error: QuorateError) -> bool:
-        """Adapts the request to a failure. Returns whether to ask the same server again at once."""
+    def begin(self, server: str) -> Request:
+        """Records the start of an attempt, and returns its request."""
         self.key_seen_by.add(server)
+        self.deliveries += 1
+        return self.request
+
+    def recover(self, server: str, error: QuorateError, sent: Request | None = None) -> bool:
+        """Adapts the request to a failure. Returns whether to ask the same server again at once."""
+        self.deliveries -= was_unsent(error)
+        if sent is not None and sent is not self.request:
+            # Another attempt has adapted the request in the meantime.
+            return spoils_key(error)
         before = self.unsigned, self.created_s
         retries = [self.correct_clock(server, error), self.replace_key(server, error)]
         if (self.unsigned, self.created_s) != before:

@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import os
 import time
+import urllib.parse
 from collections.abc import Sequence
 from dataclasses import replace
 
 from .answer import Exchange, check, is_refusal, linked_index, refusal_in
 from .as_sent import Tolerance, headers_to_sign
-from .errors import NOT_FINAL, NoResponse, Refused, Unsendable, refusal, relevance, reporting_key
+from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
+from .failover import Failover
 from .receipt import Promise, members_of, verify_receipt
+from .receipt_poll import poll_servers
 from .request import Redirect, Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
 from .rounds import PAUSE_S, Rounds
 from .sending import READS, Sending
 from .signing import Signer
-from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, Watched, perform
+from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, Watched, perform, send_of
 from .takeover import Takeover
-from .verifier import NotVerified, Policy, QuorateError, Request, Response, wrapped
+from .verifier import Headers, NotVerified, Policy, QuorateError, Request, Response, wrapped
 
 MAX_TIME_S = 30.0
 ATTEMPT_S = 15.0
+HEDGE_S = 1.0
+# Takeover finds a new leader sooner, and a replica's gateway would force the request.
+LAYER2_HEDGE_S = 4.0
 DEMOTION_S = 30.0
 HEADERS_MAX = 256
 STILL_FORCED = b'{"state":"forced"}\n'
@@ -37,6 +43,8 @@ class Service:
     - `max_age` refuses a response that is older than this many seconds.
     - `max_time` limits all attempts together. The default is 30 s, plus 4 s per MiB sent.
     - `attempt_time` limits one attempt. Each MiB that is sent or received adds 2 s.
+    - `hedge_after` is how long an attempt may stall before the next gateway is asked too. The
+      default is 1 s, or 4 s with layer 2. Each MiB that is sent adds 2 s.
     - `response_bytes_max` limits the body of a response.
     - `incidental` names more headers that may be added, dropped or changed. `*` matches any text.
     - `accept_first_answer` lets a retry under the caller's own key change its credentials.
@@ -48,7 +56,10 @@ class Service:
         max_time: float | None = None, attempt_time: float = ATTEMPT_S,
         response_bytes_max: int = 33 << 20, clock: Clock = SYSTEM_CLOCK,
         incidental: Sequence[str] = (), accept_first_answer: bool = False,
+        hedge_after: float | None = None,
     ) -> None:
+        if hedge_after is not None and not hedge_after >= 0:
+            raise ValueError(f"hedge_after must be at least 0, not {hedge_after}")
         check_wait(wait)
         self.tolerance = Tolerance(incidental, accept_first_answer)
         self.policy = policy if isinstance(policy, Policy) else read_policy(policy)
@@ -59,8 +70,12 @@ class Service:
             raise Unsendable("no-gateway", "there is no gateway to send a request to")
         self.signer, self.wait, self.max_age, self.max_time = signer, wait, max_age, max_time
         self.attempt_time, self.response_bytes_max = attempt_time, response_bytes_max
-        self.clock, self.redirects = clock, Redirects()
+        self.clock, self.redirects, self.hedge_after = clock, Redirects(), hedge_after
         self.demoted_until: dict[str, float] = {}
+
+    def __getstate__(self) -> dict[str, object]:
+        # The times of a monotonic clock mean nothing on another machine.
+        return {**vars(self), "demoted_until": {}}
 
     def policy_for(self, response: Response) -> Policy:
         """Chooses the policy that a response must satisfy. All verification goes through here."""
@@ -75,8 +90,29 @@ class Service:
             raise Unsendable("no-gateway", f"{origin} is not a gateway of {name}")
         now = self.clock.monotonic()
         return sorted(
-            self.gateways, key=lambda it: (self.demoted_until.get(it, now) > now, it != origin)
+            self.gateways, key=lambda it: (max(self.demoted_until.get(it, now), now), it != origin)
         )
+
+    def headers_for(self, url: str, exchange: Exchange) -> Headers:
+        """Returns the proven headers for a library that sent its request to this URL.
+
+        After a failover, the service redirects to the gateway that answered. The library would take
+        that for another site and drop its credentials, so the redirect gets the URL's origin.
+        """
+        headers = exchange.proven_headers()
+        if not exchange.redirect or exchange.servers[0] == origin_of(url):
+            return headers
+        try:
+            location = dict(headers)[b"location"].decode()
+            target = urllib.parse.urljoin(url, location)
+            self.servers_for(target)
+        except (Unsendable, ValueError):
+            return headers
+        if origin_of(target) == origin_of(url):
+            return headers
+        scheme, _, host = origin_of(url).partition("://")
+        moved = urllib.parse.urlsplit(target)._replace(scheme=scheme, netloc=host).geturl().encode()
+        return [(name, moved if name == b"location" else value) for name, value in headers]
 
     def call(self, url: str, request: Request, after: Redirect | None = None) -> Steps[Exchange]:
         """Sends a request of a library that may follow redirects.
@@ -84,13 +120,16 @@ class Service:
         `after` is the `redirect` of the exchange from whose request the library copied this one.
         """
         own_key, sent = key_of(request), self.redirects.rekeyed(request)
+        is_redirected = after is not None
+        with reporting_key(after.key if after else own_key, is_redirected):
+            servers = self.servers_for(url)
         after = after if own_key is None and after and after.leads_to(request) else None
         if after and request.method not in READS:
             # A retry with the first key must arrive at the same key here.
             sent = after.rekeyed(request)
         first_key = after.key if after else own_key
-        with reporting_key(first_key):
-            exchange = yield from self.send(self.servers_for(url), sent, own_key is None)
+        with reporting_key(first_key, is_redirected):
+            exchange = yield from self.send(servers, sent, own_key is None)
         self.redirects.record(request, exchange.response)
         exchange.first_key = first_key or key_of(exchange.request) or b""
         exchange.redirect = Redirect.after(after, exchange.first_key, request, exchange.response)
@@ -108,7 +147,8 @@ class Service:
             agreed_s = exchange.verdict.time / 1000
             if self.max_age is not None and self.clock.unix() - agreed_s > self.max_age:
                 too_old = f"the response is too old: it is from {time.ctime(agreed_s)}"
-                raise NotVerified("too-old", too_old)
+                with reporting_key(None, may_have_executed=True):
+                    raise NotVerified("too-old", too_old)
         return exchange
 
     def start(self, request: Request, is_key_generated: bool) -> Sending:
@@ -140,46 +180,38 @@ class Service:
         sending = request if isinstance(request, Sending) else Sending(request)
         rounds = Rounds(servers, self.has_layer2 and not base_only)
         takeover = Takeover(servers if self.has_layer2 else [])
-        failures: list[tuple[str, QuorateError]] = []
-        queued = None
-        while True:
-            for server in list(rounds.usable):
-                if failures and self.clock.monotonic() >= deadline:
-                    break
-                try:
-                    exchange = yield from self.ask(server, sending, deadline, rounds, takeover)
-                except (NotVerified, Refused, NoResponse) as error:
-                    failures.append((server, error))
-                    rounds.failed(server, error)
-                    continue
-                exchange.servers += [other for other in servers if other != server]
-                if rounds.has_layer2 and exchange.forced and len(rounds.usable) > 1:
-                    # A sequencer among the other servers may still give the response itself.
-                    queued = queued or exchange
-                    rounds.forced(server)
-                    continue
-                until = self.clock.monotonic() + DEMOTION_S
-                self.demoted_until.update({failed: until for failed, _ in failures})
-                self.demoted_until.pop(server, None)
-                return exchange
-            pause_s = rounds.end_round()
-            if pause_s is None or self.clock.monotonic() + pause_s >= deadline:
-                if queued is not None:
-                    return queued
-                raise max((error for _, error in reversed(failures)), key=relevance)
-            yield Sleep(pause_s)
+        hedge_s = self.hedge_after
+        if hedge_s is None:
+            hedge_s = LAYER2_HEDGE_S if rounds.has_layer2 else HEDGE_S
+        failover = Failover(
+            rounds, lambda server: self.ask(server, sending, deadline, rounds, takeover),
+            self.clock, deadline,
+            hedge_s + EXTRA_S_PER_MEBIBYTE * (len(sending.request.body) >> 20),
+        )
+        try:
+            exchange = yield from failover.run()
+        except BaseException as error:
+            report(error, sending.key, sending.deliveries > 0)
+            raise
+        finally:
+            until = self.clock.monotonic() + DEMOTION_S
+            self.demoted_until.update(dict.fromkeys(failover.suspects(), until))
+        self.demoted_until.pop(exchange.servers[0], None)
+        exchange.servers += [other for other in servers if other != exchange.servers[0]]
+        return exchange
 
     def ask(
         self, server: str, sending: Sending, deadline: float, rounds: Rounds, takeover: Takeover
     ) -> Steps[Exchange]:
         """Makes an attempt, and repeats it if a new signature or key can help."""
         while True:
-            send = self.step(server, sending.request, deadline, len(rounds.usable))
+            send = self.step(server, sending.begin(server), deadline, len(rounds.usable))
             step, is_generated = takeover.watched(send, rounds.usable), sending.is_key_generated
             try:
                 return (yield from self.attempt(step, deadline, rounds.has_layer2, is_generated))
             except QuorateError as error:
-                if not sending.recover(server, error) or self.clock.monotonic() >= deadline:
+                may_help = sending.recover(server, error, send.request)
+                if not may_help or self.clock.monotonic() >= deadline:
                     raise
 
     def step(self, server: str, request: Request, deadline: float, servers: int = 1) -> Send:
@@ -191,7 +223,7 @@ class Service:
         self, step: Send | Watched, deadline: float, allows_receipt: bool,
         is_key_generated: bool = False,
     ) -> Steps[Exchange]:
-        send = step.send if isinstance(step, Watched) else step
+        send = send_of(step)
         response = yield from perform(step)
         if len(response.fields) > HEADERS_MAX:
             raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
@@ -224,37 +256,17 @@ class Service:
         if not isinstance(exchange.verdict, Promise):
             return exchange
         request = page(f"receipt/{exchange.verdict.receipt}")
-        with reporting_key(exchange.retry_key):
+        with reporting_key(exchange.retry_key, may_have_executed=True):
             return (yield from self.poll_receipt(exchange, request, self.deadline(max_time)))
 
     def poll_receipt(
         self, exchange: Exchange, request: Request, deadline: float
     ) -> Steps[Exchange]:
-        usable = list(exchange.servers)
-        rejected: list[QuorateError] = []
-        was_pending = False
-        while True:
-            is_pending = False
-            errors: list[QuorateError] = []
-            for server in list(usable):
-                try:
-                    receipt = yield from perform(self.step(server, request, deadline, len(usable)))
-                    if receipt.status != 202:
-                        return self.settled(exchange, receipt)
-                    is_pending = was_pending = True
-                except NotVerified as error:
-                    # One Byzantine sequencer must not hide the other's valid receipt.
-                    rejected.append(error)
-                    usable.remove(server)
-                except (Refused, NoResponse) as error:
-                    errors.append(error)
-            # The deadline may have cut the last poll short, which is no fault of the server.
-            if was_pending and self.clock.monotonic() + PAUSE_S >= deadline:
-                late = refusal(504, NOT_FINAL, "the final receipt is not ready")
-                raise rejected[0] if rejected else late
-            if not is_pending:
-                raise max([*errors, *rejected], key=relevance)
-            yield Sleep(PAUSE_S)
+        def poll(server: str) -> Steps[Exchange | None]:
+            receipt = yield from perform(self.step(server, request, deadline))
+            return None if receipt.status == 202 else self.settled(exchange, receipt)
+
+        return poll_servers(exchange.servers, poll, self.clock, deadline)
 
     def settled(self, exchange: Exchange, receipt: Response) -> Exchange:
         if receipt.status != 200:
@@ -270,7 +282,7 @@ class Service:
         path, deadline = exchange.forced, self.deadline(max_time)
         if path is None:
             return exchange
-        with reporting_key(exchange.retry_key):
+        with reporting_key(exchange.retry_key, may_have_executed=True):
             return (yield from self.poll_forced(exchange.servers, path, deadline))
 
     def poll_forced(self, servers: list[str], path: str, deadline: float) -> Steps[Exchange]:
@@ -280,6 +292,7 @@ class Service:
             answer = yield from self.fail_over(servers, poll, deadline, base_only=True)
             if (answer.response.status, answer.response.body) != (202, STILL_FORCED):
                 return answer
+            servers = answer.servers
             if self.clock.monotonic() + PAUSE_S >= deadline:
                 raise refusal(504, NOT_FINAL, f"the forced request still waits; fetch {path} later")
             yield Sleep(PAUSE_S)

@@ -43,7 +43,7 @@ class Signer:
         public_key = secret.public_key().public_bytes_raw()
         if public_key != bytes.fromhex(match[2].decode()):
             raise Unsendable("key-mismatch", f"the public key in {path} does not match its secret")
-        return cls(public_key, secret.sign)
+        return cls(public_key, Secret(secret.private_bytes_raw()))
 
     def signed(
         self, request: Request, authority: bytes, created_s: int, *,
@@ -73,6 +73,19 @@ class Signer:
         added.append((b"Signature-Input", b"quorate=" + params))
         added.append((b"Signature", b"quorate=" + wrapped(self.sign(base))))
         return replace(request, fields=[*request.fields, *added])
+
+
+class Secret:
+    """Signs with a private key. Unlike the key's own method, it can be pickled."""
+
+    def __init__(self, seed: bytes) -> None:
+        self.key = Ed25519PrivateKey.from_private_bytes(seed)
+
+    def __call__(self, message: bytes) -> bytes:
+        return self.key.sign(message)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return Secret, (self.key.private_bytes_raw(),)
 
 
 def read_secret(path: str | os.PathLike[str]) -> bytes:

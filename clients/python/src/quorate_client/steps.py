@@ -2,6 +2,10 @@
 
 A decision is a generator that yields steps. A driver performs each step. It answers a `Send` with
 the raw response or with the error, a `Watched` in the same way, and a `Sleep` with None.
+
+A driver may instead start a step that has `is_background`, and answer None at once. When that step
+ends, the driver cuts the current or next `Sleep` short, and answers it with `Finished`. It abandons
+the steps that outlast the decision. It throws any other exception into the generator.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from .verifier import QuorateError, Request, Response
 T = TypeVar("T")
 
 EXTRA_S_PER_MEBIBYTE = 2.0
+PROGRESS_BYTES = 1 << 17
 
 
 @dataclass(frozen=True)
@@ -36,6 +41,8 @@ class Send:
     timeout_s: float
     timeout_s_max: float  # Each MiB of the response extends `timeout_s`, up to this limit.
     bytes_max: int
+    is_background: bool = False
+    on_progress: Callable[[], None] | None = None  # Download calls it after each PROGRESS_BYTES.
 
 
 @dataclass(frozen=True)
@@ -43,7 +50,13 @@ class Sleep:
     seconds: float
 
 
-Outcome = Union[Response, QuorateError, None]
+@dataclass(frozen=True)
+class Finished:
+    step: Send | Watched
+    outcome: Response | QuorateError
+
+
+Outcome = Union[Response, QuorateError, Finished, None]
 Watch = Generator[Union[Send, Sleep], Outcome, QuorateError]
 
 
@@ -61,12 +74,16 @@ class Watched:
 Steps = Generator[Union[Send, Watched, Sleep], Outcome, T]
 
 
+def send_of(step: Send | Watched) -> Send:
+    return step.send if isinstance(step, Watched) else step
+
+
 def perform(step: Send | Watched) -> Steps[Response]:
     """Yields the step. Returns its response, or raises its error."""
     outcome = yield step
     if isinstance(outcome, QuorateError):
         raise outcome
-    assert outcome is not None
+    assert isinstance(outcome, Response)
     return outcome
 
 
@@ -93,5 +110,7 @@ class Download:
             too_large = f"the response has more than {self.step.bytes_max} bytes"
             raise NoResponse("answer-too-large", too_large)
         self.body += chunk
+        if self.step.on_progress and len(self.body) % PROGRESS_BYTES < len(chunk):
+            self.step.on_progress()
         if self.is_abandoned or self.remaining_s() <= 0:
             raise self.timed_out()

@@ -69,9 +69,18 @@ class QuorateError(Exception):
         Exception.__init__(self, message)
         self.code, self.message = code, message
         self.idempotency_key: Optional[str] = None  # The request can be repeated with this key.
+        self.may_have_executed = False  # It is False if the call sent nothing to any server.
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # The default would call `__init__` with only the message.
+        return blank_error, (type(self),), {**vars(self), "args": self.args}
 
     def __str__(self) -> str:
         return self.message
+
+
+def blank_error(kind: type[Exception]) -> Exception:
+    return kind.__new__(kind)
 
 
 class NotVerified(QuorateError):
