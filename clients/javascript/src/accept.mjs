@@ -135,8 +135,13 @@ export async function verifyExchange({ policy, acceptsReceipts }, request, respo
   return { ...verdict, unchecked: steps.uncheckedHeaders(request, response) };
 }
 
-const retryAfterOf = (/** @type {ReceivedResponse} */ response) =>
-  Number(/^\d{1,9}$/.exec(headerOf(response, "retry-after")) ?? 0);
+/** @param {ReceivedResponse} response */
+function retryAfterOf(response) {
+  const after = headerOf(response, "retry-after");
+  if (/^\d{1,9}$/.test(after)) return Number(after);
+  const ms = after.endsWith(" GMT") ? Date.parse(after) - Date.now() : 0;
+  return ms > 0 ? Math.ceil(ms / 1000) : 0;
+}
 
 /**
  * Throws `Refused` for an error that names no log entry. A gateway gains nothing by disguising a

@@ -1,17 +1,19 @@
 // Gives the client the signature and the behaviour of `fetch`.
 
 import { toTolerance } from "./as-sent.mjs";
-import { withKeyOf } from "./failover.mjs";
-import { BYTES_MAX, checkOptions, fetchFinal, fetchForced, sendCall } from "./fetch.mjs";
+import { sendCall } from "./fetch.mjs";
 import { loadPolicy, loadSigner } from "./files.mjs";
-import { isBrowser, toCall, toRequest, toUrl } from "./request.mjs";
+import { checkIntegrity, newRequest, platformOptions, readCall } from "./init.mjs";
+import { BYTES_MAX, checkOptions } from "./options.mjs";
+import { reporting } from "./outcome.mjs";
+import { toUrl } from "./request.mjs";
 import { toResponse } from "./response.mjs";
-import { NoResponse, Unsendable, headerOf, readAll } from "./transport.mjs";
-import { NotVerified, steps } from "./verify.mjs";
+import { pollFinal, pollForced } from "./settle.mjs";
+import { NoResponse, Unsendable, headerOf } from "./transport.mjs";
+import { steps } from "./verify.mjs";
 
-/** @import { Exchange, FetchOptions, Policy, SendOptions, VerifyingFetch }
- *   from "../types/index.mjs" */
-/** @import { Call, Signer } from "../types/internal.mjs" */
+/** @import { Exchange, FetchOptions, Policy, VerifyingFetch } from "../types/index.mjs" */
+/** @import { Call, Settings, Signer } from "../types/internal.mjs" */
 
 const REDIRECTS = [301, 302, 303, 307, 308];
 const REDIRECTS_MAX = 20;
@@ -32,25 +34,29 @@ export function createFetch(options) {
   const loading = Promise.all([loadPolicy(options.policy), signing]);
   loading.catch(() => {}); // Each call reports the error.
 
-  return async (input, init) => {
+  return (input, init) => reporting(async (outcome) => {
     const request = newRequest(input, init, gateways?.base);
+    outcome.record({ method: request.method, fields: [...request.headers] });
+    const passed = platformOptions(request, init ?? {});
     const call = await readCall(request, maxBytes);
     const [policy, signer] = await loading;
-    const settings = { ...options, policy, fetch, wait, signal: request.signal };
     const servers = gateways ?? new Gateways([call.url.origin]);
     if (!servers.serves(call.url, policy.authority)) {
       // Failover would give this request, with its credentials, to the wrong service.
       throw new Unsendable("no-gateway", `${call.url.origin} is not one of the gateways`);
     }
-    const { exchange, first, last, hops } = await follow(call, request, servers, signer, settings);
-    const reject = (/** @type {unknown} */ error) => Promise.reject(withKeyOf(first, error));
-    await checkIntegrity(request.integrity, exchange.response.body).catch(reject);
+    const settings = {
+      ...options, policy, fetch, wait, outcome, signal: request.signal, init: passed,
+      demote: servers.demote.bind(servers),
+    };
+    const { exchange, last, hops } = await follow(call, request, servers, signer, settings);
+    await checkIntegrity(request.integrity, exchange.response.body);
     request.signal.throwIfAborted();
     return toResponse({
       exchange, method: last.method, url: last.url.href.split("#")[0], redirected: hops > 0,
-      settle: (signal) => fetchFinal(exchange, { ...settings, signal }).catch(reject),
+      settle: (signal) => reporting(() => pollFinal(exchange, { ...settings, signal }), outcome),
     });
-  };
+  });
 }
 
 /**
@@ -61,28 +67,20 @@ export function createFetch(options) {
  * @param {Request} request
  * @param {Gateways} servers
  * @param {Signer | undefined} signer
- * @param {SendOptions & { policy: Policy }} settings
+ * @param {Settings & { policy: Policy }} settings
  */
 async function follow(call, { redirect }, servers, signer, settings) {
-  let first;
-  try {
-    for (let [last, hops] = [call, 0]; ; hops += 1) {
-      const sent = await sendCall(last, servers.order, signer, settings);
-      first ??= sent.request;
-      servers.learn(sent);
-      const exchange = await fetchForced(sent, settings);
-      const target = redirect === "manual" ? undefined : redirectTarget(last, exchange);
-      if (target && (redirect === "error" || hops === REDIRECTS_MAX)) {
-        throw new NoResponse("answer-unexpected", `the redirect to ${target} is not allowed`);
-      }
-      if (!target || !servers.serves(target, settings.policy.authority)) {
-        return { exchange, first, last, hops };
-      }
-      last = await redirected(last, target, exchange.response.status, sent);
+  for (let [last, hops] = [call, 0]; ; hops += 1) {
+    const sent = await sendCall(last, servers.order, signer, settings);
+    const exchange = await pollForced(sent, settings);
+    const target = redirect === "manual" ? undefined : redirectTarget(last, exchange);
+    if (target && (redirect === "error" || hops === REDIRECTS_MAX)) {
+      throw new NoResponse("answer-unexpected", `the redirect to ${target} is not allowed`);
     }
-  } catch (error) {
-    // The caller would repeat the first request, and so needs the first key.
-    throw first === undefined ? error : withKeyOf(first, error);
+    if (!target || !servers.serves(target, settings.policy.authority)) {
+      return { exchange, last, hops };
+    }
+    last = await redirected(last, target, exchange.response.status, sent);
   }
 }
 
@@ -115,46 +113,12 @@ class Gateways {
   /**
    * Moves the gateways that failed to the end, so that a silent one delays only one request.
    *
-   * @param {Exchange} exchange
+   * @param {string[]} failed
    */
-  learn({ failures, servers }) {
-    const hasFailed = (/** @type {string} */ server) =>
-      server !== servers[0] && failures.some(({ gateway }) => gateway === server);
+  demote(failed) {
+    const hasFailed = (/** @type {string} */ server) => failed.includes(server);
     this.order = [...this.order.filter((it) => !hasFailed(it)), ...this.order.filter(hasFailed)];
   }
-}
-
-/**
- * Interprets the arguments as `fetch` does, but resolves a relative URL against a gateway.
- *
- * @param {string | URL | Request} input
- * @param {RequestInit | undefined} init
- * @param {string | undefined} base
- */
-function newRequest(input, init, base = globalThis.location?.href) {
-  const request = toRequest(input instanceof Request ? input : toUrl(input, base), init ?? {});
-  if (request.credentials === "include" && isBrowser()) {
-    throw new Unsendable("request-unwritable", "a page cannot verify a request with cookies");
-  }
-  return request;
-}
-
-/**
- * Reads the body once, so that every attempt sends the same bytes, such as a form's boundary.
- *
- * @param {Request} request
- * @param {number} bytesMax
- */
-async function readCall(request, bytesMax) {
-  const { url, method, headers, signal } = request;
-  signal.throwIfAborted();
-  // Firefox has no `Request.body`.
-  const stream = request.body === undefined ? (await request.blob()).stream() : request.body;
-  const body = await readAll(stream, bytesMax, signal);
-  if (body === undefined) {
-    throw new Unsendable("body-too-large", `the request has more than ${bytesMax} bytes`);
-  }
-  return toCall(url, { method, fields: [...headers], body });
 }
 
 /** @type {(call: Call, exchange: Exchange) => URL | undefined} */
@@ -187,20 +151,4 @@ async function redirected(call, url, status, previous) {
   const next = await steps.sha256(steps.ascii(`quorate-redirect/1\n${key}`));
   fields.push(["idempotency-key", `"${steps.hex(next.subarray(0, 16))}"`]);
   return { ...call, url, fields, ...(becomesGet ? { method: "GET", body: new Uint8Array() } : {}) };
-}
-
-/**
- * Checks the `integrity` option (Subresource Integrity), in which the strongest hash counts.
- *
- * @param {string} integrity
- * @param {Uint8Array} body
- */
-async function checkIntegrity(integrity, body) {
-  const stated = [...integrity.matchAll(/(?:^|\s)sha(256|384|512)-([^\s?]*)/gi)];
-  if (stated.length === 0) return;
-  const bits = Math.max(...stated.map((match) => Number(match[1])));
-  const digest = await steps.subtle().digest(`SHA-${bits}`, /** @type {BufferSource} */ (body));
-  if (!stated.some((match) => match[2] === steps.base64(new Uint8Array(digest)))) {
-    throw new NotVerified("content-digest-wrong", "the response does not match `integrity`");
-  }
 }

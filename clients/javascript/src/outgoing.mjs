@@ -16,6 +16,8 @@ export class Outgoing {
   /** @type {Promise<SentRequest> | undefined} */
   #signed;
   #createdS = Math.floor(Date.now() / 1000);
+  /** The servers whose attempt has the current key and signature. */
+  #current = new Set();
   #keySeenBy = new Set();
   #signedAgainFor = new Set();
   #rekeyedFor = new Set();
@@ -31,8 +33,14 @@ export class Outgoing {
     this.isKeyGenerated = isKeyGenerated;
   }
 
-  /** Returns what the next attempt sends. */
-  async request() {
+  /**
+   * Records the start of an attempt, and returns its request.
+   *
+   * @param {string} server
+   */
+  async request(server) {
+    this.#keySeenBy.add(server);
+    this.#current.add(server);
     this.#signed ??= this.#sign?.(this.#unsigned, this.#createdS * 1000);
     return (await this.#signed) ?? this.#unsigned;
   }
@@ -43,7 +51,8 @@ export class Outgoing {
    * @param {Failure} failure
    */
   recover(failure) {
-    this.#keySeenBy.add(failure.gateway);
+    // Another attempt may have adapted the request in the meantime.
+    if (!this.#current.has(failure.gateway)) return spoilsKey(failure.error);
     return [this.#correctClock(failure), this.#replaceKey(failure)].includes(true);
   }
 
@@ -55,6 +64,7 @@ export class Outgoing {
     if (!isWrong || this.#signedAgainFor.has(gateway)) return false;
     this.#signedAgainFor.add(gateway);
     [this.#createdS, this.#signed] = [agreedS, undefined];
+    this.#current.clear();
     return true;
   }
 
@@ -63,6 +73,7 @@ export class Outgoing {
     const isRead = ["GET", "HEAD"].includes(this.#unsigned.method);
     if (!this.isKeyGenerated || !isRead || !spoilsKey(error)) return false;
     [this.#unsigned, this.#signed] = [withNewKey(this.#unsigned), undefined];
+    this.#current.clear();
     // This server may only have reported what another one did with the key.
     const wasShared = this.#keySeenBy.size > 1;
     this.#keySeenBy.clear();

@@ -34,7 +34,7 @@ export const isBrowser = () =>
  * @returns {Call}
  */
 export function toCall(url, { method = "GET", fields = [], body }) {
-  const bytes = typeof body === "string" ? steps.utf8Bytes(body) : body ?? new Uint8Array();
+  const bytes = toBytes(body ?? "");
   const init = { method, headers: fields, body: bytes.length > 0 ? new Uint8Array() : undefined };
   const request = toRequest(url, init);
   const kept = [...request.headers].filter(([name]) => !PLATFORM_HEADERS.includes(name));
@@ -47,6 +47,17 @@ export function toCall(url, { method = "GET", fields = [], body }) {
     method: request.method, url: toUrl(request.url), fields: kept, body: bytes,
     isKeyGenerated: !request.headers.has("idempotency-key"),
   };
+}
+
+/** @param {unknown} body */
+function toBytes(body) {
+  if (typeof body === "string") return steps.utf8Bytes(body);
+  if (body instanceof Uint8Array) return body;
+  if (body instanceof ArrayBuffer) return new Uint8Array(body);
+  if (!ArrayBuffer.isView(body)) {
+    throw new Unsendable("request-unwritable", "a body other than text or bytes needs createFetch");
+  }
+  return new Uint8Array(body.buffer, body.byteOffset, body.byteLength);
 }
 
 /**

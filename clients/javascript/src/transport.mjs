@@ -4,10 +4,11 @@
 import { NotVerified, steps } from "./verify.mjs";
 
 /** @import { Fields, ReceivedResponse, SentRequest } from "../types/index.mjs" */
-/** @import { Attempt, Sending } from "../types/internal.mjs" */
+/** @import { Attempt, Fault, Sending } from "../types/internal.mjs" */
 
 const MS_PER_MEBIBYTE = 2000;
-const TIMER_MS_MAX = 2 ** 31 - 1;
+const PROGRESS_BYTES = 1 << 17;
+export const TIMER_MS_MAX = 2 ** 31 - 1;
 
 /** A gateway, a sequencer or a proxy refused the request. The refusal has no proof. */
 export class Refused extends Error {
@@ -38,7 +39,7 @@ class FetchError extends TypeError {
   }
 }
 
-/** No complete response arrived. Unless the code is `connect` or `tls-*`, the request was sent. */
+/** No complete response arrived. */
 export class NoResponse extends FetchError {
   name = "NoResponse";
 }
@@ -47,6 +48,19 @@ export class NoResponse extends FetchError {
 export class Unsendable extends FetchError {
   name = "Unsendable";
 }
+
+/** @type {(error: unknown) => error is Fault} */
+export const isFault = (error) =>
+  error instanceof NotVerified || error instanceof Refused || error instanceof NoResponse;
+
+/**
+ * Returns whether an attempt with this error cannot have reached its server. Node has the same
+ * errors for invalid TLS during and after the handshake, so `tls-handshake` does not count.
+ *
+ * @param {unknown} error
+ */
+export const wasUnsent = (error) =>
+  error instanceof NoResponse && ["connect", "tls-untrusted"].includes(error.code);
 
 /**
  * Sends the request once, and returns the unverified response.
@@ -66,11 +80,12 @@ export async function ask(sending, attempt) {
     abort.abort(new NoResponse("timed-out", `${server} did not respond in time`)));
   try {
     const fetched = await fetch(`${server}${path}${query === "?" ? "" : query}`, {
+      referrerPolicy: "no-referrer", // A page cannot know which `Referer` the browser would send.
+      ...sending.init,
       method,
       headers: fields,
       body: body.length > 0 ? /** @type {BodyInit} */ (body) : undefined,
-      credentials: "omit", // A page cannot know which cookies the browser would send.
-      referrerPolicy: "no-referrer", // The same holds for the `Referer`.
+      credentials: "omit", // The same holds for its cookies.
       redirect: "manual", // A redirect is a response with its own proof.
       cache: "no-store",
       signal: abort.signal,
@@ -79,7 +94,13 @@ export async function ask(sending, attempt) {
       throw new NotVerified("redirect-hidden", "the response is a redirect, which browsers hide");
     }
     timer.extend(0);
-    const bytes = await readAll(fetched.body, bytesMax, abort.signal, timer.extend);
+    let reported = 0;
+    const bytes = await readAll(fetched.body, bytesMax, abort.signal, (length) => {
+      timer.extend(length);
+      if (length < reported + PROGRESS_BYTES) return;
+      reported = length;
+      sending.onProgress?.();
+    });
     if (bytes === undefined) {
       throw new NoResponse("answer-too-large", `the response has more than ${bytesMax} bytes`);
     }
@@ -141,10 +162,13 @@ export async function readAll(stream, bytesMax, signal, onProgress) {
   try {
     for (;;) {
       signal.throwIfAborted();
-      const { done, value } = await reader.read();
+      const { done, value: chunk } = await reader.read();
       signal.throwIfAborted();
       if (done) return buffer.slice(0, length);
-      if (!ArrayBuffer.isView(value)) throw new TypeError("a body's chunks must be bytes");
+      if (!ArrayBuffer.isView(chunk)) {
+        throw new Unsendable("request-unwritable", "a body's chunks must be bytes");
+      }
+      const value = new Uint8Array(chunk.buffer, chunk.byteOffset, chunk.byteLength);
       if (length + value.length > bytesMax) return undefined;
       if (length + value.length > buffer.length) {
         const larger = new Uint8Array(Math.min(2 * (length + value.length), bytesMax));
@@ -164,8 +188,10 @@ export async function readAll(stream, bytesMax, signal, onProgress) {
 /** Node's codes of network errors, with ours. Browsers hide the cause. */
 const CAUSES = /** @type {const} */ ([
   [/^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT)$/, "connect"],
+  [/^ERR_SSL_.*(DECRYPTION|BAD_RECORD)/, "connection-broken"],
+  [/^ERR_SSL_/, "tls-handshake"],
   [/CERT|^UNABLE_TO_/, "tls-untrusted"],
-  [/^ERR_(SSL|TLS)_/, "tls-handshake"],
+  [/^ERR_TLS_/, "tls-handshake"],
   [/^UND_ERR_HEADERS_OVERFLOW$/, "answer-too-large"],
   [/^UND_ERR_(HEADERS|BODY)_TIMEOUT$/, "timed-out"],
 ]);

@@ -104,3 +104,20 @@ export async function signatures(quorum, head, signers = [0, 1, 2]) {
 export async function digestOf(body) {
   return `sha-256=:${(await sha256(utf8(body))).toString("base64")}:`;
 }
+
+/** Returns a response to `GET /` with a quorum's proof. */
+export async function proveRoot(quorum, { headers }) {
+  const [sent, digest] = [new Headers(headers), await digestOf("tea")];
+  const lines = [
+    ['"@method";req', "GET"], ['"@authority";req', "shop.example"], ['"@path";req', "/"],
+    ['"@query";req', "?"],
+    ...["accept", "accept-language", "idempotency-key"].map((it) => [`"${it}";req`, sent.get(it)]),
+    ['"content-digest";req', await digestOf("")], ['"@status"', 200], ['"content-digest"', digest],
+  ];
+  const text = lines.map(([name, value]) => `${name}: ${value}\n`).join("");
+  const names = lines.map(([name]) => name).join(" ");
+  const base = `${text}"@signature-params": (${names});tag="quorate-exchange/1"`;
+  const { head, proof, fields } = await seal(base, quorum);
+  const proven = [["content-digest", digest], ...fields(proof(await signatures(quorum, head)))];
+  return new Response(Buffer.from("tea"), { headers: proven });
+}

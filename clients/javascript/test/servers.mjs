@@ -23,7 +23,7 @@ export const PACKAGE =
 export const NEEDS_BINARY = { skip: !QUORATE && "$QUORATE does not name the binary" };
 
 /** Limits that a heavily loaded machine does not reach. */
-export const SLOW = { maxTime: 300, attemptTime: 120 };
+export const SLOW = { maxTime: 300, attemptTime: 120, hedgeAfter: 120 };
 
 export const run = promisify(execFile);
 

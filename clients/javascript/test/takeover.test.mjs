@@ -6,31 +6,15 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { send } from "quorate-client";
 import { inCheckout } from "./checkout.mjs";
-import { digestOf, makeQuorum, seal, signatures } from "./sealed.mjs";
+import { makeQuorum, proveRoot } from "./sealed.mjs";
 
 const STATUS = "/.well-known/quorate/status";
-const NEVER = { maxTime: 200_000, attemptTime: 100_000 };
+const NEVER = { maxTime: 200_000, attemptTime: 100_000, hedgeAfter: Infinity };
 const quorum = await makeQuorum();
 const layered = readFileSync(inCheckout("crates/proof/testdata/layer2/policy.txt"), "utf8");
 const policy = quorum.policy + layered.match(/^# quorate-layer2\/.*\n/gm).join("");
 
-/** Returns a response to `GET /` with a quorum's proof. */
-async function prove({ headers }) {
-  const [sent, digest] = [new Headers(headers), await digestOf("tea")];
-  const lines = [
-    ['"@method";req', "GET"], ['"@authority";req', "shop.example"], ['"@path";req', "/"],
-    ['"@query";req', "?"],
-    ...["accept", "accept-language", "idempotency-key"].map((it) => [`"${it}";req`, sent.get(it)]),
-    ['"content-digest";req', await digestOf("")], ['"@status"', 200], ['"content-digest"', digest],
-  ];
-  const text = lines.map(([name, value]) => `${name}: ${value}\n`).join("");
-  const names = lines.map(([name]) => name).join(" ");
-  const base = `${text}"@signature-params": (${names});tag="quorate-exchange/1"`;
-  const { head, proof, fields } = await seal(base, quorum);
-  const proven = [["content-digest", digest], ...fields(proof(await signatures(quorum, head)))];
-  return new Response(Buffer.from("tea"), { headers: proven });
-}
-
+const prove = (init) => proveRoot(quorum, init);
 const hang = ({ signal }) => once(signal, "abort").then(() => Promise.reject(signal.reason));
 const decline = () => Response.json({ code: "layer2-not-leading", proven: false }, { status: 503 });
 const role = (role) => () => Response.json({ role });

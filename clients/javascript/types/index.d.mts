@@ -11,6 +11,13 @@ export interface Limits {
   maxTime?: number;
   /** The timeout of one attempt, to which each MiB adds 2. The default is 15. */
   attemptTime?: number;
+  /**
+   * How long an attempt may stall before the next gateway is asked too. The default is 1, or 4 with
+   * layer 2. Each MiB of the request adds 2.
+   */
+  hedgeAfter?: number;
+  /** Node's dispatcher for each attempt, unless a call has its own. */
+  dispatcher?: object;
   /** The maximum size of a body, in bytes. The default is 33 MiB. */
   maxBytes?: number;
   /** The function that sends each attempt. The default is the platform's `fetch`. */
@@ -159,13 +166,15 @@ export interface Failure {
   error: NotVerified | Refused | NoResponse;
 }
 
-/** What an error has after the request was sent. */
+/** What the error of a call has. */
 interface Attempted {
   /** The stable code, for `quorate explain`. */
   code: string;
   /** Every attempt, in order. */
   failures?: Failure[];
-  /** The request may have been executed. Send it again with this key to avoid a second time. */
+  /** It is false if the call sent nothing to any server. */
+  mayHaveExecuted?: boolean;
+  /** Repeat the request with this key, so that it is executed at most once. */
   idempotencyKey?: string;
 }
 
@@ -193,8 +202,8 @@ export interface NoResponse extends Attempted {}
 /** The request, the key or a gateway's URL is invalid. */
 export class Unsendable extends TypeError {
   constructor(code: string, message: string, cause?: unknown);
-  code: string;
 }
+export interface Unsendable extends Attempted {}
 
 export type Fields = [name: string, value: string][];
 

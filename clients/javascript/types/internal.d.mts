@@ -1,7 +1,9 @@
 // The types that the modules share, and that are not part of the package's interface.
 
-import type { Fields, Policy, SentRequest } from "./index.mjs";
+import type { Failure, Fields, Policy, SendOptions, SentRequest } from "./index.mjs";
+import type { Outcome } from "../src/outcome.mjs";
 
+export type Fault = Failure["error"];
 export type Done = Promise<void>;
 export type Wrong = (code: string, message: string) => never;
 export type Coverage = { request: string[]; response: string[] };
@@ -56,13 +58,26 @@ export interface Tolerance {
   pageOrigin: string | undefined;
 }
 
+/** What a call adds to the caller's options. */
+interface Context {
+  outcome: Outcome;
+  /** More options for the platform's `fetch`. */
+  init?: object;
+  /** Receives the servers that later calls should ask last. */
+  demote?(servers: string[]): void;
+}
+
+export type Settings = SendOptions & Context;
+
 /** What all attempts of one request share. `deadline` is a time of `performance.now()`. */
-export interface Sending {
+export interface Sending extends Context {
   policy: Policy;
   fetch: typeof fetch;
   signal: AbortSignal | undefined;
   deadline: number;
   attemptMs: number;
+  hedgeMs: number;
+  onProgress?(): void;
   bytesMax: number;
   acceptsReceipts: boolean;
   tolerance: Tolerance;
