@@ -468,6 +468,7 @@ hybster swarm 200
 dqhybster swarm 50
 destiny swarm 100
 steward swarm 100
+ring swarm 300
 PLANS
     executed $count "seeds"
 }

@@ -14,6 +14,7 @@ mod evidence;
 mod explain;
 mod fault;
 mod gate;
+mod groups;
 mod init;
 mod keygen;
 mod man;
@@ -87,6 +88,9 @@ pub(crate) enum Command {
     /// Simulate a cluster in virtual time, with faults chosen by a seed
     #[command(subcommand)]
     Sim(sim::SimCommand),
+    /// Show the order of all groups' blocks, or compute a safe size for groups
+    #[command(subcommand)]
+    Groups(groups::GroupsCommand),
     /// Show, pin or forget the trusted policy of a gateway
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
@@ -138,6 +142,7 @@ impl Command {
             Self::Fault(command) => command.run(console),
             Self::Bench(command) => command.run(console),
             Self::Sim(command) => command.run(console),
+            Self::Groups(command) => command.run(console),
             Self::Policy(command) => command.run(console),
             Self::Keygen(command) => command.run(console),
             Self::Explain(command) => command.run(console),

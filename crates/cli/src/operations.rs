@@ -49,12 +49,27 @@ impl TargetArguments {
 
     /// Returns the replicas of each group, or why that group cannot be reached.
     pub(crate) async fn all_groups(&self) -> Result<Vec<Result<TargetReplicas, Failure>>, Failure> {
+        // The ordering group has no program.
+        let serves = |group: Option<&String>| group.is_none_or(|it| it != "order");
         if !self.config.is_empty() {
-            return self.config.iter().map(|it| TargetReplicas::from_config(it).map(Ok)).collect();
+            let mut all = self
+                .config
+                .iter()
+                .map(|it| TargetReplicas::from_config(it))
+                .collect::<Result<Vec<_>, _>>()?;
+            if all.iter().any(|it| serves(it.group.as_ref())) {
+                all.retain(|it| serves(it.group.as_ref()));
+            }
+            return Ok(all.into_iter().map(Ok).collect());
         }
         let status = self.status().await?;
-        let mut all = vec![Ok(TargetReplicas::from_cluster(&status)?)];
-        for group in status.groups.iter().filter(|it| Some(&it.name) != status.group.as_ref()) {
+        let own = TargetReplicas::from_cluster(&status)?;
+        let mut all = Vec::from_iter(serves(status.group.as_ref()).then_some(Ok(own)));
+        for group in status
+            .groups
+            .iter()
+            .filter(|it| Some(&it.name) != status.group.as_ref() && serves(Some(&it.name)))
+        {
             let down = || {
                 Failure::failed("deploy-unanswered", format!("{} cannot be reached", group.name))
             };

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const ENGINE_HELP: &str = "The ordering engine: pbft; dqpbft, in which every replica \
     proposes; steward, for sites that are far apart; or cometbft, which runs as a separate program \
     next to each replica. With trusted counters and 2f+1 replicas: hybster, dqhybster, and for \
-    many replicas linear-hybster, destiny";
+    many replicas linear-hybster, destiny. With groups of 2f+1 and one ordering group: ring";
 
 /// A program that the replicas run themselves.
 #[derive(clap::Args)]

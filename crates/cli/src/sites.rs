@@ -6,8 +6,11 @@ use quorate_types::{Committee, FaultModel};
 
 /// Returns the committee, unless this build does not know its kind.
 pub(crate) fn committee(status: &Status) -> Option<Committee> {
-    let models = [FaultModel::Bft, FaultModel::Hybrid];
-    let model = models.into_iter().find(|known| known.as_str() == status.fault_model)?;
+    let model = match status.fault_model.as_str() {
+        "bft" => FaultModel::Bft,
+        "hybrid" | "ring" => FaultModel::Hybrid,
+        _ => return None,
+    };
     let committee = Committee::new(status.replicas, model).ok()?;
     match u16::try_from(status.sites.len()).ok()? {
         0 => Some(committee),

@@ -114,19 +114,15 @@ pub struct ClusterPlan {
 }
 
 impl ClusterPlan {
-    /// Counts the replicas of all groups. One group's hosts serve every group.
-    fn as_one_cluster(&self) -> Self {
-        let replicas = self.replicas.saturating_mul(self.groups.count.unwrap_or(1));
-        let hosts = if self.hosts.len() == usize::from(self.replicas) {
-            replicas.into()
-        } else {
-            self.hosts.len()
+    /// Counts the replicas of all groups. The hosts of the largest group serve every group.
+    fn as_one_cluster(&self, division: &Division<'_>) -> Self {
+        let replicas = u16::try_from(division.ids().count()).unwrap_or(u16::MAX).max(self.replicas);
+        let is_per_group = division.ids().max().is_some_and(|it| it + 1 == self.hosts.len());
+        let hosts = match is_per_group {
+            true => division.ids().map(|id| self.hosts[id].clone()).collect(),
+            false => self.hosts.clone(),
         };
-        Self {
-            replicas,
-            hosts: self.hosts.iter().cycle().take(hosts).cloned().collect(),
-            ..self.clone()
-        }
+        Self { replicas, hosts, ..self.clone() }
     }
 
     /// Returns a plan for four replicas of the key-value service, for tests.
@@ -245,11 +241,9 @@ pub fn init_with_layer2(
     plan: &ClusterPlan,
     layer2: &[String],
 ) -> Result<CreatedCluster, InitError> {
-    let (division, size) = (
-        Division::new(&plan.groups, plan.groups.place(plan.replicas)?)?,
-        usize::from(plan.replicas),
-    );
-    let plan = &plan.as_one_cluster();
+    let groups = plan.groups.place(plan.replicas, &plan.engine)?;
+    let division = Division::new(&plan.groups, groups, &plan.engine)?;
+    let plan = &plan.as_one_cluster(&division);
     let hosts = check_plan(plan)?;
     check_absent(
         &plan.dir,
@@ -268,19 +262,22 @@ pub fn init_with_layer2(
     let folder = |file: &ConfigFile| staging.path().join(division.label(file.number()));
     let configs = files
         .iter()
-        .map(|file| Config::check(division.narrow(file)?, folder(file)))
+        .map(|file| Config::check(division.narrow(file, &folder(file))?, folder(file)))
         .collect::<Result<Vec<_>, _>>()?;
     let first = files.first().ok_or(InitError::Ports { replicas: 0, port: plan.port })?;
     let policy = division.policy(first, &folder(first))?;
-    for (configs, secrets) in configs.chunks(size).zip(secrets.chunks(size)) {
+    let members: Vec<_> = configs.iter().zip(&secrets).collect();
+    for group in members.chunk_by(|a, b| a.0.policy().group() == b.0.policy().group()) {
         // This process generated all shares, so the replicas need not exchange them later.
-        let secret = CommonSecret::from_shares(secrets.iter().map(|secrets| &secrets.share));
-        for (config, secrets) in configs.iter().zip(secrets) {
+        let secret = CommonSecret::from_shares(group.iter().map(|(_, secrets)| &secrets.share));
+        for (config, secrets) in group {
             make_folder(config.folder())?;
             secrets.save(&config.keys())?;
             save_common_secret(&secret, &config.keys())?;
             DataFolder::create(config)?;
-            copy_program(plan, config.folder())?;
+            if config.instance().is_some() {
+                copy_program(plan, config.folder())?;
+            }
             write_new(&config.folder().join(POLICY_FILE), policy.text())?;
             write_new(&config.folder().join("quorate.toml"), &config_text(config.file()))?;
         }

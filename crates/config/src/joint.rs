@@ -233,14 +233,14 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     let roster = Roster::read(files, since_epoch() + CLOCK_SKEW_MAX)?;
     let keys = plan.dir.join("keys");
     let role = roster.role_of(&plan.dir)?;
-    let division = Division::new(&plan.groups, roster.groups()?)?;
+    let division = Division::new(&plan.groups, roster.groups()?, &plan.engine)?;
     let (whole, agreement) = derive_config(plan, &roster, role);
-    let (policy, file) = (division.policy(&whole, &plan.dir)?, division.narrow(&whole)?);
+    let (policy, file) = (division.policy(&whole, &plan.dir)?, division.narrow(&whole, &plan.dir)?);
     let config = Config::check_either(file.clone(), plan.dir.clone())?;
     let staging = begin_staging(&plan.dir)?;
     // Existing files come from an earlier run, and the operator may have edited them since.
     let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
-    if is_missing(PROGRAM_DIR) {
+    if is_missing(PROGRAM_DIR) && config.policy().ordering_part().is_none() {
         copy_program(plan, staging.path())?;
     }
     for (name, text) in [(POLICY_FILE, policy.text()), ("quorate.toml", &config_text(&file))] {
@@ -258,7 +258,7 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
         sites: roster.replicas.iter().filter_map(|replica| replica.site.clone()).collect(),
         labels: whole.members.iter().map(|it| division.label(it.id)).collect(),
         group: file.groups.map(|it| (it.own, config.me())),
-        warnings: roster.warnings(config.committee().model()),
+        warnings: roster.warnings(policy.origin().model),
         sequencers: roster.sequencers.iter().map(|sequencer| sequencer.name.clone()).collect(),
         policy: plan.dir.join(POLICY_FILE),
         config: plan.dir.join("quorate.toml"),

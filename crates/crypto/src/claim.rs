@@ -1,6 +1,6 @@
 //! The claims of a message: all signatures in it, including nested ones.
 
-use crate::Domain;
+use crate::{Domain, ProvenRecord};
 use quorate_types::{PublicKey, ReplicaId, Signature, StableCertificate};
 use std::sync::Arc;
 
@@ -39,6 +39,8 @@ pub enum Claim {
     },
     /// A quorum of replicas cosigned a head, which proves that a slot is stable.
     Stable(Arc<StableCertificate>),
+    /// The ordering group gave this answer.
+    Ordered(Arc<ProvenRecord>),
     /// A part of the message is malformed, so the whole message is refused.
     Malformed(&'static str),
 }

@@ -12,6 +12,7 @@
 //! | [`claim`] | claims: the signatures in a message that must be verified |
 //! | [`request_claims`] | the claims of requests, batches and rejoins |
 //! | [`membership`] | the replicas of one epoch, and their public keys |
+//! | `ordered` | checks a relayed answer of the ordering group |
 //! | [`verifier`] | the verification of claims |
 //! | [`verify`] | the verify stage, which accepts or refuses decoded messages |
 //!
@@ -30,6 +31,7 @@ pub mod keys;
 pub mod lock;
 pub mod mac;
 pub mod membership;
+mod ordered;
 mod recent;
 pub mod request_claims;
 pub mod share;
@@ -44,6 +46,7 @@ pub use keys::{KeyError, PublicKeys, ReplicaKeys, Role, SecretKey};
 pub use lock::KeyLock;
 pub use mac::{MacKeyring, simulated_policy};
 pub use membership::{Membership, VoteKeys};
+pub use ordered::ProvenRecord;
 pub use recent::RecentSet;
 pub use request_claims::{acceptance_statement, rejoin_claims, rejoin_statement, report_statement};
 pub use share::{CommonSecret, SecretShare};

@@ -15,6 +15,8 @@ pub struct Membership {
     pub vote_keys: VoteKeys,
     /// The keys that verify certificates, and the quorum that a certificate needs.
     pub policy: Policy,
+    /// Under the engine `ring`, the policy of the ordering group.
+    pub ordering: Option<Policy>,
 }
 
 /// The keys that verify votes.
@@ -33,9 +35,10 @@ impl Membership {
     /// [`VerifierError`] unless each replica has one valid key of each kind.
     pub fn verifier(&self) -> Result<Verifier, VerifierError> {
         let policy = self.policy.clone();
-        match &self.vote_keys {
-            VoteKeys::Ed25519(keys) => Verifier::new(self.committee, keys, policy),
-            VoteKeys::Mac(keyring) => Ok(Verifier::mac(self.committee, *keyring, policy)),
-        }
+        let verifier = match &self.vote_keys {
+            VoteKeys::Ed25519(keys) => Verifier::new(self.committee, keys, policy)?,
+            VoteKeys::Mac(keyring) => Verifier::mac(self.committee, *keyring, policy),
+        };
+        Ok(verifier.with_ordering(self.ordering.clone()))
     }
 }

@@ -1,7 +1,7 @@
 //! Verifies claims.
 
 use crate::{
-    Claim, MacKeyring,
+    Claim, MacKeyring, VoteKeys,
     batch::{BATCH_SIZE_MIN, SignedBytes, verify_all, verify_each, verify_parsed, verify_single},
     recent::{Fingerprint, RecentSet},
 };
@@ -79,6 +79,7 @@ impl VerifierError {
 pub struct Verifier {
     committee: Committee,
     policy: Policy,
+    ordering: Option<Policy>,
     scheme: Scheme,
 }
 
@@ -116,6 +117,33 @@ impl Verifier {
                 return Err(VerifierError::Count { what, n, found });
             }
         }
+        Self::with_keys(committee, vote_keys, policy)
+    }
+
+    /// Creates a verifier for the votes of another cluster than that of `policy`.
+    ///
+    /// # Errors
+    /// [`VerifierError`] unless each replica has its own valid key.
+    pub fn for_votes(
+        committee: Committee,
+        keys: &VoteKeys,
+        policy: Policy,
+    ) -> Result<Self, VerifierError> {
+        match keys {
+            VoteKeys::Ed25519(keys) => Self::with_keys(committee, keys, policy),
+            VoteKeys::Mac(keyring) => Ok(Self::mac(committee, *keyring, policy)),
+        }
+    }
+
+    fn with_keys(
+        committee: Committee,
+        vote_keys: &[PublicKey],
+        policy: Policy,
+    ) -> Result<Self, VerifierError> {
+        let n = committee.n();
+        if vote_keys.len() != n {
+            return Err(VerifierError::Count { what: "vote keys", n, found: vote_keys.len() });
+        }
         let mut parsed = Vec::with_capacity(n);
         let mut owners = BTreeMap::new();
         for (replica, key) in committee.replicas().zip(vote_keys) {
@@ -135,13 +163,18 @@ impl Verifier {
             policy_keys: valid_keys.collect(),
             recent: Mutex::default(),
         };
-        Ok(Self { committee, policy, scheme })
+        Ok(Self { committee, policy, ordering: None, scheme })
     }
 
     /// Creates a verifier for simulations. It uses MACs for all claims, and no randomness.
     #[must_use]
     pub fn mac(committee: Committee, keyring: MacKeyring, policy: Policy) -> Self {
-        Self { committee, policy, scheme: Scheme::Mac(keyring) }
+        Self { committee, policy, ordering: None, scheme: Scheme::Mac(keyring) }
+    }
+
+    /// Accepts the answers of the ordering group with this policy.
+    pub(crate) fn with_ordering(self, ordering: Option<Policy>) -> Self {
+        Self { ordering, ..self }
     }
 
     /// Returns the committee.
@@ -196,6 +229,9 @@ impl Verifier {
     fn certificate_fault(&self, claims: &[Claim]) -> Option<MessageFault> {
         let is_invalid = |claim: &Claim| match claim {
             Claim::Stable(certificate) => !self.is_valid_certificate(certificate),
+            Claim::Ordered(record) => {
+                self.ordering.as_ref().is_none_or(|it| !record.is_valid(it, self))
+            }
             _ => false,
         };
         claims.iter().any(is_invalid).then_some(MessageFault::Certificate)
@@ -255,7 +291,7 @@ fn mac_fault(keyring: &MacKeyring, claims: &[Claim]) -> Option<MessageFault> {
         Claim::Client { key, bytes, signature } => {
             (keyring.mac_by(key, bytes) != *signature).then_some(MessageFault::Client(*key))
         }
-        Claim::Stable(_) | Claim::Malformed(_) => None,
+        Claim::Stable(_) | Claim::Ordered(_) | Claim::Malformed(_) => None,
     })
 }
 
@@ -321,7 +357,7 @@ impl<'a> Ed25519Claims<'a> {
             | Claim::Counter { key, bytes, signature, .. } => {
                 Some(SignedBytes { signature, key: *key, voter: None, bytes })
             }
-            Claim::Stable(_) | Claim::Malformed(_) => None,
+            Claim::Stable(_) | Claim::Ordered(_) | Claim::Malformed(_) => None,
         }
     }
 
@@ -390,6 +426,6 @@ fn signature_fault(claim: &Claim) -> Option<MessageFault> {
             Some(MessageFault::Vote(*signer))
         }
         Claim::Client { key, .. } => Some(MessageFault::Client(*key)),
-        Claim::Stable(_) | Claim::Malformed(_) => None,
+        Claim::Stable(_) | Claim::Ordered(_) | Claim::Malformed(_) => None,
     }
 }

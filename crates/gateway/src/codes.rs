@@ -227,6 +227,11 @@ codes! {
         "This gateway reached no gateway of the group that owns the tenant, so it executed \
          nothing. Other groups' tenants are not affected. `quorate status` shows each group. Check \
          that the group runs, and check `gateways` and `cacert` in `[groups]`.";
+    ORDER_DOWN = 503 "order-down" retry 2:
+        "Under the engine `ring`, this replica gets no answer from the ordering group. While that \
+         group is down, no group can order requests. One that was already waiting may still take \
+         effect: retry with the same Idempotency-Key. Check that a quorum of the group `order` \
+         runs, and check `gateways` and `cacert` in `[groups]`.";
     GROUP_SILENT = 504 "group-silent" retry 1:
         "The request went to the group that owns its tenant, but no response came back. It may or \
          may not have been executed. Retry with the same Idempotency-Key. For a request with a \

@@ -55,6 +55,8 @@ pub(crate) enum Notice {
     Attested { request: CertifyRequest, answer: Result<CounterCertificate, CounterError> },
     /// A notice of CometBFT.
     CometBft(CometBftNotice),
+    /// An answer of the ordering group.
+    GroupRecord(Arc<quorate_crypto::ProvenRecord>),
     /// A sequencer needs the certified state.
     TakeSnapshot,
     /// The process ends.

@@ -18,6 +18,8 @@
 //! | `api` | serves the gateway and the operations listener |
 //! | `driver` | runs the replica, and carries out its effects once its records are durable |
 //! | [`cometbft`] | runs CometBFT, if that is the ordering engine |
+//! | `ordering_group` | sends polls to the ordering group, if the engine is `ring` |
+//! | `other_groups` | builds the client for the gateways of other groups |
 //! | `storage` | recovers the data folder, saves snapshots, prunes the log, makes a [`backup`] |
 //! | `peers` | handles the frames that replicas exchange |
 //! | `inbox` | queues inputs for the driver, with a bound for each peer |
@@ -37,6 +39,8 @@ mod driver;
 mod error;
 mod inbox;
 mod link;
+mod ordering_group;
+mod other_groups;
 mod peers;
 mod process;
 pub mod run;

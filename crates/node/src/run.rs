@@ -22,6 +22,7 @@ use crate::{
     error::{RunError, fatal::Fatal},
     inbox::{Inbox, Notice},
     link::{Links, Peer, tls::Identity},
+    ordering_group::OrderingGroup,
     peers::{
         carrier::{self, BodyCarrier},
         checkpoints::Checkpoints,
@@ -60,7 +61,7 @@ use quorate_replica::{
     AssembleError, EngineOptions, ExecutionRules, Message, Record, Recovered, Replica, assemble,
 };
 use quorate_service::Service;
-use quorate_types::{FaultModel, PublicKey, Signature, UnixMillis};
+use quorate_types::{PublicKey, Signature, UnixMillis};
 use std::{
     sync::{Arc, OnceLock, mpsc::Receiver},
     thread::JoinHandle,
@@ -198,12 +199,9 @@ impl Assembled {
         let (committee, trust) = (membership.committee, VoteTrust::of(config)?);
         let replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;
         let inbox = Arc::new(Inbox::new(committee.n(), config.file().ordering.waiting_max));
-        let metrics = Arc::new(BarrierMetrics::default());
-        let (evidence, reader) = (Evidence::open(&config.data()), log.reader());
+        let (metrics, reader) = (Arc::new(BarrierMetrics::default()), log.reader());
         let host = start_host(config, coverage, &reader, &recovered, &inbox)?;
-        let instance = host.as_ref().map(|host| Arc::clone(host.metrics()));
-        let reachable = Reachability::new(me, committee);
-        let status = Arc::new(NodeStatus::new(Arc::clone(&metrics), evidence, instance, reachable));
+        let status = node_status(config, &metrics, host.as_ref());
         status.recovered(recovered.certificate.as_deref());
         let PeerServices { links, faults, carrier, pages, checkpoints, server } =
             start_links(config, &membership, keys, listener, &inbox, &status, &reader)?;
@@ -213,6 +211,7 @@ impl Assembled {
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
         let (pruning, replies) = (pruner.status(), Arc::new(Replies::default()));
         let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
+        let ordering_group = OrderingGroup::start(config, &inbox)?;
         let outlet = Outlet {
             me,
             committee,
@@ -226,6 +225,7 @@ impl Assembled {
             host,
             counter: trust.counter.clone(),
             cometbft,
+            ordering_group: ordering_group.clone(),
             metrics,
             voted_marker: config.voted_marker(),
             sequencers: feed.clone(),
@@ -256,6 +256,7 @@ impl Assembled {
             links,
             faults,
             cometbft: health,
+            ordering_group,
             sequencers: SequencerPoller::start(config),
             counters: OnceLock::new(),
             disk_use: DiskUse::of(config.data()),
@@ -264,6 +265,17 @@ impl Assembled {
         server.map(|(feed, events)| base_server::start(&node, feed, events, fatal)).transpose()?;
         Ok(Self { node, log, driver, counter: trust.counter })
     }
+}
+
+fn node_status(
+    config: &Config,
+    metrics: &Arc<BarrierMetrics>,
+    host: Option<&Host>,
+) -> Arc<NodeStatus> {
+    let instance = host.map(|host| Arc::clone(host.metrics()));
+    let reachable = Reachability::new(config.me(), config.committee());
+    let evidence = Evidence::open(&config.data());
+    Arc::new(NodeStatus::new(Arc::clone(metrics), evidence, instance, reachable))
 }
 
 fn start_barrier(
@@ -392,6 +404,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
         has_lanes: config.engine().has_lanes(),
         shard: config.policy().shard().cloned(),
         has_collectors: config.engine().collects_cosignatures(config.committee().n()),
+        has_counters: config.engine().has_counters(),
         bootstrap: config.file().bootstrap,
         window: ordering.window,
         limits: quorate_replica::Limits {
@@ -423,7 +436,7 @@ impl VoteTrust {
     fn of(config: &Config) -> Result<Self, RunError> {
         let origin = config.policy().origin_text();
         let domain = Domain::new(origin);
-        if config.committee().model() == FaultModel::Bft {
+        if !config.engine().has_counters() {
             return Ok(Self { domain, counter: None, key: None, endorsement: None });
         }
         let failed = |reason| {

@@ -486,6 +486,7 @@ impl Protocol for CometBft {
             | Input::Change { .. }
             | Input::Fill { .. }
             | Input::Renew { .. }
+            | Input::FromOrderer(FromOrderer::Record(_))
             | Input::Missed(_) => {}
         }
         #[cfg(test)]

@@ -7,8 +7,9 @@ use crate::{
     cometbft::{self, CometBft, CometBftConfig},
     dqbft::{Dqbft, DqbftConfig, LaneStatus, Timer},
     hybster::{CounterVoting, Hybster, TrustedCounter, VoteRoute},
-    ordering::{self, OrderingConfig, SlotEngine, Voting},
+    ordering::{self, OrderingConfig},
     pbft::{Pbft, PbftVoting},
+    ring::Ring,
     steward::Steward,
     wire::{self, Tagged},
 };
@@ -36,6 +37,8 @@ pub enum Engine {
     CometBft(Box<CometBft>),
     /// `steward`: replicas form sites, and only certificates travel between sites.
     Steward(Box<Steward<Batch>>),
+    /// `ring`: a majority certifies each block, and an ordering group orders it.
+    Ring(Box<Ring<Batch>>),
 }
 
 /// One expression for all engines, or one for each of their three shapes.
@@ -48,6 +51,7 @@ macro_rules! each {
             Engine::Pbft($it) => $one,
             Engine::Hybster($it) => $one,
             Engine::Steward($it) => $one,
+            Engine::Ring($it) => $one,
             Engine::DqPbft($it) => $lanes,
             Engine::DqHybster($it) => $lanes,
             Engine::CometBft($it) => $program,
@@ -75,11 +79,13 @@ pub enum EngineKind {
     CometBft,
     /// See [`Engine::Steward`].
     Steward,
+    /// See [`Engine::Ring`].
+    Ring,
 }
 
 impl EngineKind {
     /// All engines.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Pbft,
         Self::DqPbft,
         Self::Hybster,
@@ -88,10 +94,11 @@ impl EngineKind {
         Self::Destiny,
         Self::CometBft,
         Self::Steward,
+        Self::Ring,
     ];
 
     /// The engines that need no external program. The simulator runs these.
-    pub const SIMULATED: [Self; 7] = [
+    pub const SIMULATED: [Self; 8] = [
         Self::Pbft,
         Self::DqPbft,
         Self::Hybster,
@@ -99,6 +106,7 @@ impl EngineKind {
         Self::LinearHybster,
         Self::Destiny,
         Self::Steward,
+        Self::Ring,
     ];
 
     /// The engine's name in a configuration.
@@ -113,18 +121,20 @@ impl EngineKind {
             Self::Destiny => "destiny",
             Self::CometBft => "cometbft",
             Self::Steward => "steward",
+            Self::Ring => "ring",
         }
     }
 
     /// Whether every replica proposes, in a lane of its own.
     #[must_use]
     pub fn has_lanes(self) -> bool {
-        match self {
-            Self::DqPbft | Self::DqHybster | Self::Destiny => true,
-            Self::Pbft | Self::Hybster | Self::LinearHybster | Self::CometBft | Self::Steward => {
-                false
-            }
-        }
+        matches!(self, Self::DqPbft | Self::DqHybster | Self::Destiny)
+    }
+
+    /// Whether every replica has a trusted counter.
+    #[must_use]
+    pub fn has_counters(self) -> bool {
+        matches!(self, Self::Hybster | Self::DqHybster | Self::LinearHybster | Self::Destiny)
     }
 
     /// Whether the replicas form sites.
@@ -143,7 +153,8 @@ impl EngineKind {
             | Self::Hybster
             | Self::DqHybster
             | Self::CometBft
-            | Self::Steward => false,
+            | Self::Steward
+            | Self::Ring => false,
         }
     }
 
@@ -154,12 +165,12 @@ impl EngineKind {
         self.is_linear() || self.has_lanes() && replicas >= 7
     }
 
-    /// What a faulty replica can do. In the hybrid model every replica has a trusted counter.
+    /// How quorums are counted. A majority is enough with trusted counters or an ordering group.
     #[must_use]
     pub fn fault_model(self) -> FaultModel {
         match self {
             Self::Pbft | Self::DqPbft | Self::CometBft | Self::Steward => FaultModel::Bft,
-            Self::Hybster | Self::DqHybster | Self::LinearHybster | Self::Destiny => {
+            Self::Hybster | Self::DqHybster | Self::LinearHybster | Self::Destiny | Self::Ring => {
                 FaultModel::Hybrid
             }
         }
@@ -194,6 +205,7 @@ impl Engine {
         Some(match kind {
             EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
             EngineKind::Steward => Self::Steward(Steward::new(order, key).into()),
+            EngineKind::Ring => Self::Ring(Ring::new(order, key).into()),
             EngineKind::DqPbft => Self::DqPbft(Dqbft::new(lanes, Pbft::new(order, key)).into()),
             EngineKind::Hybster | EngineKind::LinearHybster => {
                 Self::Hybster(Hybster::new(order, key, counter?, route).into())
@@ -232,7 +244,11 @@ impl Engine {
         match self {
             Self::Hybster(engine) => engine.restarted_counters(),
             Self::DqHybster(engine) => engine.order().restarted_counters(),
-            Self::Pbft(_) | Self::DqPbft(_) | Self::CometBft(_) | Self::Steward(_) => Vec::new(),
+            Self::Pbft(_)
+            | Self::DqPbft(_)
+            | Self::CometBft(_)
+            | Self::Steward(_)
+            | Self::Ring(_) => Vec::new(),
         }
     }
 
@@ -266,7 +282,7 @@ impl Protocol for Engine {
 
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         each!(self, it =>
-            one: handle_without_lanes(it, at, input, out),
+            one: handle_without_lanes(&mut **it, at, input, out),
             lanes: {
                 let mut effects = run(&mut **it, at, input.map(identity, Some));
                 out.extend(effects.drain().map(|effect| effect.map(identity, identity)));
@@ -290,6 +306,7 @@ impl Equivocates for Engine {
         match self {
             Self::Pbft(engine) => engine.contradiction(message),
             Self::Steward(engine) => engine.contradiction(message),
+            Self::Ring(engine) => engine.contradiction(message),
             Self::DqPbft(engine) => engine.contradiction(message),
             // In these engines a replica does not sign its own votes.
             Self::Hybster(_) | Self::DqHybster(_) | Self::CometBft(_) => None,
@@ -298,8 +315,13 @@ impl Equivocates for Engine {
 }
 
 /// Passes an input to an engine without lanes, whose records and timers are those of instance 0.
-fn handle_without_lanes<V: Voting>(
-    engine: &mut SlotEngine<Batch, V>,
+fn handle_without_lanes(
+    engine: &mut impl Protocol<
+        Command = Batch,
+        Message = Message,
+        Record = wire::Record<Batch>,
+        Timer = ordering::Timer,
+    >,
     at: Moment,
     input: Input<Engine>,
     out: &mut Outbox<Engine>,

@@ -8,6 +8,7 @@
 //! | [`pbft`] | PBFT: 3f + 1 replicas |
 //! | [`hybster`] | Hybster: 2f + 1 replicas with trusted counters |
 //! | [`steward`] | Steward: sites of 3f + 1 replicas, for wide-area networks |
+//! | [`ring`] | groups of 2f + 1 replicas, whose blocks one ordering group orders |
 //! | [`dqbft`] | DQBFT: every replica proposes, in its own instance of another engine |
 //! | [`cometbft`], [`orderer`] | CometBFT, a program beside each replica, as an engine |
 //! | [`engine`] | the configured engine, as one type |
@@ -39,6 +40,7 @@ pub mod orderer;
 pub mod ordering;
 pub mod pbft;
 pub mod protocol;
+pub mod ring;
 pub mod steward;
 pub mod wire;
 

@@ -1,10 +1,13 @@
 //! The messages between an engine and an external program that orders for it.
 //!
-//! Such a program runs beside each replica, has its own network, and stores its own votes. The
-//! engine submits commands to it, and receives the decided blocks.
+//! CometBFT runs beside each replica, has its own network, and stores its own votes. The engine
+//! submits commands to it, and receives the decided blocks. The ordering group of the engine `ring`
+//! is a cluster of its own, which sees only digests.
 
-use quorate_crypto::Verified;
+use crate::wire::RingRequest;
+use quorate_crypto::{ProvenRecord, Verified};
 use quorate_types::{Batch, Item, Slot, UnixMillis};
+use std::sync::Arc;
 
 /// What the engine asks of the program.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -19,6 +22,8 @@ pub enum ToOrderer<C> {
     },
     /// The backlog has changed. This comes before the `Processed` of the block that changed it.
     Backlog(Backlog),
+    /// A request to the ordering group. It may be lost, or replaced by a later one of its kind.
+    Ring(RingRequest),
 }
 
 /// The slots that are decided but not yet certified.
@@ -49,6 +54,8 @@ pub enum FromOrderer<C> {
     Available(bool),
     /// It has decided a block. Blocks come in order, and processed ones may come again.
     Decided(Block<C>),
+    /// The ordering group has answered.
+    Record(Verified<Arc<ProvenRecord>>),
 }
 
 /// A decided block, which is equal at all replicas.

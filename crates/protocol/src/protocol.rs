@@ -298,6 +298,8 @@ pub enum Effect<P: Protocol> {
     Accuse(Accusation),
     /// Send a request to the program that orders for this engine.
     ToOrderer(ToOrderer<P::Command>),
+    /// Stop the replica, for this reason.
+    Halt(&'static str),
 }
 
 /// An accusation against a replica, with its evidence.
@@ -441,6 +443,7 @@ impl<P: Protocol> Effect<P> {
             Self::Behind { stable } => Effect::Behind { stable },
             Self::Accuse(accusation) => Effect::Accuse(accusation),
             Self::ToOrderer(asked) => Effect::ToOrderer(asked),
+            Self::Halt(reason) => Effect::Halt(reason),
         }
     }
 }

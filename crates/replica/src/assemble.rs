@@ -47,8 +47,8 @@ impl std::error::Error for AssembleError {}
 
 /// Builds a replica whose engine, verifier, certifier and collectors all use one membership.
 ///
-/// The membership and the engine's kind override `committee`, `policy`, `shard`, `has_lanes` and
-/// `has_collectors` in `config`.
+/// The membership and the engine's kind override `committee`, `policy`, `shard`, `has_lanes`,
+/// `has_collectors` and `has_counters` in `config`.
 pub fn assemble(
     membership: &Membership,
     config: Config,
@@ -65,6 +65,7 @@ pub fn assemble(
         shard: membership.policy.shard().cloned(),
         has_lanes: kind.has_lanes(),
         has_collectors: kind.collects_cosignatures(committee.n()),
+        has_counters: kind.has_counters(),
         ..config
     };
     let order = OrderingConfig::new(me, committee, domain);

@@ -37,6 +37,8 @@ pub struct Config {
     pub has_lanes: bool,
     /// Whether cosignatures go to collectors instead of to all.
     pub has_collectors: bool,
+    /// Whether trusted counters certify the votes.
+    pub has_counters: bool,
     /// Whether the members created their files separately. A replica without a vote log may then be
     /// at its first start.
     pub bootstrap: bool,

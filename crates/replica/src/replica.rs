@@ -498,6 +498,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Engine::Accuse(it) if it.replica == self.config.me => self.halt(ROLLED_BACK, out),
             Engine::Accuse(accusation) => out.push(Effect::Accuse(accusation)),
+            Engine::Halt(reason) => self.halt(reason, out),
             Engine::ToOrderer(request) => {
                 // The external orderer alone orders this batch, until the engine returns it.
                 if let ToOrderer::Order(batch) = &request {

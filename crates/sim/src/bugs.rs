@@ -57,11 +57,13 @@ pub enum PlanSource {
     SiteStories,
     /// The swarm, with replicas in sites.
     Sites,
+    /// The swarm, with the engine `ring`.
+    Ring,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -73,6 +75,7 @@ impl PlanSource {
         Self::Leaders,
         Self::SiteStories,
         Self::Sites,
+        Self::Ring,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -90,6 +93,7 @@ impl PlanSource {
             Self::Leaders => "leaders",
             Self::SiteStories => "site-stories",
             Self::Sites => "sites",
+            Self::Ring => "ring",
         }
     }
 
@@ -128,6 +132,10 @@ impl PlanSource {
                 ..Options::new(seed, 1)
             }
             .plan(seed),
+            Self::Ring => {
+                Options { engine: EngineKind::Ring, real_one_in: 0, ..Options::new(seed, 1) }
+                    .plan(seed)
+            }
             Self::CrashPoints => return crash_points::run_random_crash(seed),
         };
         (plan.n, run(plan))

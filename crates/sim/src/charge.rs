@@ -7,6 +7,7 @@ use crate::{
     process::{Action, PeerMessage, Process},
 };
 use quorate_crypto::{Claim, Claims, Domain};
+use quorate_protocol::wire::{Body, RingRequest};
 use quorate_replica::Message;
 use quorate_types::{ReplicaId, Request};
 
@@ -54,7 +55,7 @@ pub(crate) fn accept_request(cpu: &mut Cpu, domain: &Domain, request: &Request) 
     work
 }
 
-fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
+pub(crate) fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
     let mut signatures = 0;
     for claim in claims {
         match claim {
@@ -67,6 +68,11 @@ fn verify(cpu: &mut Cpu, claims: &[Claim], work: &mut Work) {
                 let all = certificate.cosignatures.iter();
                 let new = all.filter(|it| cpu.is_new_signature(&it.signature)).count();
                 work.add(Operation::VerifyStrict, new as u64);
+            }
+            Claim::Ordered(record) => {
+                let signatures =
+                    record.answer.proof.lines().filter(|it| it.starts_with('\u{2014}'));
+                work.add(Operation::VerifyStrict, signatures.count() as u64);
             }
             Claim::Malformed(_) => {}
         }
@@ -93,6 +99,16 @@ pub(crate) fn add_action(me: ReplicaId, add_action: &Action, work: &mut Work) {
         Action::Appended { items, .. } => {
             return work.add(Operation::Execute, items.len() as u64);
         }
+        Action::Order(request) => {
+            return work.add(
+                Operation::Sign,
+                match request {
+                    RingRequest::Polls(polls) => polls.len() as u64,
+                    RingRequest::Complaint(_) => 1,
+                    RingRequest::Read => 0,
+                },
+            );
+        }
         Action::Send { message, .. } => message,
         _ => return,
     };
@@ -100,6 +116,7 @@ pub(crate) fn add_action(me: ReplicaId, add_action: &Action, work: &mut Work) {
     let signatures = match &**message {
         Message::Cosign(_) => 2,
         Message::RejoinReport { .. } => 1,
+        Message::Engine(it) if matches!(it.body, Body::Poll(_)) => 1,
         message => u64::from(message.signer() == Some(me)),
     };
     work.add(Operation::Sign, signatures);

@@ -6,13 +6,17 @@ use crate::{
     wrong_service::WrongService,
 };
 use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
+use quorate_groups::{RingGroup, Rounds};
 use quorate_ledger::Owner;
-use quorate_proof::{ChainRules, Coverage, Origin, Policy, RequestRules};
-use quorate_protocol::{Engine, EngineKind, To};
+use quorate_proof::{
+    ChainRules, Coverage, GroupId, GroupOrigin, Origin, Policy, RequestRules, TenantRule,
+    group_policy,
+};
+use quorate_protocol::{Engine, EngineKind, To, ring::rules::RingSettings};
 use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
 use quorate_service::{Elsewhere, Kv, Service};
 use quorate_types::{
-    Chain, Committee, FaultModel, PublicKey, ReplicaId, Time, UnixMillis, View, lanes::owner_of,
+    Chain, Committee, PublicKey, ReplicaId, Time, UnixMillis, View, lanes::owner_of,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -93,6 +97,9 @@ pub struct Tuning {
     /// primary. The request timeout is a third longer.
     #[serde(with = "crate::plain")]
     pub view_timeout: Duration,
+    /// Under the engine `ring`, the number of blocks in a term, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub term_blocks: Option<u64>,
 }
 
 impl Tuning {
@@ -120,6 +127,7 @@ impl Tuning {
             kept: None,
             batch_items_max: size(rng.range(1, 16)),
             view_timeout: Self::VIEW_TIMEOUT_MIN,
+            term_blocks: None,
         }
     }
 
@@ -159,6 +167,10 @@ pub struct Cluster {
     pub engine: EngineKind,
     /// Creates the service that runs inside a correct replica.
     pub service: fn(&Self) -> Box<dyn Service>,
+    /// Under the engine `ring`, the ordering group.
+    pub ordering: Option<Arc<Cluster>>,
+    /// In an ordering group, the groups that it serves.
+    pub rings: Vec<RingGroup>,
 }
 
 impl Cluster {
@@ -171,14 +183,70 @@ impl Cluster {
         seed: u64,
         tuning: Tuning,
     ) -> Option<Self> {
-        let model = engine.fault_model();
-        let size @ CommitteeSize { n, .. } = size.into();
-        let committee = size.committee(engine)?;
-        let keys = Keys::new(signatures, seed, n);
+        let size: CommitteeSize = size.into();
+        match engine {
+            EngineKind::Ring => Self::groups(1, size.n, engine, signatures, seed, tuning)?.pop(),
+            _ => Self::build(size, engine, Keys::new(signatures, seed, size.n), tuning, None),
+        }
+    }
+
+    /// Creates equal groups of `n` replicas. Under `ring` they share an ordering group of four.
+    pub(crate) fn groups(
+        count: u16,
+        n: u16,
+        engine: EngineKind,
+        signatures: Signatures,
+        seed: u64,
+        tuning: Tuning,
+    ) -> Option<Vec<Self>> {
+        let build = |number: u16, size: u16, engine, group| {
+            let keys = Keys::numbered_from(number.checked_mul(n)?, signatures, seed, size);
+            Self::build(size.into(), engine, keys, tuning, Some(group))
+        };
+        let ids = GroupId::equal_shares(count)?;
+        let groups = (0..).zip(&ids).map(|(number, id)| build(number, n, engine, *id));
+        let mut groups: Vec<_> = groups.collect::<Option<_>>()?;
+        if engine == EngineKind::Ring {
+            let mut order = build(count, 4, EngineKind::Pbft, GroupId::ORDER)?;
+            let (window, term_blocks) =
+                (tuning.window, tuning.term_blocks.unwrap_or(RingSettings::TERM_BLOCKS));
+            for (id, group) in ids.into_iter().zip(&groups) {
+                let settings = RingSettings { committee: group.committee, window, term_blocks };
+                order.rings.push((id, group.membership().vote_keys, settings));
+            }
+            order.service =
+                |it| Box::new(Rounds::new(&it.policy, &it.rings).expect("the keys were checked"));
+            let order = Arc::new(order);
+            groups.iter_mut().for_each(|it| it.ordering = Some(Arc::clone(&order)));
+        }
+        Some(groups)
+    }
+
+    fn build(
+        size: CommitteeSize,
+        engine: EngineKind,
+        keys: Keys,
+        tuning: Tuning,
+        group: Option<GroupId>,
+    ) -> Option<Self> {
+        let (model, committee) = (engine.fault_model(), size.committee(engine)?);
         let chain = Chain::parse("0123456789abcdef").ok()?;
         let name = "simulation.localhost".to_owned();
         let origin = Origin { name, chain, model };
-        let policy = keys.policy(&origin, committee).ok()?;
+        let policy = match group {
+            None => keys.policy(&origin, committee).ok()?,
+            Some(group) => {
+                let rule =
+                    TenantRule::parse("path:/kv/{tenant}", &[]).ok().filter(|_| group.bits() > 0);
+                let signers = group_policy(
+                    &GroupOrigin { base: origin, group },
+                    &keys.members(),
+                    committee.quorum(),
+                );
+                Policy::parse(&(rule.map(|it| it.policy_lines()).unwrap_or_default() + &signers))
+                    .ok()?
+            }
+        };
         keys.membership(committee, policy.clone()).verifier().ok()?;
         let limits = Limits {
             request_timeout: tuning.view_timeout * 4 / 3,
@@ -204,6 +272,8 @@ impl Cluster {
             executes_wrongly,
             wrong_results,
             service: |_| Box::new(Kv),
+            ordering: None,
+            rings: Vec::new(),
         })
     }
 
@@ -227,9 +297,9 @@ impl Cluster {
     /// Returns the domain for one process. Each process learns the counters' keys by itself.
     #[must_use]
     pub fn own_domain(&self) -> Domain {
-        match self.engine.fault_model() {
-            FaultModel::Bft => self.domain.clone(),
-            FaultModel::Hybrid => self.domain.clone().with_counters(CounterKeys::new()),
+        match self.engine.has_counters() {
+            false => self.domain.clone(),
+            true => self.domain.clone().with_counters(CounterKeys::new()),
         }
     }
 
@@ -257,6 +327,7 @@ impl Cluster {
             has_lanes: self.engine.has_lanes(),
             shard: None,
             has_collectors: self.engine.collects_cosignatures(self.committee.n()),
+            has_counters: self.engine.has_counters(),
             bootstrap: false,
             window: self.tuning.window,
             limits: self.limits.clone(),
@@ -265,7 +336,7 @@ impl Cluster {
             kind: self.engine,
             view_timeout: self.tuning.view_timeout,
             domain,
-            counter: (self.engine.fault_model() == FaultModel::Hybrid).then_some(counter),
+            counter: self.engine.has_counters().then_some(counter),
             endorsement: None,
         };
         let service: Box<dyn Service> = match self.executes_wrongly.contains(&me) {
@@ -279,7 +350,8 @@ impl Cluster {
     }
 
     fn membership(&self) -> Membership {
-        self.keys.membership(self.committee, self.policy.clone())
+        let ordering = self.ordering.as_ref().map(|it| it.policy.clone());
+        Membership { ordering, ..self.keys.membership(self.committee, self.policy.clone()) }
     }
 
     /// Returns the time on a wall clock that is off by `skew_ms`.

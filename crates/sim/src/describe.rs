@@ -9,8 +9,8 @@ use crate::{
 use quorate_protocol::{
     dqbft, ordering,
     wire::{
-        Body, Header, HybsterViewChange, Message as EngineMessage, SiteMessage, Stage, Status,
-        ViewChange,
+        Body, GroupRecord, Header, HybsterViewChange, Message as EngineMessage, SiteMessage, Stage,
+        Status, ViewChange,
     },
 };
 use quorate_replica::{
@@ -18,7 +18,7 @@ use quorate_replica::{
     message::{StateMap, Sync},
 };
 use quorate_types::{
-    Batch, Digest, Item, ReplicaId, Request, Slot, StableCertificate, lanes::owner_of,
+    Batch, Digest, Item, ReplicaId, Request, Slot, StableCertificate, Wire as _, lanes::owner_of,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -172,6 +172,12 @@ fn describe_body(body: &Body<Batch>) -> Description {
             description("ReinstateVotes", lane, names(votes.iter().map(|vote| vote.signer)))
         }
         Body::Steward(message) => describe_site_message(message),
+        Body::Poll(it) => description(
+            "Poll",
+            format!("v{} s{}", it.header.view, it.header.slot),
+            names(it.prepares.iter().map(|it| it.signer)),
+        ),
+        Body::GroupRecord(proof) => describe_record(&proof.answer.response.body),
         Body::Fetch(it) => description("Fetch", format!("s{}", it.slot), short(&it.digest)),
         Body::Payload(payload) => {
             let details = format!("{}, {}", short(&payload.digest), items(Some(&payload.command)));
@@ -269,6 +275,16 @@ fn describe_certificate(kind: &'static str, certificate: &StableCertificate) -> 
     let head = &certificate.head;
     let details = format!("log size {}, root {}, {signers}", head.size, short(&head.root));
     description(kind, format!("s{}", certificate.slot()), details)
+}
+
+fn describe_record(bytes: &[u8]) -> Description {
+    let (position, details) = GroupRecord::from_wire(bytes, bytes.len())
+        .map(|it| {
+            let details = format!("{} leads, {} complain", it.leader, it.complaints.len());
+            (format!("v{} s{}", it.term, it.height), details)
+        })
+        .unwrap_or_default();
+    description("GroupRecord", position, details)
 }
 
 fn describe_site_message(message: &SiteMessage<Batch>) -> Description {

@@ -5,13 +5,19 @@
 //! the gateways, and each sends its next request when it gets an answer. The costs of sockets, TLS
 //! and HTTP are not modelled.
 //!
-//! This file has the configuration and the report. `machines` has the event loop.
+//! This file has the configuration and the report. `machines` has the event loop, and `machine`
+//! one replica's thread. `aggregate` estimates the results for groups too large to run.
 
+mod aggregate;
+mod groups;
+mod machine;
 mod machines;
 #[cfg(test)]
 mod tests;
 mod wan;
 
+pub use aggregate::{Estimate, estimate};
+pub use groups::Groups;
 pub use wan::{Wan, WanLink};
 
 use crate::{
@@ -56,6 +62,8 @@ pub struct FleetConfig {
     pub incidents: Vec<(Duration, u16, Incident)>,
     /// The sites and their links. They replace the regions.
     pub wan: Option<Wan>,
+    /// The groups. With them, `replicas` counts those of one group.
+    pub groups: Option<Groups>,
 }
 
 /// A fault of one replica during a load run.
@@ -97,6 +105,9 @@ pub struct LoadReport {
     pub wan_bytes: BTreeMap<&'static str, u64>,
     /// The status of each replica at the end.
     pub statuses: Vec<ReplicaStatus>,
+    /// With groups: the time from a proposal until 75 % of its group have executed it, which 90 %
+    /// of the proposals keep.
+    pub block_delay: Duration,
 }
 
 impl LoadReport {
@@ -144,6 +155,7 @@ impl FleetConfig {
             view_timeout: Duration::from_secs(60),
             incidents: Vec::new(),
             wan: None,
+            groups: None,
         }
     }
 
@@ -152,6 +164,31 @@ impl FleetConfig {
     pub fn in_sites(engine: EngineKind, wan: Wan) -> Self {
         let replicas = wan.sizes.iter().sum();
         Self { payload: 200, clients: 1, wan: Some(wan), ..Self::worldwide(engine, replicas) }
+    }
+
+    /// Groups in one region. Clients send requests for 10,000 tenants to any gateway.
+    #[must_use]
+    pub fn in_groups(engine: EngineKind, count: u16, replicas: u16) -> Self {
+        let mut config = Self::worldwide(engine, replicas);
+        config.regions.truncate(1);
+        let (clients, groups) = (1_200 * usize::from(count), Some(Groups { count, routes: true }));
+        Self { clients, requests: 20 * clients, groups, ..config }
+    }
+
+    /// The sharding paper's experiment: blocks of 1 MB at 100 Mbit/s, and clients that know their
+    /// group. Each of a group's clients keeps one block on its way.
+    #[must_use]
+    pub fn in_rings(count: u16, replicas: u16, clients_each: usize) -> Self {
+        Self {
+            bits_per_s: 100_000_000,
+            payload: 1_000_000,
+            batch: 1,
+            clients: clients_each * usize::from(count),
+            requests: 16 * usize::from(count),
+            view_timeout: Duration::from_secs(600),
+            groups: Some(Groups { count, routes: false }),
+            ..Self::in_groups(EngineKind::Ring, count, replicas)
+        }
     }
 
     /// Runs the simulation.

@@ -261,6 +261,9 @@ impl World {
             Event::Input { input: Input::Answered { slot, .. }, .. } => {
                 format!("its instance's answers for s{slot}")
             }
+            Event::Input { input: Input::Record(_), .. } | Event::Order { .. } => {
+                "the ordering group".to_owned()
+            }
             Event::Abandon { .. } => "a client that gave up".to_owned(),
             _ => "its disk".to_owned(),
         };

@@ -31,13 +31,19 @@ impl Keys {
     /// Derives the keys for a committee of `n` replicas.
     #[must_use]
     pub fn new(signatures: Signatures, seed: u64, n: u16) -> Self {
+        Self::numbered_from(0, signatures, seed, n)
+    }
+
+    /// Derives the keys of a group whose first member has this number in the whole chain.
+    pub(crate) fn numbered_from(first: u16, signatures: Signatures, seed: u64, n: u16) -> Self {
         let keyring = MacKeyring::new(seed);
         let replica = |replica: ReplicaId| match signatures {
-            Signatures::Macs => {
-                (VoteSigner::Mac { keyring, replica }, Cosigner::mac(keyring, replica))
-            }
+            Signatures::Macs => (
+                VoteSigner::Mac { keyring, replica },
+                Cosigner::mac(keyring, ReplicaId(first + replica.0)),
+            ),
             Signatures::Real => {
-                let key = |role| secret(seed, role, replica.0.into());
+                let key = |role| secret(seed, role, (first + replica.0).into());
                 let heads = CosignKeys { cosign: key(Role::Cosign), log: key(Role::Log) };
                 let vote = VoteSigner::Ed25519(Box::new(key(Role::Vote)));
                 (vote, Cosigner::Ed25519(Box::new(heads)))
@@ -91,6 +97,11 @@ impl Keys {
     /// # Errors
     /// [`PolicyError`], which would mean that the keys are invalid.
     pub fn policy(&self, origin: &Origin, committee: Committee) -> Result<Policy, PolicyError> {
+        quorate_crypto::simulated_policy(origin, &self.members(), committee)
+    }
+
+    /// Returns each replica's name, cosigner key and log key.
+    pub(crate) fn members(&self) -> Vec<(String, PublicKey, PublicKey)> {
         let member = |(number, (_, cosigner)): (usize, &(VoteSigner, Cosigner))| {
             let (cosign, log) = match cosigner {
                 Cosigner::Ed25519(keys) => (keys.cosign.public(), keys.log.public()),
@@ -98,8 +109,7 @@ impl Keys {
             };
             (format!("simulation.localhost/r{number}"), cosign, log)
         };
-        let members: Vec<_> = self.replicas.iter().enumerate().map(member).collect();
-        quorate_crypto::simulated_policy(origin, &members, committee)
+        self.replicas.iter().enumerate().map(member).collect()
     }
 
     /// Builds the membership of the first epoch.
@@ -113,7 +123,7 @@ impl Keys {
             Some(keys) => VoteKeys::Ed25519(keys),
             None => VoteKeys::Mac(MacKeyring::new(self.seed)),
         };
-        Membership { epoch: Epoch(0), committee, vote_keys, policy }
+        Membership { epoch: Epoch(0), committee, vote_keys, policy, ordering: None }
     }
 }
 

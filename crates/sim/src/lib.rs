@@ -8,6 +8,7 @@
 //! | file | contents |
 //! |---|---|
 //! | [`sites`] | the plans of replicas in sites |
+//! | `ordering_group` | the ordering group of the engine `ring`, with its faults and checks |
 //! | [`rng`] | the seeded random number generator |
 //! | [`machine_id`] | machines, and which replica runs on each |
 //! | [`keys`] | MACs or real signatures |
@@ -74,6 +75,7 @@ pub mod machine_id;
 pub mod minimise;
 pub mod model;
 pub mod network;
+mod ordering_group;
 pub mod outcome;
 mod plain;
 pub mod plan;

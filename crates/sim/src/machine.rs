@@ -18,6 +18,7 @@ use crate::{
     watch::CrashWatch,
     world::{Event, World},
 };
+use quorate_crypto::ProvenRecord;
 use quorate_ledger::MemoryDisk;
 use quorate_replica::{Input as ReplicaInput, Ticket};
 use quorate_types::{ReplicaId, Request, Response, Slot};
@@ -66,6 +67,7 @@ pub(crate) enum Input {
     DiskDone,
     Saved,
     Page(PageRequest),
+    Record(Arc<ProvenRecord>),
     Link { peer: ReplicaId, up: bool },
     Submit { ticket: Ticket, request: Box<Request>, operation: usize },
     Abandon { ticket: Ticket },
@@ -226,6 +228,7 @@ impl World {
             }
             Input::DiskDone => process.on_disk_done(actions),
             Input::Saved => process.on_snapshot_saved(actions),
+            Input::Record(record) => process.on_record(now, record, actions),
             Input::Page(page) => process.serve_page(page, actions),
             Input::Link { peer, up } => {
                 self.outcome.count_injected(if up { "link-up" } else { "link-down" });

@@ -254,6 +254,7 @@ fn with_default_settings(plan: &Plan) -> Vec<Candidate> {
         snapshot_bytes: 16_000,
         snapshot_lag: 60,
         kept: plan.tuning.kept,
+        term_blocks: plan.tuning.term_blocks,
         batch_items_max: 16,
         view_timeout: plan.tuning.view_timeout,
     };

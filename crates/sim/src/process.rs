@@ -12,12 +12,16 @@ use crate::{
     watch::{CrashSite, CrashWatch},
 };
 use quorate_crypto::{
-    Counter, Domain, ForgedMessage, Inbound, Verifier,
+    Counter, Domain, ForgedMessage, Inbound, ProvenRecord, Verifier,
     counter::{CertifyRequest, CounterBackend as _, CounterCertificate, CounterError},
     verify_one,
 };
 use quorate_ledger::{Log, LogError, LogReader, MemoryDisk, Seal, Snapshots, Wal};
-use quorate_protocol::To;
+use quorate_protocol::{
+    To,
+    orderer::{FromOrderer, ToOrderer},
+    wire::RingRequest,
+};
 use quorate_replica::{
     Comparison, Effect, Input, Message, Replica, Reply, Signatures, Snapshot, Submission, Ticket,
     Timer,
@@ -64,6 +68,8 @@ pub(crate) enum Action {
     Save,
     /// Start reading a page of the log, and call [`Process::serve_page`] when that ends.
     Page(PageRequest),
+    /// Send a request to the ordering group.
+    Order(RingRequest),
     /// Answer a client.
     Reply { ticket: Ticket, reply: Reply },
     /// Have the service instance execute these calls, in order.
@@ -277,6 +283,21 @@ impl Process {
         let inbound = Inbound { via: from, message };
         match verify_one(&self.verifier, &self.domain, inbound) {
             Ok(delivery) => self.handle(now, Input::Deliver(delivery), actions),
+            Err(forged) => actions.push(Action::Forged(forged)),
+        }
+    }
+
+    /// Verifies and handles an answer of the ordering group.
+    pub(crate) fn on_record(
+        &mut self,
+        now: Time,
+        message: Arc<ProvenRecord>,
+        actions: &mut Vec<Action>,
+    ) {
+        match verify_one(&self.verifier, &self.domain, Inbound { via: self.me, message }) {
+            Ok(it) => {
+                self.handle(now, Input::FromOrderer(FromOrderer::Record(it.message)), actions)
+            }
             Err(forged) => actions.push(Action::Forged(forged)),
         }
     }
@@ -599,6 +620,7 @@ impl Process {
                 let answer = locked(&self.counter).certify(&request);
                 self.attested.push_back((request, answer));
             }
+            Effect::ToOrderer(ToOrderer::Ring(request)) => actions.push(Action::Order(request)),
             Effect::Call { slot, calls } => actions.push(Action::Call { slot, calls }),
             Effect::Agreed { slot, matched: kept_up } => {
                 actions.push(Action::Agreed { slot, kept_up })

@@ -140,7 +140,7 @@ impl Options {
     /// Returns the plan of a seed in this swarm.
     #[must_use]
     pub fn plan(&self, seed: u64) -> Plan {
-        // With trusted counters, tolerating a fault takes one replica fewer.
+        // With 2f + 1 replicas, tolerating a fault takes one replica fewer.
         let saved_replicas = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
         let n = self.replicas.unwrap_or_else(|| size(seed) - saved_replicas);
         let size = match self.engine.has_sites() {
@@ -151,6 +151,7 @@ impl Options {
         plan.signatures = signatures(seed, self.real_one_in);
         plan = plan.with_engine(self.engine);
         plan.draw_site_faults();
+        plan.draw_term_length();
         match self.commands {
             None => plan,
             Some(commands) => plan.with_commands(commands),

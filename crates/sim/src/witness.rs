@@ -12,7 +12,7 @@ use quorate_proof::{Policy, Strict};
 use quorate_protocol::{
     Accusation,
     pbft::is_valid_evidence,
-    wire::{Body, Phase, Vote},
+    wire::{Ballot, Body, Phase, Prepared, Vote},
 };
 use quorate_replica::{Message, is_valid_double_report, is_valid_wrong_result};
 use quorate_types::{Digest, ReplicaId, Report, Slot, View};
@@ -48,6 +48,14 @@ impl Witness {
                     Body::PrePrepare(proposal) => (Phase::PrePrepare, &proposal.vote),
                     Body::Prepare(vote) => (Phase::Prepare, vote),
                     Body::Commit(vote) => (Phase::Commit, vote),
+                    Body::Poll(Prepared { header, prepares, .. }) => {
+                        let Some(&Ballot { signer, signature }) =
+                            prepares.iter().find(|it| it.signer == from)
+                        else {
+                            return Ok(());
+                        };
+                        (Phase::Prepare, &Vote { header: *header, signer, signature })
+                    }
                     _ => return Ok(()),
                 };
                 self.check_vote(from, message.instance, phase, vote)

@@ -12,6 +12,7 @@ use crate::{
     machine::{Input, Machine},
     machine_id::{MachineId, MachineLayout},
     model::Tolerance,
+    ordering_group::OrderingGroup,
     outcome::{Outcome, mix},
     plan::{Fault, Plan},
     process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName},
@@ -24,9 +25,9 @@ use crate::{
     witness::{self, Witness},
 };
 use quorate_crypto::{Counter, Verifier};
-use quorate_protocol::{Accusation, To};
+use quorate_protocol::{Accusation, To, wire::RingRequest};
 use quorate_replica::{Message, Ticket, message::Sync};
-use quorate_types::{FaultModel, Index, LogItem, ReplicaId, StableCertificate, Time};
+use quorate_types::{Index, LogItem, ReplicaId, StableCertificate, Time};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -51,6 +52,7 @@ pub(crate) enum Event {
     RestoreLinks { links: BTreeSet<(MachineId, MachineId)> },
     Link { id: MachineId, peer: ReplicaId, up: bool },
     Heal,
+    Order { id: MachineId, incarnation: u64, request: RingRequest },
     Call { client: usize },
     Retry { client: usize, operation: usize },
     Abandon { id: MachineId, ticket: Ticket },
@@ -89,6 +91,7 @@ pub(crate) struct World {
     pub(crate) probing: bool,
     witness: Witness,
     site_witness: SiteWitness,
+    pub(crate) ordering_group: Option<OrderingGroup>,
     pub(crate) reference_log: ReferenceLog,
     pub(crate) instance_health: InstanceHealth,
     pub(crate) disks: DiskFaultState,
@@ -190,7 +193,8 @@ impl World {
         Self {
             site_witness: SiteWitness::new(cluster.committee, plan.roles.clone()),
             verifier: cluster.verifier(),
-            faults_enabled: cluster.engine.fault_model() == FaultModel::Bft,
+            faults_enabled: !cluster.engine.has_counters(),
+            ordering_group: OrderingGroup::of(&cluster, seed),
             cluster,
             transport,
             plan,
@@ -319,6 +323,7 @@ impl World {
                 self.notify_links(&links, true);
             }
             Event::Link { id, peer, up } => self.submit_input(id, Input::Link { peer, up }),
+            Event::Order { id, incarnation, request } => self.order(id, incarnation, &request),
             Event::Heal => self.heal(),
             Event::Call { client } => self.call(client),
             Event::Retry { client, operation } => self.retry(client, operation),
@@ -473,6 +478,7 @@ impl World {
                         adversary.saved(certificate);
                     }
                 }
+                Action::Order(request) => self.post(id, request),
                 Action::Call { slot, calls } => self.call_instance(id, slot, &calls),
                 Action::Agreed { slot, kept_up } => self.on_agreed(id, slot, &kept_up),
                 Action::Heard { slot, replica, heard } => self.on_heard(id, slot, replica, heard),
@@ -640,6 +646,7 @@ impl World {
             Message::Sync(Sync::State { .. }) => self.outcome.pieces += 1,
             _ => {}
         }
+        self.observe_for_order(id, &message);
         let receivers = self.cluster.receivers(from, to);
         let intent = self.intent(&message, &receivers);
         let misbehaves = self.is_adversary_active();

@@ -204,6 +204,24 @@ bugs! {
     OneSiteDeposes = "one-site-deposes",
     /// A site times out between views without a majority of sites.
     ViewTimerAlwaysRuns = "view-timer-always-runs",
+
+    // The engine `ring`.
+    /// A member executes a block when it holds a majority's poll.
+    PollDecides = "poll-decides",
+    /// The ordering group counts a member's repeated vote again.
+    PollCountsRepeats = "poll-counts-repeats",
+    /// A member votes for a block that it has not persisted.
+    BlockNotPersisted = "block-not-persisted",
+    /// The ordering group takes a poll for any block height.
+    AnyHeightOrdered = "any-height-ordered",
+    /// The ordering group takes a poll of an earlier term.
+    OldTermOrdered = "old-term-ordered",
+    /// A member's window follows the ordered height instead of the certified one.
+    WindowFollowsOrder = "window-follows-order",
+    /// A member does not persist group records.
+    RecordNotPersisted = "record-not-persisted",
+    /// The seed may pick a member that has already led in this cycle.
+    LeaderRepeats = "leader-repeats",
 }
 
 impl fmt::Display for Bug {

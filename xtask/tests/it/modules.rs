@@ -3,13 +3,15 @@
 use crate::tree::{TextFile, assert_none, files};
 
 /// The modules of `node`. Each may use only those after it.
-const NODE_LAYERS: [&str; 14] = [
+const NODE_LAYERS: [&str; 16] = [
     "run",
     "sequencer",
     "process",
     "api",
     "driver",
     "cometbft",
+    "ordering_group",
+    "other_groups",
     "storage",
     "peers",
     "inbox",

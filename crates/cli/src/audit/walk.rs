@@ -8,6 +8,7 @@ use super::{
 };
 use crate::Failure;
 use quorate_config::AnswerRules;
+use quorate_groups::Rounds;
 use quorate_proof::{
     Coverage, Entry, EntryKind, Frontier, Policy, Strict, digest_value, engine_digest,
     exchange_base, exchange_digest, receipt::layer_members, verify_proof_text,
@@ -99,10 +100,14 @@ impl<'a> LogWalk<'a> {
             Replayer::Service(service) => (service, None),
             Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
         };
+        let service = policy.ordering_part().map(|_| Rounds::NAME.to_owned()).or(service);
         let name = service.as_deref().unwrap_or_else(|| services.first());
         let guessed_service = service.is_none().then(|| name.to_owned());
-        let service =
-            services.make(name).map(|service| with_layer2(service, policy)).transpose()?;
+        let service = match policy.ordering_part().map(Rounds::of) {
+            Some(Ok(rounds)) => Some(Box::new(rounds) as Box<dyn Service>),
+            Some(Err(error)) => return Err(Failure::failed("config-groups", error)),
+            None => services.make(name).map(|service| with_layer2(service, policy)).transpose()?,
+        };
         if from >= head.size {
             let message = format!("the log has {} entries, so there is no entry {from}", head.size);
             return Err(Failure::usage("audit-from", message));

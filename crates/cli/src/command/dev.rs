@@ -59,8 +59,8 @@ use tokio::sync::mpsc;
                         quorate dev --groups 4 --by 'path:/shops/{tenant}' --run 'node a.mjs'\n  \
                         quorate dev --layer2             # answers at once, proven a moment later")]
 pub(crate) struct Dev {
-    /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
-    /// [default: 4, or 3 with trusted counters]
+    /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters or
+    /// the engine ring [default: what one fault takes]
     #[arg(long)]
     replicas: Option<u16>,
     #[arg(long, help = format!("{} [default: pbft]", setup::ENGINE_HELP))]

@@ -22,8 +22,8 @@ use std::path::PathBuf;
                         --member b.toml --member c.toml --member d.toml\n\n\
                         With --member: see `quorate member new`")]
 pub(crate) struct Init {
-    /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters
-    /// [default: 4, or 4 per site]
+    /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters or
+    /// the engine ring [default: 4, or 4 per site, or 3 with ring]
     #[arg(long)]
     replicas: Option<u16>,
     /// With --engine steward: the number of sites, which share the replicas in order [default: 3]
@@ -69,7 +69,10 @@ impl Init {
         let service = service_for(program, self.service)?;
         let sites = SitePlan { count: self.sites, round_trip_ms: self.wan_rtt, delay_ms: None };
         let plan = ClusterPlan {
-            replicas: self.replicas.or(sites.replicas_min(&self.engine)).unwrap_or(4),
+            replicas: self
+                .replicas
+                .or(sites.replicas_min(&self.engine))
+                .unwrap_or(if self.engine == "ring" { 3 } else { 4 }),
             sites,
             dir: self.dir,
             engine: self.engine,

@@ -187,7 +187,7 @@ impl<'a> PolicyReport<'a> {
             origin: policy.origin_text(),
             name: &policy.origin().name,
             chain: policy.origin().chain.to_string(),
-            fault_model: policy.origin().model.as_str(),
+            fault_model: policy.model_name(),
             development: policy.is_development(),
             digest: digest_value(&policy.digest()),
             source,

@@ -65,6 +65,9 @@ fn trust_assumption(status: &Status) -> Option<String> {
         let (f, n) = (committee.site().f(), committee.site().n());
         return Some(format!("that no site has more than {f} faulty of its {n} replicas"));
     }
+    if status.fault_model == "ring" {
+        return Some("that less than a third of the ordering group is faulty".to_owned());
+    }
     let assumption =
         "a counter beside each replica, which never certifies two votes with one counter value";
     (status.fault_model == FaultModel::Hybrid.as_str()).then(|| assumption.to_owned())

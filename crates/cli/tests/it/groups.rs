@@ -16,7 +16,7 @@ use std::{fs, path::Path, sync::Mutex};
 /// `x`, compressed.
 const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\0\0\x83\x16\xdc\x8c\x01\0\0\0";
 
-fn request(method: &str, path: &str, headers: &[(&str, &str)]) -> SentRequest {
+pub(crate) fn request(method: &str, path: &str, headers: &[(&str, &str)]) -> SentRequest {
     let fields = headers.iter().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
     SentRequest {
         method: method.into(),
@@ -27,7 +27,7 @@ fn request(method: &str, path: &str, headers: &[(&str, &str)]) -> SentRequest {
     }
 }
 
-fn outcome(response: &ReceivedResponse) -> String {
+pub(crate) fn outcome(response: &ReceivedResponse) -> String {
     let problem: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     format!("{} {}", response.status, problem["code"].as_str().unwrap_or("-"))
 }

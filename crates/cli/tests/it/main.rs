@@ -31,6 +31,7 @@ mod programs;
 mod proxy;
 mod pruning;
 mod released_names;
+mod ring;
 mod running;
 mod session;
 mod sim;

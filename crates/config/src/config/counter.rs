@@ -3,7 +3,7 @@
 use super::{Config, ConfigError, ConfigFile, invalid};
 use crate::member::parse_key;
 use quorate_protocol::EngineKind;
-use quorate_types::{FaultModel, PublicKey};
+use quorate_types::PublicKey;
 use std::path::{Path, PathBuf};
 
 impl Config {
@@ -33,12 +33,12 @@ pub(super) fn parse_identities(
     let key =
         |hex: &String| parse_key(hex.trim()).ok_or_else(|| error(hex, "expected 64 hex digits"));
     let keys = texts.iter().map(key).collect::<Result<Vec<_>, _>>()?;
-    let reason = match engine.fault_model() {
+    let reason = match engine.has_counters() {
         _ if keys.is_empty() => return Ok(keys),
-        FaultModel::Bft => "this engine has no trusted counters; remove the setting",
+        false => "this engine has no trusted counters; remove the setting",
         _ if keys.len() != file.members.len() => "expected one key for each member",
         _ if file.counter_identity.is_none() => "requires `counter_identity` to be set too",
-        FaultModel::Hybrid => return Ok(keys),
+        true => return Ok(keys),
     };
     Err(error(&texts.join(", "), reason))
 }
@@ -46,8 +46,8 @@ pub(super) fn parse_identities(
 /// Returns the largest window that the engine's counter supports. A counter must remember the votes
 /// of more than seven windows, so that it can issue them again.
 pub(super) fn window_max(engine: EngineKind) -> u64 {
-    match engine.fault_model() {
-        FaultModel::Bft => u64::MAX,
-        FaultModel::Hybrid => quorate_crypto::counter::ISSUED_MAX as u64 / 8,
+    match engine.has_counters() {
+        false => u64::MAX,
+        true => quorate_crypto::counter::ISSUED_MAX as u64 / 8,
     }
 }

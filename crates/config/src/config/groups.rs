@@ -2,8 +2,9 @@
 
 use super::{Config, ConfigError, ConfigFile, invalid};
 use crate::member::parse_url;
+use quorate_groups::{RingLine, Rounds};
 use quorate_proof::{ChainRules, GroupId, Policy, TenantRule, Tolerance};
-use quorate_protocol::EngineKind;
+use quorate_protocol::{EngineKind, ring::rules::RingSettings};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -18,10 +19,10 @@ pub(crate) const KV_TENANTS: &str = "path:/kv/{tenant}";
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct GroupsTable {
-    /// This replica's group, such as `g01`. Fixed.
+    /// This replica's group, such as `g01`, or `order` for the ordering group. Fixed.
     pub own: String,
     /// Where a request names its tenant: `path:/shops/{tenant}` or `header:NAME`. Required, except
-    /// in the group `g`. Fixed.
+    /// in the groups `g` and `order`. Fixed.
     pub by: Option<String>,
     /// The paths that need no tenant. Each may end in `*`. Fixed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -35,6 +36,10 @@ pub struct GroupsTable {
     /// The headers that a front end before those gateways may add or change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incidental: Vec<String>,
+    /// In the ordering group: the name, policy digest, window, blocks per term and vote keys of
+    /// each other group. Fixed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rings: Vec<String>,
     /// The URLs of each group's gateways, the preferred one first.
     pub gateways: BTreeMap<String, Vec<String>>,
 }
@@ -45,9 +50,8 @@ fn refuse<T>(reason: impl ToString) -> Result<T, ConfigError> {
 
 /// Parses the name of a group.
 pub(crate) fn parse_group(field: &str, name: &str) -> Result<GroupId, ConfigError> {
-    let group = GroupId::parse(name).filter(|it| *it != GroupId::ORDER);
-    group.ok_or_else(|| {
-        invalid(field, name, "expected g and binary digits: g0 or g1, or g00, g01, g10 or g11")
+    GroupId::parse(name).ok_or_else(|| {
+        invalid(field, name, "expected g and binary digits, such as g0 or g10, or order")
     })
 }
 
@@ -60,12 +64,23 @@ impl GroupsTable {
     /// Checks the table against the rest of the file. Returns the group, and its policy's lines.
     pub(super) fn check(&self, file: &ConfigFile) -> Result<(GroupId, String), ConfigError> {
         let (own, rule) = (parse_group("groups.own", &self.own)?, self.rule()?);
-        let has_groups = |it| matches!(it, EngineKind::Pbft | EngineKind::DqPbft);
+        let has_groups =
+            |it| matches!(it, EngineKind::Pbft | EngineKind::DqPbft | EngineKind::Ring);
+        let orders = own == GroupId::ORDER;
         let is_unfit = |name: &str| !Tolerance::default().is_essential(name, "");
         let problems = [
             (
                 !EngineKind::from_name(&file.engine).is_some_and(has_groups),
-                "groups need the engine pbft or dqpbft",
+                "groups need the engine pbft, dqpbft or ring",
+            ),
+            (
+                orders == self.rings.is_empty()
+                    || orders && (file.service != Rounds::NAME || file.engine != "pbft"),
+                "the group `order` has `rings`, the engine pbft and the service rounds",
+            ),
+            (
+                self.rings.iter().any(|it| RingLine::parse(it).is_none()),
+                "`groups.rings` is damaged",
             ),
             (!file.layer2.is_empty(), "a chain with groups has no layer 2"),
             (file.rules == ChainRules::V1.number(), "groups need `rules` of 2"),
@@ -102,7 +117,8 @@ impl GroupsTable {
                 ));
             }
         }
-        Ok((own, rule.map(|it| it.policy_lines()).unwrap_or_default()))
+        let rings = self.rings.iter().map(|it| format!("{}{it}\n", RingLine::PREFIX));
+        Ok((own, rule.map(|it| it.policy_lines()).into_iter().chain(rings).collect()))
     }
 }
 
@@ -140,6 +156,36 @@ impl Config {
         }
         self.bundle = Some(bundle);
         Ok(part)
+    }
+
+    /// Describes this group for the ordering group's policy.
+    pub fn ring_line(&self) -> RingLine {
+        RingLine {
+            group: self.policy.group().unwrap_or(GroupId::ROOT),
+            policy: self.policy.digest(),
+            window: self.file.ordering.window,
+            term_blocks: RingSettings::TERM_BLOCKS,
+            vote_keys: self.members.iter().map(|it| it.keys.vote).collect(),
+        }
+    }
+
+    /// Returns the policy of the group that orders this replica's blocks, if another one does.
+    pub fn ordering_policy(&self) -> Option<&Policy> {
+        self.pinned_policy().ordering_part().filter(|_| self.engine == EngineKind::Ring)
+    }
+
+    /// Checks that the ordering group knows this group as it is configured. With a larger window, a
+    /// digest could leave the group record before anybody has executed its block.
+    pub(super) fn check_ring(&self) -> Result<(), ConfigError> {
+        let Some(policy) = self.ordering_policy() else { return Ok(()) };
+        let own = self.ring_line();
+        match RingLine::all(policy).or_else(refuse)?.into_iter().find(|it| it.group == own.group) {
+            Some(RingLine { window, .. }) if window != own.window => refuse(format!(
+                "under the engine ring, the policy fixes ordering.window at {window}"
+            )),
+            Some(it) if it.policy == own.policy && it.vote_keys == own.vote_keys => Ok(()),
+            _ => refuse("the ordering group knows this group with another policy or other keys"),
+        }
     }
 
     /// Checks that proofs cover a header that names the tenant. Otherwise a retry with another

@@ -7,6 +7,7 @@ use quorate_proof::{
     receipt::{LayerMember, layer_lines},
     sha256, sites_policy,
 };
+use quorate_protocol::EngineKind;
 use quorate_rollup::rules::LayerRules;
 use quorate_types::{Chain, Committee, Digest};
 
@@ -17,7 +18,7 @@ impl Config {
         let path = self.folder.join(name);
         let text = self.take_bundle(read_text(&path)?, &path)?;
         if text == self.policy.text() {
-            return Ok(());
+            return self.check_ring();
         }
         ChainRules::of_policy(&text)
             .map_err(|error| ConfigError::PolicyRules { path: path.clone(), error })?;
@@ -130,6 +131,9 @@ pub(super) fn build_policy(
     let signers = match file.groups.as_ref().map(|it| it.check(file)).transpose()? {
         Some((group, lines)) => {
             lines + &group_policy(&GroupOrigin { base: origin, group }, &keys, committee.quorum())
+        }
+        None if file.engine == EngineKind::Ring.name() => {
+            return Err(ConfigError::Groups("the engine ring needs the table [groups]".to_owned()));
         }
         None if committee.has_sites() => {
             sites_policy(&origin, &keys, &sites::names(members), committee.site().quorum())

@@ -1,6 +1,7 @@
 //! Creates the configured service.
 
 use super::{AnswerRules, Config, ConfigError};
+use quorate_groups::Rounds;
 use quorate_rollup::Layered;
 use quorate_service::{Elsewhere, Service, Services};
 
@@ -12,6 +13,10 @@ impl Config {
             let AnswerRules { request_fields, response_fields, .. } = instance.answers.clone();
             self.check_tenant_is_covered(&request_fields)?;
             return Ok(Box::new(Elsewhere { request_fields, response_fields }));
+        }
+        if let Some(policy) = self.policy.ordering_part() {
+            let rounds = Rounds::of(policy).map_err(|it| ConfigError::Groups(it.to_string()))?;
+            return Ok(Box::new(rounds));
         }
         let service = create_service(&self.file.service, services)?;
         self.check_tenant_is_covered(&service.coverage().0)?;

@@ -10,7 +10,9 @@ use crate::{
     },
     member::{MemberFile, parse_members},
 };
+use quorate_groups::Rounds;
 use quorate_proof::{GroupId, Policy, TenantRule};
+use quorate_protocol::{EngineKind, ring::rules::RingSettings};
 use std::path::Path;
 
 /// The groups of a chain to create. The default is a chain without groups.
@@ -26,12 +28,20 @@ pub struct GroupPlan {
 
 impl GroupPlan {
     /// Returns the group of each replica. The list is empty without groups.
-    pub(super) fn place(&self, replicas_each: u16) -> Result<Vec<GroupId>, ConfigError> {
-        let Some(count) = self.count else { return Ok(Vec::new()) };
+    pub(super) fn place(
+        &self,
+        replicas_each: u16,
+        engine: &str,
+    ) -> Result<Vec<GroupId>, ConfigError> {
+        let is_ring = engine == EngineKind::Ring.name();
+        let Some(count) = self.count.or(is_ring.then_some(1)) else { return Ok(Vec::new()) };
         let reason =
             || ConfigError::Groups(format!("{count} groups: the number must be a power of two"));
         let groups = GroupId::equal_shares(count).ok_or_else(reason)?.into_iter();
-        Ok(groups.flat_map(|it| vec![it; replicas_each.into()]).collect())
+        // The ordering group tolerates as many faults as each other group.
+        let f = usize::from(replicas_each.saturating_sub(1) / 2);
+        let ordering = vec![GroupId::ORDER; if is_ring { 3 * f + 1 } else { 0 }];
+        Ok(groups.flat_map(|it| vec![it; replicas_each.into()]).chain(ordering).collect())
     }
 }
 
@@ -47,14 +57,26 @@ pub(crate) fn organisation(name: &str) -> &str {
 }
 
 impl<'a> Division<'a> {
-    pub(crate) fn new(plan: &'a GroupPlan, groups: Vec<GroupId>) -> Result<Self, ConfigError> {
+    pub(crate) fn new(
+        plan: &'a GroupPlan,
+        groups: Vec<GroupId>,
+        engine: &str,
+    ) -> Result<Self, ConfigError> {
+        let (is_ring, has_order) =
+            (engine == EngineKind::Ring.name(), groups.contains(&GroupId::ORDER));
         let division = Self { plan, groups };
-        let names: Vec<_> = division.distinct().map(|it| it.to_string()).collect();
+        let names: Vec<_> = division.serving().map(|it| it.to_string()).collect();
         let reason = match names.is_empty() {
+            _ if has_order && !is_ring => "only the engine ring has the group order".to_owned(),
+            is_empty if is_ring && (is_empty || !has_order) => {
+                "the engine ring needs four members made with --group order, and three for each \
+                 other group; a single one is called g"
+                    .to_owned()
+            }
             true if plan.by.is_some() || !plan.shared.is_empty() => {
                 "--by and --shared need --groups, or member files that name their groups".to_owned()
             }
-            false if !GroupId::is_partition(division.distinct()) => format!(
+            false if !GroupId::is_partition(division.serving()) => format!(
                 "the groups {} do not give every tenant one owner, as g0 and g1 do, or g00, g01, \
                  g10 and g11",
                 names.join(", ")
@@ -66,6 +88,35 @@ impl<'a> Division<'a> {
 
     fn distinct(&self) -> impl Iterator<Item = GroupId> {
         self.groups.chunk_by(GroupId::eq).filter_map(|it| it.first().copied())
+    }
+
+    /// Returns the groups that own tenants.
+    fn serving(&self) -> impl Iterator<Item = GroupId> {
+        self.distinct().filter(|it| *it != GroupId::ORDER)
+    }
+
+    /// Returns each member's id within its group.
+    pub(super) fn ids(&self) -> impl Iterator<Item = usize> {
+        self.groups.chunk_by(GroupId::eq).flat_map(|it| 0..it.len())
+    }
+
+    /// Returns the configuration of a group's first member.
+    fn first_of(
+        &self,
+        whole: &ConfigFile,
+        group: GroupId,
+        folder: &Path,
+    ) -> Result<Config, ConfigError> {
+        let first =
+            ConfigFile { replica: Some(self.offset(group)), sequencer: None, ..whole.clone() };
+        Config::check_either(self.narrow(&first, folder)?, folder.to_owned()).map_err(|error| {
+            match error {
+                ConfigError::Quorum(error) => {
+                    ConfigError::Groups(format!("group {group}: {error}"))
+                }
+                error => error,
+            }
+        })
     }
 
     /// Returns the position of a group's first member.
@@ -90,7 +141,11 @@ impl<'a> Division<'a> {
     }
 
     /// Narrows a member's configuration from the whole chain to its group.
-    pub(crate) fn narrow(&self, whole: &ConfigFile) -> Result<ConfigFile, ConfigError> {
+    pub(crate) fn narrow(
+        &self,
+        whole: &ConfigFile,
+        folder: &Path,
+    ) -> Result<ConfigFile, ConfigError> {
         let (mut file, position) = (whole.clone(), usize::from(whole.number()));
         let Some((&own, me)) = self.groups.get(position).zip(whole.members.get(position)) else {
             return Ok(file);
@@ -103,7 +158,7 @@ impl<'a> Division<'a> {
             members.sort_by_key(|it| organisation(&it.name) != organisation(&me.name));
             (group.to_string(), members.iter().map(|it| it.gateway.clone()).collect())
         };
-        let table = GroupsTable {
+        let mut table = GroupsTable {
             own: own.to_string(),
             by: self
                 .plan
@@ -114,6 +169,7 @@ impl<'a> Division<'a> {
             offset,
             cacert: None,
             incidental: Vec::new(),
+            rings: Vec::new(),
             gateways: self.distinct().map(gateways).collect(),
         };
         if let Some(header) = table.rule()?.as_ref().and_then(TenantRule::header)
@@ -128,6 +184,14 @@ impl<'a> Division<'a> {
             .collect();
         let n = u16::try_from(file.members.len()).unwrap_or(u16::MAX);
         file.ordering.window = OrderingTable::default().window.min(window_max(n));
+        if own == GroupId::ORDER {
+            let line = |group| Ok(self.first_of(whole, group, folder)?.ring_line().to_string());
+            table.rings = self.serving().map(line).collect::<Result<_, ConfigError>>()?;
+            (table.by, table.shared, file.instance) = Default::default();
+            (file.engine, file.service) = (EngineKind::Pbft.name().into(), Rounds::NAME.into());
+        } else if file.engine == EngineKind::Ring.name() {
+            file.ordering.window = file.ordering.window.min(RingSettings::WINDOW);
+        }
         file.public_urls = default_urls(whole)
             .iter()
             .map(|it| format!("{}://{}", it.scheme(), it.authority))
@@ -137,22 +201,12 @@ impl<'a> Division<'a> {
 
     /// Returns the policy that clients pin, from any member's configuration of the whole chain.
     pub(crate) fn policy(&self, whole: &ConfigFile, folder: &Path) -> Result<Policy, ConfigError> {
-        let of = |file| Ok(Config::check_either(file, folder.to_owned())?.policy().clone());
         if self.groups.is_empty() {
-            return of(whole.clone());
+            return Ok(Config::check_either(whole.clone(), folder.to_owned())?.policy().clone());
         }
         // No two groups may share a name, an address or a key.
         parse_members(&whole.members)?;
-        let part = |group| {
-            let first =
-                ConfigFile { replica: Some(self.offset(group)), sequencer: None, ..whole.clone() };
-            of(self.narrow(&first)?).map_err(|error| match error {
-                ConfigError::Quorum(error) => {
-                    ConfigError::Groups(format!("group {group}: {error}"))
-                }
-                error => error,
-            })
-        };
+        let part = |group| self.first_of(whole, group, folder).map(|it| it.policy().clone());
         let parts = self.distinct().map(part).collect::<Result<Vec<_>, _>>()?;
         Policy::bundle(&parts).map_err(|error| ConfigError::Policy(error.to_string()))
     }

@@ -82,6 +82,8 @@ impl Roster {
     pub(super) fn warnings(&self, model: FaultModel) -> Vec<String> {
         let mut warnings = Vec::new();
         for group in self.replicas.chunk_by(|a, b| a.group == b.group) {
+            let orders = group.iter().any(|it| matches!(it.group(), Ok(Some(GroupId::ORDER))));
+            let model = if orders { FaultModel::Bft } else { model };
             let committee =
                 u16::try_from(group.len()).ok().and_then(|n| Committee::new(n, model).ok());
             let f = committee.map_or(0, |it| it.f());

@@ -196,7 +196,7 @@ pub(crate) fn forged(mut claim: Claim) -> Claim {
             let slot = certificate.record.slot.next();
             Arc::make_mut(certificate).record.slot = slot;
         }
-        Claim::Malformed(_) => {}
+        Claim::Ordered(_) | Claim::Malformed(_) => {}
     }
     claim
 }

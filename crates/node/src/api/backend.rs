@@ -14,6 +14,7 @@ use crate::{
     },
     inbox::{Inbox, Notice, Submit},
     link::{LinkState, Links},
+    ordering_group::OrderingGroup,
     peers::{carrier::BodyCarrier, faults::Faults},
     status::{LatestStatus, NodeStatus, disk_use::DiskUse, reachability::names},
     storage::pruning::PruningStatus,
@@ -69,6 +70,7 @@ pub(crate) struct NodeParts {
     pub(crate) counters: OnceLock<Counters>,
     pub(crate) disk_use: DiskUse,
     pub(crate) router: Option<Router>,
+    pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
 }
 
 impl Deref for Node {
@@ -101,6 +103,9 @@ impl Node {
         if !ready && status.reachability.lacks_quorum() {
             return Some(self.with_cause(status.reachability.refusal()));
         }
+        if let Some(outage) = self.order_outage() {
+            return Some(outage);
+        }
         if let Some(reason) = self.cometbft.as_ref().and_then(|cometbft| cometbft.problem()) {
             return not_ready(&reason);
         }
@@ -110,9 +115,23 @@ impl Node {
                 not_ready("the replica lost its disk and has not rejoined yet")
             }
             ReplicaStatus { syncing: true, .. } => not_ready("the replica is catching up"),
+            ReplicaStatus { primary: None, .. } if self.ordering_group.is_some() => {
+                not_ready("the ordering group has not answered yet")
+            }
             ReplicaStatus { primary: None, .. } => not_ready("a view change is in progress"),
             _ => not_ready("the replica is not caught up"),
         }
+    }
+
+    fn order_outage(&self) -> Option<Refusal> {
+        self.ordering_group.as_ref()?.outage()
+    }
+
+    /// Returns the refusal for a waiting request, once the ordering group is found to be down.
+    async fn order_outage_begins(&self) -> Option<Refusal> {
+        let mut refusal = self.ordering_group.as_ref()?.outage_begins().await?;
+        refusal.detail.push_str(MAY_TAKE_EFFECT);
+        Some(refusal)
     }
 
     /// Returns a refusal if too few service instances answer to agree on a response.
@@ -259,7 +278,7 @@ impl Node {
             origin: config.policy().origin_text().to_owned(),
             engine: config.file().engine.clone(),
             service: config.file().service.clone(),
-            fault_model: config.committee().model().as_str().to_owned(),
+            fault_model: config.policy().model_name().to_owned(),
             development: config.policy().is_development(),
             ready: reason.is_none(),
             reason_code: reason.as_ref().map(|reason| reason.code.to_owned()),
@@ -367,7 +386,8 @@ impl Backend for Node {
         let (ticket, receiver) = self.replies.register();
         let _guard = TicketGuard { node: self, ticket };
         // This check follows the registration, so an outage that begins later finds the ticket.
-        let outage = self.status.reachability.outage();
+        let outage = self.status.reachability.outage().or_else(|| self.order_outage());
+        let is_queued = outage.is_none();
         let submit = Submit { ticket, request: Arc::new(request), refusal: outage };
         if self.inbox.submit(submit).is_err() {
             self.replies.cancel(ticket);
@@ -376,7 +396,11 @@ impl Backend for Node {
             return Err(Refusal::new(503, "overloaded", detail).retry_after(1));
         }
         let stopping = |_| Refusal::new(503, "not-ready", "the replica is stopping").retry_after(1);
-        let TimedReply { reply, at } = receiver.await.map_err(stopping)?;
+        let TimedReply { reply, at } = tokio::select! {
+            biased;
+            reply = receiver => reply.map_err(stopping)?,
+            Some(refusal) = self.order_outage_begins(), if is_queued => return Err(refusal),
+        };
         let (proven, timing) = match reply {
             Reply::Certified(certified) => {
                 let index = certified.facts().index;

@@ -3,15 +3,14 @@
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
 
-use crate::error::RunError;
-use quorate_client::{
-    Authorities, Call, Client, Endpoint, Options, SendError, TransportError, Url,
+use crate::{
+    error::RunError,
+    other_groups::{client, endpoints},
 };
-use quorate_config::{Config, GroupsTable};
+use quorate_client::{Call, Client, Endpoint, SendError, TransportError};
+use quorate_config::Config;
 use quorate_gateway::{Limits, codes};
-use quorate_proof::{
-    GroupId, Policy, PublicUrl, Shard, Tolerance, idempotency, public_url::FORWARDED,
-};
+use quorate_proof::{GroupId, Policy, PublicUrl, Shard, idempotency, public_url::FORWARDED};
 use quorate_system::locked;
 use quorate_types::{Proven, Refusal, Request};
 use std::{
@@ -57,7 +56,8 @@ struct Gateways {
 
 /// Returns how many connections the router may need.
 pub(crate) fn connections(config: &Config) -> usize {
-    WAITING_MAX * (config.pinned_policy().parts().len() - 1)
+    let shards = config.pinned_policy().parts().iter().filter_map(Policy::shard);
+    config.policy().shard().map_or(0, |_| WAITING_MAX * (shards.count() - 1))
 }
 
 impl Router {
@@ -67,14 +67,16 @@ impl Router {
         else {
             return Ok(None);
         };
-        let (client, mut others) =
-            (client(config, table, config.pinned_policy())?, BTreeMap::new());
+        let (client, mut others) = (
+            client(config, table, config.pinned_policy())?.allowing_per_mebibyte(MARGIN),
+            BTreeMap::new(),
+        );
         for group in config
             .pinned_policy()
             .parts()
             .iter()
             .filter_map(Policy::group)
-            .filter(|it| *it != shard.group)
+            .filter(|it| ![shard.group, GroupId::ORDER].contains(it))
         {
             let order = Mutex::new(endpoints(table, group)?);
             let gateways =
@@ -143,36 +145,6 @@ impl Router {
         }
         Err(refusal)
     }
-}
-
-/// Returns a client for other groups' gateways.
-fn client(config: &Config, table: &GroupsTable, policy: &Policy) -> Result<Client, RunError> {
-    let path = table.cacert.as_ref().map(|it| config.folder().join(it));
-    if let Some(path) = &path {
-        std::fs::File::open(path).map_err(|error| {
-            RunError::new("tls-authorities", format!("groups.cacert: {}: {error}", path.display()))
-        })?;
-    }
-    let authorities = path.as_ref().map_or_else(Authorities::of_system, Authorities::of_file);
-    let tolerance =
-        table.incidental.iter().fold(Tolerance::default(), |all, it| all.with_incidental(it));
-    let client = Client::new(
-        Arc::new(policy.clone()),
-        Vec::new(),
-        Options { authorities, ..Options::default() },
-    );
-    Ok(client.tolerating(tolerance).allowing_per_mebibyte(MARGIN))
-}
-
-/// Returns a group's gateways, the preferred one first.
-fn endpoints(table: &GroupsTable, group: GroupId) -> Result<Vec<Endpoint>, RunError> {
-    let urls = table.gateways.get(&group.to_string()).into_iter().flatten();
-    urls.map(|url| {
-        Url::parse(url).map(|it| it.endpoint).map_err(|error| {
-            RunError::new("config-value", format!("groups.gateways: {url}: {error}"))
-        })
-    })
-    .collect()
 }
 
 /// Returns what a client is told of a failed attempt, unless the request never left. It omits the

@@ -197,6 +197,7 @@ impl CometBft {
         match command {
             // The engine resubmits a batch that does not fit into the queue.
             ToOrderer::Order(batch) => _ = self.batches.try_send(batch),
+            ToOrderer::Ring(_) => {}
             ToOrderer::Backlog(backlog) => _ = self.backlog.send_replace(backlog),
             ToOrderer::Processed { block } => {
                 if self.passed.send_replace(Some(block)).is_none() {

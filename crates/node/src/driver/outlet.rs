@@ -6,6 +6,7 @@ use crate::{
     driver::{barrier, replies::Replies},
     error::fatal::Fatal,
     inbox::{Inbox, Notice},
+    ordering_group::OrderingGroup,
     peers::{faults::Faults, pages::PageSender, sequencers::ServerFeed},
     status::BarrierMetrics,
     storage::{full_disk::retry_while_full, log_writer::LogWriter, snapshots::SnapshotSaver},
@@ -53,7 +54,7 @@ pub(crate) enum Action {
     Reply { ticket: Ticket, reply: Reply },
     /// End the process.
     Halt(String),
-    /// Pass a command to CometBFT.
+    /// Pass a command to CometBFT, or a request to the ordering group.
     ToOrderer(ToOrderer<Batch>),
 }
 
@@ -72,6 +73,7 @@ pub(crate) struct Outlet {
     /// The trusted counter, if the engine needs one.
     pub(crate) counter: Option<CounterProcess>,
     pub(crate) cometbft: Option<CometBft>,
+    pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
     pub(crate) metrics: Arc<BarrierMetrics>,
     /// The file that records that the keys have voted, if there is one.
     pub(crate) voted_marker: Option<PathBuf>,
@@ -192,6 +194,11 @@ impl barrier::Outlet<Action> for Outlet {
             Action::Agreed { slot, kept_up } => self.with_host(|it| it.on_agreed(slot, kept_up)),
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),
             Action::Halt(reason) => self.fatal.halt("halted", reason),
+            Action::ToOrderer(ToOrderer::Ring(request)) => {
+                if let Some(group) = &self.ordering_group {
+                    group.send(request);
+                }
+            }
             Action::ToOrderer(command) => {
                 if let Some(cometbft) = &self.cometbft {
                     cometbft.handle(command);

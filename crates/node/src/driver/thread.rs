@@ -15,7 +15,7 @@ use crate::{
     peers::{carrier::BodyCarrier, sequencers::ServerFeed},
     status::NodeStatus,
 };
-use quorate_crypto::{Domain, Inbound, Verifier, verify_batch};
+use quorate_crypto::{Domain, Inbound, ProvenRecord, Verifier, verify_batch, verify_one};
 use quorate_protocol::{
     Engine, Protocol, To,
     orderer::{Block, FromOrderer},
@@ -23,7 +23,7 @@ use quorate_protocol::{
 use quorate_replica::{Effect, Input, Recovered, Replica, Reply, Submission, Timer};
 use quorate_rollup::base::server::ServerInput;
 use quorate_system::clock::wall_clock;
-use quorate_types::{Refusal, ReplicaId, Request, Time, Wire};
+use quorate_types::{Refusal, ReplicaId, Request, Time, View, Wire};
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -97,6 +97,7 @@ impl Driver {
                         self.feed(Input::Attested { request, answer });
                     }
                     Notice::CometBft(notice) => self.handle_cometbft(notice),
+                    Notice::GroupRecord(record) => self.handle_record(record),
                     Notice::Answered { slot, answers } => {
                         self.feed(Input::Answered { slot, answers });
                     }
@@ -152,6 +153,23 @@ impl Driver {
                     warn!(%via, %signer, ?fault, code = "forged", "a message does not verify");
                 }
             }
+        }
+    }
+
+    /// Verifies an answer of the ordering group as the peers will when it is relayed.
+    fn handle_record(&mut self, message: Arc<ProvenRecord>) {
+        let inbound = Inbound { via: self.parts.me, message };
+        match verify_one(&self.parts.verifier, &self.parts.domain, inbound) {
+            Ok(it) => self.feed(Input::FromOrderer(FromOrderer::Record(it.message))),
+            Err(_) => warn!(code = "forged", "an answer of the ordering group does not verify"),
+        }
+    }
+
+    fn record_view(&self, view: View, primary: Option<ReplicaId>) {
+        match self.parts.replica.engine() {
+            // Under load, terms end several times a second.
+            Engine::Ring(ring) if !ring.follows_failed_term() => {}
+            _ => self.parts.status.record_view(view, primary),
         }
     }
 
@@ -283,7 +301,7 @@ impl Driver {
                 };
                 return;
             }
-            Effect::View { view, primary } => return status.record_view(view, primary),
+            Effect::View { view, primary } => return self.record_view(view, primary),
             Effect::Accuse(accusation) => return status.record_accusation(&accusation),
             Effect::Ready(ready) => return status.set_works(ready),
             Effect::Compared { slot, replica, comparison } => {

@@ -55,6 +55,7 @@ pub(crate) fn membership(config: &Config) -> Membership {
         committee: config.committee(),
         vote_keys: VoteKeys::Ed25519(votes),
         policy: config.policy().clone(),
+        ordering: config.ordering_policy().cloned(),
     }
 }
 

@@ -128,6 +128,21 @@ impl Policy {
         self.parts().iter().find(|part| part.group.is_none_or(|it| it.owns_hash(hash)))
     }
 
+    /// Returns the part of the ordering group, which only chains of the engine `ring` have.
+    #[must_use]
+    pub fn ordering_part(&self) -> Option<&Self> {
+        self.parts().last().filter(|part| part.group == Some(GroupId::ORDER))
+    }
+
+    /// The fault model as the origin spells it: `bft`, `hybrid` or `ring`.
+    #[must_use]
+    pub fn model_name(&self) -> &'static str {
+        match self.origin.model {
+            FaultModel::Hybrid if self.parts().iter().any(|it| it.group.is_some()) => "ring",
+            model => model.as_str(),
+        }
+    }
+
     /// Returns the part with this origin.
     #[must_use]
     pub fn for_origin(&self, origin: &str) -> Option<&Self> {

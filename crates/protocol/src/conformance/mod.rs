@@ -32,7 +32,10 @@ pub use suite::{
     survives_garbage,
 };
 
-use crate::Protocol;
+use crate::{
+    Protocol,
+    orderer::{FromOrderer, ToOrderer},
+};
 use quorate_crypto::{
     Delivery,
     counter::{CertifyRequest, CounterCertificate, CounterError},
@@ -100,6 +103,15 @@ pub trait Subject: Clone {
         _request: &CertifyRequest,
     ) -> Result<CounterCertificate, CounterError> {
         Err(CounterError::Gone("there is none".to_owned()))
+    }
+
+    /// Returns the orderer's answer to a replica, if the engine has an orderer and it answers.
+    fn order(
+        &mut self,
+        _me: ReplicaId,
+        _request: ToOrderer<<Self::Engine as Protocol>::Command>,
+    ) -> Option<FromOrderer<<Self::Engine as Protocol>::Command>> {
+        None
     }
 
     /// The same subject with counters that certify every request, so that only its records keep an

@@ -2,7 +2,7 @@
 //! crashes that lose what was not synced, and checkers that watch every effect.
 
 use super::{Engine, Random, Subject, suite::Output};
-use crate::{Accusation, Effect, Input, Outbox, Protocol, Stable, To, Verdict};
+use crate::{Accusation, Effect, Input, Outbox, Protocol, Stable, To, Verdict, orderer::ToOrderer};
 use quorate_crypto::{Delivery, counter::CertifyRequest};
 use quorate_types::{Digest, ReplicaId, Slot, Time, View};
 use std::{
@@ -455,16 +455,20 @@ impl<S: Subject> Network<S> {
         }
     }
 
+    fn note_output(&mut self, effect: &Effect<Engine<S>>) {
+        match effect {
+            Effect::Persist { record, .. } | Effect::Note { record, .. } => {
+                self.outputs.push(Output::Persisted(record.clone()));
+            }
+            Effect::Send { message, .. } => self.outputs.push(Output::Sent(message.clone())),
+            _ => {}
+        }
+    }
+
     fn carry_out_one(&mut self, replica: ReplicaId, effect: Effect<Engine<S>>) {
         let now = self.now;
         if self.recorded == Some(replica) {
-            match &effect {
-                Effect::Persist { record, .. } | Effect::Note { record, .. } => {
-                    self.outputs.push(Output::Persisted(record.clone()));
-                }
-                Effect::Send { message, .. } => self.outputs.push(Output::Sent(message.clone())),
-                _ => {}
-            }
+            self.note_output(&effect);
         }
         let node = &mut self.nodes[replica.position()];
         match effect {
@@ -521,7 +525,24 @@ impl<S: Subject> Network<S> {
                 self.after(after, Event::Installed { replica, incarnation, stable });
             }
             Effect::Accuse(accusation) => node.accusations.push(accusation),
-            Effect::ToOrderer(_) | Effect::Representatives(_) => {}
+            Effect::ToOrderer(request) => self.order(replica, request),
+            Effect::Halt(_) => self.crash(replica),
+            Effect::Representatives(_) => {}
+        }
+    }
+
+    fn order(&mut self, replica: ReplicaId, request: ToOrderer<Command<S>>) {
+        let Node { incarnation, cut_off, .. } = self.nodes[replica.position()];
+        if !cut_off
+            && self.random.below(100) >= self.conditions.loss_percent
+            && let Some(answer) = self.subject.order(replica, request)
+            && self.random.below(100) >= self.conditions.loss_percent
+        {
+            let after = Duration::from_millis(1 + self.random.below(self.conditions.delay_ms_max));
+            self.after(
+                after,
+                Event::Input { replica, incarnation, input: Input::FromOrderer(answer) },
+            );
         }
     }
 

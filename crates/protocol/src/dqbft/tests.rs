@@ -97,7 +97,10 @@ impl Cluster {
             Claim::Stable(held) => {
                 **held == certificate_with(held.slot(), held.entry_and_engine().1)
             }
-            Claim::Client { .. } | Claim::Counter { .. } | Claim::Malformed(_) => false,
+            Claim::Client { .. }
+            | Claim::Counter { .. }
+            | Claim::Ordered(_)
+            | Claim::Malformed(_) => false,
         })
     }
 }

@@ -114,7 +114,7 @@ impl Counters {
                 self.committee.contains(*signer) && self.keyring.mac_by(key, bytes) == *signature
             }
             Claim::Stable(held) => **held == certificate(held.slot()),
-            Claim::Client { .. } | Claim::Malformed(_) => false,
+            Claim::Client { .. } | Claim::Ordered(_) | Claim::Malformed(_) => false,
         })
     }
 }

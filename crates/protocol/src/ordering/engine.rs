@@ -10,7 +10,7 @@ use super::{
     slot::{Judgement, Proposal},
     status::{self, StatusExchange},
     transfer_time,
-    window::Window,
+    window::{OPEN_MEBIBYTES_MAX, Window},
 };
 use crate::{
     Effect, Input, Outbox, Protocol, Stable, Verdict,
@@ -25,9 +25,6 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 use std::{fmt, sync::Arc, time::Duration};
-
-/// When the open large proposals reach this size, the engine takes no further large one.
-const OPEN_MEBIBYTES_MAX: u64 = 96;
 
 /// One replica's engine. It orders commands of type `C`, and `V` decides how replicas vote.
 #[derive(Clone)]

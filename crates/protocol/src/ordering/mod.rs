@@ -82,9 +82,11 @@ pub use timeout::transfer_time;
 pub use voting::{Counted, Event, SlotVotes, Step, ViewStart, Voting};
 pub use window::padding;
 
+pub(crate) use peers::Peers;
 pub(crate) use signed_views::SignedViews;
 pub(crate) use timeout::ViewTimeout;
 pub(crate) use view_changes::ViewChanges;
+pub(crate) use window::{OPEN_MEBIBYTES_MAX, Window};
 
 /// The timers of a [`SlotEngine`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

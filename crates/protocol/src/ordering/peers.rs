@@ -21,7 +21,7 @@ const ANSWERS_PER_MEBIBYTE: u64 = 16;
 
 /// The peers that this replica has heard from.
 #[derive(Clone, Debug)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     view_timeout: Duration,
     status_busy: Duration,
     resend_after: Duration,
@@ -62,7 +62,7 @@ struct ViewResend {
 }
 
 impl Peers {
-    pub(super) fn new(config: &OrderingConfig, window: u64) -> Self {
+    pub(crate) fn new(config: &OrderingConfig, window: u64) -> Self {
         Self {
             view_timeout: config.view_timeout,
             status_busy: config.status_busy,
@@ -72,12 +72,12 @@ impl Peers {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.peers.len()
     }
 
     /// Stores a peer's status. `is_alone` says that the peer waits for a view above this replica's.
-    pub(super) fn record(&mut self, now: Time, from: ReplicaId, status: &Status, is_alone: bool) {
+    pub(crate) fn record(&mut self, now: Time, from: ReplicaId, status: &Status, is_alone: bool) {
         let peer = self.peers.entry(from).or_default();
         peer.heard_at = now;
         peer.suspects = status.suspects && status.active;
@@ -93,7 +93,7 @@ impl Peers {
     }
 
     /// The last slot that a peer has reported as committed.
-    pub(super) fn committed(&self, peer: ReplicaId) -> Option<Slot> {
+    pub(crate) fn committed(&self, peer: ReplicaId) -> Option<Slot> {
         self.peers.get(&peer).map(|peer| peer.committed)
     }
 
@@ -179,7 +179,7 @@ impl Peers {
     }
 
     /// Takes one answer from the peer's quota. Returns `false` if the quota is used up.
-    pub(super) fn may_answer(&mut self, now: Time, peer: ReplicaId) -> bool {
+    pub(crate) fn may_answer(&mut self, now: Time, peer: ReplicaId) -> bool {
         let peer = self.peers.entry(peer).or_default();
         if peer.quota_at.is_none_or(|at| now.since(at) >= self.status_busy) {
             peer.quota = self.quota;
@@ -191,13 +191,13 @@ impl Peers {
     }
 
     /// Takes more from the peer's quota if an answer of this size is large.
-    pub(super) fn charge_bytes(&mut self, peer: ReplicaId, bytes: usize) {
+    pub(crate) fn charge_bytes(&mut self, peer: ReplicaId, bytes: usize) {
         let peer = self.peers.entry(peer).or_default();
         peer.quota = peer.quota.saturating_sub(padding(bytes).saturating_mul(ANSWERS_PER_MEBIBYTE));
     }
 
     /// Whether a lagging peer may be sent another update now. If so, notes the time.
-    pub(super) fn may_update(&mut self, now: Time, peer: ReplicaId) -> bool {
+    pub(crate) fn may_update(&mut self, now: Time, peer: ReplicaId) -> bool {
         let peer = self.peers.entry(peer).or_default();
         let is_due = peer.updated_at.is_none_or(|at| now.since(at) >= self.resend_after);
         if is_due {

@@ -321,17 +321,25 @@ pub(crate) fn check_own_votes<C: Command, V: Voting>(
 }
 
 /// Returns a vote that conflicts with one of this replica, for a simulated Byzantine replica.
-pub(crate) fn contradiction<C: Command, V: Voting>(
-    state: &OrderingState<C, V>,
+pub(crate) fn contradiction<C: Command>(
+    config: &super::OrderingConfig,
+    key: &quorate_crypto::VoteSigner,
     message: &Message<C>,
 ) -> Option<Message<C>> {
+    let (noop, instance) = (crate::wire::digest_of::<C>(None), config.instance);
     let other = |phase, vote: &Vote| {
-        let known = vote.header.digest;
-        let digest = if known == state.noop { Digest([0xee; 32]) } else { state.noop };
-        sign(state, phase, Header { digest, ..vote.header })
+        let digest = if vote.header.digest == noop { Digest([0xee; 32]) } else { noop };
+        Vote::sign(
+            Header { digest, ..vote.header },
+            phase,
+            config.me,
+            key,
+            &config.domain,
+            instance,
+        )
     };
     let body = match &message.body {
-        _ if message.signer() != Some(state.config.me) => return None,
+        _ if message.signer() != Some(config.me) => return None,
         Body::PrePrepare(it) if it.command.is_some() => {
             let vote = other(Phase::PrePrepare, &it.vote);
             Body::PrePrepare(PrePrepare { vote, command: None })
@@ -340,7 +348,7 @@ pub(crate) fn contradiction<C: Command, V: Voting>(
         Body::Commit(vote) => Body::Commit(other(Phase::Commit, vote)),
         _ => return None,
     };
-    Some(state.message(body))
+    Some(Message { instance, body })
 }
 
 pub(crate) fn wants_prepare<C: Command, V: Voting<Votes = PhaseVotes>>(

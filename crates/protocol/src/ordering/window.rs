@@ -3,6 +3,9 @@
 use crate::Stable;
 use quorate_types::Slot;
 
+/// When the open large proposals reach this size, the engine takes no further large one.
+pub(crate) const OPEN_MEBIBYTES_MAX: u64 = 96;
+
 /// The range of slots that an engine works on.
 ///
 /// ```text

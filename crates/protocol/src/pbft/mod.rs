@@ -110,6 +110,6 @@ impl<C: Command> Pbft<C> {
 impl<C: Command> Equivocates for Pbft<C> {
     /// The same proposal or vote for another digest.
     fn contradiction(&self, message: &Message<C>) -> Option<Message<C>> {
-        three_phase::contradiction(self.state(), message)
+        three_phase::contradiction(&self.state().config, &self.state().key, message)
     }
 }

@@ -110,7 +110,10 @@ impl MacCluster {
                 self.committee.contains(*signer) && self.keyring.mac(*signer, bytes) == *signature
             }
             Claim::Stable(held) => **held == certificate(held.slot()),
-            Claim::Client { .. } | Claim::Counter { .. } | Claim::Malformed(_) => false,
+            Claim::Client { .. }
+            | Claim::Counter { .. }
+            | Claim::Ordered(_)
+            | Claim::Malformed(_) => false,
         })
     }
 

@@ -76,7 +76,7 @@ impl<C: Command> Steward<C> {
 
 impl<C: Command> Equivocates for Steward<C> {
     fn contradiction(&self, message: &Message<C>) -> Option<Message<C>> {
-        three_phase::contradiction(self.state(), message)
+        three_phase::contradiction(&self.state().config, &self.state().key, message)
     }
 }
 

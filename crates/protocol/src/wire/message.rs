@@ -5,7 +5,7 @@ use super::{
     SiteMessage, vote_claim,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_crypto::{Claim, Claims, Domain, VoteSigner};
+use quorate_crypto::{Claim, Claims, Domain, ProvenRecord, VoteSigner};
 use quorate_types::{
     Digest, ReplicaId, Signature, Slot, StableCertificate, View, Wire,
     bug::{Bug, seeded},
@@ -61,6 +61,10 @@ pub enum Body<C: Clone> {
     ReinstateVotes(Arc<[ReinstateVote]>),
     /// A message between the sites of Steward.
     Steward(SiteMessage<C>),
+    /// Ring: the votes for a block so far, on their way to the next member.
+    Poll(Prepared),
+    /// Ring: an answer of the ordering group.
+    GroupRecord(Arc<ProvenRecord>),
 }
 
 /// The three votes on a slot.
@@ -379,6 +383,7 @@ impl<C: Command> Claims for Message<C> {
             Body::HybsterNewView(new_view) => Some(new_view.signer),
             Body::Ack(ack) => Some(ack.signer),
             Body::Established(_) | Body::Collected(_) | Body::Steward(_) => None,
+            Body::Poll(_) | Body::GroupRecord(_) => None,
             Body::Decided(_) | Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => None,
             Body::Payload(_) | Body::Stable(_) | Body::ReinstateVotes(_) => None,
         }
@@ -424,6 +429,10 @@ impl<C: Command> Claims for Message<C> {
                     command.claims(domain, out);
                 }
             }
+            Body::Poll(poll) => {
+                out.extend(poll.votes().map(|(phase, vote)| vote.claim(domain, instance, phase)))
+            }
+            Body::GroupRecord(record) => record.claims(domain, out),
             Body::Steward(message) => message.claims(domain, instance, out),
             Body::Stable(certificate) => out.push(Claim::Stable(Arc::clone(certificate))),
             Body::ReinstateVotes(votes) => out.extend(votes.iter().map(|vote| vote.claim(domain))),

@@ -9,6 +9,8 @@
 //! | `message` | [`Message`], [`Body`], votes, certificates, and PBFT's view change |
 //! | `hybster` | Hybster's view change, and the requests to a trusted counter |
 //! | `reinstate` | the vote that gives a lane back to its owner |
+//! | `steward` | the messages between sites |
+//! | `ring` | the requests to the ordering group, and its answer |
 //! | `record` | [`Record`] |
 //! | `tagged` | a record with the number of its protocol instance |
 
@@ -16,6 +18,7 @@ mod hybster;
 mod message;
 mod record;
 mod reinstate;
+mod ring;
 mod steward;
 mod tagged;
 
@@ -30,6 +33,7 @@ pub use message::{
 };
 pub use record::Record;
 pub use reinstate::ReinstateVote;
+pub use ring::{Complaint, GroupRecord, RingRequest};
 pub use steward::{ChangeVotes, SiteAccept, SiteMessage, SiteProposal};
 pub use tagged::Tagged;
 

@@ -5,6 +5,7 @@ use super::{
     Payload, PrePrepare, Prepared, ViewChange,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_crypto::ProvenRecord;
 use quorate_types::{Digest, ReplicaId, StableCertificate, View};
 use std::sync::Arc;
 
@@ -39,4 +40,6 @@ pub enum Record<C: Clone> {
     Acked(View, Digest, Vec<KeyAnnouncement>),
     /// Hybster: this replica's view-change message, which holds all moves of its counter.
     HybsterViewChange(Arc<HybsterViewChange>),
+    /// Ring: an answer of the ordering group. Written before this member acts on it.
+    GroupRecord(Arc<ProvenRecord>),
 }

@@ -337,7 +337,7 @@ impl Recovery {
         let lanes = log.certifier().stable().and_then(|certificate| certificate.lanes());
         let have_restarted = lanes.is_none_or(|lanes| lanes.knows(rejoin.replica, &rejoin.nonce));
         let may_vote = stable >= bound && have_restarted
-            || rejoining.is_needed(committee, stable, self.peers.stalled_ticks());
+            || rejoining.is_needed(&self.config, stable, self.peers.stalled_ticks());
         if !may_vote && !seeded(Bug::RejoinWithoutBound) {
             out.push(Effect::Send { to: To::All, message: Message::RejoinOffer(rejoin) });
             return None;

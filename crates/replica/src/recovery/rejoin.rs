@@ -23,8 +23,8 @@
 use crate::config::Config;
 use quorate_crypto::{Verifier, VoteSigner, rejoin_claims, rejoin_statement};
 use quorate_types::{
-    Committee, Digest, FaultModel, Rejoin, RejoinReport, ReplicaId, Signature, Slot,
-    StableCertificate, Tally, View,
+    Committee, Digest, Rejoin, RejoinReport, ReplicaId, Signature, Slot, StableCertificate, Tally,
+    View,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -108,8 +108,8 @@ impl Rejoining {
     }
 
     /// Whether to vote before the rejoin is ordered, after `stalled` ticks at this stable slot.
-    pub(crate) fn is_needed(&self, committee: Committee, stable: Slot, stalled: u32) -> bool {
-        committee.model() == FaultModel::Hybrid
+    pub(crate) fn is_needed(&self, config: &Config, stable: Slot, stalled: u32) -> bool {
+        config.has_counters
             && stalled.min(self.ticks) >= STALLED_TICKS
             && self.reports.values().all(|report| report.stable_slot() <= stable)
     }

@@ -75,6 +75,7 @@ fn config() -> Config {
         has_lanes: false,
         shard: None,
         has_collectors: false,
+        has_counters: false,
         bootstrap: false,
         window: 16,
         limits: Limits { replay_window: 8, replay_signed_max: 2, ..Limits::default() },

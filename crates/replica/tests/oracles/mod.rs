@@ -34,7 +34,7 @@ pub fn peer(bytes: &[u8]) -> bool {
     if let Some(maker) = message.signer() {
         let vouches = |claim: &Claim| match claim {
             Claim::Vote { signer, .. } | Claim::Counter { signer, .. } => *signer == maker,
-            Claim::Malformed(_) => true,
+            Claim::Ordered(_) | Claim::Malformed(_) => true,
             Claim::Client { .. } | Claim::Stable(_) => false,
         };
         assert!(claims.iter().any(vouches), "the verify stage would refuse {message:?}");

@@ -161,7 +161,18 @@ fn engine() -> Vec<Body<Batch>> {
             view_vote: View(4),
             turn_votes: vec![0, 2, 1],
         })),
+        Body::Poll(prepared()),
+        Body::GroupRecord(group_record()),
     ]
+}
+
+fn group_record() -> Arc<quorate_crypto::ProvenRecord> {
+    use quorate_types::{EntryFacts, Proven};
+    let (request, time) = (Request::clone(&request()), UnixMillis(5));
+    let facts =
+        EntryFacts { index: Index(1), epoch: Epoch(0), time, state: DIGEST, salt: request.salt };
+    let answer = Proven { response: Response::new(200), facts, proof: "proof".to_owned() };
+    Arc::new(quorate_crypto::ProvenRecord { request, answer })
 }
 
 fn sync() -> Vec<Sync> {

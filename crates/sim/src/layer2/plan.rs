@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_protocol::EngineKind;
 use quorate_rollup::thresholds::Thresholds;
-use quorate_types::{FaultModel, ReplicaId, Time};
+use quorate_types::{ReplicaId, Time};
 use std::time::Duration;
 
 /// The number of replicas.
@@ -260,7 +260,7 @@ fn draw_base_fault(rng: &mut Rng, engine: EngineKind, faulty: ReplicaId) -> Base
     let (one, all) = (MachineId(faulty.0), (0..REPLICAS).map(MachineId));
     let down = Duration::from_millis(rng.range(100, 4_000));
     // A power loss also takes a trusted counter, which counts as another fault.
-    let power = engine.fault_model() == FaultModel::Bft;
+    let power = !engine.has_counters();
     match rng.below(5) {
         0 => BaseFault::Crash { machines: all.collect(), power: false, down, empty: false },
         1 => {

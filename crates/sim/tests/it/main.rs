@@ -8,6 +8,7 @@ mod layer2;
 mod linearizability;
 mod negative;
 mod pruning;
+mod ring;
 mod running;
 mod sites;
 

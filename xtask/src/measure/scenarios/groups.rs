@@ -30,10 +30,12 @@ const TENANTS: u64 = 1_000;
 /// Each row's name, groups, replicas per group and tenants. The first row is the baseline.
 type Row = (&'static str, u64, u64, u64);
 
-const ROWS: [Row; 5] = [
+const ROWS: [Row; 7] = [
     ("1 group", 1, 4, TENANTS),
     ("2 groups", 2, 4, TENANTS),
     ("4 groups", 4, 4, TENANTS),
+    ("`ring`, 1 group", 1, 3, TENANTS),
+    ("`ring`, 4 groups", 4, 3, TENANTS),
     ("control: 1 group of 16", 1, 16, TENANTS),
     ("control: 4 groups, 1 tenant", 4, 4, 1),
 ];
@@ -69,7 +71,8 @@ fn measure(
     let mut baseline = None;
     for &(name, groups, replicas, keys) in rows {
         let sizes = ["--groups", &groups.to_string(), "--replicas", &replicas.to_string()];
-        let cluster = runner.start_cluster(&[options, &sizes].concat())?;
+        let engine = ["--engine", if name.starts_with("`ring`") { "ring" } else { "pbft" }];
+        let cluster = runner.start_cluster(&[options, &sizes, &engine].concat())?;
         let request =
             if options.is_empty() { Request::put(512) } else { Request::get("/shops/{n}") };
         let connections = CONNECTIONS_PER_GROUP * groups.min(keys);

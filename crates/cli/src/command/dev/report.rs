@@ -33,7 +33,11 @@ impl ReadyReport {
         replicas: &[(&Replica, u32)],
         sequencers: &[layer2::SequencerReport],
     ) -> Self {
-        let gateways: Vec<_> = replicas.iter().map(|(replica, _)| replica.gateway_url()).collect();
+        let (serving, ordering) = replicas.split_at(
+            replicas.partition_point(|it| it.0.config.policy().ordering_part().is_none()),
+        );
+        let [gateways, ordering] = [serving, ordering]
+            .map(|all| all.iter().map(|it| it.0.gateway_url()).collect::<Vec<_>>());
         let operations = replicas.iter().map(|(it, _)| format!("http://{}", it.operations()));
         let operations: Vec<_> = operations.collect();
         let replica_json = |(replica, pid): &(&Replica, u32)| {
@@ -48,6 +52,9 @@ impl ReadyReport {
             "operations": operations,
             "replicas": replicas.iter().map(replica_json).collect::<Vec<_>>(),
         });
+        if !ordering.is_empty() {
+            json["ordering"] = json!(ordering);
+        }
         if !sequencers.is_empty() {
             json["sequencers"] = json!(sequencers);
         }
@@ -55,7 +62,7 @@ impl ReadyReport {
         let file = first.config.file();
         let pids = replicas.iter().map(|(_, pid)| *pid).chain(sequencers.iter().map(|it| it.pid));
         let pids: Vec<_> = pids.map(|pid| pid.to_string()).collect();
-        let (service, instances) = instances::describe(replicas);
+        let (service, instances) = instances::describe(serving);
         let example_gateway = sequencers.first().map(|it| &it.gateway).or(gateways.first());
         let (options, path) = example_request(&first.config);
         let text = format!(
@@ -68,13 +75,13 @@ impl ReadyReport {
              keys       for development only: anyone on this machine may have them\n\n\
              try        {} curl {}{}\n\
              stop       Ctrl-C{}",
-            replicas.len(),
+            serving.len(),
             service,
             file.engine,
             instances,
             layer2::describe(sequencers)
                 + &sites::describe(&first.config)
-                + &describe_groups(&first.config),
+                + &describe_groups(&first.config, &ordering),
             gateways.join(" "),
             operations.join(" "),
             operations.first().map_or("", String::as_str),
@@ -89,13 +96,14 @@ impl ReadyReport {
     }
 }
 
-fn describe_groups(config: &Config) -> String {
+fn describe_groups(config: &Config, ordering: &[String]) -> String {
+    let ordering =
+        ordering.first().map_or(String::new(), |_| format!("ordering   {}\n", ordering.join(" ")));
     let groups = groups::names(config.pinned_policy()).join(" ");
     let by = config.policy().shard().map(|it| format!(", by the {}", it.rule.place()));
-    config
-        .policy()
-        .group()
-        .map_or(String::new(), |_| format!("groups     {groups}{}\n", by.unwrap_or_default()))
+    config.policy().group().map_or(String::new(), |_| {
+        format!("groups     {groups}{}\n{ordering}", by.unwrap_or_default())
+    })
 }
 
 /// Returns the options and the path of a request that the service takes.

@@ -434,6 +434,15 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "status-is-sequencer":
         "The URL is a sequencer's, but the command needs a replica's gateway or operations \
          listener. `quorate status URL` shows a sequencer.";
+    "groups-size":
+        "These numbers describe no possible draw, or no group of up to 1,024 members is safe \
+         enough. Groups of `ring` need fewer than half of the nodes to be faulty, and those of \
+         `pbft` fewer than a third.";
+    "order-missing": "Only a chain with the engine `ring` has an ordering group, and so rounds.";
+    "order-request":
+        "The ordering group takes only polls and complaints that the members of its groups have \
+         signed. Send requests for the service to a gateway of any other group. `quorate groups \
+         order` shows what the ordering group has decided.";
     "group-needed":
         "This command works on one group's log, and cannot tell which group is meant. Name one of \
          the policy's groups with `--group`. `quorate policy show` lists them.";

@@ -2,6 +2,7 @@
 
 mod chart;
 mod experiments;
+mod groups;
 mod sites;
 
 use crate::{Console, Exit, Failure};
@@ -11,6 +12,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser as _},
 };
 use experiments::Experiment;
+use groups::Sharding;
 use quorate_protocol::EngineKind;
 use quorate_sim::fleet::FleetConfig;
 use serde_json::Value;
@@ -22,7 +24,8 @@ use std::{collections::BTreeSet, path::PathBuf};
     quorate sim figure replicas --out figures                     # 10 minutes\n  \
     quorate sim figure replicas --out figures --replicas 4,19 --engine pbft,dqpbft\n  \
     quorate sim figure timeline --out figures                     # 1 minute\n  \
-    quorate sim figure sites-bandwidth --out figures\n\n\
+    quorate sim figure sites-bandwidth --out figures\n  \
+    quorate sim figure groups --out figures\n\n\
     Simulates each engine in ten regions of the world, with 512-byte writes and 1 Gbit/s\n\
     links. The figures of sites compare steward with pbft on slow links, with 200-byte\n\
     writes. Writes throughput and latency to NAME.csv and NAME.svg.")]
@@ -50,7 +53,8 @@ pub(crate) struct Figure {
 fn names() -> PossibleValuesParser {
     let flat = Experiment::value_variants().iter().map(ValueEnum::to_possible_value);
     let sites = Topology::value_variants().iter().map(ValueEnum::to_possible_value);
-    PossibleValuesParser::new(flat.chain(sites).flatten())
+    let groups = Sharding::value_variants().iter().map(ValueEnum::to_possible_value);
+    PossibleValuesParser::new(flat.chain(sites).chain(groups).flatten())
 }
 
 /// Prints each row when it is known, and collects the CSV.
@@ -68,8 +72,8 @@ impl<'a> Table<'a> {
         Self { console, columns, csv: format!("engine,{}\n", columns.join(",")) }
     }
 
-    fn add(&mut self, engine: EngineKind, numbers: &[f64]) {
-        let (name, columns) = (engine.name(), self.columns);
+    fn add(&mut self, name: &str, numbers: &[f64]) {
+        let columns = self.columns;
         let mut cells: Vec<String> = numbers.iter().map(|it| format!("{it:.0}")).collect();
         cells.resize(columns.len(), String::new());
         self.csv += &format!("{name},{}\n", cells.join(","));
@@ -89,6 +93,9 @@ fn failed(config: &FleetConfig, reason: &str) -> Failure {
 
 impl Figure {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        if let Ok(figure) = Sharding::from_str(&self.name, false) {
+            return self.compare_groups(figure, console);
+        }
         match (Experiment::from_str(&self.name, false), Topology::from_str(&self.name, false)) {
             (Ok(experiment), _) => self.compare_engines(experiment, console),
             (_, Ok(topology)) => self.compare_sites(topology, console),
@@ -102,7 +109,7 @@ impl Figure {
         let (mut table, mut rows) = (Table::begin(console, experiment.columns()), Vec::new());
         for config in settings {
             for numbers in experiment.run(&config).map_err(|reason| failed(&config, &reason))? {
-                table.add(config.engine, &numbers);
+                table.add(config.engine.name(), &numbers);
                 rows.push(Row { series: config.engine.name().to_owned(), numbers });
             }
         }
@@ -121,14 +128,32 @@ impl Figure {
             let run = |clients| sites::run(&config, clients).map_err(|it| failed(&config, &it));
             for clients in self.clients.map_or(sites::CLIENTS.into(), |it| vec![it]) {
                 let numbers = run(clients)?;
-                table.add(config.engine, &numbers);
+                table.add(config.engine.name(), &numbers);
                 rows.push(Row { series: series.clone(), numbers });
             }
             if self.clients.is_none() {
-                table.add(config.engine, &run(topology.saturating_clients())?);
+                table.add(config.engine.name(), &run(topology.saturating_clients())?);
             }
         }
         self.write(&table, &rows, Some(topology.note()))
+    }
+
+    fn compare_groups(&self, figure: Sharding, console: &Console) -> Result<Exit, Failure> {
+        if !self.replicas.is_empty() || !self.engine.is_empty() || self.clients.is_some() {
+            let message = format!("`{}` takes no --replicas, --engine or --clients", self.name);
+            return Err(Failure::usage("sim-figure", message));
+        }
+        crate::files::prepare_folder(&self.out)?;
+        let (mut table, mut rows) = (Table::begin(console, figure.columns()), Vec::new());
+        let result = figure.run(&mut |series, numbers| {
+            table.add(series, numbers);
+            rows.push(Row { series: series.to_owned(), numbers: numbers.into() });
+        });
+        result.map_err(|reason| Failure::failed("sim-figure", reason))?;
+        if !console.is_json() {
+            console.note(figure.note());
+        }
+        self.write(&table, &rows, Some(figure.note()))
     }
 
     /// Returns the selected engines, which the figure must have.
@@ -150,7 +175,7 @@ impl Figure {
             return Err(Failure::usage("sim-figure", message));
         }
         let clients = self.clients.unwrap_or(clients).into();
-        let engines = self.engines(|it| !it.has_sites())?.into_iter();
+        let engines = self.engines(|it| !it.has_sites() && *it != EngineKind::Ring)?.into_iter();
         let clusters = engines.flat_map(|engine| sizes.iter().map(move |size| (engine, **size)));
         Ok(clusters.flat_map(|(engine, size)| experiment.settings(engine, size, clients)).collect())
     }

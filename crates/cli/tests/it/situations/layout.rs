@@ -43,7 +43,11 @@ pub(super) fn create(site: &mut Site) {
     for folder in mode.folders() {
         edit(&site.path(folder).join("quorate.toml"), |it| merge(it, settings.clone()));
     }
-    write_policy_in(&site.path(""), &mode.folders());
+    for folder in mode.ordering_folders() {
+        let rings = vec![parse_config(&site.path("g-r0")).ring_line().to_string()];
+        edit(&site.path(folder).join("quorate.toml"), |it| it["groups"]["rings"] = rings.into());
+    }
+    write_policy_in(&site.path(""), &[mode.folders(), mode.ordering_folders()].concat());
     for name in SEQUENCERS.into_iter().filter(|_| site.has_member_sequencers()) {
         edit(&site.path(name).join("quorate.toml"), |config| {
             merge(config, settings.clone());
@@ -77,11 +81,12 @@ pub(crate) fn write_policy(cluster: &Path, replicas: u16) {
     write_policy_in(cluster, &(0..replicas).map(|it| format!("r{it}")).collect::<Vec<_>>());
 }
 
+fn parse_config(folder: &Path) -> Config {
+    Config::parse(&fs::read_to_string(folder.join("quorate.toml")).unwrap(), folder.into()).unwrap()
+}
+
 fn write_policy_in(cluster: &Path, folders: &[String]) {
-    let part = |folder: &String| {
-        let text = fs::read_to_string(cluster.join(folder).join("quorate.toml")).unwrap();
-        Config::parse(&text, cluster.join(folder)).unwrap().policy().clone()
-    };
+    let part = |folder: &String| parse_config(&cluster.join(folder)).policy().clone();
     let mut parts: Vec<_> = folders.iter().filter(|it| it.ends_with("r0")).map(part).collect();
     let policy =
         if parts[0].group().is_some() { Policy::bundle(&parts).unwrap() } else { parts.remove(0) };
@@ -105,6 +110,13 @@ pub(super) fn adopt(site: &mut Site) {
         let arguments = ["start", "--with-parent", "--config", &config];
         let process = Process::new(&name, Kind::Replica, port + replica, &arguments);
         add(site, process.with_data(&format!("{name}/data")));
+    }
+    for (port, name) in (port + replicas..).zip(site.mode.ordering_folders()) {
+        let arguments = ["start", "--with-parent", "--config", &format!("{name}/quorate.toml")];
+        add(
+            site,
+            Process::new(&name, Kind::Orderer, port, &arguments).with_data(&format!("{name}/data")),
+        );
     }
     for (member, name) in
         (0..).zip(SEQUENCERS).filter(|_| site.mode.tier == Tier::Layer2).collect::<Vec<_>>()

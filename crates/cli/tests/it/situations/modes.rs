@@ -3,11 +3,10 @@
 use super::session;
 use quorate_proof::GroupId;
 use quorate_protocol::EngineKind;
-use quorate_types::FaultModel;
 use std::process::Command;
 
 /// All modes.
-pub(super) static MODES: [Mode; 23] = [
+pub(super) static MODES: [Mode; 25] = [
     ordered("pbft-kv", "pbft", Service::Kv),
     ordered("pbft-program", "pbft", Service::Program),
     ordered("dqpbft-kv", "dqpbft", Service::Kv),
@@ -37,6 +36,8 @@ pub(super) static MODES: [Mode; 23] = [
     ordered("steward-program", "steward", Service::Program),
     Mode { groups: &["g0", "g1"], ..ordered("groups-kv", "dqpbft", Service::Kv) },
     Mode { groups: &["g0", "g1"], ..ordered("groups-program", "pbft", Service::Program) },
+    Mode { groups: &["g"], ..ordered("ring-kv", "ring", Service::Kv) },
+    Mode { groups: &["g"], ..ordered("ring-program", "ring", Service::Program) },
 ];
 
 /// One way to run a service.
@@ -72,6 +73,8 @@ pub(super) enum Service {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Kind {
     Replica,
+    /// A replica of the ordering group.
+    Orderer,
     /// As a victim, this means the leader.
     Sequencer,
     Standby,
@@ -112,13 +115,22 @@ impl Mode {
     }
 
     fn has_counters(&self) -> bool {
-        self.engine_kind().is_some_and(|kind| kind.fault_model() == FaultModel::Hybrid)
+        self.engine_kind().is_some_and(EngineKind::has_counters)
+    }
+
+    pub(super) fn is_ring(&self) -> bool {
+        self.engine_kind() == Some(EngineKind::Ring)
+    }
+
+    /// Returns the folders of the ordering group.
+    pub(super) fn ordering_folders(&self) -> Vec<String> {
+        (0..4).filter(|_| self.is_ring()).map(|id| format!("order-r{id}")).collect()
     }
 
     /// Returns how many replicas tolerate one fault.
     pub(super) fn replicas(&self) -> u16 {
         let sites = if self.has_sites() { 3 } else { 1 };
-        sites * if self.has_counters() { 3 } else { 4 }
+        sites * if self.has_counters() || self.is_ring() { 3 } else { 4 }
     }
 
     /// Returns the folders of all replicas.
@@ -159,6 +171,7 @@ impl Mode {
             (Kind::LeaderInstance, self.has_program() && self.tier == Tier::Layer2),
         ];
         let started_by_operators: &[Kind] = match self.tier {
+            Tier::Ordered if self.is_ring() => &[Kind::Replica, Kind::Orderer],
             Tier::Ordered => &[Kind::Replica],
             Tier::Layer2 => &[Kind::Replica, Kind::Standby, Kind::Sequencer],
             Tier::Session => &[Kind::Sidecar, Kind::Gate, Kind::ClientSide, Kind::Database],

@@ -318,6 +318,7 @@ impl Site {
         let Process { kind, port, .. } = self.processes[process];
         let status = self.status(process);
         match kind {
+            Kind::Orderer => status["ready"] == true,
             Kind::Replica => {
                 let orders = || {
                     let operations = Endpoint::parse(&format!("127.0.0.1:{}", port + 100)).unwrap();
@@ -361,7 +362,8 @@ impl Site {
     }
 
     fn unchecked_status(&self, process: usize) -> Value {
-        let has_status = matches!(self.processes[process].kind, Kind::Replica | Kind::Sequencer);
+        let has_status =
+            matches!(self.processes[process].kind, Kind::Replica | Kind::Orderer | Kind::Sequencer);
         let page =
             has_status.then(|| self.page(&self.endpoint(process), "/.well-known/quorate/status"));
         page.flatten().and_then(|(_, body)| serde_json::from_slice(&body).ok()).unwrap_or_default()

@@ -287,6 +287,7 @@ pub(super) fn summary(effects: &Effects) -> String {
         | Effect::Attest(_)
         | Effect::Vet { .. }
         | Effect::ToOrderer(_)
+        | Effect::Halt(_)
         | Effect::Representatives(_) => String::new(),
     };
     let words: Vec<String> = effects.iter().map(word).filter(|word| !word.is_empty()).collect();

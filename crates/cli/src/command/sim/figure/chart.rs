@@ -37,8 +37,13 @@ pub(super) fn draw(
         let formula = columns.iter().position(|column| *column == "formula_per_s");
         let dashed = if formula.is_some() { " (dashed: bandwidth limit)" } else { "" };
         let x_label = columns.first().copied().unwrap_or_default().replace('_', " in ");
-        panel(&left, rows, &format!("requests per second{dashed}"), &x_label, 1, formula)?;
-        panel(&right, rows, "median latency in ms", &x_label, 2, None)?;
+        if columns.contains(&"blocks_per_hour") {
+            logarithmic_panel(&left, rows, "blocks of 1 MB per hour", &x_label, 1)?;
+            logarithmic_panel(&right, rows, "delay in ms", &x_label, 2)?;
+        } else {
+            panel(&left, rows, &format!("requests per second{dashed}"), &x_label, 1, formula)?;
+            panel(&right, rows, "median latency in ms", &x_label, 2, None)?;
+        }
         for ((name, colour), x) in series(rows).zip((70..).step_by(145)) {
             legend.draw(&PathElement::new([(x, 10), (x + 18, 10)], colour.stroke_width(3)))?;
             legend.draw(&Text::new(name, (x + 24, 4), ("sans-serif", 15)))?;
@@ -53,6 +58,40 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 fn series(rows: &[Row]) -> impl Iterator<Item = (&str, RGBColor)> {
     let lines = rows.chunk_by(|one, other| one.series == other.series);
     lines.filter_map(|rows| Some(rows.first()?.series.as_str())).zip(COLOURS)
+}
+
+/// Plots a column whose values span several orders of magnitude.
+fn logarithmic_panel(
+    area: &Area<'_>,
+    rows: &[Row],
+    title: &str,
+    x_label: &str,
+    column: usize,
+) -> Result<(), Box<dyn Error>> {
+    let point = |row: &Row| Some((*row.numbers.first()?, row.numbers.get(column)?.max(1.0)));
+    let widen = |it: [f64; 3], (x, y)| [it[0].max(x), it[1].min(y), it[2].max(y)];
+    let [right, low, high] = rows.iter().filter_map(point).fold([1.0, f64::MAX, 1.0], widen);
+    let mut builder = ChartBuilder::on(area);
+    builder
+        .caption(title, ("sans-serif", 15))
+        .margin(12)
+        .x_label_area_size(36)
+        .y_label_area_size(56);
+    let mut chart =
+        builder.build_cartesian_2d(0.0..right * 1.05, (low / 2.0..high * 2.0).log_scale())?;
+    let label = |it: &f64| format!("{it:.0}");
+    chart
+        .configure_mesh()
+        .x_desc(x_label)
+        .max_light_lines(0)
+        .x_label_formatter(&label)
+        .y_label_formatter(&label)
+        .draw()?;
+    for (name, colour) in series(rows) {
+        let line = rows.iter().filter(|row| row.series == name).filter_map(point);
+        chart.draw_series(LineSeries::new(line, colour.stroke_width(2)).point_size(2))?;
+    }
+    Ok(())
 }
 
 /// Plots the column `solid`, and optionally the column `dashed`, against the first column.

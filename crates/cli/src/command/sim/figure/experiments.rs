@@ -162,7 +162,9 @@ fn formula(config: &FleetConfig) -> f64 {
     let (bytes_per_s, others) = (config.bits_per_s as f64 / 8.0, n - 1.0);
     let own_batch = others * (payload + 3.0 * VOTE_BYTES);
     let batches = match config.engine {
-        EngineKind::Pbft | EngineKind::CometBft | EngineKind::Steward => bytes_per_s / own_batch,
+        EngineKind::Pbft | EngineKind::CometBft | EngineKind::Steward | EngineKind::Ring => {
+            bytes_per_s / own_batch
+        }
         EngineKind::Hybster => bytes_per_s / (others * (payload + VOTE_BYTES)),
         EngineKind::LinearHybster => bytes_per_s / own_batch,
         EngineKind::Destiny => {

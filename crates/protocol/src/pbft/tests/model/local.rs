@@ -419,6 +419,7 @@ impl Transition<'_> {
             | Effect::Returned(_)
             | Effect::Behind { .. }
             | Effect::ToOrderer(_)
+            | Effect::Halt(_)
             | Effect::Representatives(_) => {}
         }
         Ok(())

@@ -342,9 +342,10 @@ impl Stage {
                 (true, format!("accuses {} of {}, with {proof}", it.replica, it.charge))
             }
             Effect::Forget { below } => (false, format!("forgets what is below s{below}")),
-            Effect::Room(_) | Effect::ToOrderer(_) | Effect::Representatives(_) => {
-                (false, String::new())
-            }
+            Effect::Room(_)
+            | Effect::ToOrderer(_)
+            | Effect::Halt(_)
+            | Effect::Representatives(_) => (false, String::new()),
         })
     }
 

@@ -1,0 +1,83 @@
+//! The lines in the ordering group's policy that name the groups which it serves.
+
+use quorate_crypto::{VerifierError, VoteKeys};
+use quorate_proof::{GroupId, Policy};
+use quorate_protocol::ring::rules::RingSettings;
+use quorate_types::{Committee, Digest, FaultModel, PublicKey};
+use std::fmt;
+
+/// `GROUP POLICY-DIGEST WINDOW TERM-BLOCKS VOTE-KEY..`
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RingLine {
+    /// The group.
+    pub group: GroupId,
+    /// The digest of its policy.
+    pub policy: Digest,
+    /// Its window.
+    pub window: u64,
+    /// The number of blocks in each of its terms.
+    pub term_blocks: u64,
+    /// The vote key of each member.
+    pub vote_keys: Vec<PublicKey>,
+}
+
+/// Why the ordering group cannot serve its groups.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum RingError {
+    /// A line is malformed, or repeats a group.
+    #[error("the policy of the ordering group describes a group wrongly, or twice")]
+    Line,
+    /// A group's vote keys are unusable.
+    #[error(transparent)]
+    Keys(#[from] VerifierError),
+}
+
+impl RingLine {
+    /// What precedes the line in a policy.
+    pub const PREFIX: &str = "# quorate-ring/1 ";
+
+    /// Reads what `Display` writes, and nothing else.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        let line = Self {
+            group: GroupId::parse(words.next()?)?,
+            policy: Digest(hex(words.next()?)?),
+            window: words.next()?.parse().ok()?,
+            term_blocks: words.next()?.parse().ok()?,
+            vote_keys: words.map(|it| hex(it).map(PublicKey)).collect::<Option<_>>()?,
+        };
+        (line.window > 0 && line.term_blocks > 0 && line.to_string() == text).then_some(line)
+    }
+
+    /// Returns the lines in the ordering group's policy.
+    ///
+    /// # Errors
+    /// [`RingError::Line`] if one is malformed, or if the groups do not divide the tenants.
+    pub fn all(policy: &Policy) -> Result<Vec<Self>, RingError> {
+        let lines = policy.text().lines().filter_map(|it| it.strip_prefix(Self::PREFIX));
+        let lines: Option<Vec<_>> = lines.map(Self::parse).collect();
+        lines
+            .filter(|all| GroupId::is_partition(all.iter().map(|it| it.group)))
+            .ok_or(RingError::Line)
+    }
+
+    pub(crate) fn into_group(self) -> Result<crate::RingGroup, RingError> {
+        let Self { group, window, term_blocks, vote_keys, .. } = self;
+        let n = u16::try_from(vote_keys.len()).unwrap_or(u16::MAX);
+        let committee = Committee::new(n, FaultModel::Hybrid).map_err(|_| RingError::Line)?;
+        Ok((group, VoteKeys::Ed25519(vote_keys), RingSettings { committee, window, term_blocks }))
+    }
+}
+
+impl fmt::Display for RingLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {} {}", self.group, self.policy, self.window, self.term_blocks)?;
+        self.vote_keys.iter().try_for_each(|key| write!(f, " {key}"))
+    }
+}
+
+fn hex(text: &str) -> Option<[u8; 32]> {
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    (0..64).step_by(2).map(byte).collect::<Option<Vec<_>>>()?.try_into().ok()
+}
