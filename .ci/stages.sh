@@ -348,6 +348,8 @@ stage_session() {
         cargo test --locked --workspace --lib gate::tests::drivers 2>&1 | tee "$LOGS/session-passed.log"
     REQUIRED=1 QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
         NODE_MODULES="$tools/node_modules" examples/session/check.sh
+    QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
+        NODE_MODULES="$tools/node_modules" examples/session/drivers/check.sh
     QUORATE="$BUILT/debug/quorate" NODE_MODULES="$tools/node_modules" examples/session/hosts/check.sh
     # The applications take minutes, so they run only before a release.
     if [ "${ALL:-no}" = yes ]; then

@@ -20,6 +20,12 @@ const current = new AsyncLocalStorage();
 /** The property with the last request that a connection served. */
 const BOUND = Symbol("quorate.session");
 
+/** The property with the comment before a query of postgres.js. */
+const COMMENT = Symbol("quorate.comment");
+
+/** The errors whose positions are already corrected. Several queries can fail with one error. */
+const unmarked = new WeakSet();
+
 /** @typedef {(this: any, ...args: any[]) => any} Method */
 
 if (process.env.QUORATE_SECRET_FILE) {
@@ -82,7 +88,7 @@ function bindCallbacks(args) {
  * @param {any} prototype
  */
 function markQueries(prototype) {
-  const { handle } = prototype;
+  const { handle, reject } = prototype;
   if (prototype[BOUND] || !handle || !prototype.cursor || !prototype.describe) return;
   prototype[BOUND] = true;
   prototype.handle = /** @type {Method} */ (
@@ -91,6 +97,26 @@ function markQueries(prototype) {
       return handle.apply(this, args);
     }
   );
+  if (reject) prototype.reject = wrapReject(reject);
+}
+
+/**
+ * Wraps a query's `reject`, so that an error refers to the text without the comment.
+ *
+ * @param {Method} reject
+ * @returns {Method}
+ */
+function wrapReject(reject) {
+  return function (error) {
+    const comment = this[COMMENT];
+    if (comment && error?.query?.startsWith?.(comment) && !unmarked.has(error)) {
+      unmarked.add(error);
+      if (error.position > comment.length) error.position = String(error.position - comment.length);
+      // Before version 4, the property is read-only, and an assignment would throw.
+      Reflect.set(error, "query", error.query.slice(comment.length));
+    }
+    return reject.call(this, error);
+  };
 }
 
 /**
@@ -100,13 +126,15 @@ function markQueries(prototype) {
  */
 function markQuery(query) {
   const name = current.getStore() ?? "";
+  // The gate could miss a comment after the text, such as after a string with a backslash.
+  query[COMMENT] = `/*quorate.session='${name}'*/`;
+  // Before version 4, each query has its own `reject`.
+  if (Object.hasOwn(query, "reject")) query.reject = wrapReject(query.reject);
   /** @param {any} strings */
   const marked = (strings) =>
     strings.length === 0
       ? strings
-      : Object.assign([`/*quorate.session='${name}'*/${strings[0]}`, ...strings.slice(1)], {
-          raw: strings.raw,
-        });
+      : Object.assign([query[COMMENT] + strings[0], ...strings.slice(1)], { raw: strings.raw });
   // A query from a file gets its text later.
   let strings = marked(query.strings);
   Object.defineProperty(query, "strings", {
@@ -136,9 +164,8 @@ function wrapPg(pg) {
       const name = current.getStore() ?? "";
       if (this[BOUND] !== name) {
         this[BOUND] = name;
-        const mark = `/*quorate.session='${name}'*/`;
-        if (name && typeof config === "string") config = mark + config;
-        else query.call(this, `SET quorate.session TO '${name}'`, () => {});
+        // A comment before the text would shift the positions in errors.
+        query.call(this, `SET quorate.session TO '${name}'`, () => {});
       }
       return query.call(this, config, ...bindCallbacks(rest));
     }

@@ -1,8 +1,8 @@
 """Makes an unchanged Python program tell the gate the request of each database statement.
 
 The client side names each request in the header `Quorate-Request`. When a driver's connection
-switches to another request, this package sets `quorate.session` to that name. A statement outside
-of a request has no name, and may only read.
+switches to another request, this package sets `quorate.session` to that name, with `SET` or a
+comment. A statement outside of a request has no name, and may only read.
 
 | file | holds |
 |---|---|

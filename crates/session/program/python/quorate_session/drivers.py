@@ -1,6 +1,7 @@
 """Wraps database drivers, so that they tell the gate which request a connection serves."""
 
 import functools
+import re
 from typing import Any, Callable, Dict, Generator, Optional
 from weakref import WeakKeyDictionary
 
@@ -36,6 +37,10 @@ def _changed_request(connection: Any) -> Optional[str]:
     return name
 
 
+def _comment(name: str) -> str:
+    return f"/*quorate.session='{name}'*/"
+
+
 # psycopg 3: the driver's own commands go through `_exec_command`, and `_start_query` runs before
 # every statement of a cursor.
 
@@ -63,7 +68,7 @@ def _exec_command(original: Function) -> Function:
         if isinstance(command, bytes) and _is_idle(self):
             name = _changed_request(self)
             if name is not None:
-                command = f"/*quorate.session='{name}'*/".encode() + command
+                command = _comment(name).encode() + command
         return (yield from original(self, command, *args, **kwargs))
 
     return exec_command
@@ -78,10 +83,9 @@ def _patch_psycopg2(module: Any) -> None:
     classes: Dict[Any, Any] = {}
 
     def bind(connection: Any) -> None:
-        if connection.get_transaction_status() == extensions.TRANSACTION_STATUS_IDLE:
-            name = _changed_request(connection)
-            if name is not None:
-                extensions.cursor(connection).execute(f"SET quorate.session TO '{name}'")
+        name = _changed_request(connection)
+        if name is not None:
+            extensions.cursor(connection).execute(f"SET quorate.session TO '{name}'")
 
     def cursor_class(base: Any) -> Any:
         def bound(name: str) -> Function:
@@ -89,7 +93,13 @@ def _patch_psycopg2(module: Any) -> None:
 
             @functools.wraps(original)
             def call(self: Any, *args: Any, **kwargs: Any) -> Any:
-                bind(self.connection)
+                if self.connection.get_transaction_status() == extensions.TRANSACTION_STATUS_IDLE:
+                    if not self.connection.async_:
+                        bind(self.connection)
+                    elif name == "execute":
+                        return _execute_async(original, self, *args, **kwargs)
+                    elif name == "callproc":
+                        return _callproc_async(original, self, *args, **kwargs)
                 return original(self, *args, **kwargs)
 
             return call
@@ -121,6 +131,42 @@ def _patch_psycopg2(module: Any) -> None:
         return original(dsn, factory, *args, **kwargs)
 
     module.connect = connect
+
+
+# An asynchronous connection of psycopg2 cannot wait for a `SET`, so a comment names the request.
+# Such a connection supports only `execute` and `callproc`.
+
+
+def _execute_async(original: Function, cursor: Any, query: Any, *args: Any, **kwargs: Any) -> Any:
+    name = current()
+    if hasattr(query, "as_string"):
+        query = query.as_string(cursor)
+    if not query or getattr(cursor.connection, "_quorate_request", "") == name:
+        return original(cursor, query, *args, **kwargs)
+    text = cursor.mogrify(query, args[0] if args else kwargs.get("vars"))
+    comment = _comment(name).encode() if isinstance(query, bytes) else _comment(name)
+    # A comment after the text keeps the positions in errors.
+    query = query + comment if _can_append_comment(text) else comment + query
+    result = original(cursor, query, *args, **kwargs)
+    # A call that raises has sent nothing, so the next one still needs the comment.
+    cursor.connection._quorate_request = name
+    return result
+
+
+def _callproc_async(
+    original: Function, cursor: Any, procname: str, *args: Any, **kwargs: Any
+) -> Any:
+    # The gate votes on a comment inside a statement, so every instance must always send it.
+    name = current()
+    result = original(cursor, procname + _comment(name), *args, **kwargs)
+    cursor.connection._quorate_request = name
+    return result
+
+
+def _can_append_comment(text: bytes) -> bool:
+    """Whether the gate is certain to read a comment after this text, and no other before it."""
+    unquoted = re.sub(rb"""'[^'\\]*'|"[^"]*\"""", b" ", text)
+    return not re.search(rb"""['"$]|--|/\*""", unquoted)
 
 
 # asyncpg: `SET` goes to the server directly, so that no statement is prepared for it.
