@@ -82,6 +82,21 @@ tests:
             exp_annotations:
               summary: "s1 has stopped answering: the quorum computed another response"
 
+  - name: new unconfirmed responses page, and old ones or a restart do not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_layer2_unconfirmed_total{job="quorate-sequencer",instance="s0"}', values: 0 0 3x13}
+      - {series: 'quorate_layer2_unconfirmed_total{job="quorate-sequencer",instance="s1"}', values: 5 5 0x13}
+    alert_rule_test:
+      - alertname: QuorateSequencerUnconfirmed
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {job: quorate-sequencer, instance: s0, severity: page}
+            exp_annotations:
+              summary: "s0 gave responses that the replicas did not confirm; check its program"
+      - alertname: QuorateSequencerUnconfirmed
+        eval_time: 14m
+
   - name: a missing version has its own alert
     interval: 1m
     input_series:

@@ -192,6 +192,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has stopped answering: the quorum computed another response"
 
+      - alert: QuorateSequencerUnconfirmed
+        expr: increase(quorate_layer2_unconfirmed_total[10m]) > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} gave responses that the replicas did not confirm; check its program"
+
       - alert: QuorateSequencerInstanceOut
         expr: quorate_layer2_instance_down == 1 and quorate_layer2_version_missing == 0
         for: 10m
