@@ -55,3 +55,6 @@ function readSecret(path) {
   console.error(`quorate: ${path} holds no secret of the instances: ${reason}`);
   return process.exit(1);
 }
+
+// This comes last, because programs can see the line numbers above.
+if (path && process.env.QUORATE_TRACED === "1") require("./traced.cjs").install();

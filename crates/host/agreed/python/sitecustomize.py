@@ -25,3 +25,9 @@ def run_hidden() -> None:
 
 quorate_agreed.install()
 run_hidden()
+
+# This comes last, because programs can see the line numbers above.
+if os.environ.get("QUORATE_SECRET_FILE") and os.environ.get("QUORATE_TRACED") == "1":
+    from quorate_agreed import traced
+
+    traced.install()

@@ -1,7 +1,7 @@
 /** Instances of an unmodified Node program give equal responses. */
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
-import { createHash } from "node:crypto";
+import crypto, { createHash } from "node:crypto";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createServer, request } from "node:http";
 import { tmpdir } from "node:os";
@@ -139,4 +139,36 @@ test("bad arguments are still refused", () => {
 test("a program without its secret does not start", () => {
   const output = run("console.log('started')", { QUORATE_SECRET_FILE: "/there/is/none" });
   assert.match(output, /^quorate: .* holds no secret of the instances/);
+});
+
+const TRACED = { QUORATE_TRACED: "1" };
+
+test("contexts share the clock and the stream, but only in traced programs", () => {
+  const values = "[Math.random(), Date.now(), +new Date(), Date()].join()";
+  const code = `const code = "${values}";
+    console.log(vm.runInNewContext(code), new vm.Script(code).runInNewContext(),
+      vm.runInContext(code, vm.createContext({ Date, Math })),
+      vm.runInContext(code, vm.createContext(vm.constants?.DONT_CONTEXTIFY)),
+      vm.runInNewContext(code, {}, { contextCodeGeneration: { strings: false } }),
+      vm.compileFunction("return " + code, [], { parsingContext: vm.createContext() })());`;
+  const expected = run(`console.log(${Array(6).fill(values)})`);
+  assert.equal(run(code, TRACED), expected);
+  assert.notEqual(run(code), expected);
+});
+
+test("a context keeps its own classes, and the program's globals", () => {
+  const code = `const globals = {};
+    const own = "[Date, Date.now, Math.random].every((f) => f.constructor === Function)";
+    console.log(vm.runInNewContext(own + " && new Date().constructor === Date", globals),
+      Reflect.ownKeys(globals).length,
+      vm.runInNewContext("Date + Math.random()", { Date: 1, Math: { random: () => 2 } }),
+      vm.runInNewContext("new Date(4).getTime()", Object.freeze({ Proxy: undefined })));`;
+  assert.equal(run(code, TRACED), "true 0 3 4");
+});
+
+test("version 7 UUIDs agree in traced programs", { skip: !crypto.randomUUIDv7 }, () => {
+  const code = "console.log(require('node:crypto').randomUUIDv7())";
+  const id = run(code, TRACED);
+  assert.match(id, /^018bcfe5-6800-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/);
+  assert.equal(run(code, TRACED), id);
 });

@@ -160,5 +160,38 @@ class Functions(unittest.TestCase):
         self.assertNotIn("started", output)
 
 
+class Traced(unittest.TestCase):
+    """The additions for traced programs, which work without the tracer too."""
+
+    def test_they_need_the_variable_and_the_secret(self):
+        code = "import sys; print('quorate_agreed.traced' in sys.modules)"
+        self.assertEqual(run(code, QUORATE_TRACED="1"), "True\n")
+        self.assertEqual(run(code), "False\n")
+        self.assertEqual(run(code, QUORATE_TRACED="1", QUORATE_SECRET_FILE=""), "False\n")
+
+    def test_jobs_draw_the_same_values_in_any_process_pool(self):
+        first, *others = (
+            run(f"import pools; pools.main({method!r}, {workers})", QUORATE_TRACED="1")
+            for method, workers in (("fork", 1), ("forkserver", 3), ("spawn", 2))
+        )
+        self.assertEqual(others, [first, first])
+        numbers, times, tokens = zip(*json.loads(first))
+        self.assertEqual(numbers, tuple(range(9)) * 6)
+        self.assertEqual(set(times), {5})
+        self.assertEqual(len(set(tokens)), len(tokens))
+
+    @unittest.skipIf(sys.version_info < (3, 14), "needs Python 3.14")
+    def test_new_uuids_agree_and_sort(self):
+        for version, time in ((6, START_MS * 10_000 + 0x01B21DD213814000), (7, START_MS)):
+            code = (
+                f"import uuid; ids = [uuid.uuid{version}() for _ in range(5000)]; one = ids[0]\n"
+                "print(ids == sorted(set(ids)), one.node != uuid.getnode(), end=' ')\n"
+                "print(one.version, one.time, one)"
+            )
+            output = run(code, QUORATE_TRACED="1")
+            self.assertIn(f"True True {version} {time} ", output)
+            self.assertEqual(output, run(code, QUORATE_TRACED="1"))
+
+
 if __name__ == "__main__":
     unittest.main()
