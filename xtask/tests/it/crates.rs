@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 20] = [
+const ALLOWED: [(&str, &[&str]); 21] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -17,6 +17,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ("protocol", &["crypto"]),
     ("service", &[]),
     ("replica", &["protocol", "service", "proof", "crypto"]),
+    ("groups", &["protocol", "service", "proof", "crypto"]),
     ("ledger", &["proof"]),
     ("gateway", &["proof", "system"]),
     ("client", &["proof"]),
@@ -27,18 +28,18 @@ const ALLOWED: [(&str, &[&str]); 20] = [
         "config",
         &[
             "host", "system", "client", "gateway", "ledger", "replica", "protocol", "service",
-            "rollup", "proof", "crypto",
+            "rollup", "proof", "crypto", "groups",
         ],
     ),
     (
         "node",
         &[
             "config", "host", "system", "client", "gateway", "ledger", "replica", "protocol",
-            "service", "rollup", "proof", "crypto",
+            "service", "rollup", "proof", "crypto", "groups",
         ],
     ),
     ("cli", ALL_LIBRARIES),
-    ("sim", &["rollup", "replica", "protocol", "service", "ledger", "proof", "crypto"]),
+    ("sim", &["rollup", "replica", "protocol", "service", "ledger", "proof", "crypto", "groups"]),
     ("quorate", &["cli", "service"]),
     ("xtask", &[]),
     ("fuzz", ALL_LIBRARIES),
@@ -47,12 +48,14 @@ const ALLOWED: [(&str, &[&str]); 20] = [
 /// All crates except `cli` and `quorate`.
 const ALL_LIBRARIES: &[&str] = &[
     "proof", "crypto", "protocol", "service", "replica", "ledger", "gateway", "client", "rollup",
-    "session", "system", "host", "config", "node", "sim",
+    "session", "system", "host", "config", "node", "sim", "groups",
 ];
 
 /// These crates must not depend on any package in [`IO`], not even indirectly.
-const WITHOUT_IO: [&str; 9] =
-    ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "rollup", "sim"];
+const WITHOUT_IO: [&str; 10] = [
+    "types", "proof", "crypto", "protocol", "service", "replica", "ledger", "rollup", "sim",
+    "groups",
+];
 const IO: [&str; 8] =
     ["tokio", "mio", "socket2", "hyper", "axum", "rustls", "async-std", "crossbeam-channel"];
 

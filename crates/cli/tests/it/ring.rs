@@ -19,8 +19,10 @@ fn without_the_ordering_group_clients_are_told_why_and_nothing_is_lost_or_double
     let mut dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");
     let (url, order) = (gateway(&ready, 1), ready["ordering"][0].as_str().unwrap());
-    let put =
-        |path, key| outcome(&forward(&url, &request("PUT", path, &[("idempotency-key", key)])));
+    let put = |path, key: &str| {
+        let key = format!("{key:->32}");
+        outcome(&forward(&url, &request("PUT", path, &[("idempotency-key", &key)])))
+    };
     assert_eq!([put("/kv/a", "1"), put("/kv/b", "2")], ["201 -"; 2]);
     let rounds = &user.line(&format!("groups order --output json {url}")).exits(0).json()["rounds"];
     assert_eq!(rounds[0]["blocks"][0]["group"], "g1");

@@ -93,7 +93,7 @@ impl CatchUp {
         term: &Term,
         out: &mut Out<C>,
     ) {
-        let is_due = |it: &&mut Stall| member.now.since(it.tried_at) >= member.patience();
+        let is_due = |it: &&mut Stall| member.now.since(it.tried_at) >= member.wait_time();
         let Some(stall) = self.stall.as_mut().filter(is_due) else { return };
         self.turn = self.turn.wrapping_add(usize::from(stall.attempts > 0));
         (stall.tried_at, stall.attempts) = (member.now, stall.attempts.saturating_add(1));

@@ -43,7 +43,7 @@ impl<C: Command> Member<C> {
     }
 
     /// How long a step may take before this member tries another way.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn wait_time(&self) -> Duration {
         self.config.view_timeout.checked_div(4).unwrap_or_default()
     }
 

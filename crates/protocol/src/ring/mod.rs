@@ -288,7 +288,7 @@ impl<C: Command> Ring<C> {
         catch_up.settle(member);
         if !self.is_ticking && (requests.is_busy(member) || catch_up.is_busy()) {
             self.is_ticking = true;
-            let after = member.patience().checked_div(2);
+            let after = member.wait_time().checked_div(2);
             out.push(Effect::Timer { timer: Timer::Progress, after });
         }
         let room = u32::try_from(term.free(member).count()).unwrap_or(u32::MAX);

@@ -55,7 +55,10 @@ impl Order {
     /// Whether no single history has both this record and the known ones.
     pub(super) fn contradicts(&self, record: &GroupRecord) -> bool {
         record.blocks().any(|(slot, digest)| self.digest(slot).is_some_and(|it| it != digest))
-            || self.newest().is_some_and(|it| record.is_after(it) && record.term < it.term)
+            || self.newest().is_some_and(|it| {
+                record.is_after(it) && record.term < it.term
+                    || it.is_after(record) && it.term < record.term
+            })
     }
 
     pub(super) fn insert(&mut self, record: GroupRecord, proof: Arc<ProvenRecord>) {

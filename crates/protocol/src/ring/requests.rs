@@ -14,7 +14,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub(super) struct Requests {
     timeout: ViewTimeout,
-    /// Since when this member has expected a block to be ordered, in vain.
+    /// Since when this member has expected a block that has not been ordered.
     waits_since: Option<Time>,
     /// When it last acted on that wait.
     retried_at: Time,
@@ -99,11 +99,11 @@ impl Requests {
 
     /// Repeats and escalates. Returns whether the members should send their votes and blocks again.
     pub(super) fn on_tick<C: Command>(&mut self, member: &Member<C>, out: &mut Out<C>) -> bool {
-        let (now, patience, extra) = (member.now, member.patience(), member.transfer_time());
+        let (now, wait_time, extra) = (member.now, member.wait_time(), member.transfer_time());
         let waited = |since: Time| now.since(since).saturating_sub(extra);
         let total = self.waits_since.map_or(Duration::ZERO, waited);
-        let is_unanswered = now.since(self.asked_at) >= patience;
-        if total >= patience.saturating_mul(2) || member.order.height() < member.window.low() {
+        let is_unanswered = now.since(self.asked_at) >= wait_time;
+        if total >= wait_time.saturating_mul(2) || member.order.height() < member.window.low() {
             self.is_answered = false;
         }
         if total >= self.timeout.timeout() {
@@ -115,7 +115,7 @@ impl Requests {
                 self.ask(member, out);
             }
         }
-        let is_late = total.min(waited(self.retried_at)) >= patience;
+        let is_late = total.min(waited(self.retried_at)) >= wait_time;
         if is_late {
             self.retried_at = now;
         }
