@@ -6,8 +6,7 @@
 //! domains, operators and casts are harmless if everything that they call is.
 //!
 //! The gate caches the result for all names, and uses it to sort voted statements into reads and
-//! changes. Before a statement runs without a vote, the gate queries its names again, unless it
-//! reads no table or f + 1 instances have sent it before.
+//! changes. Before a statement runs without a vote, the gate queries its names again.
 
 use super::{
     operation::Batch,
@@ -84,6 +83,7 @@ pub(crate) struct Catalog {
     risky_objects: HashSet<String>,
     risky_operators: Vec<String>,
     has_risky_cast: bool,
+    has_triggers: bool,
     tables: HashSet<String>,
     /// The settings that functions change.
     pub(crate) settings: BTreeSet<String>,
@@ -132,6 +132,7 @@ impl Catalog {
                 "x" => drop(catalog.setting_computers.insert(name)),
                 "e" => drop(catalog.listeners.insert(name)),
                 "n" => catalog.has_hidden_changes = true,
+                "g" => catalog.has_triggers = true,
                 "l" => drop(catalog.linked.insert(name)),
                 "o" => catalog.risky_operators.push(name),
                 _ => catalog.has_risky_cast = true,
@@ -181,6 +182,13 @@ impl Catalog {
         script.has_form(&[SqlForm::Other, SqlForm::Ambiguous])
             || self.risk(script) == Risk::UserDefined
             || script.words.iter().any(|it| self.linked.contains(it))
+    }
+
+    /// Whether a text may fire a trigger, which can do anything to its connection.
+    pub(crate) fn may_fire_trigger(&self, script: &Script) -> bool {
+        self.has_triggers
+            && script.has_form(&[SqlForm::Write, SqlForm::Copy])
+            && self.reaches_further(script)
     }
 
     /// Whether a text's result may depend on a custom setting, or on the seed of `random()`.

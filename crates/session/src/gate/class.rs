@@ -18,6 +18,8 @@ pub(super) struct BatchClass {
     pub(super) risk: Risk,
     /// It calls a function that may change the schema or a setting.
     pub(super) hides_change: bool,
+    /// It may fire a trigger that does so.
+    pub(super) triggers_change: bool,
 }
 
 impl BatchClass {
@@ -40,7 +42,9 @@ impl BatchClass {
             && !batch.any(|it| it.reads_tables() || it.sets_unknown)
             && !batch.0.iter().any(|it| matches!(it, Action::Copy { .. }));
         let hides_change = risk == Risk::UserDefined && catalog.has_hidden_changes;
-        Self { is_session, is_query, is_lookup, risk, hides_change }
+        let may_set = catalog.has_hidden_changes || !catalog.settings.is_empty();
+        let triggers_change = may_set && batch.any(|it| catalog.may_fire_trigger(it));
+        Self { is_session, is_query, is_lookup, risk, hides_change, triggers_change }
     }
 
     pub(super) fn changes_no_data(self) -> bool {

@@ -107,7 +107,7 @@ pub(crate) struct Core {
     pub(crate) catalog: Mutex<(Arc<Catalog>, Instant)>,
     /// PostgreSQL's reply to each spelling of `BEGIN`, which never changes.
     pub(crate) begins: Mutex<HashMap<String, Arc<Outcome>>>,
-    /// For each read, how often an instance got its voted outcome as the first of a request.
+    /// For each read, how often an instance got its voted outcome.
     pub(crate) reads: Mutex<HashMap<Digest, u8>>,
     /// The database's default transaction modes.
     pub(crate) modes: SettingValues,
@@ -195,6 +195,11 @@ impl Core {
         }
         let count = reads.entry(digest).or_default();
         *count = count.saturating_add(1);
+    }
+
+    /// Whether f + 1 instances have sent this read before.
+    pub(crate) fn was_voted(&self, batch: &Batch) -> bool {
+        locked(&self.reads).contains_key(&batch.digest())
     }
 
     /// Whether f + 1 instances have sent this read before, but rarely, as when they fill a cache.

@@ -30,6 +30,7 @@ FROM functions, regexp_matches(source, 'set_config\s*\(\s*''*([\w.]*)'
 UNION ALL SELECT 'n', '' WHERE EXISTS (SELECT FROM functions WHERE source ~* ('set_config|'
   || '\m(?:create|alter|drop|execute|set\s+(?:local|session|role|schema|search_path|time\s*zone'
   || '|\w+style|extra_float_digits|bytea_output))\M'))
+UNION ALL SELECT 'g', '' WHERE EXISTS (SELECT FROM pg_trigger WHERE NOT tgisinternal)
 UNION ALL SELECT 'l', relname FROM pg_class c
 WHERE oid >= 16384 AND relkind IN ('r', 'p', 'v', 'f') AND (
   relhasrules OR relrowsecurity OR relhassubclass

@@ -192,6 +192,7 @@ impl Core {
             || computes
             || risk == Risk::UserDefined
             || has_triggers
+            || batch.any(|it| catalog.may_fire_trigger(it))
             || batch.has_form(&[Session, Cursor, Other, Ambiguous])
             || batch.any(|it| {
                 let is_lasting = |it: &String| it.contains("advisory") && !it.contains("xact");

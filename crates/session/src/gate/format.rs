@@ -175,10 +175,12 @@ pub(super) fn parameter_types(description: &Bytes) -> Option<Vec<u32>> {
     BodyReader(parameters.body()).list(|it| Ok(it.read_i32()?.cast_unsigned())).ok()
 }
 
-/// Returns the types of the columns in a statement's description.
-pub(super) fn column_types(description: &Bytes) -> Option<Vec<u32>> {
-    let columns = frames(description).find(|it| it.tag() == b'T')?;
-    Some(with_formats(columns.bytes(), &[1]).ok()?.1.iter().map(|it| it.type_oid).collect())
+/// Returns the name and the type of each column in a statement's description.
+pub(super) fn column_types(description: &Bytes) -> Option<Vec<(String, Bytes)>> {
+    let mut reader = BodyReader(frames(description).find(|it| it.tag() == b'T')?.body());
+    let count = reader.read_u16().ok()?;
+    // The name is followed by the origin, the type with its size and modifier, and the format.
+    (0..count).map(|_| Some((reader.text().ok()?, reader.bytes(18).ok()?.slice(6..16)))).collect()
 }
 
 /// Sets the formats in a RowDescription. Also returns the columns whose format changed.

@@ -21,6 +21,8 @@ pub(super) const UNDO_SAVEPOINT: [&str; 2] = ["ROLLBACK TO quorate", "RELEASE qu
 /// After the first query, PostgreSQL refuses to make a transaction writable.
 pub(super) const OPEN_TRANSACTION: [&str; 2] = ["BEGIN READ ONLY", "SELECT"];
 
+pub(super) const NO_ROW_SECURITY: &str = "SET LOCAL row_security = off";
+
 const LOWER_ISOLATION: &str = "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ";
 const TRANSACTION_ID: &str = "SELECT pg_catalog.pg_current_xact_id_if_assigned()";
 
@@ -29,8 +31,8 @@ const TRANSACTION_ID: &str = "SELECT pg_catalog.pg_current_xact_id_if_assigned()
 pub(super) struct GuardOptions {
     /// Lowers `SERIALIZABLE`, at which a read could abort another transaction.
     pub(super) lowers_isolation: bool,
-    /// Keeps the batch's locks, which show the tables that it read.
-    pub(super) keeps_locks: bool,
+    /// Makes row security raise an error, because its policies may see other settings.
+    pub(super) is_late: bool,
 }
 
 /// An open read-only transaction or savepoint.
@@ -148,7 +150,7 @@ impl Guard {
             enclosure.has_held_cursor |= piece.any(holds);
             enclosure.is_kept |= piece.any(|it| it.sets)
                 || piece.has_form(&[SqlForm::Session, SqlForm::Cursor])
-                || enclosure.is_savepoint && (options.keeps_locks || may_leave_portal(piece));
+                || enclosure.is_savepoint && may_leave_portal(piece);
         }
         Ok(())
     }
@@ -164,6 +166,7 @@ impl Guard {
         if options.lowers_isolation {
             statements.insert(usize::from(!is_savepoint), LOWER_ISOLATION);
         }
+        statements.extend(options.is_late.then_some(NO_ROW_SECURITY));
         self.enclosure = Some(Enclosure { is_savepoint, is_kept: false, has_held_cursor: false });
         upstream.execute(&statements).await
     }

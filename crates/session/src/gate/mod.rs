@@ -60,6 +60,7 @@ mod pieces;
 mod plan;
 mod pool;
 mod private;
+mod read;
 mod relay;
 mod reply;
 mod requests;
@@ -73,6 +74,7 @@ mod tls;
 mod transaction;
 mod upstream;
 mod vote;
+mod wait;
 mod wire;
 
 pub use self::core::GateCounters;

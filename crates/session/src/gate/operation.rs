@@ -344,6 +344,8 @@ pub(crate) struct Operation {
     pub(crate) is_pinned: bool,
     /// Whether it is a read, which an instance with a warm cache may leave out.
     pub(crate) is_read: bool,
+    /// Whether its transaction may keep one snapshot.
+    pub(crate) is_isolated: bool,
 }
 
 impl Operation {
@@ -378,6 +380,7 @@ impl Operation {
         }
         self.owned_id = self.owned_id.filter(|_| self.owned_id == other.owned_id);
         self.is_read &= other.is_read;
+        self.is_isolated |= other.is_isolated;
     }
 
     /// Describes briefly how `other` differs. The audit log stores this text.

@@ -46,7 +46,6 @@ pub(crate) struct OwnedConnection {
 struct Entry {
     /// `None` while an operation or a borrower uses the connection.
     parked: Option<OwnedConnection>,
-    process: i32,
     since: Instant,
     /// The instances whose drivers no longer use the connection.
     left: Tally,
@@ -71,9 +70,7 @@ impl OwnedConnections {
     pub(crate) fn add(&self, pooled: PooledConnection) -> OwnedConnection {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let [left, barred] = std::array::from_fn(|_| Tally::new(self.committee));
-        let process = pooled.upstream.cancel_key.process_id;
-        let entry =
-            Entry { parked: None, process, since: Instant::now(), left, borrower: None, barred };
+        let entry = Entry { parked: None, since: Instant::now(), left, borrower: None, barred };
         locked(&self.entries).insert(id, entry);
         let (audit, custom, has_leftovers, has_unknown_setting, has_changed, has_portal) =
             Default::default();
@@ -108,9 +105,12 @@ impl OwnedConnections {
         }
     }
 
-    /// Returns the id of a connection's server process.
-    pub(crate) fn process(&self, id: u64) -> Option<i32> {
-        Some(locked(&self.entries).get(&id)?.process)
+    pub(crate) fn exists(&self, id: u64) -> bool {
+        locked(&self.entries).contains_key(&id)
+    }
+
+    pub(crate) fn is_barred(&self, id: u64, replica: ReplicaId) -> bool {
+        locked(&self.entries).get(&id).is_some_and(|it| it.barred.contains(replica))
     }
 
     /// Lends an unused connection to one instance, for a read without a vote.

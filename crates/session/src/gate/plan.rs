@@ -139,6 +139,17 @@ impl DriverNames {
     fn refusal(&self, script: &Script) -> Option<&'static str> {
         const USES: &str = "savepoint release rollback declare fetch move close current prepare \
                             execute deallocate";
+        let has_aliases = |space| {
+            self.aliases.keys().any(|it| it.0 == space)
+                || script.names.iter().any(|it| it.space == space)
+        };
+        let has_statements = || self.statements.keys().any(|it| !it.is_empty());
+        if script.has(&["pg_cursors"]) && has_aliases(Namespace::Portal)
+            || script.has(&["pg_prepared_statements"])
+                && (has_aliases(Namespace::Statement) || has_statements())
+        {
+            return Some("pg_cursors and pg_prepared_statements: they would not show your names");
+        }
         if script.refused.is_some() || !script.has_form(&[SqlForm::Ambiguous]) {
             return script.refused;
         }
@@ -150,6 +161,12 @@ impl DriverNames {
                     && !text[offset + word.len()..].starts_with(is_in_word)
             })
         };
+        let mut starts = text.split([';', '\n', '\r', '/']).map(str::trim_start);
+        if starts
+            .any(|it| ["listen", "unlisten"].iter().any(|word| it.starts_with(word) && has(word)))
+        {
+            return Some("LISTEN in one text with U& or \\': send it separately");
+        }
         let is_needed = script.has(&["declare", "savepoint"])
             || USES.split(' ').any(has) && self.aliases.keys().any(|it| has(&it.1.to_lowercase()));
         is_needed.then_some(
@@ -395,6 +412,9 @@ impl BatchPlan {
         };
         if names.portals.len() + self.portals.len() >= ENTRIES_MAX {
             return self.refuse("54000", "the connection has too many portals", "");
+        }
+        if let Some(what) = names.refusal(&prepared.script) {
+            return self.refuse_feature(what);
         }
         let (sql, edits) = self.sql(names, &prepared, true);
         // Drop the Prepare, so that the batch is the same as if the statement had been cached.

@@ -4,24 +4,18 @@
 //! checks keep a statement from changing the database: its form, the catalog's entry for every name
 //! in it, and the [guard](super::guard). A read of tables is never `SERIALIZABLE`, so it cannot
 //! abort another transaction, and the gate ends it if another connection waits for its locks.
-//!
-//! A read inside a voted transaction has to see that transaction's writes. PostgreSQL's locks show
-//! whether it reads a table that the transaction wrote. If so, the read borrows the owned
-//! connection. It runs there inside a savepoint that is always rolled back, and is cancelled as
-//! soon as a voted operation needs the connection.
 
 use super::{
     catalog::{Catalog, Risk},
     class::BatchClass,
     connection::Connection,
-    guard::{Guard, GuardOptions, OPEN_SAVEPOINT, OPEN_TRANSACTION, UNDO_SAVEPOINT, run_guarded},
+    guard::{Guard, GuardOptions, run_guarded},
     operation::{Action, Batch, Outcome, Phase},
     pieces::{controls_transaction, needs_guard, splits_exactly},
     pool::PooledConnection,
     settings::Settings,
-    sql::{Namespace, Script, SqlForm, WRITING_FORMS},
+    sql::{Script, SqlForm, WRITING_FORMS},
     upstream::Upstream,
-    vote::TransactionState,
 };
 use std::{
     collections::BTreeSet,
@@ -32,15 +26,8 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// How long a statement without a vote may run, and how long on a borrowed connection.
+/// How long a statement without a vote may run.
 const RUN_TIMEOUT: Duration = Duration::from_secs(30);
-const BORROW_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Returns a row if process `$1` wrote to a relation that this one read, or changed the schema.
-const OVERLAPS: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_catalog.pg_locks) \
-    SELECT FROM locks WHERE pid = $1::int AND mode NOT IN ('AccessShareLock', 'RowShareLock') \
-    AND locktype = 'relation' AND (mode <> 'RowExclusiveLock' OR relation IN \
-    (SELECT relation FROM locks WHERE pid = pg_catalog.pg_backend_pid()))";
 
 /// A private connection that a driver's connection holds until its transaction ends.
 pub(super) struct PrivateConnection {
@@ -51,7 +38,7 @@ pub(super) struct PrivateConnection {
 }
 
 /// Whether a batch has no statement that writes, or that could switch off read-only mode.
-fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
+pub(super) fn stays_read_only(batch: &Batch, may_begin: bool) -> bool {
     use SqlForm::{Begin, Commit, Cursor, Query, Rollback, Session, Show};
     let forms = batch.forms();
     let rest = forms.strip_prefix(&[Begin]).filter(|_| may_begin).unwrap_or(&forms);
@@ -129,7 +116,7 @@ impl Connection {
 
     fn guard_options(&self, batch: &Batch) -> GuardOptions {
         let lowers_isolation = self.transaction.is_serializable && batch.any(Script::reads_tables);
-        GuardOptions { lowers_isolation, keeps_locks: false }
+        GuardOptions { lowers_isolation, is_late: false }
     }
 
     /// Runs a batch on a new private connection, outside of the driver's transaction.
@@ -201,8 +188,8 @@ impl Connection {
         !splits_exactly(batch) || batch.any(names_mode) || is_unsynced && !is_open
     }
 
-    /// Whether a batch may run without a vote. Queries the catalog again unless the cache suffices.
-    async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
+    /// Whether a batch may run without a vote. Queries the catalog again for its names.
+    pub(super) async fn is_harmless(&self, batch: &Batch, is_lookup: bool) -> io::Result<bool> {
         let is_lowered = self.transaction.is_serializable
             && (self.transaction.has_read_unvoted || batch.any(Script::reads_tables));
         let shows_level = |it: &Script| {
@@ -215,10 +202,11 @@ impl Connection {
             return Ok(false);
         }
         let cached = self.core.catalog();
-        let is_plain = |it: &Script| !it.reads_tables() && cached.risk(it) <= Risk::Session;
-        // If f + 1 instances have sent a read before, the cached catalog suffices for its names.
-        let is_known = !batch.any(|it| cached.risk(it) > Risk::Harmless) && !self.core.has_reader();
-        if !batch.any(|it| !is_plain(it)) || is_known && self.core.is_rare(batch) {
+        let is_ping = |it: &Script| {
+            let has_names = it.reads_tables() || !it.calls.is_empty() || !it.fields.is_empty();
+            !has_names && cached.risk(it) == Risk::Harmless
+        };
+        if !batch.any(|it| !is_ping(it)) {
             return Ok(true);
         }
         let words = batch.bound().flat_map(|it| it.0.words.iter().cloned()).collect();
@@ -281,147 +269,26 @@ impl Connection {
         Ok(Some(outcome))
     }
 
-    /// Runs a read without a vote. Returns `None` if that is unsafe or could change its result.
-    pub(super) async fn read_unvoted(
+    /// Reads on a private connection that has replayed the start of the driver's transaction.
+    pub(super) async fn read_on_private(
         &mut self,
         batch: &Arc<Batch>,
-        class: BatchClass,
-    ) -> Option<Arc<Outcome>> {
-        if !stays_read_only(batch, false) || !self.is_harmless(batch, class.is_lookup).await.ok()? {
+        is_late: bool,
+    ) -> Option<Outcome> {
+        let mut private = self.acquire_private(batch).await.ok()?;
+        if private.pooled.upstream.phase != Phase::Ready {
             return None;
         }
-        let transaction = &self.transaction;
-        let state = transaction.voted_state();
-        let needs_owned = batch.0.iter().filter_map(Action::sql).any(|sql| {
-            let is_listed =
-                class.is_lookup && sql.script.reads_tables() && !sql.script.has(&["pg_type"]);
-            self.leftovers.temporary.iter().any(|it| is_listed || sql.script.words.contains(&it.0))
-                || self.leftovers.has_names && !sql.script.names.is_empty()
-        });
-        let is_pinned =
-            needs_owned || self.leftovers.has_settings || transaction.is_opaque && state.is_some();
-        // A Describe does not depend on data, so it may run elsewhere. Bind checks its columns.
-        let mut names = batch.0.iter().filter_map(Action::sql).flat_map(|it| &it.script.names);
-        let has_same_description = batch.only_prepares()
-            && names.all(|it| it.space == Namespace::Savepoint)
-            && !needs_owned
-            && !self.leftovers.has_settings
-            && !transaction.has_hidden_change;
-        let is_lost =
-            state == Some(TransactionState::Aborted) && transaction.has_changed && !class.is_lookup;
-        let is_open = state == Some(TransactionState::Open);
-        let in_snapshot = transaction.is_isolated && !class.is_lookup && is_open;
-        let mut outcome = None;
-        if is_pinned || in_snapshot {
-            outcome = self.read_on_owned(batch, state).await;
-        }
-        if outcome.is_none() && is_pinned && has_same_description {
-            let described = self.read_on_private(batch, state).await.ok().flatten();
-            outcome = described.filter(|it| it.failed.is_none());
-        }
-        if outcome.is_none() && !is_pinned && !is_lost {
-            outcome = self.read_on_private(batch, state).await.ok().flatten();
-            if is_open && outcome.as_ref().is_none_or(|it| it.failed.is_some()) {
-                outcome = self.read_on_owned(batch, state).await.or(outcome);
-            }
-        }
-        self.core.counters.private.fetch_add(1, Ordering::Relaxed);
-        Some(self.with_driver_status(without_sync(outcome?, batch), batch))
-    }
-
-    /// Reads on a private connection. Returns `None` if that may miss the transaction's writes.
-    async fn read_on_private(
-        &mut self,
-        batch: &Arc<Batch>,
-        state: Option<TransactionState>,
-    ) -> io::Result<Option<Outcome>> {
-        let reads = batch.any(Script::reads_tables);
-        let mut private = self.acquire_private(batch).await?;
-        if private.pooled.upstream.phase != Phase::Ready {
-            return Ok(None);
-        }
-        let process = self.owned_id.as_ref().and_then(|it| self.core.owned.process(it.0));
-        let is_checked =
-            reads && self.transaction.has_changed && state == Some(TransactionState::Open);
-        if is_checked && private.pooled.upstream.is_idle() {
-            private.pooled.upstream.execute(&["BEGIN"]).await?;
-        }
-        if state == Some(TransactionState::Open) && private.pooled.upstream.status == b'T' {
-            // Limit the wait for locks: the driver's own voted transaction may hold them.
-            private.pooled.upstream.execute(&["SET LOCAL lock_timeout = 200"]).await?;
-        }
-        let options = GuardOptions { keeps_locks: is_checked, ..self.guard_options(batch) };
+        let options = GuardOptions { is_late, ..self.guard_options(batch) };
         let interrupt = async { drop(timeout(RUN_TIMEOUT, self.cancel.requested()).await) };
-        let mut outcome = private.run(&with_sync(batch), options, interrupt).await?;
-        let mut is_valid = true;
-        if let Some(process) = process.filter(|_| is_checked && outcome.failed.is_none()) {
-            let process = process.to_string();
-            is_valid = private.pooled.upstream.query(OVERLAPS, &[Some(&process)]).await?.is_empty();
-        }
-        // If the transaction ended meanwhile, its locks are gone and the check proved nothing.
-        let now = self.transaction.voted_state();
-        is_valid &= !is_checked || now == state && process.is_some();
-        // At `REPEATABLE READ` and above, keep the connection: later reads need the same snapshot.
-        let is_kept = self.transaction.is_isolated && state.is_none() && outcome.status == b'T';
-        if is_kept {
-            private.finish(&mut outcome).await?;
-        }
+        let outcome = private.run(&with_sync(batch), options, interrupt).await.ok()?;
         self.private = Some(private);
-        if !is_kept {
+        // At `REPEATABLE READ` and above, later reads need the same snapshot.
+        let transaction = &self.transaction;
+        if !(transaction.is_isolated && transaction.voted.is_none() && outcome.status == b'T') {
             self.release_private().await;
         }
-        Ok(is_valid.then_some(outcome))
-    }
-
-    /// Borrows the request's owned connection for a read, and then rolls the read back.
-    async fn read_on_owned(
-        &self,
-        batch: &Arc<Batch>,
-        state: Option<TransactionState>,
-    ) -> Option<Outcome> {
-        let (transaction, only_prepares) = (&self.transaction, batch.only_prepares());
-        let is_open = state == Some(TransactionState::Open) && transaction.has_voted_query;
-        let has_settings = transaction.history.iter().any(|it| it.forms() != [SqlForm::Begin]);
-        let may_borrow = !transaction.is_serializable && !self.core.has_reader();
-        if !(is_open || state.is_none() && !has_settings) || !(only_prepares || may_borrow) {
-            return None;
-        }
-        let id = self.owned_id.as_ref()?.0;
-        let mut owned = self.core.owned.borrow(id, self.replica)?;
-        let upstream = &mut owned.pooled.upstream;
-        let (before, after): (&[&str], &[&str]) = match (upstream.status, upstream.phase) {
-            (b'T', Phase::Ready) if is_open && (only_prepares || !owned.has_portal) => {
-                (&OPEN_SAVEPOINT, &UNDO_SAVEPOINT)
-            }
-            (b'I', Phase::Ready)
-                if !is_open && upstream.settings.values == self.settings.values =>
-            {
-                (&OPEN_TRANSACTION, &["ROLLBACK"])
-            }
-            _ => {
-                self.core.owned.park(owned).await;
-                return None;
-            }
-        };
-        let mut is_interrupted = false;
-        let result = async {
-            upstream.execute(before).await?;
-            let interrupt = async {
-                let _ =
-                    timeout(BORROW_TIMEOUT, self.core.owned.wait_for_claim(id, self.replica)).await;
-                is_interrupted = true;
-            };
-            let outcome = upstream.run_bounded(&with_sync(batch), interrupt).await?;
-            upstream.execute(after).await.map(|()| outcome)
-        };
-        let Ok(outcome) = result.await else {
-            owned.pooled.upstream.must_discard = true;
-            self.core.abort(owned).await;
-            return None;
-        };
-        self.core.owned.park(owned).await;
-        let outcome = outcome.filter(|it| !is_interrupted || it.failed.is_none())?;
-        Some(Outcome { owned_id: Some(id), ..outcome })
+        Some(outcome)
     }
 }
 
@@ -433,7 +300,7 @@ pub(super) fn with_sync(batch: &Arc<Batch>) -> Arc<Batch> {
     }
 }
 
-fn without_sync(mut outcome: Outcome, batch: &Arc<Batch>) -> Outcome {
+pub(super) fn without_sync(mut outcome: Outcome, batch: &Arc<Batch>) -> Outcome {
     outcome.parts.truncate(outcome.parts.len() - usize::from(!batch.is_synced()));
     Outcome { batch: Arc::clone(batch), ..outcome }
 }

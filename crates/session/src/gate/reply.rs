@@ -12,6 +12,7 @@ use super::{
 use bytes::Bytes;
 use std::sync::Arc;
 
+const ALIAS_HINT: &str = "behind the gate, functions find only the names that functions create";
 const LASTVAL_HINT: &str = "behind the gate, lastval() and currval() end with their request";
 
 impl Connection {
@@ -97,14 +98,14 @@ impl Connection {
         Ok(Some(with_formats(columns, formats).map_err(mismatch)?).filter(|it| !it.1.is_empty()))
     }
 
-    /// Fails if a statement's types changed since it was prepared: the driver would misread rows.
+    /// Fails if a prepared statement's columns have changed: the driver would misread rows.
     fn check_columns(&self, statement: &str, now: &Bytes) -> Result<(), Disconnect> {
         let prepared = self.names.statements.get(statement).and_then(|it| it.description.as_ref());
         let types = |it| (parameter_types(it), column_types(it));
         if prepared.is_none_or(|prepared| prepared == now || types(prepared) == types(now)) {
             return Ok(());
         }
-        let hint = "the statement ran, but its types changed since it was prepared: connect again";
+        let hint = "the statement ran, but its columns or types have changed: connect again";
         Err(Disconnect::fatal("0A000", "cached plan must not change result type", hint))
     }
 
@@ -120,6 +121,7 @@ impl Connection {
                 continue;
             }
             let mut fields = error_fields(&frame.body());
+            self.explain_alias(&mut fields);
             for (field, text) in &mut fields {
                 match field {
                     b'M' => *text = self.with_driver_names(text, step),
@@ -136,6 +138,22 @@ impl Connection {
                 fields.push((b'H', LASTVAL_HINT.to_owned()));
             }
             put_fields(&mut self.out, frame.tag(), &fields);
+        }
+    }
+
+    /// Turns the error of code that missed an object because of its alias into a refusal.
+    fn explain_alias(&self, fields: &mut Vec<(u8, String)>) {
+        let field = |tag| fields.iter().find(|it| it.0 == tag).map_or("", |it| &it.1);
+        let space = match field(b'C') {
+            "34000" => Namespace::Portal,
+            "26000" => Namespace::Statement,
+            _ => return,
+        };
+        let mut names = self.names.aliases.keys().filter(|it| it.0 == space);
+        let is_in_code = !field(b'W').is_empty();
+        if is_in_code && names.any(|it| field(b'M').contains(&format!("\"{}\"", it.1))) {
+            fields.retain(|it| !b"CH".contains(&it.0));
+            fields.extend([(b'C', "0A000".to_owned()), (b'H', ALIAS_HINT.to_owned())]);
         }
     }
 

@@ -6,13 +6,9 @@
 //! | is refused because the transaction has failed | on a private connection in a failed transaction |
 //! | only changes its connection, before the transaction's first vote | on a private connection; it becomes the prelude of that vote |
 //! | is harmless, outside of a request | on a private connection |
-//! | is a lookup or a Describe | on a private connection; if that fails, it is voted on |
-//! | is any other read | it is voted on; if no equal vote comes, it runs without a vote |
+//! | is a lookup or a Describe, before the first vote | without a vote; if that fails, it is voted on |
+//! | is any other read | it is voted on; if no equal vote comes, [`read`](super::read) places it |
 //! | is anything else | it is voted on; outside of a request it is refused |
-//!
-//! A read without a vote may run outside its transaction's snapshot. At `REPEATABLE READ` and
-//! above, the instance's later votes in that transaction then do not count. If the read may have
-//! seen later changes of its request, the instance's later votes in that request do not count.
 
 use super::{
     catalog::Risk,
@@ -20,19 +16,17 @@ use super::{
     connection::{Connection, Disconnect},
     handshake::check_encoding,
     operation::{Action, Batch, Operation, Outcome, Phase},
+    read::LoneRead,
     requests::Request,
     settings::APPLICATION,
     sql::{Effect, Namespace, Script, SqlForm},
     transaction::{TransactionModes, failed_transaction},
-    vote::{Ballot, OperationError, OperationResult, Position, Ticket, Vote, VoteState},
+    vote::{OperationError, Position, Vote},
+    wait::Answer,
     wire::{BodyReader, error, frames},
 };
 use bytes::Bytes;
-use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep_until};
-
-/// After this time without equal votes, the gate checks whether a change can still get them.
-const COMPARE_AFTER: Duration = Duration::from_secs(1);
+use std::sync::Arc;
 
 const AGREEMENT_HINT: &str = "values that a program generates, such as times and ids, must be \
     agreed on, or come from a database default";
@@ -75,25 +69,26 @@ impl Connection {
                 Phase::Ready => is_synced,
                 _ => !is_synced && batch.only_prepares(),
             };
+        let is_idle = self.transaction.is_idle();
+        let is_before_votes = is_unvoted && (self.owned_id.is_none() || !is_idle);
         let fixes_snapshot = !batch.has_form(&[SqlForm::Show])
-            && !self.transaction.has_voted_query
-            && (!is_unvoted
-                || self.transaction.is_isolated
-                    && !self.transaction.is_idle()
-                    && !batch.only_prepares());
+            && self.transaction.is_isolated
+            && !is_idle
+            && !batch.only_prepares();
         let has_limit = batch.0.iter().any(|it| matches!(it, Action::Execute { rows: 2.., .. }));
         if is_read
             && class.is_lookup
             && class.risk <= Risk::Unknown
+            && is_before_votes
             && !fixes_snapshot
             && !has_limit
-            && let Some(outcome) = self.read_unvoted(batch, class).await
-            && (outcome.failed.is_none()
+            && let Some(read) = self.read_unvoted(batch, class, false).await
+            && (read.outcome.failed.is_none()
                 || self.transaction.is_idle()
                     && self.leftovers.is_empty()
                     && !self.core.has_reader())
         {
-            return Ok(Ok(self.finish_unvoted_read(outcome, class).await));
+            return Ok(Ok(self.finish_unvoted_read(read, class).await));
         }
         self.vote(batch, class, is_read).await
     }
@@ -264,15 +259,17 @@ impl Connection {
 
     async fn finish_unvoted_read(
         &mut self,
-        outcome: Arc<Outcome>,
+        LoneRead { outcome, is_detached, .. }: LoneRead,
         class: BatchClass,
     ) -> (Arc<Outcome>, bool) {
         let transaction = &mut self.transaction;
         if outcome.batch.takes_snapshot() {
             transaction.note_private_query();
         }
-        transaction.has_left_snapshot |=
-            transaction.is_isolated && !class.is_lookup && outcome.owned_id.is_none();
+        transaction.has_left_snapshot |= is_detached && !class.is_lookup;
+        if let Some((request, at)) = transaction.voted.as_ref().filter(|_| !class.is_lookup) {
+            request.ballot().pin(self.replica, at.transaction);
+        }
         if outcome.failed.is_none() {
             return (outcome, true);
         }
@@ -307,6 +304,7 @@ impl Connection {
             batch,
             settings,
             is_read,
+            is_isolated: self.transaction.is_isolated,
         }
     }
 
@@ -338,12 +336,12 @@ impl Connection {
             Err(failure) => return Ok(Err(self.fail(batch, &failure).await)),
         };
         match self.wait(&request, ticket, batch, is_read.then_some(class)).await {
-            Ok((Some(position), outcome)) => {
+            Ok(Answer::Voted(position, outcome)) => {
                 self.track_voted_step(&request, position, &outcome, class).await;
                 self.adopt_state(&outcome)?;
                 Ok(Ok((outcome, false)))
             }
-            Ok((None, outcome)) => Ok(Ok(self.finish_unvoted_read(outcome, class).await)),
+            Ok(Answer::Lone(read)) => Ok(Ok(self.finish_unvoted_read(read, class).await)),
             Err(failure) => {
                 let sql = batch.first_statement();
                 self.core.report_disagreement(self.replica, &request.name, sql, &failure);
@@ -351,140 +349,6 @@ impl Connection {
                 let is_fatal = matches!(failure, OperationError::Deviation(_));
                 if is_fatal { Err(Disconnect::Fatal(error)) } else { Ok(Err(error)) }
             }
-        }
-    }
-
-    /// Returns how long a read waits for a vote before it runs without one.
-    fn read_wait(
-        &self,
-        request: &Request,
-        ticket: Ticket,
-        batch: &Batch,
-        read: Option<BatchClass>,
-        is_first: bool,
-    ) -> Duration {
-        let (core, transaction) = (&self.core, &self.transaction);
-        match read {
-            None => core.vote_timeout,
-            Some(class) if transaction.has_left_snapshot || class.is_lookup => core.read_wait / 10,
-            _ if transaction.is_isolated && !transaction.is_idle() => core.vote_timeout / 2,
-            // This read probably refills a restarted instance's cache, so it gets no equal vote.
-            _ if is_first && core.is_rare(batch) => Duration::ZERO,
-            _ if request.ballot().is_probably_alone(ticket) => core.read_wait / 10,
-            _ => core.read_wait,
-        }
-    }
-
-    /// Waits for a vote's outcome. A read that gets no equal vote in time runs without a vote.
-    async fn wait(
-        &mut self,
-        request: &Arc<Request>,
-        ticket: Ticket,
-        batch: &Arc<Batch>,
-        mut read: Option<BatchClass>,
-    ) -> OperationResult<(Option<Position>, Arc<Outcome>)> {
-        let (start, core) = (Instant::now(), Arc::clone(&self.core));
-        let (mut failed, deadline) = (None, start + core.vote_timeout);
-        let is_first = request.ballot().is_first(self.replica) && self.transaction.is_idle();
-        let mut read_deadline = start + self.read_wait(request, ticket, batch, read, is_first);
-        let may_compare = read.is_none();
-        loop {
-            let changed = request.changed.notified();
-            let (state, now) = (self.poll(&mut request.ballot(), ticket, batch), Instant::now());
-            let mut failure = match state {
-                VoteState::Done(position, outcome) => {
-                    if is_first && !may_compare && position.is_some() {
-                        core.count_read(batch.digest());
-                    }
-                    return Ok((position, outcome?));
-                }
-                VoteState::Skipped(failure) => Some(failure),
-                VoteState::Open if now >= deadline => Some(request.ballot().timeout_error(ticket)),
-                VoteState::Open if may_compare && now >= start + COMPARE_AFTER => {
-                    request.ballot().stuck_reason(ticket)
-                }
-                VoteState::Open | VoteState::Running => None,
-            };
-            let is_due =
-                failure.is_some() || now >= read_deadline && request.ballot().is_open(ticket);
-            if let Some(class) = read.take_if(|_| is_due) {
-                let tick = request.ballot().tick();
-                match self.read_unvoted(batch, class).await {
-                    // Keep waiting: if others send this read too, its error fails the transaction.
-                    Some(outcome)
-                        if outcome.failed.is_some() && self.transaction.voted.is_some() =>
-                    {
-                        failed = Some(outcome)
-                    }
-                    Some(outcome) => {
-                        let answer = |it: &mut Ballot| {
-                            self.answer_unvoted(it, ticket, tick, &outcome, class)
-                        };
-                        if core.update_ballot(request, answer) {
-                            return Ok((None, outcome));
-                        }
-                    }
-                    // The owned connection may be lent to another instance, so try again later.
-                    None if failure.is_none() => {
-                        let pause = start.elapsed().max(core.read_wait / 10);
-                        (read, read_deadline) = (Some(class), Instant::now() + pause);
-                    }
-                    None => {}
-                }
-                continue;
-            }
-            if failure.is_none() {
-                let deadlines = [read_deadline, start + COMPARE_AFTER, deadline];
-                let next = deadlines.into_iter().filter(|it| *it > now);
-                tokio::select! {
-                    () = changed => {}
-                    () = sleep_until(next.min().unwrap_or(now + COMPARE_AFTER)) => {}
-                    () = self.cancel.requested() => {
-                        core.update_ballot(request, |ballot| ballot.cancel(ticket));
-                        failure = Some(OperationError::Cancelled);
-                    }
-                }
-            }
-            if let Some(failure) = failure
-                && core.update_ballot(request, |it| it.withdraw(ticket))
-            {
-                return failed.map(|it| (None, it)).ok_or(failure);
-            }
-        }
-    }
-
-    /// Returns a vote's state. If the outcome is a read that saw changes which this instance has
-    /// not asked for yet, stops counting the instance's votes (rule `never-from-the-future`).
-    fn poll(&self, ballot: &mut Ballot, ticket: Ticket, batch: &Batch) -> VoteState {
-        let state = ballot.poll(ticket);
-        let is_seen = |change: &Batch| self.core.catalog().may_overlap(batch, change);
-        if matches!(state, VoteState::Done(..)) && ballot.changes_passed(self.replica).any(is_seen)
-        {
-            ballot.disqualify(self.replica);
-        }
-        state
-    }
-
-    /// Answers a vote with an unvoted read that began at `tick`. Returns `false` if the vote has
-    /// another result by now.
-    fn answer_unvoted(
-        &self,
-        ballot: &mut Ballot,
-        ticket: Ticket,
-        tick: u64,
-        outcome: &Arc<Outcome>,
-        class: BatchClass,
-    ) -> bool {
-        let catalog = self.core.catalog();
-        let is_seen = |change: &Batch| catalog.may_overlap(&outcome.batch, change);
-        if !class.is_lookup && ballot.changes_ahead(self.replica).any(is_seen) {
-            return ballot.answer_ahead(ticket);
-        }
-        // This instance alone chose the time of its snapshot, so others must not get the result.
-        let transaction = &self.transaction;
-        match transaction.is_isolated && !transaction.is_idle() && outcome.owned_id.is_none() {
-            true => ballot.withdraw(ticket),
-            false => ballot.answer(ticket, tick, outcome),
         }
     }
 
@@ -511,7 +375,7 @@ impl Connection {
     pub(super) async fn leave_transaction(&mut self) {
         self.release_private().await;
         if let Some((request, position)) = self.transaction.voted.take() {
-            self.core.update_ballot(&request, |it| it.leave(self.replica, position.transaction));
+            self.core.update_ballot(&request, |it| it.leave(self.replica, position));
         }
     }
 

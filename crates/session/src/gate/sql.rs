@@ -469,14 +469,32 @@ impl TokenReader<'_> {
                 SqlForm::Other
             }
             "execute" | "explain" | "create" => {
-                let is_trigger = self.has(&["trigger", "function", "grant"]);
-                if let Some(index) = self.find("execute").filter(|_| !is_trigger) {
+                if let Some(index) = self.find_execute() {
                     self.record_name(index + 1, Namespace::Statement, false, script);
                 }
                 SqlForm::Other
             }
             _ => SqlForm::Other,
         }
+    }
+
+    /// Finds `EXECUTE` where a statement can begin. Anywhere else, it is an ordinary name.
+    fn find_execute(&self) -> Option<usize> {
+        let mut depth = 0_usize;
+        let outer = (0..self.tokens.len()).filter(|&index| {
+            depth += usize::from(self.is(index, "("));
+            let is_outer = depth == 0;
+            depth = depth.saturating_sub(usize::from(self.is(index, ")")));
+            is_outer
+        });
+        let explains = ["explain", "analyze", "analyse", "verbose"];
+        let mut outer = outer.skip_while(|&index| explains.iter().any(|it| self.is(index, it)));
+        let mut start = outer.next()?;
+        if self.is(start, "create") {
+            outer.by_ref().take(3).find(|&index| self.is(index, "table"))?;
+            start = outer.find(|&index| self.is(index, "as"))? + 1;
+        }
+        self.is(start, "execute").then_some(start)
     }
 
     fn changes(&self) -> bool {

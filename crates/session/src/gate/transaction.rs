@@ -77,7 +77,7 @@ pub(super) struct Transaction {
     private_query: Option<usize>,
     /// Whether its private connection has read tables.
     pub(super) has_read_unvoted: bool,
-    /// Whether it read outside its snapshot, so that its votes no longer count.
+    /// Whether it had a detached read, so that its votes no longer count.
     pub(super) has_left_snapshot: bool,
 }
 
@@ -116,6 +116,10 @@ impl Transaction {
     pub(super) fn voted_state(&self) -> Option<TransactionState> {
         let (request, position) = self.voted.as_ref()?;
         Some(request.ballot().transaction_state(position.transaction))
+    }
+
+    pub(super) fn is_open_at_database(&self) -> bool {
+        self.voted_state() == Some(TransactionState::Open)
     }
 
     /// Whether the transaction has failed, so that PostgreSQL will execute nothing of a batch.
@@ -203,6 +207,7 @@ impl Transaction {
         // A function can change any setting, also one whose name it computes.
         self.is_opaque |= self.has_hidden_change
             || class.risk == Risk::UserDefined
+            || class.triggers_change
             || batch.has_form(&[Begin, Commit, Rollback, Savepoint, Cursor]);
     }
 

@@ -21,6 +21,10 @@
 //!    transactions, and a Byzantine one could otherwise vote with each and make the change twice.
 //! 8. **Never from the future.** A lagging instance's read may see later changes of the same
 //!    request. Its later votes then do not count, so no change is based on such a read.
+//! 9. **Twins.** Transactions that have only read, with equal results, are interchangeable. A vote
+//!    counts in any of them whose next step its instance has not taken. See [`twins`].
+
+mod twins;
 
 use super::{
     operation::{Batch, Operation, Outcome},
@@ -129,6 +133,7 @@ struct Transaction {
     is_open: bool,
     owned_id: Option<u64>,
     aborted: Option<OperationError>,
+    twin: twins::TwinState,
 }
 
 #[derive(Clone, Debug)]
@@ -139,6 +144,8 @@ struct Step {
     started: u64,
     ended: u64,
     outcome: Option<ExecutionResult>,
+    /// The instances that have joined or skipped it.
+    takers: Tally,
     receivers: Tally,
     cancels: Tally,
 }
@@ -195,6 +202,8 @@ pub(crate) struct Ballot {
     clock: u64,
     /// When the last change ended.
     changed: u64,
+    /// How many transactions have ended with more than a read.
+    commits: usize,
     steps: usize,
     /// The bytes of operations and outcomes that are kept.
     pub(crate) size: usize,
@@ -214,6 +223,7 @@ impl Ballot {
             disqualified: Tally::new(committee),
             clock: 0,
             changed: 0,
+            commits: 0,
             steps: 0,
             size: 0,
         }
@@ -269,18 +279,19 @@ impl Ballot {
     fn find(&self, waiting: &PendingVote, number: usize) -> Option<StepMatch> {
         let transaction = self.transactions.get(number)?;
         let vote = &waiting.vote;
+        let is_member = transaction.members.contains(vote.replica);
         let from = match vote.position {
-            Some(at) if at.transaction == number => at.step,
-            None if transaction.context == waiting.context
-                && !transaction.members.contains(vote.replica) =>
-            {
-                0
-            }
+            Some(at) if self.may_continue(vote.replica, at, number) => at.step,
+            None if transaction.context == waiting.context => transaction.entry(vote.replica)?,
             _ => return None,
         };
+        let is_new = vote.position.is_none_or(|at| at.transaction != number && !is_member);
         let change = self.seen.get(vote.replica.position())?.change;
         for (at, step) in transaction.steps.iter().enumerate().skip(from) {
-            let is_stale = vote.position.is_none() && step.is_read && step.started < change;
+            if step.takers.contains(vote.replica) {
+                return None;
+            }
+            let is_stale = is_new && step.is_read && step.started < change;
             if step.digest == waiting.digest && !is_stale {
                 return Some(StepMatch::Step(at));
             }
@@ -295,9 +306,7 @@ impl Ballot {
     }
 
     fn decided(&self, waiting: &PendingVote) -> Option<Position> {
-        let all = 0..self.transactions.len();
-        let numbers = waiting.vote.position.map_or(all, |at| at.transaction..at.transaction + 1);
-        numbers.into_iter().find_map(|transaction| match self.find(waiting, transaction)? {
+        self.candidates(waiting).find_map(|transaction| match self.find(waiting, transaction)? {
             StepMatch::Step(step) => Some(Position { transaction, step }),
             _ => None,
         })
@@ -306,7 +315,16 @@ impl Ballot {
     fn join(&mut self, ticket: Ticket, position: Position) {
         let Some(waiting) = self.waiting.get_mut(&ticket) else { return };
         waiting.step = Some(position);
-        self.transactions[position.transaction].members.add(waiting.vote.replica);
+        let Vote { replica, position: from, .. } = waiting.vote;
+        let transaction = &mut self.transactions[position.transaction];
+        for step in &mut transaction.steps[from.map_or(0, |it| it.step)..=position.step] {
+            step.takers.add(replica);
+        }
+        match from {
+            None => drop(transaction.members.add(replica)),
+            Some(from) if from.transaction == position.transaction => {}
+            Some(from) => self.transactions[from.transaction].twin.vacate(replica, from.step),
+        }
         if let Some(repeats) = self.changes.get_mut(&waiting.digest) {
             *repeats.joined.entry(waiting.vote.replica).or_default() += 1;
         }
@@ -324,14 +342,23 @@ impl Ballot {
 
     fn decide(&mut self, ticket: Ticket) -> Option<Task> {
         let first = self.waiting.get(&ticket)?;
-        let number = first.vote.position.map(|at| at.transaction);
-        if number.is_some_and(|it| !self.transactions.get(it).is_some_and(|it| it.is_open)) {
-            return None;
+        if first.vote.position.is_none() {
+            return self.decide_in(ticket, None);
         }
+        let open = self.candidates(first).filter(|it| self.transactions[*it].is_open);
+        open.collect::<Vec<_>>().into_iter().find_map(|it| self.decide_in(ticket, Some(it)))
+    }
+
+    /// Decides the next step of an open transaction, or the first step of a new one.
+    fn decide_in(&mut self, ticket: Ticket, number: Option<usize>) -> Option<Task> {
+        let first = self.waiting.get(&ticket)?;
         let is_here = |it: &PendingVote| match number {
             Some(number) => matches!(self.find(it, number), Some(StepMatch::End)),
             None => it.vote.position.is_none() && it.context == first.context,
         };
+        if !is_here(first) {
+            return None;
+        }
         let (mut voters, mut tickets) = (Tally::new(self.committee), Vec::new());
         for (ticket, it) in &self.waiting {
             let is_equal = it.step.is_none()
@@ -350,22 +377,41 @@ impl Ballot {
         let mut operation = (*votes.first()?.operation).clone();
         votes.iter().skip(1).for_each(|vote| operation.merge(&vote.operation));
         let (operation, context, digest) = (Arc::new(operation), first.context, first.digest);
-        let [members, left, receivers, cancels] =
+        let [members, left, takers, receivers, cancels] =
             std::array::from_fn(|_| Tally::new(self.committee));
         let transaction = number.unwrap_or(self.transactions.len());
         if number.is_none() {
+            let twin = twins::TwinState::new(self.committee, self.commits);
             let (steps, owned_id, aborted) = Default::default();
-            let new =
-                Transaction { context, members, left, steps, is_open: false, owned_id, aborted };
+            let new = Transaction {
+                context,
+                members,
+                left,
+                steps,
+                is_open: false,
+                owned_id,
+                aborted,
+                twin,
+            };
             self.transactions.push(new);
         }
         let (is_read, started, kept) = (operation.is_read, self.tick(), Arc::clone(&operation));
         let open = &mut self.transactions[transaction];
         let position = Position { transaction, step: open.steps.len() };
         open.is_open = false;
+        open.twin.add_step(&operation);
         let (ended, outcome) = (0, None);
-        let step =
-            Step { digest, operation: kept, is_read, started, ended, outcome, receivers, cancels };
+        let step = Step {
+            digest,
+            operation: kept,
+            is_read,
+            started,
+            ended,
+            outcome,
+            takers,
+            receivers,
+            cancels,
+        };
         open.steps.push(step);
         (self.steps, self.size) = (self.steps + 1, self.size + operation.batch.size());
         if !is_read && operation.batch.has_form(&CHANGING_FORMS) {
@@ -380,14 +426,19 @@ impl Ballot {
         if transaction.left.has_one_correct() {
             return Some(OperationError::Aborted("f + 1 instances left it".to_owned()));
         }
+        if transaction.twin.is_awaited() {
+            return None;
+        }
         let is_here = |it: &&PendingVote| {
-            let is_member = it.vote.position.is_some() && it.step.is_none();
+            let is_member =
+                it.vote.position.is_some_and(|at| at.transaction == number) && it.step.is_none();
             is_member && matches!(self.find(it, number), Some(StepMatch::End))
         };
         let votes: Vec<_> =
             self.waiting.values().filter(is_here).filter(|it| !it.vote.operation.is_read).collect();
         let equal = |one: &&PendingVote| votes.iter().filter(|it| it.digest == one.digest).count();
-        let possible = votes.iter().map(equal).max()? + self.committee.n() - votes.len();
+        let possible =
+            votes.iter().map(equal).max()? + self.committee.n().saturating_sub(votes.len());
         let (first, last) = (&votes.first()?.vote.operation, &votes.last()?.vote.operation);
         let is_impossible = possible < self.committee.one_correct();
         is_impossible.then(|| OperationError::NoAgreement(first.difference(last)))
@@ -402,6 +453,7 @@ impl Ballot {
             Ok(outcome) => {
                 (transaction.is_open, transaction.owned_id) =
                     (!outcome.is_idle(), outcome.owned_id);
+                self.commits += usize::from(outcome.is_idle() && !step.is_read);
                 self.size += outcome.size();
             }
             Err(error) => transaction.aborted = Some(error.clone()),
@@ -433,8 +485,15 @@ impl Ballot {
     }
 
     fn skip_reason(&self, waiting: &PendingVote) -> Option<OperationError> {
-        let number = waiting.vote.position?.transaction;
+        let number = self.seat(waiting.vote.replica, waiting.vote.position?)?.transaction;
         let transaction = self.transactions.get(number)?;
+        let has_room = |twin: usize| match self.find(waiting, twin) {
+            Some(StepMatch::End) => self.transactions[twin].is_open,
+            found => matches!(found, Some(StepMatch::Running)),
+        };
+        if self.candidates(waiting).any(has_room) {
+            return None;
+        }
         match self.find(waiting, number)? {
             StepMatch::Other(at) => {
                 let agreed = Operation::of(&transaction.steps[at].operation.batch);
@@ -553,8 +612,19 @@ impl Ballot {
         let Some(PendingVote { vote, .. }) = self.waiting.get(&ticket) else { return false };
         let is_own =
             |it: &UnvotedRead| it.receivers.count() == 1 && it.receivers.contains(vote.replica);
-        vote.position.is_none() && self.missed_transaction(vote.replica).is_some()
+        vote.position.is_none() && self.has_missed(vote.replica)
             || self.unvoted.last().is_some_and(is_own)
+    }
+
+    /// Whether the other instances have ended a transaction without this one.
+    pub(crate) fn has_missed(&self, replica: ReplicaId) -> bool {
+        self.missed_transaction(replica).is_some()
+    }
+
+    /// Whether a transaction has done more than read since this position.
+    pub(crate) fn has_passed(&self, at: Position) -> bool {
+        let steps = self.transactions.get(at.transaction).and_then(|it| it.steps.get(at.step..));
+        steps.is_none_or(|steps| steps.iter().any(|it| !it.is_read))
     }
 
     /// Returns a transaction that did more than read, and that ended without this instance.
@@ -606,8 +676,12 @@ impl Ballot {
         is_open
     }
 
-    pub(crate) fn leave(&mut self, replica: ReplicaId, transaction: usize) {
-        if let Some(transaction) = self.transactions.get_mut(transaction) {
+    pub(crate) fn leave(&mut self, replica: ReplicaId, at: Position) {
+        if let Some(transaction) = self
+            .seat(replica, at)
+            .or(Some(at))
+            .and_then(|it| self.transactions.get_mut(it.transaction))
+        {
             transaction.left.add(replica);
         }
     }

@@ -50,6 +50,21 @@ fn texts_that_differ_in_names_and_outer_comments_have_one_shape() {
     assert_ne!(shape("DELETE FROM a"), shape("DELETE FROM b"));
 }
 
+#[test]
+fn execute_names_a_statement_only_where_a_statement_begins() {
+    for (text, names) in [
+        ("EXECUTE p(1)", 1),
+        ("EXPLAIN (ANALYZE, COSTS off) EXECUTE p", 1),
+        ("EXPLAIN ANALYZE CREATE TEMP TABLE execute (execute) AS EXECUTE p", 1),
+        ("CREATE TABLE t AS SELECT execute ISNULL, 1 AS execute LIMIT 1", 0),
+        ("CREATE TABLE t (execute boolean)", 0),
+        ("EXPLAIN SELECT execute may_run FROM t", 0),
+        ("CREATE TRIGGER t AFTER INSERT ON u EXECUTE PROCEDURE f()", 0),
+    ] {
+        assert_eq!(Script::parse(text).names.len(), names, "{text}");
+    }
+}
+
 proptest! {
     #![proptest_config(crate::proptest_config(1000))]
 

@@ -141,3 +141,14 @@ async fn a_result_is_converted_under_the_settings_of_its_transaction() {
     // In binary, a date is the number of days since 1 January 2000.
     assert_eq!(replicas[2].sync().await.unwrap()[0][0], "\0\0\0\x01");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prepared_statement_fails_after_a_migration_replaced_a_column() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let mut alone = fixture.replica(0, "").await;
+    prepare(&mut alone, "TABLE accounts").await.unwrap();
+    fixture.query_directly("ALTER TABLE accounts DROP balance, ADD debt int").await;
+    put_bind(&mut alone.out, "", "", &[], &[]);
+    frontend::execute("", 0, &mut alone.out).unwrap();
+    assert!(alone.sync().await.is_err());
+}

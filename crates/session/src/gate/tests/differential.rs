@@ -100,10 +100,10 @@ enum Message {
     Flush,
 }
 
-struct Random(u64);
+pub(super) struct Random(pub(super) u64);
 
 impl Random {
-    fn below(&mut self, n: usize) -> usize {
+    pub(super) fn below(&mut self, n: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         ((mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb) >> 33) as usize % n
@@ -245,7 +245,7 @@ async fn replies(upstream: &mut Upstream, case: &[Group], letter: &str) -> Vec<S
 const REGRESSION_SEEDS: [u64; 10] =
     [2_604, 5_303, 27_323, 101_839, 109_364, 114_136, 200_013, 249_211, 341_575, 368_365];
 
-fn seeds(cases: u64) -> std::ops::Range<u64> {
+pub(super) fn seeds(cases: u64) -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().unwrap());
     let first = number("QUORATE_GATE_SEED").unwrap_or(0);
     first..first + number("QUORATE_GATE_CASES").unwrap_or(cases)

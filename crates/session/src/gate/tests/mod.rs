@@ -8,6 +8,7 @@ mod faults;
 mod postgres;
 mod requests;
 mod rules;
+mod slow;
 mod transactions;
 
 use super::*;

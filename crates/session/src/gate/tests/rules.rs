@@ -272,6 +272,26 @@ async fn unsupported_statements_are_refused_and_a_cancel_needs_two_instances() {
     }
 }
 
+/// Checks rule `refuse-unsupported`.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_gate_would_answer_wrongly_is_refused() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let cursor = "BEGIN; DECLARE mine CURSOR FOR SELECT 1";
+    let cases = [
+        ("", "LISTEN news; SELECT '\\'"),
+        ("PREPARE mine AS SELECT 1", "TABLE pg_prepared_statements"),
+        (cursor, "TABLE pg_cursors"),
+        (cursor, "DO $$DECLARE c refcursor = 'mine'; BEGIN MOVE c; END$$"),
+    ];
+    for (number, (before, sql)) in cases.into_iter().enumerate() {
+        let mut replicas = fixture.replicas(&format!("refused-{number}")).await;
+        run_on_all(&mut replicas, before).await;
+        send(&mut replicas[1], sql).await;
+        let outcome = replicas[0].run(&Batch::query(sql).into(), std::future::pending()).await;
+        assert!(format!("{:?}", outcome.unwrap().parts).contains("C0A000"), "{sql}");
+    }
+}
+
 /// Checks rule `notify-needs-votes`.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_instance_can_listen_and_it_takes_two_to_notify() {

@@ -4,7 +4,7 @@ use super::*;
 use quorate_types::FaultModel;
 use std::collections::HashSet;
 
-/// A capital letter is a change, a small one a read, and `.` commits.
+/// A capital letter is a change, a small one a read, and `.` commits. Read `v` needs a vote.
 type Program = &'static str;
 
 #[derive(Clone, Debug, Default)]
@@ -19,7 +19,8 @@ struct Instance {
 #[derive(Clone, Debug)]
 struct World {
     ballot: Ballot,
-    instances: [Instance; 3],
+    /// One for each connection: those of an instance are three apart.
+    instances: Vec<Instance>,
     running: Vec<(Position, char)>,
     executed: Vec<char>,
 }
@@ -36,7 +37,7 @@ impl World {
     }
 
     /// Lets the ballot decide, and gives instances their outcomes.
-    fn settle(mut self, programs: [Program; 3]) -> Self {
+    fn settle(mut self, programs: &[Program]) -> Self {
         for task in self.ballot.advance() {
             if let Task::Execute(Decision { position, operation, .. }) = task {
                 self.running
@@ -55,7 +56,7 @@ impl World {
         self
     }
 
-    fn successors(&self, programs: [Program; 3], is_open: bool) -> Vec<Self> {
+    fn successors(&self, programs: &[Program], is_open: bool) -> Vec<Self> {
         let mut all = Vec::new();
         for at in 0..self.running.len() {
             let mut world = self.clone();
@@ -71,7 +72,10 @@ impl World {
             let (mut world, letter) = (self.clone(), letter(programs[id], instance.next));
             if let Some(ticket) = instance.ticket {
                 let (began, outcome) = (world.ballot.tick(), world.outcome(letter, is_open));
-                if !letter.is_lowercase() || !world.ballot.answer(ticket, began, &outcome) {
+                if !letter.is_lowercase()
+                    || letter == 'v'
+                    || !world.ballot.answer(ticket, began, &outcome)
+                {
                     continue;
                 }
                 let instance = &mut world.instances[id];
@@ -80,7 +84,7 @@ impl World {
             } else {
                 let (batch, is_read) = (Batch::query(&letter.to_string()), letter.is_lowercase());
                 let operation = Operation { batch: batch.into(), is_read, ..Operation::default() };
-                let (by, at) = (ReplicaId(id as u16), instance.at);
+                let (by, at) = (ReplicaId(id as u16 % 3), instance.at);
                 let vote = Vote {
                     replica: by,
                     position: at,
@@ -95,7 +99,7 @@ impl World {
         all.into_iter().map(|it| it.settle(programs)).collect()
     }
 
-    fn check(&self, programs: [Program; 3], is_final: bool) {
+    fn check(&self, programs: &[Program], is_final: bool) {
         let changes = |all: &mut dyn Iterator<Item = char>| -> String {
             all.filter(|it| !it.is_lowercase()).collect()
         };
@@ -113,7 +117,7 @@ impl World {
                 );
             }
         }
-        let [a, b, _] = &self.instances;
+        let (a, b) = (&self.instances[0], &self.instances[1]);
         if programs[0] == programs[1] {
             assert!(
                 a.outcomes.iter().zip(&b.outcomes).all(|(a, b)| a == b),
@@ -129,18 +133,20 @@ fn letter(program: Program, at: usize) -> char {
 }
 
 /// Visits every state, and returns their number.
-fn explore(programs: [Program; 3]) -> usize {
+fn explore(programs: &[Program], check: fn(&World, &[Program], bool)) -> usize {
     let ballot = Ballot::new(Committee::new(3, FaultModel::Hybrid).unwrap());
-    let (instances, running, executed) = Default::default();
+    let (running, executed) = Default::default();
+    let instances = vec![Instance::default(); programs.len()];
     let mut frontier = vec![World { ballot, instances, running, executed }];
     let mut seen = HashSet::new();
     while let Some(world) = frontier.pop() {
         let successors = world.successors(programs, programs[0].ends_with('.'));
-        world.check(programs, successors.is_empty());
+        check(&world, programs, successors.is_empty());
         frontier.extend(successors.into_iter().filter(|it| {
-            let mut order: Vec<_> = (0..3).collect();
+            let mut order: Vec<_> = (0..programs.len()).collect();
             order.sort_by_key(|&id| it.instances[id].ticket);
-            let each = it.instances.each_ref().map(|it| (it.at, it.ticket.is_some(), &it.outcomes));
+            let each: Vec<_> =
+                it.instances.iter().map(|it| (it.at, it.ticket.is_some(), &it.outcomes)).collect();
             seen.insert(format!("{each:?}{order:?}{:?}{:?}", it.running, it.executed))
         }));
     }
@@ -152,8 +158,25 @@ fn in_every_order_changes_run_once_and_correct_instances_finish_with_equal_resul
     let mut states = 0;
     for correct in [["aWb", "aWb"], ["AA", "AA"], ["aW.", "aW."], ["W.", "xW."], ["Wa", "aWa"]] {
         for byzantine in ["", "ba", "WW", "AAA", "aX", "xW", "W."] {
-            states += explore([correct[0], correct[1], byzantine]);
+            states += explore(&[correct[0], correct[1], byzantine], World::check);
         }
     }
     assert!(states > 1000, "only {states} states were seen");
+}
+
+#[test]
+fn in_every_order_parallel_transactions_that_begin_alike_commit_their_own_changes() {
+    fn check(world: &World, programs: &[Program], is_final: bool) {
+        let texts = |it: &Transaction| -> String {
+            it.steps.iter().map(|it| it.operation.batch.first_statement()).collect()
+        };
+        let mut all: Vec<_> = world.ballot.transactions.iter().map(texts).collect();
+        assert!(all.iter().all(|it| programs[0].starts_with(it) || programs[3].starts_with(it)));
+        all.retain(|it| it.ends_with('.'));
+        all.sort();
+        assert!(!is_final || all == [programs[0], programs[3]], "{all:?}: {world:#?}");
+    }
+    for [a, b] in [["vA.", "vB."], ["vAC.", "vvB."]] {
+        assert!(explore(&[a, a, "", b, b], check) > 100);
+    }
 }
