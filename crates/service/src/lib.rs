@@ -10,6 +10,7 @@
 //! | [`rng`] | implements the deterministic generator of [`Context::rng`] |
 //! | [`state`] | implements the replicated map, with cheap clones and an incremental root |
 //! | [`page`] | splits the map into verifiable pages for state transfer |
+//! | `crowded`, `assembly` | split a bucket of colliding keys; build a map from pages |
 //! | `trie`, `hash` | define the map's layout in memory and its hash tree |
 //! | [`kv`] | implements the built-in key-value service |
 //! | [`cart`] | implements the built-in shopping cart |
@@ -30,8 +31,10 @@
 //! }
 //! ```
 
+mod assembly;
 pub mod cart;
 pub mod context;
+mod crowded;
 pub mod drive;
 pub mod elsewhere;
 mod hash;
@@ -42,6 +45,7 @@ pub mod services;
 pub mod state;
 mod trie;
 
+pub use assembly::Assembly;
 pub use cart::Cart;
 pub use context::Context;
 pub use drive::Drive;

@@ -5,10 +5,12 @@
 //! Byzantine sender at once, and can ask another peer for the next page.
 //!
 //! A page holds either a whole subtree of 2^`levels` buckets, or some items of one bucket with the
-//! keys and value hashes of the others. So even a state whose keys were chosen to collide in one
-//! bucket is transferred in messages of bounded size.
+//! keys and value hashes of the others. If keys were chosen to collide, even those are too large.
+//! [`State::bounded_page`] then uses a third form, which only an [`Assembly`](crate::Assembly)
+//! verifies.
 
 use crate::{
+    crowded,
     hash::{HEIGHT, Record, root_from_path, subtree_hash, value_hash},
     state::State,
 };
@@ -142,6 +144,23 @@ pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Optio
     let levels = u8::try_from(levels).ok()?;
     let items = to_owned_items(&items);
     Some(Page { levels, before: Vec::new(), items, after: Vec::new(), path })
+}
+
+/// Like [`build_page`], but a crowded bucket is sent from its end.
+pub(crate) fn build_bounded_page(state: &State, from: Cursor, bytes_max: usize) -> Option<Page> {
+    let mut items = Vec::new();
+    state.items_in(from.bucket, 0, &mut items);
+    if !crowded::is_crowded(&items) {
+        return build_page(state, from, bytes_max);
+    }
+    items.truncate(items.len().checked_sub(usize::try_from(from.item).ok()?)?);
+    let mut bytes = 0;
+    let last_too_many = items.iter().rposition(|(key, value)| {
+        bytes += item_size(key, value);
+        bytes > bytes_max
+    });
+    let first = last_too_many.map_or(0, |it| it + 1).min(items.len().checked_sub(1)?);
+    Some(crowded::page(state, from.bucket, first, to_owned_items(&items[first..])))
 }
 
 fn to_owned_items(items: &[(&[u8], &Bytes)]) -> Vec<(Bytes, Bytes)> {

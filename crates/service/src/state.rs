@@ -131,6 +131,15 @@ impl State {
         page::build_page(&state, from, bytes_max)
     }
 
+    /// Like [`Self::page`], but its size is bounded whatever the keys are. The receiver needs
+    /// an [`Assembly`](crate::Assembly).
+    #[must_use]
+    pub fn bounded_page(&self, from: Cursor, bytes_max: usize) -> Option<Page> {
+        let mut state = self.clone();
+        state.root();
+        page::build_bounded_page(&state, from, bytes_max)
+    }
+
     /// Appends the items of the subtree of height `levels` that begins at `bucket`.
     pub(crate) fn items_in<'a>(&'a self, bucket: u16, levels: usize, out: &mut Vec<Item<'a>>) {
         self.root.items_in(bucket, levels, out);

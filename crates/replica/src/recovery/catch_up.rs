@@ -52,7 +52,7 @@ pub(super) fn serve<P: Protocol>(
         })),
         Sync::AskState { slot, map, from } => snapshots
             .at(slot)
-            .and_then(|snapshot| snapshot.map(map).page(from, PAGE_BYTES_MAX))
+            .and_then(|snapshot| snapshot.map(map).bounded_page(from, PAGE_BYTES_MAX))
             .map(|page| Sync::State { slot, map, from, page: Box::new(page) }),
         _ => None,
     };

@@ -4,8 +4,8 @@ use crate::{message::StateMap, pipeline::signatures::Signatures};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::Frontier;
-use quorate_service::{CHUNKS, Cursor, Next, Page, State};
-use quorate_types::{Digest, Slot, StableCertificate, Wire};
+use quorate_service::{CHUNKS, State};
+use quorate_types::{Slot, StableCertificate, Wire};
 use std::{fmt, sync::Arc};
 
 /// A state that a quorum certified, with the log's frontier at it.
@@ -118,45 +118,5 @@ fn read_map(chunks: &[impl AsRef<[u8]>]) -> Result<State, SnapshotError> {
 impl fmt::Debug for Snapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Snapshot({})", self.slot())
-    }
-}
-
-/// Assembles a map from pieces, and verifies each piece when it arrives.
-#[derive(Debug)]
-pub(crate) struct Assembly {
-    map: State,
-    /// Where the next piece begins, or `None` if the map is complete.
-    next: Option<Cursor>,
-}
-
-impl Default for Assembly {
-    fn default() -> Self {
-        Self { map: State::new(), next: Some(Cursor::START) }
-    }
-}
-
-impl Assembly {
-    /// Where the next piece begins.
-    pub(crate) fn next(&self) -> Option<Cursor> {
-        self.next
-    }
-
-    /// Adds the piece at `from`. Returns `false` if it does not belong to the map with this root.
-    pub(crate) fn push(&mut self, from: Cursor, page: Page, root: &Digest) -> bool {
-        let Some(next) = page.verify(from, root) else { return false };
-        self.map.extend(page.items);
-        self.next = match next {
-            Next::Page(cursor) => Some(cursor),
-            Next::End => None,
-        };
-        true
-    }
-
-    pub(crate) fn is_complete(&self) -> bool {
-        self.next.is_none()
-    }
-
-    pub(crate) fn finish(self) -> State {
-        self.map
     }
 }

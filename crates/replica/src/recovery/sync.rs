@@ -15,14 +15,11 @@ use super::sources::Sources;
 use crate::{
     message::{Entries, Manifest, Page, StateMap, Sync},
     pipeline::signatures::Opened,
-    recovery::{
-        entries::unseal,
-        snapshot::{Assembly, Snapshot},
-    },
+    recovery::{entries::unseal, snapshot::Snapshot},
 };
 use quorate_crypto::Verifier;
 use quorate_proof::{Entry, Frontier, leaf_hash, root_from_path, verify_stable};
-use quorate_service::Cursor;
+use quorate_service::{Assembly, Cursor};
 use quorate_types::{
     Committee, Digest, Head, Index, LogItem, ReplicaId, Slot, StableCertificate, Tally, Wire,
     bug::{Bug, seeded},
@@ -533,12 +530,12 @@ impl Syncer {
         if slot != target.slot() || Some(cursor) != assembly.next() {
             return Step::Idle;
         }
-        if !assembly.push(cursor, page, root) {
+        if !assembly.push(from, page, root) {
             return self.reject(from, "wrong-state");
         }
         session.unanswered = 0;
         let Phase::State { service, replay, .. } = &mut session.phase else { return Step::Idle };
-        if !(service.is_complete() && replay.is_complete()) {
+        if service.next().or(replay.next()).is_some() {
             return Step::Ask;
         }
         Step::Install(Box::new(Snapshot {

@@ -293,7 +293,7 @@ impl Served {
             return None;
         }
         *used_at = now;
-        let page = Box::new(snapshot.service.page(from, PAGE_BYTES_MAX)?);
+        let page = Box::new(snapshot.service.bounded_page(from, PAGE_BYTES_MAX)?);
         self.quota.charge_bytes(encoded_bytes(&page));
         Some(FromReplica::State { slot, from, page })
     }

@@ -6,7 +6,7 @@
 
 use super::context::{Context, Heard, Session};
 use crate::base::wire::{FromReplica, ToReplica};
-use quorate_service::{Cursor, Next, Page, State};
+use quorate_service::{Cursor, Page, State};
 use quorate_types::{Index, ReplicaId, StableCertificate, StateRecord};
 use std::collections::VecDeque;
 
@@ -49,8 +49,7 @@ struct Source {
 #[derive(Debug)]
 struct Assembly {
     record: StateRecord,
-    state: State,
-    next: Cursor,
+    state: quorate_service::Assembly,
 }
 
 impl SnapshotFetch {
@@ -72,9 +71,13 @@ impl SnapshotFetch {
         match heard.filter(|(replica, _)| is_source(*replica)) {
             Some((_, FromReplica::Snapshot(certificate))) => self.on_pinned(cx, certificate),
             Some((_, FromReplica::State { slot, from, page })) => {
-                let is_next = |it: &Assembly| (it.record.slot, it.next) == (*slot, *from);
+                let is_next =
+                    |it: &Assembly| (it.record.slot, it.state.next()) == (*slot, Some(*from));
                 if self.assembly.as_ref().is_some_and(is_next) && self.on_page(cx, page) {
-                    return self.assembly.take().map(|it| (it.state, it.record.next_index));
+                    return self
+                        .assembly
+                        .take()
+                        .map(|it| (it.state.finish(), it.record.next_index));
                 }
             }
             _ => {}
@@ -131,11 +134,10 @@ impl SnapshotFetch {
             source.deadline = cx.now + (RESERVE_MS << self.doublings);
         }
         let record = certificate.record;
-        let (state, next) = match self.assembly.take() {
-            Some(begun) if begun.record.service == record.service => (begun.state, begun.next),
-            _ => (State::new(), Cursor::START),
-        };
-        self.assembly = Some(Assembly { record, state, next });
+        let begun = self.assembly.take().filter(|it| it.record.service == record.service);
+        let state = begun.map(|it| it.state).unwrap_or_default();
+        let next = state.next().unwrap_or(Cursor::START);
+        self.assembly = Some(Assembly { record, state });
         cx.send(source.replica, ToReplica::AskState { slot: record.slot, from: next });
     }
 
@@ -143,17 +145,16 @@ impl SnapshotFetch {
     fn on_page(&mut self, cx: &mut Context, page: &Page) -> bool {
         let source = self.source.as_mut().filter(|source| source.has_pinned);
         let (Some(source), Some(assembly)) = (source, &mut self.assembly) else { return false };
-        let Some(next) = page.verify(assembly.next, &assembly.record.service) else {
+        if !assembly.state.push(source.replica, page.clone(), &assembly.record.service) {
             self.drop_source(cx, "sent a page that differs from the certified state");
             return false;
-        };
-        assembly.state.extend(page.items.iter().cloned());
-        let Next::Page(from) = next else { return true };
+        }
+        let Some(from) = assembly.state.next() else { return true };
         let bytes: usize = page.items.iter().map(|(key, value)| key.len() + value.len()).sum();
         let earned_ms = (bytes as u64 / BYTES_PER_MS) << self.doublings;
         source.deadline =
             (source.deadline + earned_ms).min(cx.now + (RESERVE_MS << self.doublings));
-        (source.has_sent_page, assembly.next) = (true, from);
+        source.has_sent_page = true;
         cx.send(source.replica, ToReplica::AskState { slot: assembly.record.slot, from });
         false
     }

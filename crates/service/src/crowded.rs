@@ -1,0 +1,113 @@
+//! Pages of a bucket whose keys alone are too large for one message.
+//!
+//! A bucket's hash covers all its records in one run of SHA-256, so no part has a Merkle proof.
+//! Such a bucket is sent from its end. Each page holds the hash's inner state before its items.
+//! From there, the first page must lead to the bucket's hash, and each later one to the state that
+//! its predecessor began with. So a sender cannot make a receiver keep bytes that the bucket lacks.
+
+use crate::{
+    hash::{HEIGHT, Record, key_length, root_from_path, value_hash},
+    page::{Cursor, Page},
+    state::State,
+};
+use borsh::{BorshDeserialize, BorshSerialize};
+use bytes::Bytes;
+use quorate_types::{Digest, Wire};
+
+/// The value of [`Page::levels`] that marks such a page. Earlier releases refuse it.
+pub(crate) const LEVELS: u8 = u8::MAX;
+/// A bucket is crowded if its records have more bytes than this.
+const RECORD_BYTES_MAX: usize = 4 << 20;
+const BLOCK_BYTES: usize = 64;
+
+/// SHA-256 after a prefix of its input.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Midstate {
+    words: [u32; 8],
+    length: u64,
+    /// The bytes after the last whole block.
+    rest: Vec<u8>,
+}
+
+impl Midstate {
+    /// The state before a bucket's first record: the initial value of FIPS 180-4, and a zero byte.
+    pub(crate) fn start() -> Self {
+        let words = [
+            0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a, 0x510e527f, 0x9b05688c, 0x1f83d9ab,
+            0x5be0cd19,
+        ];
+        Self { words, length: 1, rest: vec![0] }
+    }
+
+    fn update(&mut self, bytes: &[u8]) {
+        self.length = self.length.wrapping_add(bytes.len() as u64);
+        self.rest.extend_from_slice(bytes);
+        let (blocks, _) = self.rest.as_chunks::<BLOCK_BYTES>();
+        blocks.iter().for_each(|block| sha2::compress256(&mut self.words, &[(*block).into()]));
+        self.rest.drain(..blocks.len() * BLOCK_BYTES);
+    }
+
+    fn with_record(mut self, (key, value): (&[u8], Digest)) -> Self {
+        [&key_length(key).to_be_bytes(), key, &value.0].iter().for_each(|it| self.update(it));
+        self
+    }
+
+    fn finish(mut self) -> Digest {
+        let bits = self.length.wrapping_mul(8).to_be_bytes();
+        let zeros = (2 * BLOCK_BYTES - 9 - self.rest.len()) % BLOCK_BYTES;
+        self.update(&[&[0x80], &[0; BLOCK_BYTES][..zeros], &bits].concat());
+        Digest(std::array::from_fn(|at| self.words[at / 4].to_be_bytes()[at % 4]))
+    }
+}
+
+pub(crate) fn is_crowded(items: &[(&[u8], &Bytes)]) -> bool {
+    items.iter().map(|(key, _)| 4 + key.len() + Digest::SIZE).sum::<usize>() > RECORD_BYTES_MAX
+}
+
+/// Builds the page with these items, which follow the first `skipped` ones of their bucket.
+pub(crate) fn page(state: &State, bucket: u16, skipped: usize, items: Vec<(Bytes, Bytes)>) -> Page {
+    let before = state.records(bucket).take(skipped).fold(Midstate::start(), Midstate::with_record);
+    let before = vec![(before.to_wire().into(), Digest::ZERO)];
+    Page { levels: LEVELS, before, items, after: Vec::new(), path: state.path(bucket, 0) }
+}
+
+/// Verifies a page against the root, or against the state that the previous page began with.
+/// Returns the state that this one begins with.
+pub(crate) fn verify(
+    page: &Page,
+    from: Cursor,
+    end: Option<&Midstate>,
+    root: &Digest,
+) -> Option<Midstate> {
+    let begin = Midstate::from_wire(&page.before.first()?.0, 2 * BLOCK_BYTES).ok()?;
+    let hashed: Vec<_> =
+        page.items.iter().map(|(key, value)| (&key[..], value_hash(value))).collect();
+    let records: Vec<_> = hashed.iter().map(|(key, value)| Record::new(key, *value)).collect();
+    let is_sound = begin.rest.len() as u64 == begin.length % BLOCK_BYTES as u64
+        && page.path.len() == HEIGHT
+        && !records.is_empty()
+        && Record::are_sorted_within(&records, 0, from.bucket);
+    let reached = hashed.into_iter().fold(is_sound.then(|| begin.clone())?, Midstate::with_record);
+    let is_proven = match end {
+        Some(end) => reached == *end,
+        None => {
+            from.item == 0
+                && root_from_path(reached.finish(), from.bucket.into(), &page.path) == *root
+        }
+    };
+    is_proven.then_some(begin)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_midstate_finishes_as_sha_256_at_every_length() {
+        for length in 0..200 {
+            let mut state = Midstate::start();
+            state.update(&vec![7; length]);
+            assert_eq!(state.finish(), crate::hash::bucket_hash(&vec![7; length]));
+        }
+    }
+}
