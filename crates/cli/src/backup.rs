@@ -192,35 +192,26 @@ pub(crate) fn check_origin(saved: &str, policy: &Policy) -> Result<(), Failure> 
     Err(Failure::usage("backup-other-cluster", message))
 }
 
-/// Lists and hashes all files of a replica's backup except the manifest, sorted by path.
+/// Lists and hashes all files of a backup except the manifest, sorted by path.
 pub(crate) fn list_files(dir: &Path) -> Result<Vec<ManifestFile>, Failure> {
-    list_entries(dir, BackupKind::Replica)
-}
-
-fn list_entries(dir: &Path, backup: BackupKind) -> Result<Vec<ManifestFile>, Failure> {
     let mut files = Vec::new();
-    collect(dir, backup, "", &mut files)?;
+    collect(dir, "", &mut files)?;
     files.retain(|file| file.path != MANIFEST_NAME);
     files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
 
-fn collect(
-    dir: &Path,
-    backup: BackupKind,
-    prefix: &str,
-    files: &mut Vec<ManifestFile>,
-) -> Result<(), Failure> {
+fn collect(dir: &Path, prefix: &str, files: &mut Vec<ManifestFile>) -> Result<(), Failure> {
     for entry in fs::read_dir(dir).map_err(|error| Failure::file(dir, &error))? {
         let entry = entry.map_err(|error| Failure::file(dir, &error))?;
         let path = entry.path();
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().map_err(|error| Failure::file(&path, &error))?;
-        if kind.is_dir() && backup == BackupKind::Sequencer && name == sequencer::VERSIONS {
+        if kind.is_dir() && name == sequencer::VERSIONS {
             files.push(sequencer::hash_tree(&path, name)?);
         } else if kind.is_dir() && prefix.is_empty() {
             // The rest of a backup has only one level of folders.
-            collect(&path, backup, &format!("{name}/"), files)?;
+            collect(&path, &format!("{name}/"), files)?;
         } else if kind.is_file() {
             files.push(hash_file(path, name)?);
         } else {

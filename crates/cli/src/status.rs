@@ -121,10 +121,15 @@ pub(crate) fn lanes_text(lanes: &[LaneSummary]) -> Option<String> {
 
 /// Describes which sequencer leads layer 2, and which one is the standby.
 pub(crate) fn leader_text(layer2: &Layer2Status) -> String {
-    let role = |it: &SequencerStatus| it.role.clone().unwrap_or_else(|| "SILENT".to_owned());
+    let is_unknown = |it: &SequencerStatus| it.error.as_deref() == Some(SequencerStatus::NOT_ASKED);
+    let silence =
+        |it: &SequencerStatus| if is_unknown(it) { SequencerStatus::NOT_ASKED } else { "SILENT" };
+    let role = |it: &SequencerStatus| it.role.as_deref().unwrap_or(silence(it)).to_owned();
     let Some(leader) = &layer2.leader else {
         let members = layer2.sequencers.iter().map(|it| format!("{} {}", it.name, role(it)));
-        return format!("NOBODY LEADS: {}", members.collect::<Vec<_>>().join(", "));
+        let state =
+            if layer2.sequencers.iter().any(is_unknown) { "not known yet" } else { "NOBODY LEADS" };
+        return format!("{state}: {}", members.collect::<Vec<_>>().join(", "));
     };
     let others = layer2.sequencers.iter().filter(|it| it.name != *leader);
     let others = others.map(|it| format!(", {} {}", it.name, role(it))).collect::<String>();
@@ -216,6 +221,8 @@ mod tests {
         assert_eq!(heights_text(&layer2), "soft height 120, final height 120, all of it final");
         layer2.leader = None;
         assert_eq!(leader_text(&layer2), "NOBODY LEADS: s0 leading, s1 SILENT");
+        layer2.sequencers[1].error = Some(SequencerStatus::NOT_ASKED.to_owned());
+        assert_eq!(leader_text(&layer2), "not known yet: s0 leading, s1 not asked yet");
     }
 
     #[test]

@@ -426,7 +426,10 @@ impl Round {
                 self.refused_connection = true;
             }
             // A proxy in front of the gateway responded, so the gateway was not reached.
-            SendError::Refused(refused) if refused.code == FRONT_END => {}
+            SendError::Refused(refused) if refused.code == FRONT_END => {
+                self.retry_after_s =
+                    self.retry_after_s.into_iter().chain(refused.retry_after_s).min();
+            }
             SendError::Refused(refused) => {
                 self.lacks_quorum =
                     refused.code == NO_QUORUM && (self.lacks_quorum || !self.reached);
@@ -459,9 +462,11 @@ impl Round {
 /// other error. Among equals, it chooses the latest.
 fn most_relevant_error(passed_over: Vec<(Endpoint, SendError)>) -> Option<SendError> {
     let weight = |error: &SendError| match error {
-        SendError::NotVerified(_) => 2,
-        SendError::Refused(_) => 1,
-        _ => 0,
+        SendError::NotVerified(_) => 3,
+        SendError::Refused(_) => 2,
+        // These say that nothing was sent, which must not hide an attempt that was.
+        SendError::Transport(TransportError::Connect(_) | TransportError::Handshake(_)) => 0,
+        _ => 1,
     };
     let errors = passed_over.into_iter().map(|(_, error)| error);
     errors.max_by_key(weight)

@@ -12,6 +12,7 @@ pub(crate) mod groups;
 mod instance;
 mod layer2;
 mod log;
+pub(crate) mod paths;
 mod policy;
 pub(crate) mod public_urls;
 mod replay_table;
@@ -405,6 +406,7 @@ impl Config {
     /// this crate, where it becomes a [`crate::SequencerConfig`].
     pub(crate) fn check_either(file: ConfigFile, folder: PathBuf) -> Result<Self, ConfigError> {
         layer2::check_role(&file)?;
+        paths::check_all(&file, &folder)?;
         let chain = Chain::parse(&file.chain.to_ascii_lowercase())
             .map_err(|_| invalid("chain", &file.chain, "expected 16 lower-case hex digits"))?;
         let rules = ChainRules::of_number(file.rules).ok_or_else(|| {

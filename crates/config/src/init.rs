@@ -32,7 +32,7 @@ use crate::{
 use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
-use quorate_host::program::{FilesError, Preamble, Readiness, copy_files};
+use quorate_host::program::{FilesError, Preamble, Readiness, copy_portably};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
@@ -257,6 +257,7 @@ pub fn init_with_layer2(
     let sequencers: Vec<_> = ports.map(|port| format!("http://{host}:{port}")).collect();
     for file in files.iter_mut().filter(|_| !layer2.is_empty()) {
         add_layer2(file, layer2.to_vec(), sequencers.clone());
+        file.public_urls = config::public_urls::all_urls(file);
     }
     let staging = begin_staging(&plan.dir)?;
     let folder = |file: &ConfigFile| staging.path().join(division.label(file.number()));
@@ -312,7 +313,7 @@ pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), Init
         return Err(FilesError::System { path: files, reason }.into());
     }
     make_folder(&destination)?;
-    Ok(copy_files(files, &destination)?)
+    Ok(copy_portably(files, &destination)?)
 }
 
 fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {

@@ -259,6 +259,11 @@ pub struct SequencerStatus {
     pub error: Option<String>,
 }
 
+impl SequencerStatus {
+    /// The `error` until the first attempt to reach the sequencer has ended.
+    pub const NOT_ASKED: &str = "not asked yet";
+}
+
 /// The exchanges that a replica's log retains.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct LogStatus {

@@ -72,6 +72,10 @@ impl Connection {
         }
     }
 
+    pub(crate) fn has_requests(&self) -> bool {
+        self.requests_open.load(Relaxed) > 0
+    }
+
     /// Counts a request as in progress. Refuses with 429 or 503 if there are too many.
     pub(crate) fn start_request(self: &Arc<Self>) -> Result<InFlightRequest, Refusal> {
         let permit = self.permit.start_request(&self.limits)?;

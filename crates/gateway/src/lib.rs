@@ -12,6 +12,7 @@
 //! | [`tls`] | loads and reloads the operator's certificate |
 //! | `guard`, `framing` | enforce strict HTTP/1 framing and the timeouts |
 //! | `quota` | limits the connections, requests and bytes in progress |
+//! | `occupancy` | shares the connections of a full listener among addresses |
 //! | `frontend` | checks a request's head, reads its body, and sends refusals |
 //! | `listener` | passes each request to one of the next three handlers |
 //! | [`gateway`] | gets the response from a replica |
@@ -50,6 +51,7 @@ mod integrity;
 mod internal_paths;
 pub mod limits;
 mod listener;
+mod occupancy;
 pub mod operations;
 mod proxy_url;
 mod quota;

@@ -42,7 +42,8 @@ pub struct Limits {
     pub certify_timeout_ms: u64,
     /// How long open requests may continue after a shutdown begins.
     pub shutdown_grace_ms: u64,
-    /// The maximum number of open connections. Any further one gets 503 and is closed.
+    /// The maximum number of open connections. A further one replaces one of the address that has
+    /// the most, or gets 503 if its own address has about as many.
     pub connections_max: usize,
     /// The maximum number of requests in progress (503).
     pub in_flight_max: usize,

@@ -36,14 +36,17 @@ impl Quota {
         peer: IpAddr,
         limits: &Limits,
     ) -> Option<ConnectionPermit> {
-        if !try_add(&self.connections, 1, limits.connections_max) {
-            return None;
-        }
+        (self.connections() < limits.connections_max).then(|| self.connect_anyway(peer))
+    }
+
+    /// Returns a permit regardless of the limit, for a connection that replaces another.
+    pub(crate) fn connect_anyway(self: &Arc<Self>, peer: IpAddr) -> ConnectionPermit {
+        self.connections.fetch_add(1, Relaxed);
         let address = client_address(peer);
         let mut clients = self.clients();
         let client = clients.entry(address).or_default();
         client.connections += 1;
-        Some(ConnectionPermit { quota: self.clone(), address, in_flight: client.in_flight.clone() })
+        ConnectionPermit { quota: self.clone(), address, in_flight: client.in_flight.clone() }
     }
 
     pub(crate) fn connections(&self) -> usize {
@@ -154,7 +157,7 @@ fn try_add(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
 }
 
 /// Returns the key for a client: its IPv4 address, or the /64 that an IPv6 subscriber usually has.
-fn client_address(peer: IpAddr) -> IpAddr {
+pub(crate) fn client_address(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();

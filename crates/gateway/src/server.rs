@@ -5,11 +5,12 @@ use crate::{
     connection::{self, Connection, Responder},
     counters::Counters,
     limits::Limits,
-    quota::Quota,
+    occupancy::Occupancy,
+    quota::{ConnectionPermit, Quota},
     response::problem,
     tls::Tls,
 };
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -35,15 +36,18 @@ impl<A: Responder> Server<A> {
     pub(crate) async fn serve(self, listener: TcpListener, shutdown: impl Future<Output = ()>) {
         let builder = Arc::new(connection::builder(&self.limits));
         let (stop, stopped) = watch::channel(false);
-        let mut connections = JoinSet::new();
+        let (mut connections, mut occupancy) = (JoinSet::new(), Occupancy::default());
         let mut shutdown = pin!(shutdown);
         loop {
             tokio::select! {
                 () = &mut shutdown => break,
-                Some(result) = connections.join_next() => log_panic(result),
+                Some(result) = connections.join_next_with_id() => {
+                    occupancy.remove(result.as_ref().map_or_else(JoinError::id, |it| it.0));
+                    log_panic(result.map(drop));
+                }
                 accepted = listener.accept() => match accepted {
                     Ok((socket, peer)) => {
-                        let Some(permit) = self.quota.connect(peer.ip(), &self.limits) else {
+                        let Some(permit) = self.admit(peer.ip(), &mut occupancy) else {
                             self.reject(&socket);
                             continue;
                         };
@@ -52,9 +56,10 @@ impl<A: Responder> Server<A> {
                         let connection = Arc::new(Connection::new(self.limits.clone(), permit));
                         let (responder, tls) = (self.responder.clone(), self.tls.clone());
                         let (builder, stopped) = (builder.clone(), stopped.clone());
-                        connections.spawn(connection::serve_connection(
-                            tls, builder, responder, socket, connection, stopped,
+                        let task = connections.spawn(connection::serve_connection(
+                            tls, builder, responder, socket, connection.clone(), stopped,
                         ));
+                        occupancy.add(peer.ip(), task, &connection);
                     }
                     Err(error) => pause_after(&error).await,
                 },
@@ -72,6 +77,14 @@ impl<A: Responder> Server<A> {
             tracing::info!(connections, "the grace period is over; closing connections");
         }
         connections.shutdown().await;
+    }
+
+    fn admit(&self, peer: IpAddr, occupancy: &mut Occupancy) -> Option<ConnectionPermit> {
+        self.quota.connect(peer, &self.limits).or_else(|| {
+            occupancy.make_room_for(peer)?;
+            self.counters.count_rejected_connection();
+            Some(self.quota.connect_anyway(peer))
+        })
     }
 
     /// Refuses a connection above the limit. Writes as much of the reason as fits without blocking.

@@ -228,8 +228,8 @@ impl ServiceInstance {
         self.endpoint = endpoint;
     }
 
-    /// Closes the connection, and forgets overdue requests.
-    pub(crate) fn disconnect(&mut self) {
+    /// Closes the connections to the instance.
+    pub fn disconnect(&mut self) {
         self.connection = None;
         self.overdue.clear();
     }

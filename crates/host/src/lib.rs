@@ -29,6 +29,7 @@
 //! | `state_loss` | lists the reasons why an instance's state is unknown |
 //! | `snapshots`, `snapshot_store` | take, store and load snapshots of the instance's state |
 //! | `own_program` | starts and switches the program, if the replica runs it itself |
+//! | `replay_program` | runs a program with checkpoints for `audit` and `doctor` |
 //! | `version_schedule` | knows which version of the program executes which entries |
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `holdback` | holds back an instance that returns while too few others answer |
@@ -63,6 +64,7 @@ mod listener;
 mod metrics;
 mod own_program;
 pub mod program;
+mod replay_program;
 mod reset;
 mod restore;
 mod review;
@@ -78,6 +80,7 @@ pub use instance::{CallRules, NoAnswer, ServiceInstance};
 pub use json::canonical_json;
 pub use layer2::Unbatcher;
 pub use metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics};
+pub use replay_program::ReplayProgram;
 pub use reset::ResetMethod;
 pub use review::ReviewPlan;
 pub use sequencer_host::{HostEvent, SequencerHost};

@@ -16,6 +16,8 @@
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
 //! | `preamble` | names the rules under which a version runs |
 //! | `folder` | keeps deletions, times, modes and hard links across a switch |
+//! | `linked` | copies what a version's files link to |
+//! | `saving` | gives a program time to save, and discards the files of a killed one |
 //! | `kept_layer` | stores what such a state holds of layer 2 |
 //! | [`states`] | stores a kept state as one packed state, which replicas compare and fetch |
 //! | `packed` | defines the format of a packed state |
@@ -34,24 +36,30 @@ mod folder;
 mod guard;
 mod idle;
 pub(crate) mod kept_layer;
+mod linked;
 mod output;
 mod packed;
 mod port;
 mod preamble;
 mod readiness;
 mod sandbox;
+mod saving;
 pub mod states;
 pub mod versions;
 
 pub use descendants::parent_of;
+pub use files::FilesError;
+use files::copy_files;
 pub(crate) use files::remove_all;
-pub use files::{FilesError, copy_files};
 pub use guard::{guarded_command, run_program};
+pub use linked::copy_portably;
 pub use output::ProgramOutput;
 pub use port::Port;
 pub use preamble::{Preamble, PreambleError};
 pub use readiness::Readiness;
 pub use sandbox::{Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, port_range};
+pub(crate) use saving::SaveAttempts;
+pub use saving::Saving;
 pub use versions::InheritedFiles;
 
 use super::agreed::{AgreedError, AgreedValues, PreparedCommand};
@@ -59,7 +67,7 @@ use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
 use quorate_client::Endpoint;
 use quorate_system::Child;
-use quorate_types::UnixMillis;
+use quorate_types::{Index, UnixMillis};
 use sandbox::Sandbox;
 use std::{
     io,
@@ -115,6 +123,8 @@ pub struct ProgramPlan {
     pub agreed: Option<AgreedValues>,
     /// How long the program may take to listen and to report that it is ready.
     pub start_timeout: Duration,
+    /// How long the program may take to save, and what happens if it takes longer.
+    pub saving: Saving,
     /// How to tell that the program is ready.
     pub readiness: Readiness,
     /// The number of log entries between checkpoints, at which the program restarts with the files
@@ -138,6 +148,12 @@ impl ProgramPlan {
             Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), line)?),
             None => Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() }),
         }
+    }
+
+    /// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
+    pub(crate) fn has_checkpoint(&self, since: Index, next: Index) -> bool {
+        let period = |at: Index| self.checkpoint_entries.map(|every| at.0 / every.max(1));
+        period(next) > period(since)
     }
 
     fn rules(&self) -> Preamble {
@@ -164,6 +180,9 @@ impl ProgramPlan {
 
     /// Recreates the program's folder, and gives its files this modification time.
     fn create_folder(&self, time: Option<SystemTime>) -> Result<(), FilesError> {
+        if let Some(files) = self.files.as_ref().filter(|_| self.rules().contained) {
+            linked::relink(files).map_err(FilesError::at(files))?;
+        }
         match (&self.inherits, &self.files) {
             (Some(inherits), Some(files)) => {
                 files::recreate(&self.home, None, time)?;
@@ -269,7 +288,7 @@ impl ProgramError {
 
 /// How a program ended that was asked to save its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Stopped {
+enum Stopped {
     /// It exited in time.
     Clean,
     /// It had to be killed, so its files may lack writes that it has acknowledged.
@@ -281,6 +300,8 @@ pub enum Stopped {
 pub struct Program {
     plan: ProgramPlan,
     running: Option<RunningProgram>,
+    /// Whether a request has begun since the last start.
+    was_called: bool,
 }
 
 #[derive(Debug)]
@@ -297,7 +318,7 @@ impl Program {
     /// Creates the handle without starting the program.
     #[must_use]
     pub fn new(plan: ProgramPlan) -> Self {
-        Self { plan, running: None }
+        Self { plan, running: None, was_called: false }
     }
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
@@ -315,7 +336,7 @@ impl Program {
         let port = Port::claim().map_err(|error| self.start_error(&error))?;
         let number = port.number();
         let running = self.spawn(&prepared, port).map_err(|error| self.start_error(&error))?;
-        self.running = Some(running);
+        (self.running, self.was_called) = (Some(running), false);
         Ok(number)
     }
 
@@ -330,9 +351,14 @@ impl Program {
 
     /// Announces that a request with this agreed time begins.
     pub fn begin_request(&mut self, time: UnixMillis) {
+        self.was_called = true;
         if let Some(file_times) = self.running.as_mut().and_then(|it| it.file_times.as_mut()) {
             file_times.begin_request(Duration::from_millis(time.0));
         }
+    }
+
+    pub(crate) fn was_called(&self) -> bool {
+        self.was_called
     }
 
     /// Returns the error if the program has exited by itself.
@@ -355,7 +381,7 @@ impl Program {
 
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged, and the
     /// files that it writes meanwhile get `time`.
-    pub async fn stop_after_saving(&mut self, time: UnixMillis) -> Stopped {
+    async fn stop_after_saving(&mut self, time: UnixMillis, grace: Duration) -> Stopped {
         let Some(running) = &mut self.running else { return Stopped::Clean };
         if let Some(guard) = running.guard.pid() {
             idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
@@ -363,8 +389,8 @@ impl Program {
         let (mut file_times, time) = (running.file_times.take(), Duration::from_millis(time.0));
         file_times.iter_mut().for_each(|it| it.begin_request(time));
         // The write fails only if the guard has exited already.
-        let _ = running.guard.write_input(guard::SAVE_REQUEST).await;
-        self.stop_within(STOP_TIMEOUT + guard::SAVE_GRACE).await;
+        let _ = running.guard.write_input(grace.as_millis().to_string().as_bytes()).await;
+        self.stop_within(STOP_TIMEOUT + grace).await;
         file_times.iter_mut().for_each(|it| it.begin_request(time));
         match std::fs::read(files::lock(&self.plan.home)) {
             Ok(note) if note == guard::CLEAN_STOP => Stopped::Clean,

@@ -7,7 +7,7 @@
 use super::{
     instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
-        FilesError, Program, ProgramError, ProgramPlan,
+        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
         kept_layer::KeptLayer,
         states::PackedState,
         versions::{NextState, ProgramVersions, StartPoint},
@@ -96,6 +96,7 @@ impl SequencerHost {
             client: None,
             files: Files::Unknown,
             next_start: Instant::now(),
+            saving: SaveAttempts::default(),
         };
         thread::Builder::new().name("instance".into()).spawn(move || {
             runtime.block_on(async {
@@ -252,6 +253,7 @@ struct SequencerInstance {
     client: Option<ServiceInstance>,
     files: Files,
     next_start: Instant,
+    saving: SaveAttempts,
 }
 
 impl SequencerInstance {
@@ -352,15 +354,17 @@ impl SequencerInstance {
     ) -> Result<(), StateLoss> {
         self.check_running();
         self.client = None;
-        let stopped = self.process.stop_after_saving(time).await;
-        self.versions.note_stop(stopped, &format!("position {next}"));
         let files = std::mem::replace(&mut self.files, Files::Unknown);
         // An adopted checkpoint may have replaced the state from which the program started.
         let start = self.start.clone().filter(|start| self.versions.is_newest(start));
         let is_newer = next > self.versions.kept_position();
         let Some(start) = start.filter(|_| is_newer && files != Files::Unknown) else {
+            self.process.stop().await;
             return Ok(());
         };
+        self.saving
+            .stop(&mut self.process, start.version, time, &format!("position {next}"))
+            .await?;
         let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
         let state = NextState { next: Index(next.0), time, version, layer };
         let (versions, home) = (self.versions.clone(), self.plan.home.clone());

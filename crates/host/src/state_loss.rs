@@ -58,6 +58,9 @@ pub(super) enum StateLoss {
     /// The program exited while it executed a request.
     #[error("entry {}: {error}", .index.0)]
     Crashed { index: Index, error: ProgramError },
+    /// The program had to be killed while it saved its state.
+    #[error("{0}")]
+    NotSaved(String),
     /// The reset failed.
     #[error("the reset of the instance failed: {0}")]
     Reset(String),
@@ -92,6 +95,7 @@ impl StateLoss {
             Self::ReplayDiffers(_) => REPLAY_DIFFERS,
             Self::ExecutedAlone => "copies-silent",
             Self::Call { error, .. } => error.code(),
+            Self::NotSaved(_) => "program-not-saved",
             Self::Reset(_) => "copy-reset-failed",
             Self::Load(_) => "copy-load-failed",
             Self::SnapshotDiffers(_) => "copy-snapshot-unusable",

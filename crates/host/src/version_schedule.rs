@@ -17,7 +17,7 @@ use super::{
     history::CallHistory,
     layer2::Unbatcher,
     program::{
-        FilesError, Program, ProgramError, ProgramPlan,
+        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
@@ -43,6 +43,7 @@ pub(super) struct VersionSchedule {
     decided: Option<Digest>,
     /// The switch at `scanned`.
     due: Option<DueSwitch>,
+    saving: SaveAttempts,
 }
 
 #[derive(Debug)]
@@ -58,7 +59,15 @@ impl VersionSchedule {
     pub(super) fn new(plan: ProgramPlan) -> Self {
         let versions = ProgramVersions::beside(&plan.home);
         versions.remove_unfinished();
-        Self { plan, versions, start: None, scanned: FIRST_INDEX, decided: None, due: None }
+        Self {
+            plan,
+            versions,
+            start: None,
+            scanned: FIRST_INDEX,
+            decided: None,
+            due: None,
+            saving: SaveAttempts::default(),
+        }
     }
 
     /// Returns the version that the instance runs.
@@ -90,8 +99,7 @@ impl VersionSchedule {
     /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
         let since = self.start.as_ref().map_or(FIRST_INDEX, |start| start.next);
-        let period = |at: Index| self.plan.checkpoint_entries.map(|every| at.0 / every.max(1));
-        period(at) > period(since)
+        self.plan.has_checkpoint(since, at)
     }
 
     /// Skips an entry that the instance executes before it is logged. Such an entry approves no
@@ -183,11 +191,11 @@ impl VersionSchedule {
         Ok(())
     }
 
-    /// Stops the program for the switch that is due.
-    pub(super) async fn stop_for_switch(&self, program: &mut Program) {
-        let time = self.due.as_ref().map(|due| due.time).unwrap_or_default();
-        let stopped = program.stop_after_saving(time).await;
-        self.versions.note_stop(stopped, &format!("entry {}", self.scanned));
+    /// Stops the program for the switch that is due. After an error, it must replay up to there.
+    pub(super) async fn stop_for_switch(&mut self, program: &mut Program) -> Result<(), StateLoss> {
+        let Some((due, version)) = self.due.as_ref().zip(self.version()) else { return Ok(()) };
+        let point = format!("entry {}", self.scanned);
+        self.saving.stop(program, version, due.time, &point).await
     }
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the

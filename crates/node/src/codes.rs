@@ -231,9 +231,16 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "An earlier program still runs in this replica's data folder. Stop it, or wait: the \
          replica tries again.";
     "program-not-saved":
-        "At a checkpoint or deployment, the program did not exit within 5 s of SIGTERM, and was \
-         killed. Writes that it had acknowledged and not saved are lost, possibly at all \
-         replicas. Make it save before it responds, or save and exit on SIGTERM.";
+        "At a checkpoint or deployment, the program did not exit within `save_timeout_ms` of \
+         SIGTERM, and was killed. Its files are discarded: it replays from its last good state, \
+         and gets twice the time. If it never exits, `quorate status` shows the setting \
+         `keep_killed`, which keeps the files and loses what it had not saved. A version without \
+         the rule `folder` gets 5 s, and always loses that.";
+    "layer2-unconfirmed":
+        "The replicas' instances confirmed none of this sequencer's last answers, so it is not \
+         ready, and yields to its standby. Either its program or its files differ from theirs, or \
+         all those requests had answers that are not deterministic. Compare the versions in \
+         `quorate status`, and run `quorate doctor determinism`.";
     "program-old-folder-rules":
         "This version of the program lacks the rule `folder`. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \
@@ -437,7 +444,10 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for (code, text) in EXPLANATIONS {
             assert!(seen.insert(code), "{code} twice");
-            assert!(code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-'), "{code}");
+            assert!(
+                code.bytes().all(|byte| byte.is_ascii_lowercase() || b"2-".contains(&byte)),
+                "{code}"
+            );
             assert!(text.ends_with('.'), "{code}");
         }
     }

@@ -23,6 +23,7 @@
 //! | `switch` | checkpoints and new versions of a program |
 //! | `history` | old records for an instance that replays from the start |
 //! | `handover` | a leader without a program yields to its standby |
+//! | `unconfirmed` | a leader whose answers the replicas do not confirm |
 //! | `large` | requests that are too large for a record |
 //! | `storage` | the write-ahead log's records, and recovery from them |
 //! | `checkpoint` | a final state, and its stored forms |
@@ -47,6 +48,7 @@ mod settle;
 mod signing;
 mod storage;
 mod switch;
+mod unconfirmed;
 mod upgrade;
 
 pub use audit::{AuditDefect, AuditSummary, audit};

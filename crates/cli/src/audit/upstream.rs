@@ -8,7 +8,9 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config};
-use quorate_host::{CallRules, NoAnswer, ServiceInstance, Unbatcher, program::Program};
+use quorate_host::{
+    CallRules, InstanceProblem, NoAnswer, ReplayProgram, ServiceInstance, Unbatcher,
+};
 use quorate_proof::{ChainRules, Entry, Policy};
 use quorate_replica::{
     Limits, deploy,
@@ -38,7 +40,7 @@ pub(crate) struct FreshInstance {
     next_version: Option<(Index, UnixMillis)>,
     /// With a layer 2, the versions that were decided and have not taken over, by their entries.
     decided: Vec<(Index, Digest)>,
-    /// The agreed time of the last slot with an exchange.
+    /// The agreed time of the last entry.
     slot_time: Option<UnixMillis>,
     differences: Differences,
     /// The entry that the instance did not answer. It executes nothing after that.
@@ -51,7 +53,7 @@ pub(crate) struct FreshInstance {
 
 /// A program and its temporary folder. Dropping this stops the program and removes the folder.
 struct OwnedProgram {
-    program: Option<Program>,
+    program: Option<ReplayProgram>,
     folder: PathBuf,
 }
 
@@ -80,16 +82,16 @@ impl FreshInstance {
         let config = load_cluster_config(path, policy)?;
         let folder = create_temp_folder("quorate-audit")?;
         let mut owned = OwnedProgram { program: None, folder: folder.clone() };
-        let plan = config.program_plan(folder).ok_or_else(|| {
+        let plan = config.program_plan(folder.join("program")).ok_or_else(|| {
             let message =
                 format!("{} does not configure a program for its replica to run", path.display());
             Failure::usage("audit-upstream", message)
                 .hint("start a fresh instance of the service, and pass its URL with --upstream")
         })?;
         let retries = Retries::new(plan.start_timeout);
-        let program = owned.program.insert(Program::new(plan));
+        let program = owned.program.insert(ReplayProgram::new(plan).map_err(failed)?);
         let endpoint = program.restart().await;
-        let endpoint = endpoint.map_err(|error| Failure::failed(error.code(), error))?;
+        let endpoint = endpoint.map_err(failed)?;
         let url = format!("http://{}", endpoint.authority());
         let instance = Self::connect(endpoint, url, Some(&config), policy)?;
         let retries = instance.layer2.is_none().then_some(retries);
@@ -165,8 +167,16 @@ impl FreshInstance {
     /// instances did not execute with this version of the program.
     pub(super) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
         self.differences.observe(entry.index, exchange);
-        if self.next_version.is_none() {
-            self.next_version = self.find_next_version(entry, exchange);
+        let decided = deploy::decided(self.rules.chain, exchange);
+        match &mut self.layer2 {
+            // The version takes over at its record, which a later slot executes.
+            Some(layer2) => {
+                layer2.scan(entry.index, exchange);
+                self.decided.extend(decided.map(|version| (entry.index, version)));
+            }
+            None => {
+                self.next_version = self.next_version.or(decided.map(|_| (entry.index, entry.time)))
+            }
         }
         let is_over = self.unanswered.is_some()
             || self.next_version.is_some_and(|(_, time)| entry.time > time);
@@ -187,24 +197,28 @@ impl FreshInstance {
         self.differences.add(difference, &exchange.request)
     }
 
-    /// Follows the deployments. Returns the entry that decided on a new version and the time of the
-    /// old version's last slot, once both are known.
-    fn find_next_version(
-        &mut self,
-        entry: &Entry,
-        exchange: &Exchange,
-    ) -> Option<(Index, UnixMillis)> {
-        let decided = deploy::decided(self.rules.chain, exchange);
-        let Some(layer2) = &mut self.layer2 else {
-            return decided.map(|_| (entry.index, entry.time));
-        };
-        // With a layer 2, the version takes over at its record, which a later slot executes.
+    /// Precedes every entry. If a slot has ended, it follows that slot's deployment or checkpoint.
+    pub(super) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
         let ended = self.slot_time.replace(entry.time).filter(|time| *time != entry.time);
-        let version = ended.and_then(|time| layer2.end_slot(time)?.version);
-        layer2.scan(entry.index, exchange);
-        self.decided.extend(decided.map(|version| (entry.index, version)));
-        let (index, _) = self.decided.iter().find(|(_, it)| Some(*it) == version)?;
-        Some((*index, ended?))
+        let is_running = self.next_version.is_none() && self.unanswered.is_none();
+        let Some(ended) = ended.filter(|_| is_running) else { return Ok(()) };
+        let switch = self.layer2.as_mut().and_then(|layer2| layer2.end_slot(ended));
+        if let Some(version) = switch.as_ref().and_then(|it| it.version) {
+            self.next_version =
+                self.decided.iter().find(|it| it.1 == version).map(|it| (it.0, ended));
+            return Ok(());
+        }
+        let Some(program) = self.owned.as_mut().and_then(|it| it.program.as_mut()) else {
+            return Ok(());
+        };
+        let (time, position) = match switch {
+            Some(switch) => (switch.time, Some(switch.next)),
+            None if self.layer2.is_none() && program.has_checkpoint(entry.index) => (ended, None),
+            None => return Ok(()),
+        };
+        // A server may wait for its open connections before it exits.
+        self.instance.disconnect();
+        program.checkpoint(entry.index, time, position).await.map_err(failed)
     }
 
     /// Restarts the program and gives it more time. Returns `false` if no attempt is left.
@@ -215,8 +229,7 @@ impl FreshInstance {
         if retries.is_over() {
             return Ok(false);
         }
-        let endpoint =
-            program.restart().await.map_err(|error| Failure::failed(error.code(), error))?;
+        let endpoint = program.restart().await.map_err(failed)?;
         self.url = format!("http://{}", endpoint.authority());
         self.instance = ServiceInstance::new(endpoint, self.rules.clone());
         tokio::time::sleep(retries.wait()).await;
@@ -231,7 +244,14 @@ impl FreshInstance {
         let request = exchange.request.clone();
         let seed = seed(&self.policy.origin().chain, entry.index, &request);
         let call = Call { index: entry.index, time: entry.time, seed, request };
-        let program = self.owned.as_mut().and_then(|it| it.program.as_mut());
+        let mut program = self.owned.as_mut().and_then(|it| it.program.as_mut());
+        if let Some(program) = &mut program
+            && program.process().is_none()
+        {
+            self.instance =
+                ServiceInstance::new(program.restart().await.map_err(failed)?, self.rules.clone());
+        }
+        let program = program.and_then(ReplayProgram::process);
         let answer = match &mut self.layer2 {
             Some(layer2) => layer2.call(&call, &mut self.instance, program, 1).await,
             None => {
@@ -256,6 +276,10 @@ impl FreshInstance {
         let answer = differing_answer(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
     }
+}
+
+fn failed(problem: InstanceProblem) -> Failure {
+    Failure::failed(problem.code, problem.reason)
 }
 
 /// Loads a replica's configuration, which must belong to the audited cluster.

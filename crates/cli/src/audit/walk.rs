@@ -240,6 +240,9 @@ impl<'a> LogWalk<'a> {
         self.tiles.push(leaf);
         *self.summary.kinds.entry(entry.kind.word()).or_default() += 1;
         self.last = Some(entry);
+        if let Some(instance) = &mut self.instance {
+            instance.begin_entry(&entry).await?;
+        }
         if let (Some(instance), Some(exchange)) = (&mut self.instance, &exchange) {
             instance.replay(&entry, exchange).await?;
         }

@@ -4,7 +4,7 @@
 //! false one would sign false responses, and be banned. So it signs the manifest with its seal key,
 //! and restores only what it has signed.
 
-use super::{BackupKind, ManifestFile, check_files, list_entries, read_manifest, write_manifest};
+use super::{BackupKind, ManifestFile, check_files, list_files, read_manifest, write_manifest};
 use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::SequencerConfig;
@@ -77,7 +77,7 @@ impl SequencerManifest {
             versions: copied.program.versions,
             kept: copied.program.kept.map(|position| position.0),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            files: list_entries(dir, BackupKind::Sequencer)?,
+            files: list_files(dir)?,
             signature: String::new(),
         };
         manifest.signature = STANDARD.encode(seal.sign(&manifest.statement()).0);
@@ -100,7 +100,7 @@ impl SequencerManifest {
             let message = "the manifest was changed: it lacks this sequencer's signature";
             return Err(Failure::not_verified("backup-damaged", message));
         }
-        check_files(&manifest.files, &list_entries(dir, BackupKind::Sequencer)?)?;
+        check_files(&manifest.files, &list_files(dir)?)?;
         Ok(manifest)
     }
 

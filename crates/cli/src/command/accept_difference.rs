@@ -107,7 +107,14 @@ impl AcceptDifference {
             sign_acceptance(&mut request, keys, origin)
                 .map_err(|error| Failure::failed(error.code(), error))?;
         }
-        let RecordedAcceptance { entry } = post(&endpoint, "/accept-difference", &request).await?;
+        let RecordedAcceptance { entry } = post(&endpoint, "/accept-difference", &request)
+            .await
+            .map_err(|it| match &*it.code {
+                "difference-malformed" if it.message.contains("layer 2") => {
+                    Failure::usage(it.code, it.message)
+                }
+                _ => it,
+            })?;
         let before = status.instance.and_then(|instance| instance.difference);
         Ok(Acceptance { endpoint, replica: status.replica, entry, before })
     }

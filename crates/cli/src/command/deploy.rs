@@ -144,7 +144,7 @@ impl Deploy {
 
     fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
         Ok(NewVersion {
-            run: Preamble { folder: !self.agree.is_empty() }.join(&self.run),
+            run: Preamble { folder: !self.agree.is_empty(), ..Preamble::default() }.join(&self.run),
             files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,

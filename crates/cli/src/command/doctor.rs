@@ -6,10 +6,12 @@
 //! | [`replay`] | the requests that both instances receive |
 //! | [`instances`] | starts two instances in different environments |
 //! | [`compare`] | finds where two responses differ |
+//! | [`checkpoint`] | restarts a program from its files between requests |
 //! | [`cause`] | guesses the cause of a difference, and suggests a fix |
 //! | [`report`] | groups the differences into findings |
 
 mod cause;
+mod checkpoint;
 mod compare;
 mod instances;
 mod replay;
@@ -22,7 +24,7 @@ use crate::{
     setup::ProgramArguments,
 };
 use instances::{Launcher, Service};
-use quorate_host::CallRules;
+use quorate_host::{CallRules, InstanceProblem};
 use quorate_system::clock::wall_clock;
 use quorate_types::Request;
 use report::Report;
@@ -109,7 +111,7 @@ impl Determinism {
             None => replay::probes(),
         };
         let requests: Vec<_> = requests.into_iter().map(Arc::new).collect();
-        let report = block_on(async {
+        let (report, checkpoints) = block_on(async {
             let stop = stop_signal()?;
             tokio::select! {
                 report = self.compare_instances(&service, &requests, &rules) => report,
@@ -119,12 +121,30 @@ impl Determinism {
             }
         })??;
         if console.is_json() {
-            console.json(&report.json());
+            let mut json = report.json();
+            json["survives_checkpoints"] = checkpoints.as_ref().map(Result::is_ok).into();
+            console.json(&json);
         } else {
             console.line(report.text().trim_end());
             if self.replay.is_none() {
                 console.note("only a few probes were sent; use --replay to test real requests");
             }
+        }
+        let has_checkpoints =
+            matches!(service, Service::Managed(it) if it.checkpoint_entries.is_some());
+        match checkpoints {
+            Some(Err(InstanceProblem { code, reason })) if has_checkpoints => {
+                return Err(Failure::failed(code, reason)
+                    .hint("it must keep all state in files, and exit on SIGTERM"));
+            }
+            _ if console.is_json() => {}
+            Some(Err(it)) => {
+                console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
+            }
+            Some(Ok(())) if self.replay.is_some() => console.note(
+                "these answers survive a restart, so --checkpoint-entries may suit the program",
+            ),
+            _ => {}
         }
         match report.failure_reason() {
             Some(reason) => Err(Failure::failed("answers-differ", reason)),
@@ -153,7 +173,7 @@ impl Determinism {
         service: &Service,
         requests: &[Arc<Request>],
         rules: &CallRules,
-    ) -> Result<Report, Failure> {
+    ) -> Result<(Report, Option<Result<(), InstanceProblem>>), Failure> {
         let start_timeout = Duration::from_secs(self.start_time);
         let (first_time, schedule) = (wall_clock(), replay::schedule(requests));
         let launcher = Launcher::new(first_time)?;
@@ -164,6 +184,16 @@ impl Determinism {
         first.stop().await;
         second.stop().await;
         let ports = [first.port, second.port];
-        Ok(Report::new(requests, &schedule, [&first_results, &second_results], ports))
+        let report = Report::new(requests, &schedule, [&first_results, &second_results], ports);
+        let (Service::Managed(spec), None) = (service, report.failure_reason()) else {
+            return Ok((report, None));
+        };
+        let mut plan = launcher.plan(spec, 0, start_timeout);
+        if spec.checkpoint_entries.is_none() {
+            // A mere note is not worth a long wait.
+            plan.saving.timeout = Duration::from_secs(5);
+        }
+        let calls = instances::calls(requests, &schedule, first_time);
+        Ok((report, Some(checkpoint::check(plan, rules, &calls, &first_results).await)))
     }
 }

@@ -57,7 +57,7 @@ impl Restore {
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = audit::open_read_only(&self.backup, owner)
             .map_err(backup::BackupError::from)
-            .and_then(|from| backup::restore(&config, &from))
+            .and_then(|from| backup::restore(&config, &from, &backup::versions_in(&self.backup)))
             .map_err(|error| failure(&error))?;
         self.note_owner(&data, &data.join("log"), "replica", console);
         let (size, replica) = (copied.certificate.head.size, config.me());

@@ -3,12 +3,13 @@
 //! ```text
 //! BACKUP/log/           the log up to a certified head, and its certificates
 //! BACKUP/snapshots/     the newest snapshot, if there is one
+//! BACKUP/versions/      the versions of the program, if the replica runs one
 //! BACKUP/policy.txt     the policy of the cluster
 //! BACKUP/manifest.json  the replica, and every file with its SHA-256; written last
 //! ```
 //!
 //! `log` and `snapshots` have the layout of a data folder, so `quorate audit` can read a backup.
-//! A sequencer's backup has no `log/`, and `versions/` if its service is a program.
+//! A sequencer's backup has no `log/`, and its `versions/` has the program's kept files too.
 
 use crate::{
     Console, Exit, Failure, Program, audit,
@@ -19,7 +20,7 @@ use crate::{
 use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::FileDisk;
 use quorate_node::{
-    backup::{self, BackupError, Folders},
+    backup::{self, BackupError, Folders, versions_in},
     changed_settings, sequencer_backup,
 };
 use serde::Serialize;
@@ -39,9 +40,9 @@ const ATTEMPTS_MAX: u32 = 3;
     quorate snapshot --config cluster/r3/quorate.toml backup-r3\n  \
     quorate audit --policy policy.txt backup-r3\n  \
     quorate restore --config cluster/r3/quorate.toml backup-r3\n\n\
-    Copies the log up to its newest certified head, its certificates, the newest snapshot and\n\
-    the policy, but no keys or votes. The replica may be running. The backup gets its final\n\
-    name only after it has passed an audit. That audit does not run an HTTP program.\n\n\
+    Copies the log up to its newest certified head, its certificates, the newest snapshot,\n\
+    a program's versions and the policy, but no keys or votes. The replica may be running.\n\
+    The backup gets its name only after it has passed an audit, which runs no HTTP program.\n\n\
     A sequencer's backup holds its newest snapshot, and a program's versions and kept files. No\n\
     quorum certifies those, so the sequencer's key signs the backup.")]
 pub(crate) struct Snapshot {
@@ -89,6 +90,7 @@ impl Snapshot {
             config.load_keys().map_err(|error| Failure::config(&self.config, &error))?;
         let manifest = self.create(&config.data, |dir| {
             let copied = sequencer_backup::copy(config, dir).map_err(|error| failure(&error))?;
+            warn_of_outside_paths(dir, console);
             files::write(&dir.join("policy.txt"), config.policy.text())?;
             SequencerManifest::write(dir, config, &seal, copied)
         })?;
@@ -126,6 +128,9 @@ impl Snapshot {
         console: &Console,
     ) -> Result<Manifest, Failure> {
         let copied = copy(config, dir)?;
+        let copied_versions = versions_in(&config.data()).copy_versions_to(&versions_in(dir));
+        copied_versions.map_err(|error| Failure::failed(error.code(), error))?;
+        warn_of_outside_paths(dir, console);
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
         let manifest = Manifest {
@@ -149,6 +154,15 @@ impl Snapshot {
         }
         manifest.write(dir)?;
         Ok(manifest)
+    }
+}
+
+fn warn_of_outside_paths(backup: &Path, console: &Console) {
+    for path in versions_in(backup).outside_paths().iter().filter(|_| !console.is_json()) {
+        console.note(format_args!(
+            "warning: the backup lacks {}, which the program links to",
+            path.display()
+        ));
     }
 }
 

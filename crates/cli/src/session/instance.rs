@@ -85,6 +85,7 @@ impl TierInstance {
             number,
             files: spec.files.clone(),
             inherits: None,
+            saving: Default::default(),
             home,
             // The gate is the program's only way to the database.
             closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),

@@ -74,6 +74,7 @@ pub(super) fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("snapshots.every_bytes", file.snapshots.every_bytes, 64 << 10..=1 << 40),
         ("snapshots.install_lag", file.snapshots.install_lag, 1..=1 << 40),
         ("copy.call_timeout_ms", file.instance.call_timeout_ms, 10..=600_000),
+        ("copy.save_timeout_ms", file.instance.save_timeout_ms.unwrap_or(100), 100..=600_000),
         ("copy.start_timeout_ms", file.instance.start_timeout_ms, 100..=3_600_000),
         ("copy.start_wait_ms", file.instance.start_wait_ms.unwrap_or(0), 0..=START_WAIT_MS_MAX),
         ("copy.checkpoint_entries", file.instance.checkpoint_entries.unwrap_or(10), 10..=1 << 40),

@@ -7,7 +7,7 @@ use quorate_gateway::SandboxStatus;
 use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
-    program::{Allowance, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions},
+    program::{Allowance, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions, Saving},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -38,8 +38,9 @@ pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
     /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
     pub run: Option<String>,
-    /// The rules of the program's first version: `["folder"]` lets [checkpoints change
-    /// nothing](../operate/programs.md#checkpoints). Fixed; `deploy --agree` adds rules later.
+    /// The rules of the program's first version: `folder` lets [checkpoints change
+    /// nothing](../operate/programs.md#checkpoints), and `contained` stores linked folders with the
+    /// version. Fixed; `deploy --agree` adds rules later.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agree: Vec<String>,
     /// The folder that is copied into the empty working folder at each start.
@@ -47,6 +48,11 @@ pub struct InstanceTable {
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
     /// retrying a replay that differed.
     pub start_timeout_ms: u64,
+    /// How long the program may take to save and exit at a checkpoint or deployment: 100 ms to 10
+    /// minutes; 60,000 if not set. After a kill it replays, and gets twice the time.
+    pub save_timeout_ms: Option<u64>,
+    /// The version whose files are kept although it had to be killed. Its unsaved writes are lost.
+    pub keep_killed: Option<String>,
     /// Text that the program prints when it is ready. Requests wait for it.
     pub ready_output: Option<String>,
     /// How long requests wait after each start: up to 1 hour.
@@ -114,6 +120,8 @@ impl Default for InstanceTable {
             agree: Vec::new(),
             files: None,
             start_timeout_ms: 30_000,
+            save_timeout_ms: None,
+            keep_killed: None,
             ready_output: None,
             start_wait_ms: None,
             checkpoint_entries: None,
@@ -136,6 +144,16 @@ impl Default for InstanceTable {
 }
 
 impl InstanceTable {
+    fn saving(&self) -> Result<Saving, ConfigError> {
+        let keep_killed = self.keep_killed.as_deref().map(str::to_ascii_lowercase);
+        let is_version = |it: &str| it.len() == 64 && it.bytes().all(|it| it.is_ascii_hexdigit());
+        if let Some(text) = keep_killed.as_ref().filter(|it| !is_version(it)) {
+            return Err(invalid("copy.keep_killed", text, "expected a version: 64 hex digits"));
+        }
+        let timeout = self.save_timeout_ms.map_or(Saving::default().timeout, Duration::from_millis);
+        Ok(Saving { timeout, keep_killed })
+    }
+
     /// Returns the default table with these answer rules.
     pub(crate) fn from_answer_rules(answers: &AnswerRules) -> Self {
         Self {
@@ -252,8 +270,9 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         return Err(invalid("copy.run", command, "expected the program's command line"));
     }
     let rules = quorate_host::program::Preamble::of_names(&table.agree);
-    let rules =
-        rules.map_err(|_| invalid("copy.agree", table.agree.join(", "), "expected `folder`"))?;
+    let rules = rules.map_err(|_| {
+        invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
+    })?;
     let command = rules.join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
@@ -287,6 +306,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         exceptions: SandboxExceptions { open, allow: table.allow.clone() },
         variables: Vec::new(),
         agreed,
+        saving: table.saving()?,
         start_timeout: Duration::from_millis(table.start_timeout_ms),
         readiness: table.readiness(),
         checkpoint_entries: table.checkpoint_entries,

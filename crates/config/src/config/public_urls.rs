@@ -16,9 +16,22 @@ pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> 
     file.public_urls.iter().enumerate().map(parse).collect()
 }
 
-pub(crate) fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
+fn default_urls(file: &ConfigFile) -> Vec<PublicUrl> {
     // `sequencers` does not count, because it would change what existing chains' programs see.
     let sequencers = file.layer2_sequencers.iter().map(|sequencer| &sequencer.gateway);
+    urls_with(file, sequencers)
+}
+
+/// Returns the value of `public_urls` for a new chain, which includes all its gateways.
+pub(crate) fn all_urls(file: &ConfigFile) -> Vec<String> {
+    let urls = urls_with(file, file.sequencers.iter());
+    urls.iter().map(|it| format!("{}://{}", it.scheme(), it.authority)).collect()
+}
+
+fn urls_with<'a>(
+    file: &'a ConfigFile,
+    sequencers: impl Iterator<Item = &'a String>,
+) -> Vec<PublicUrl> {
     let gateways = file.members.iter().map(|member| &member.gateway).chain(sequencers);
     let gateways: Vec<_> = gateways.filter_map(|url| PublicUrl::parse(url)).collect();
     let uses_tls = gateways.iter().any(|gateway| gateway.is_by_tls);

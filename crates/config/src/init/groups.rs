@@ -6,7 +6,7 @@
 use crate::{
     config::{
         Config, ConfigError, ConfigFile, GroupsTable, OrderingTable, PROGRAM_SERVICE,
-        groups::KV_TENANTS, is_external, public_urls::default_urls, window_max,
+        groups::KV_TENANTS, is_external, public_urls::all_urls, window_max,
     },
     member::{MemberFile, parse_members},
 };
@@ -192,10 +192,7 @@ impl<'a> Division<'a> {
         } else if file.engine == EngineKind::Ring.name() {
             file.ordering.window = file.ordering.window.min(RingSettings::WINDOW);
         }
-        file.public_urls = default_urls(whole)
-            .iter()
-            .map(|it| format!("{}://{}", it.scheme(), it.authority))
-            .collect();
+        file.public_urls = all_urls(whole);
         Ok(ConfigFile { replica: Some(me.id - offset), groups: Some(table), ..file })
     }
 

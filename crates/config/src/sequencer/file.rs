@@ -64,6 +64,12 @@ impl SequencerFile {
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let mut file: Self = toml::from_str(&read_text(path)?)
             .map_err(|error| ConfigError::Sequencer(error.to_string().trim_end().to_owned()))?;
+        let own = [("policy", &file.policy), ("key", &file.key), ("data", &file.data)];
+        for (field, value) in
+            own.into_iter().chain(file.program_of.iter().map(|it| ("program_of", it)))
+        {
+            crate::config::paths::check_literal(field, value, &path.with_file_name(""))?;
+        }
         file.thresholds.check().map_err(|error| ConfigError::Sequencer(error.to_string()))?;
         let folder = folder_of(path)?;
         for path in [&mut file.policy, &mut file.key, &mut file.data]

@@ -304,6 +304,9 @@ fn a_chain_of_quorate_dev_keeps_its_policy_its_urls_and_its_body_limit() {
     let config = Config::load(&path).unwrap();
     assert!(!config.policy().text().contains("# quorate-layer2-"));
     assert!(!SharedSettings::from_config(config.file()).text().contains("layer2_"));
+    assert!(config.public_urls().iter().any(|url| url.port() == "7405"));
+    edit(&path, "public_urls = '-'");
+    let config = Config::load(&path).unwrap();
     assert!(config.public_urls().iter().all(|url| !["7404", "7405"].contains(&url.port())));
     assert_eq!(config.file().limits.body_bytes_max, 32 << 20);
     edit(&path, "limits = '-'");

@@ -136,6 +136,26 @@ async fn a_connection_above_the_limit_gets_503() {
 }
 
 #[tokio::test]
+async fn one_address_may_use_all_connections_until_another_needs_its_share() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let gateway = TestGateway::with(|config| config.limits.connections_max = 4).await;
+    let is_served = async |stream: &mut tokio::net::TcpStream| {
+        let (mut answer, _) = (vec![0; 1 << 16], stream.write_all(get("/a").as_ref()).await);
+        stream.read(&mut answer).await.is_ok() && answer.starts_with(b"HTTP/1.1 404")
+    };
+    let (mut held, mut served) = (Vec::new(), Vec::new());
+    for host in [1, 1, 1, 1, 1, 2, 2, 2, 1] {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let mut stream = socket.connect(gateway.address).await.unwrap();
+        served.push(u8::from(is_served(&mut stream).await));
+        held.push(stream);
+    }
+    assert_eq!(served, [1, 1, 1, 1, 0, 1, 1, 0, 0]);
+    assert!(!is_served(&mut held[0]).await && is_served(&mut held[3]).await);
+}
+
+#[tokio::test]
 async fn requests_in_progress_are_bounded_for_one_client_and_for_all() {
     for (change, status, code) in [
         (Limits { in_flight_per_client_max: 2, ..Limits::default() }, 429, "client-busy"),

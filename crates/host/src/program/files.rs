@@ -35,7 +35,7 @@ const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 const LINKED: [&str; 2] = ["node_modules", ".git"];
 
 /// The file that marks a Python virtual environment.
-const VENV_MARKER: &str = "pyvenv.cfg";
+pub(super) const VENV_MARKER: &str = "pyvenv.cfg";
 
 /// The file that marks a replica's folder, which holds its keys.
 const REPLICA_MARKER: &str = "quorate.toml";
@@ -178,7 +178,7 @@ fn restore_folder_permissions(folder: &Path) {
 
 /// Copies a folder into an existing one. Large read-only folders are linked. Replicas' folders are
 /// skipped, and so is anything that is not a file, a folder or a link.
-pub fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
+pub(super) fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
     copy(from, to, None)
 }
 

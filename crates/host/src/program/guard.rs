@@ -30,7 +30,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{copy, sink},
+    io::AsyncReadExt as _,
     net::unix::pipe::Receiver,
     runtime::Builder,
     signal::unix::{SignalKind, signal},
@@ -39,10 +39,6 @@ use tokio::{
 
 /// How long a program may take to exit after `SIGTERM`.
 const GRACE: Duration = Duration::from_secs(1);
-
-/// The grace period for a program whose files are kept, and the byte on the pipe that requests it.
-pub(super) const SAVE_GRACE: Duration = Duration::from_secs(5);
-pub(super) const SAVE_REQUEST: &[u8] = b"s";
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
@@ -205,20 +201,21 @@ async fn wait_for_exit(mut command: Command, extra_grace: Duration) -> io::Resul
         }
         child_exited.recv().await;
     };
-    let mut discard = sink();
-    let may_save = tokio::select! {
+    let mut request = String::new();
+    tokio::select! {
         status = end() => return Ok(Ended::ByItself(status)),
-        read = copy(&mut parent, &mut discard) => read.is_ok_and(|bytes| bytes > 0),
-        _ = terminate.recv() => false,
-        _ = interrupt.recv() => false,
-        _ = hangup.recv() => false,
-    };
-    if let Some(mut pipe) = child.stdin.take().filter(|_| may_save) {
+        _ = parent.read_to_string(&mut request) => {}
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        _ = hangup.recv() => {}
+    }
+    if let Some(mut pipe) = child.stdin.take() {
         // Init may have exited already.
-        let _ = pipe.write_all(SAVE_REQUEST);
+        let _ = pipe.write_all(request.as_bytes());
     }
     let _ = kill_current_process_group(Signal::TERM);
-    let deadline = Instant::now() + if may_save { SAVE_GRACE } else { GRACE } + extra_grace;
+    let deadline =
+        Instant::now() + request.parse().map_or(GRACE, Duration::from_millis) + extra_grace;
     let Ok(status) = timeout_at(deadline, end()).await else { return Ok(Ended::Killed) };
     while !descendants::are_gone() {
         if timeout_at(deadline, child_exited.recv()).await.is_err() {

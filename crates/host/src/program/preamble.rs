@@ -20,29 +20,47 @@ const START: &str = "quorate-agree/1 || exit # ";
 pub struct Preamble {
     /// Whether checkpoints and deployments keep deletions, times, modes and hard links.
     pub folder: bool,
+    /// Whether the version holds a copy of everything that its files link to.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub contained: bool,
 }
 
 /// A preamble names rules that this build does not know.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
-#[error("this build knows only the rule `folder` for programs, and not `{0}`")]
+#[error("this build does not know the rule `{0}` for programs")]
 pub struct PreambleError(String);
 
 impl Preamble {
     /// The rules of a new chain's program.
-    pub const NEWEST: Self = Self { folder: true };
+    pub const NEWEST: Self = Self { folder: true, contained: true };
 
     /// Returns the rules with these names.
     pub fn of_names(names: &[String]) -> Result<Self, PreambleError> {
-        match names.iter().find(|name| !name.eq_ignore_ascii_case("folder")) {
-            Some(unknown) => Err(PreambleError(unknown.clone())),
-            None => Ok(Self { folder: !names.is_empty() }),
+        let mut rules = Self::default();
+        for name in names {
+            let flag = rules.flags().into_iter().find(|it| name.eq_ignore_ascii_case(it.0));
+            *flag.ok_or_else(|| PreambleError(name.clone()))?.1 = true;
         }
+        Ok(rules)
+    }
+
+    fn flags(&mut self) -> [(&'static str, &mut bool); 2] {
+        [("folder", &mut self.folder), ("contained", &mut self.contained)]
+    }
+
+    /// Returns every combination of rules.
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        (0..1_u32 << Self::default().flags().len()).map(|bits| {
+            let mut rules = Self::default();
+            (0..).zip(rules.flags()).for_each(|(at, flag)| *flag.1 = bits >> at & 1 == 1);
+            rules
+        })
     }
 
     /// Returns the names of the rules.
     #[must_use]
-    pub fn names(self) -> Vec<String> {
-        self.folder.then(|| "folder".to_owned()).into_iter().collect()
+    pub fn names(mut self) -> Vec<String> {
+        self.flags().into_iter().filter(|it| *it.1).map(|it| it.0.to_owned()).collect()
     }
 
     /// Splits a stored command line into its rules and the line for the shell.
@@ -65,7 +83,7 @@ impl Preamble {
     pub fn join(self, line: &str) -> String {
         match self == Self::default() {
             true => line.to_owned(),
-            false => format!("{START}{}\n{line}", serde_json::json!(self)),
+            false => format!("{START}{}\n{line}", serde_json::to_string(&self).unwrap_or_default()),
         }
     }
 }
@@ -77,7 +95,10 @@ mod tests {
     #[test]
     fn a_preamble_round_trips_and_a_shell_does_not_get_past_it() {
         let stored = Preamble::NEWEST.join("echo a\necho b");
-        assert_eq!(stored, "quorate-agree/1 || exit # {\"folder\":true}\necho a\necho b");
+        assert_eq!(
+            stored,
+            "quorate-agree/1 || exit # {\"folder\":true,\"contained\":true}\necho a\necho b"
+        );
         assert_eq!(Preamble::split(&stored), Ok((Preamble::NEWEST, "echo a\necho b")));
         assert_eq!(Preamble::default().join("run"), "run");
         let output = std::process::Command::new("sh").args(["-c", &stored]).output().unwrap();

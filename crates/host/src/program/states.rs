@@ -67,6 +67,18 @@ impl ProgramVersions {
         self.commit_file(&unfinished, manifest.next, &digest)
     }
 
+    /// Packs the newest state, and adopts the result in its place.
+    pub(crate) fn repack(&self) -> Result<(), FilesError> {
+        self.pack_newest()?;
+        let Some(((_, folder), state)) = self.newest().zip(self.states().pop()) else {
+            return Ok(());
+        };
+        let file = self.state_path(state.next, &state.digest);
+        fs::rename(&file, self.0.join(FETCH_FILE)).map_err(FilesError::at(&file))?;
+        remove(&folder)?;
+        self.adopt_fetched(&state).map(drop)
+    }
+
     fn state_path(&self, next: Index, digest: &Digest) -> PathBuf {
         self.0.join(format!("{STATE_PREFIX}{next}-{digest}"))
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! DATA/versions/VERSION/line     the version's command line
 //! DATA/versions/VERSION/files/   its files, as they were accepted
+//! DATA/versions/VERSION/files.linked/   under the rule `contained`: what they link to
 //! DATA/versions/VERSION/ready    its readiness settings, if its deployment had any
 //! DATA/versions/first            the version that `quorate.toml` names
 //! DATA/versions/kept-ENTRY/      the instance's state before that entry
@@ -32,6 +33,7 @@ use super::{
     FilesError, Preamble, ProgramPlan, Readiness, copy_files, files,
     folder::{FolderIndex, normalise},
     kept_layer::{self, KeptLayer},
+    linked::{self, LinkedFiles},
 };
 use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -39,6 +41,7 @@ use quorate_proof::sha256;
 use quorate_rollup::units::Position;
 use quorate_system::files::{make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use sha2::{Digest as _, Sha256};
 use std::{
     fs::{self, File},
@@ -57,6 +60,9 @@ pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
 /// The file with a version's own `ready_output` and `start_wait_ms`.
 const READY_FILE: &str = "ready";
+
+/// The file that shows whether the originals of `files.linked` have changed.
+const STAMP_FILE: &str = "stamp";
 
 /// The file that names the version of the configuration.
 const FIRST_FILE: &str = "first";
@@ -205,9 +211,17 @@ impl ProgramVersions {
         let (file, to_error) = (unfinished.join("line"), FilesError::at(unfinished));
         let command = &choose(&copy).map_err(&to_error)?;
         fs::write(&file, command).map_err(&to_error)?;
-        let version = version_digest(command, &copy).map_err(&to_error)?;
+        let from = files.unwrap_or(&copy);
+        let version = version_digest(command, &copy, from).map_err(&to_error)?;
         let to = self.folder(&version);
+        if Preamble::of(command).contained {
+            contain(command, &copy, from, (&to, version)).map_err(FilesError::at(from))?;
+        }
         if to.exists() {
+            let stored = to.join("files");
+            linked::relink(&stored)
+                .and_then(|()| linked::repair(&stored, &copy))
+                .map_err(&to_error)?;
             return Ok((version, false));
         }
         sync_all(unfinished).and_then(|()| rename(unfinished, &to)).map_err(&to_error)?;
@@ -516,13 +530,49 @@ impl InheritedFiles {
     }
 }
 
-/// Hashes a version's command line and files. The targets of absolute links, and so the linked
-/// folders, differ between operators and are not hashed.
-fn version_digest(command: &str, folder: &Path) -> io::Result<Digest> {
+/// Adds what `copy`, a copy of the files `from`, links to. If the version is stored already and an
+/// unhashed part has changed, as after a `pip install`, the stored version gets the new parts.
+fn contain(
+    command: &str,
+    copy: &Path,
+    from: &Path,
+    (stored, version): (&Path, Digest),
+) -> io::Result<()> {
+    let found = LinkedFiles::find(copy, from)?;
+    let (stamp, new, old) =
+        (found.stamp(), linked::folder_of(copy), linked::folder_of(&stored.join("files")));
+    if fs::read(stored.join(STAMP_FILE)).is_ok_and(|it| it == stamp.0) {
+        return Ok(());
+    }
+    found.write(copy)?;
+    if version_digest(command, copy, copy)? != version {
+        return Err(io::Error::other("the files changed while they were copied"));
+    }
+    // A part whose original is gone must not be lost.
+    let is_whole = linked::outward_links(copy)?
+        .iter()
+        .all(|it| new.join(it).exists() || !old.join(it).exists());
+    if stored.exists() && new.exists() && is_whole {
+        make_folder(&old).and_then(|()| sync_all(&new))?;
+        renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE)?;
+        return write(&stored.join(STAMP_FILE), stamp.0);
+    }
+    fs::write(copy.with_file_name(STAMP_FILE), stamp.0)
+}
+
+/// Hashes a version's command line, and `folder`, which is a copy of the files `from`. The targets
+/// of absolute links differ between operators, and are not hashed.
+fn version_digest(command: &str, folder: &Path, from: &Path) -> io::Result<Digest> {
     let mut listed = Vec::new();
     for path in list_entries(folder, Preamble::of(command).folder)? {
         let (kind, hash) = hash_entry(&folder.join(&path))?;
         listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, hash));
+    }
+    if Preamble::of(command).contained {
+        for entry in LinkedFiles::find(folder, from)?.hashed() {
+            let (path, (kind, hash)) = entry?;
+            listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, hash));
+        }
     }
     listed.sort();
     borsh::to_vec(&("quorate-program/1", command, listed)).map(|bytes| sha256(&bytes))
@@ -557,7 +607,7 @@ pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
 }
 
 /// Lists the files and links below a folder, relative to it.
-fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_files(folder: &Path) -> io::Result<Vec<PathBuf>> {
     list_entries(folder, false)
 }
 
@@ -586,7 +636,11 @@ pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
         return Ok(false);
     };
     Ok(match (a.is_symlink(), b.is_symlink()) {
-        (true, true) => fs::read_link(one)? == fs::read_link(other)?,
+        (true, true) => {
+            // The version's link may have been repaired since the program's was copied from it.
+            let (a, b) = (fs::read_link(one)?, fs::read_link(other)?);
+            a == b || a.is_absolute() && b.is_absolute() && a.exists() && !b.exists()
+        }
         (false, false) if a.is_file() && b.is_file() && a.len() == b.len() => {
             hash_file(one)? == hash_file(other)?
         }

@@ -108,6 +108,7 @@ impl Site {
             number: 0,
             files: Some(self.path("shop")),
             inherits: None,
+            saving: Default::default(),
             home: self.path("data/program"),
             closed: vec![self.keys()],
             closed_ports: Vec::new(),

@@ -59,6 +59,15 @@ impl Node {
             return Err(Refusal::new(409, "difference-needs-upgrade", detail));
         }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
+        let covers_batches = new.methods.iter().any(|it| it == "POST")
+            && (new.path == "/" || new.path.starts_with("/.well-known"));
+        if !config.layer2().is_empty() && !new.methods.is_empty() && !covers_batches {
+            return Err(malformed(
+                "with layer 2, the log holds batches, so an acceptance cannot name the methods or \
+                 paths inside them; accept each entry that differs, or all with `--later POST`"
+                    .to_owned(),
+            ));
+        }
         let scope = scope(new).map_err(malformed)?;
         let size = self.status.latest().certificate.map_or(0, |it| it.head.size);
         if scope.through.0 >= size {

@@ -51,15 +51,21 @@ impl SequencerPoller {
         if sequencers.is_empty() {
             return None;
         }
+        let pages = sequencers.iter().map(|_| Err(SequencerStatus::NOT_ASKED.to_owned()));
+        let pages = Arc::new(Mutex::new(pages.collect::<Vec<_>>()));
         let status = Layer2Status { sequencers, ..Layer2Status::default() };
-        let poller = Arc::new(Self(Mutex::new(status)));
+        let poller = Arc::new(Self(Mutex::new(merge_pages(&status, &locked(&pages)))));
         let options = Options {
             authorities: Authorities::of_system(),
             deadline: FETCH_TIMEOUT,
             ..Options::default()
         };
         let client = Client::new(Arc::new(config.policy().clone()), Vec::new(), options);
-        tokio::spawn(Arc::clone(&poller).poll(client));
+        // Each has its own task, so that one that hangs does not delay the news of the other.
+        for (at, SequencerStatus { url, .. }) in poller.status().sequencers.into_iter().enumerate()
+        {
+            tokio::spawn(Arc::clone(&poller).poll(client.clone(), at, url, Arc::clone(&pages)));
+        }
         Some(poller)
     }
 
@@ -67,14 +73,20 @@ impl SequencerPoller {
         locked(&self.0).clone()
     }
 
-    async fn poll(self: Arc<Self>, client: Client) {
+    async fn poll(
+        self: Arc<Self>,
+        client: Client,
+        at: usize,
+        url: String,
+        pages: Arc<Mutex<Vec<Result<SequencerPage, String>>>>,
+    ) {
         loop {
-            let sequencers = self.status().sequencers;
-            let mut pages = Vec::with_capacity(sequencers.len());
-            for sequencer in &sequencers {
-                pages.push(fetch_page(&client, &sequencer.url).await);
+            let page = fetch_page(&client, &url).await;
+            {
+                let mut pages = locked(&pages);
+                pages[at] = page;
+                *locked(&self.0) = merge_pages(&self.status(), &pages);
             }
-            *locked(&self.0) = merge_pages(&self.status(), &pages);
             sleep(if self.status().paired { POLL_INTERVAL } else { UNPAIRED_POLL_INTERVAL }).await;
         }
     }

@@ -31,7 +31,7 @@ pub(crate) struct Checkpoints {
     versions: ProgramVersions,
     me: ReplicaId,
     committee: Committee,
-    /// The number of entries between two checkpoints.
+    /// The number of entries between two checkpoints, or 0 with layer 2, which counts requests.
     spacing: u64,
     vouched: Mutex<Vouched>,
     messages: Sender<(ReplicaId, StateMessage)>,
@@ -43,7 +43,9 @@ impl Checkpoints {
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let Some(ResetMethod::Program(plan)) = &config.instance()?.reset else { return None };
         let versions = ProgramVersions::beside(&plan.home);
-        Some(Self::new(versions, config.me(), config.committee(), plan.checkpoint_entries?))
+        let spacing =
+            plan.checkpoint_entries.map(|it| if config.layer2().is_empty() { it } else { 0 })?;
+        Some(Self::new(versions, config.me(), config.committee(), spacing))
     }
 
     fn new(
@@ -73,7 +75,10 @@ impl Checkpoints {
     /// Returns the entry from which requests are needed, if a log of this size should have a later
     /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
     pub(crate) fn overdue_since(&self, pruned: u64, size: u64) -> Option<u64> {
-        locked(&self.vouched).overdue_since(self.spacing, pruned, size)
+        let since = locked(&self.vouched).overdue_since(self.spacing, pruned, size)?;
+        // The newest state may not have been compared yet.
+        let later = || self.versions.states().iter().filter(|it| it.next.0 > since).count();
+        (self.spacing > 0 || later() > 1).then_some(since)
     }
 
     /// Handles a frame about checkpoints. Returns `false` for any other frame.

@@ -117,6 +117,12 @@ impl Front {
 
 /// Checks that the sequencer leads. With `or_standby`, the standby of a pair passes too.
 fn check_role(status: &SequencerStatus, or_standby: bool) -> Result<(), Refusal> {
+    let problem = status.instance.as_ref().and_then(|it| it.problem.as_ref());
+    if let Some(problem) = problem.filter(|_| status.role == Role::Leading) {
+        return Err(
+            codes::NOT_READY.refusal(format!("its instance does not serve: {}", problem.code))
+        );
+    }
     let reason = match (status.role, &status.difference) {
         (_, Some(difference)) => difference.reason(),
         (Role::Leading, _) => return Ok(()),

@@ -97,6 +97,8 @@ pub(super) fn metrics(replicas: Committee, node: &NodeStatus, disk: DiskBytes) -
         metrics.gauge(&format!("layer2_{name}"), &format!("{help}."), value);
     }
     metrics.counter("layer2_installs_total", "Snapshots installed from the replicas.", installs);
+    let unconfirmed = instance.as_ref().map_or(0, |it| it.unconfirmed);
+    metrics.counter("layer2_unconfirmed_total", "Answers that no quorum confirmed.", unconfirmed);
     let version = ("version", env!("CARGO_PKG_VERSION"));
     metrics.labelled_gauge("layer2_build_info", "The version of the software.", version, 1);
     metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);

@@ -18,6 +18,7 @@ use quorate_config::{
     Config,
     data::{DataFolder, RESTORE_LABEL},
 };
+use quorate_host::program::versions::ProgramVersions;
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
@@ -269,7 +270,11 @@ impl SignatureChain {
 /// # Errors
 /// [`BackupError::Exists`] if the folder has any data, and [`BackupError::Replica`] while the
 /// replica runs. A failed restore leaves nothing behind.
-pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, BackupError> {
+pub fn restore<S: Disk>(
+    config: &Config,
+    from: &Folders<S>,
+    versions: &ProgramVersions,
+) -> Result<Copied, BackupError> {
     // The lock is held until the end, so that nobody starts the replica meanwhile.
     let (_, _lock) = load_keys(config)?;
     let data = config.data();
@@ -281,8 +286,17 @@ pub fn restore<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Ba
     let staging = Staging::begin(&data, RESTORE_LABEL).map_err(unwritable)?;
     let (log, snapshots) = DataFolder::open_without_wal(staging.path())?;
     let copied = copy(from, &Folders { log, snapshots, owner: config.owner() }, config.policy())?;
+    versions
+        .copy_versions_to(&versions_in(staging.path()))
+        .map_err(io::Error::other)
+        .map_err(unwritable)?;
     staging.commit().map_err(unwritable)?;
     Ok(copied)
+}
+
+/// Returns the store of a program's versions in a data folder or a backup.
+pub fn versions_in(folder: &Path) -> ProgramVersions {
+    ProgramVersions::beside(&folder.join("program"))
 }
 
 /// Refuses a folder that is not empty.

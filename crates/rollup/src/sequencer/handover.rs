@@ -1,4 +1,4 @@
-//! A leader whose program is down yields to its standby (rule `yield-without-tail`).
+//! A leader whose program is down or wrong yields to its standby (rule `yield-without-tail`).
 //!
 //! Both sign [`Step::Yield`], which swaps their roles and keeps the pair. So all their earlier
 //! seals stay valid, and no record may be open that only one of them knows to be sealed:
@@ -44,7 +44,8 @@ impl Sequencer {
     /// Asks the standby to lead, or posts the step once it has agreed.
     pub(super) fn yield_if_down(&mut self) {
         let consent = self.handover.consent.take();
-        if self.down_ms() < DOWN_MS || !self.may_swap_roles() || !self.posts.is_empty() {
+        let is_down = self.down_ms() >= DOWN_MS || self.instance.unconfirmed.is_suspect(self.now);
+        if !is_down || !self.may_swap_roles() || !self.posts.is_empty() {
             return;
         }
         let standby = self.settings.peer();

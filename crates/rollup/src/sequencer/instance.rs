@@ -10,7 +10,10 @@
 //! - An instance that executed a request which is not in the chain restarts, and replays the
 //!   records since its last switch.
 
-use super::{Role, Sequencer, not_leading, offers::Expiry, repair::Repair, replay::Replay};
+use super::{
+    Role, Sequencer, not_leading, offers::Expiry, repair::Repair, replay::Replay,
+    unconfirmed::Unconfirmed,
+};
 use crate::{
     answers::CachedAnswer,
     chain::ChainPoint,
@@ -79,6 +82,7 @@ pub(super) struct Instance {
     restore_after: LocalTime,
     pub(super) replay: Replay,
     pub(super) repair: Repair,
+    pub(super) unconfirmed: Unconfirmed,
 }
 
 /// The status of a sequencer's instance, for operators.
@@ -92,10 +96,12 @@ pub struct InstanceStatus {
     pub next: Option<u64>,
     /// The version of the program.
     pub version: Option<Digest>,
-    /// The reason why the program does not run.
+    /// The reason why the program does not serve.
     pub problem: Option<InstanceProblem>,
     /// Whether it knows of a decided version that has not begun here.
     pub is_deployment_pending: bool,
+    /// How many of its answers as the leader the replicas have not confirmed since its start.
+    pub unconfirmed: u64,
 }
 
 impl Instance {
@@ -115,6 +121,7 @@ impl Instance {
             restore_after: LocalTime(0),
             replay,
             repair: Repair::default(),
+            unconfirmed: Unconfirmed::default(),
         }
     }
 
@@ -228,7 +235,8 @@ impl Sequencer {
         }
         // The quorum has yet to decide whether the instance or the claim is wrong.
         let is_undecided = self.instance.mismatches.range(self.settled..).next().is_some();
-        if is_undecided || self.instance.repair.is_running() {
+        let yields = self.is_paired() && self.instance.unconfirmed.pauses(self.now);
+        if is_undecided || yields || self.instance.repair.is_running() {
             return false;
         }
         let Some((source, request, _)) = self.instance.waiting.pop_front() else { return false };
@@ -280,11 +288,12 @@ impl Sequencer {
             request.is_some_and(|it| self.chain.executor.deployed_version(it).is_some())
         };
         self.chain.executor.is_program().then(|| InstanceStatus {
-            is_in_step: self.is_in_step(),
+            is_in_step: self.is_in_step() && !self.instance.unconfirmed.is_suspect(self.now),
+            unconfirmed: self.instance.unconfirmed.total(),
             is_down: self.down_ms() >= DOWN_MS,
             next: self.instance.executed.map(|next| next.0),
             version: self.instance.version,
-            problem: self.instance.problem.clone(),
+            problem: self.instance.problem.clone().or(self.instance.unconfirmed.problem(self.now)),
             is_deployment_pending: !self.instance.deployments.is_empty()
                 || self.layer.waiting.iter().any(|forced| is_deployment(forced.entry))
                 || self.chain.deployments.keys().any(|next| *next > self.instance.kept),
@@ -418,6 +427,13 @@ impl Sequencer {
     pub(super) fn check_instance(&mut self, positions: Range<Position>, entry: Index) {
         if self.chain.executor.is_program() {
             self.instance.replay.note_batch(positions.start, entry);
+            for position in positions.start.until(positions.end) {
+                if !self.answers.is_unconfirmed(position) {
+                    self.instance.unconfirmed.end_run();
+                } else if self.role == Role::Leading {
+                    self.instance.unconfirmed.add(self.now);
+                }
+            }
         }
         let Some(executed) = self.instance.executed else { return };
         let later = self.instance.mismatches.split_off(&positions.end);

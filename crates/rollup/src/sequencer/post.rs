@@ -380,6 +380,7 @@ impl Sequencer {
         }
         self.role = Role::Leading;
         self.peer.leading = false;
+        self.instance.unconfirmed.end_run();
         self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
         self.log(format!("leading in term {}", self.layer.term));

@@ -73,9 +73,31 @@ fn a_route_that_always_differs_causes_one_fetch_per_checkpoint() {
     for _ in 0..8 {
         call(&mut net, "PUT", "/kv/a", "kept");
     }
-    for _ in 0..6 {
+    for round in 0..5 {
         net.run(2_000);
+        if round == 2 || round == 4 {
+            // After three unconfirmed answers in a row, the leader would yield.
+            call(&mut net, "GET", "/kv/a", "");
+        }
         assert_eq!(ask(&mut net, "GET", "/who"), Err("copies-disagree".into()));
     }
+    net.run(30_000);
     assert_repaired(net, 0);
+}
+
+#[test]
+fn a_leader_yields_after_three_unconfirmed_answers_in_a_row_and_says_why() {
+    let mut net = pair_on(2, TestBase::with_checkpoints(1_000), Thresholds::MAX);
+    for (run, leader, code) in [(2, 0, None), (2, 0, None), (3, 1, Some("layer2-unconfirmed"))] {
+        call(&mut net, "PUT", "/kv/a", "confirmed");
+        for _ in 0..run {
+            assert_eq!(ask(&mut net, "GET", "/who"), Err("copies-disagree".into()));
+        }
+        net.run(4_000);
+        let problem = net.sequencer(0).status().instance.unwrap().problem;
+        assert_eq!((net.leader(), problem.map(|it| it.code)), (Some(leader), code));
+    }
+    assert_eq!(call(&mut net, "GET", "/kv/a", ""), "confirmed");
+    net.run(2_000);
+    assert!(net.sequencer(0).status().instance.unwrap().is_in_step);
 }

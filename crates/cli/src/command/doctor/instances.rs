@@ -172,13 +172,19 @@ impl Launcher {
     }
 
     /// Returns the plan by which the replica with this number would run the program.
-    fn plan(&self, spec: &ProgramSpec, number: usize, start_timeout: Duration) -> ProgramPlan {
+    pub(super) fn plan(
+        &self,
+        spec: &ProgramSpec,
+        number: usize,
+        start_timeout: Duration,
+    ) -> ProgramPlan {
         let variables = MACHINE_VARIABLES.iter();
         ProgramPlan {
             command: quorate_host::program::Preamble::NEWEST.join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             inherits: None,
+            saving: Default::default(),
             home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),
             closed_ports: Vec::new(),
@@ -275,13 +281,7 @@ impl Instance {
         first_time: UnixMillis,
     ) -> Vec<CallResult> {
         let mut results = Vec::with_capacity(schedule.len());
-        for (index, request) in (1..).zip(schedule.iter().filter_map(|&it| requests.get(it))) {
-            let call = Call {
-                index: Index(index),
-                time: UnixMillis(first_time.0.saturating_add(index)),
-                seed: seed(index),
-                request: Arc::clone(request),
-            };
+        for call in calls(requests, schedule, first_time) {
             if let Some(program) = &mut self.managed {
                 program.begin_request(call.time);
             }
@@ -331,6 +331,21 @@ pub(super) fn default_rules(is_managed: bool) -> CallRules {
         call_timeout: Duration::from_millis(call_timeout_ms),
         reserved_paths: Vec::new(),
     }
+}
+
+/// Returns the calls that every instance gets.
+pub(super) fn calls(
+    requests: &[Arc<Request>],
+    schedule: &[usize],
+    first_time: UnixMillis,
+) -> Vec<Call> {
+    let call = |(index, request)| Call {
+        index: Index(index),
+        time: UnixMillis(first_time.0.saturating_add(index)),
+        seed: seed(index),
+        request: Arc::clone(request),
+    };
+    (1..).zip(schedule.iter().filter_map(|&it| requests.get(it))).map(call).collect()
 }
 
 /// Returns the seed that both instances receive for an entry.

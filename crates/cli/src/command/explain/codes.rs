@@ -135,7 +135,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "evidence-none":
         "There is no such evidence. Each replica keeps its own, so `quorate status` may have \
          shown another replica's. `quorate evidence list` shows what this one has. When you accuse \
-         a sequencer, this code means that the given receipts prove no misbehaviour.";
+         a sequencer, this code means that the given receipts prove no misbehaviour. For \
+         `verify`, it means that the status accuses nobody.";
     "evidence-malformed":
         "The file does not contain evidence in the expected format. It needs the accused, a \
          charge, and two messages in base64. Copy it from `divergent` in `quorate status --output \

@@ -125,7 +125,7 @@ fn check_all(
         }
     };
     if documents.is_empty() {
-        return Err(malformed("the status contains no accusation"));
+        return Err(Failure::not_verified("evidence-none", "the status contains no accusation"));
     }
     documents.iter().map(|document| check(document, policy, config)).collect()
 }

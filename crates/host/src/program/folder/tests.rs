@@ -178,7 +178,7 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     };
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
     assert_eq!(versions.status(Some(old)).warnings[0].code, "program-old-folder-rules");
-    assert_eq!(versions.status(Some(deploy("later", &[opted]))).agree, ["folder"]);
+    assert_eq!(versions.status(Some(deploy("later", &[opted]))).agree, ["folder", "contained"]);
     fs::remove_dir_all(versions.folder(&old)).unwrap();
     assert_eq!(deploy("old", &[old, opted]), old);
 

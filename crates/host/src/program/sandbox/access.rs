@@ -9,6 +9,7 @@ mod needs;
 mod tests;
 
 use super::{SHARED, Sandbox};
+use crate::program::linked;
 use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -102,7 +103,14 @@ impl AccessList {
         named.iter().for_each(|path| find_quorate_files(path, &mut found));
         let roots = installed.union(&named);
         let roots = roots.filter(|root| !closed.iter().any(|path| root.starts_with(path)));
-        let roots: Vec<_> = roots.filter(|root| !is_quorate_file(root)).cloned().collect();
+        let mut roots: Vec<_> = roots.filter(|root| !is_quorate_file(root)).cloned().collect();
+        // A version's own copies are inside the data folder, which is closed.
+        if let Some(files) = sandbox.files.as_ref().filter(|it| linked::folder_of(it).exists()) {
+            for folder in access.follow_all([files.clone(), linked::folder_of(files)].into_iter()) {
+                find_quorate_files(&folder, &mut found);
+                roots.push(folder);
+            }
+        }
         found.extend(closed);
         access.open_except(roots, found)?;
         Ok(access)

@@ -1,4 +1,4 @@
-//! Copies a sequencer's store, for a backup or from one. The sequencer may be running.
+//! Copies a store, for a backup or from one. Its owner may be running.
 //!
 //! A stored version never changes, apart from its readiness. A kept state changes or is removed
 //! only with a newer manifest. So a copy is consistent if the newest manifest stayed the same.
@@ -7,11 +7,14 @@ use super::{
     FIRST_FILE, KEPT_PREFIX, ProgramVersions, READY_FILE, copy_all, copy_entry, remove,
     version_digest,
 };
-use crate::program::{FilesError, states::parse_digest};
+use crate::program::{FilesError, linked, states::parse_digest};
 use quorate_rollup::units::Position;
 use quorate_system::files::{ignore_not_found, make_folder};
 use quorate_types::Digest;
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 /// How often the kept state is copied while newer ones replace it.
 const ATTEMPTS_MAX: u32 = 20;
@@ -44,12 +47,35 @@ impl ProgramVersions {
         let first = self.0.join(FIRST_FILE);
         ignore_not_found(copy_entry(&first, &to.0.join(FIRST_FILE)))
             .map_err(FilesError::at(&first))?;
+        Ok(CopiedVersions { versions: self.copy_versions_to(to)?, kept })
+    }
+
+    /// Lists the paths outside the store that its versions need, and that a backup therefore lacks.
+    pub fn outside_paths(&self) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for files in
+            self.names().filter_map(|it| parse_digest(&it)).map(|it| self.folder(&it).join("files"))
+        {
+            let links = linked::outward_links(&files).unwrap_or_default().into_iter();
+            let outside = links.filter(|it| !linked::folder_of(&files).join(it).exists());
+            paths.extend(outside.filter_map(|it| files.join(it).read_link().ok()));
+        }
+        paths.sort();
+        paths.dedup();
+        paths
+    }
+
+    /// Copies only the versions, which their hashes identify. Returns their number.
+    pub fn copy_versions_to(&self, to: &Self) -> Result<usize, FilesError> {
         let versions: Vec<_> = self.names().filter_map(|name| parse_digest(&name)).collect();
         for version in &versions {
             let from = self.folder(version);
             copy_version(&from, &to.folder(version), version).map_err(FilesError::at(&from))?;
         }
-        Ok(CopiedVersions { versions: versions.len(), kept })
+        if !versions.is_empty() {
+            super::sync_all(&to.0).map_err(FilesError::at(&to.0))?;
+        }
+        Ok(versions.len())
     }
 
     fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {
@@ -72,10 +98,14 @@ impl ProgramVersions {
 }
 
 fn copy_version(from: &Path, to: &Path, version: &Digest) -> io::Result<()> {
-    copy_all(&from.join("files"), &to.join("files"))?;
+    let (original, files) = (from.join("files"), to.join("files"));
+    copy_all(&original, &files)?;
+    if linked::folder_of(&original).exists() {
+        copy_all(&linked::folder_of(&original), &linked::folder_of(&files))?;
+    }
     copy_entry(&from.join("line"), &to.join("line"))?;
     ignore_not_found(copy_entry(&from.join(READY_FILE), &to.join(READY_FILE)))?;
-    match version_digest(&fs::read_to_string(to.join("line"))?, &to.join("files"))? == *version {
+    match version_digest(&fs::read_to_string(to.join("line"))?, &files, &files)? == *version {
         true => Ok(()),
         false => Err(io::Error::other("the version's files changed after its deployment")),
     }

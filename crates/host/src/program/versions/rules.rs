@@ -1,7 +1,7 @@
 //! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
 
 use super::{ProgramVersions, version_digest};
-use crate::program::{FilesError, Preamble, Stopped};
+use crate::program::{FilesError, Preamble};
 use quorate_gateway::{ProgramRules, ProgramWarning};
 use quorate_types::Digest;
 use std::{fs, path::Path};
@@ -32,15 +32,17 @@ impl ProgramVersions {
         self.add_as(files, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
             for missing in decided.iter().filter(|it| !self.contains(it)) {
-                for command in [Preamble::default(), Preamble::NEWEST].map(|it| it.join(line)) {
-                    if version_digest(&command, copy)? == *missing {
+                for command in Preamble::all().map(|it| it.join(line)) {
+                    if version_digest(&command, copy, files.unwrap_or(copy))? == *missing {
                         return Ok(command);
                     }
                 }
             }
             let earlier = decided.iter().copied().chain(self.stored_first());
             let mut all = earlier.filter_map(|it| self.rules_of(&it)).chain([asked]);
-            Ok(Preamble { folder: all.any(|it| it.folder) }.join(line))
+            // Every release that knows `folder` knows `contained` too.
+            let folder = all.any(|it| it.folder);
+            Ok(Preamble { folder, contained: folder }.join(line))
         })
     }
 
@@ -51,17 +53,13 @@ impl ProgramVersions {
         }
     }
 
-    /// Records how the program ended at the switch before `point`, and warns of a kill.
-    pub(crate) fn note_stop(&self, stopped: Stopped, point: &str) {
+    /// Records and logs why the program was killed at the last switch, or that it was not.
+    pub(crate) fn note_kill(&self, reason: Option<&str>) {
         let path = self.0.join(NOT_SAVED_FILE);
-        let reason = format!(
-            "the program was killed at the checkpoint or deployment before {point}, because it \
-             did not exit after SIGTERM; whatever it had not saved is lost"
-        );
         // The file only feeds the status, so its errors must not fail the switch.
-        let _ = match stopped {
-            Stopped::Clean => fs::remove_file(path),
-            Stopped::Killed => {
+        let _ = match reason {
+            None => fs::remove_file(path),
+            Some(reason) => {
                 warn!(code = NOT_SAVED, "{reason}");
                 fs::write(path, reason)
             }

@@ -277,7 +277,7 @@ fn a_status_document_convicts_all_accused_replicas_or_none() {
     status["divergent"][1]["id"] = json!(3);
     assert_eq!(cluster.check(&status), refused("evidence-wrong"));
     status["divergent"] = json!([]);
-    assert_eq!(cluster.check(&status), refused("evidence-malformed"));
+    assert_eq!(cluster.check(&status), refused("evidence-none"));
 }
 
 #[test]

@@ -1,0 +1,46 @@
+//! Checks that a program answers the same after it was restarted from its files.
+
+use super::compare::{CallResult, compare};
+use quorate_host::{
+    CallRules, InstanceProblem, ReplayProgram, ServiceInstance, program::ProgramPlan,
+};
+use quorate_types::Call;
+
+/// Sends the calls again, with a checkpoint midway and one after the last write.
+///
+/// # Errors
+/// Why checkpoints are not safe for this program.
+pub(super) async fn check(
+    plan: ProgramPlan,
+    rules: &CallRules,
+    calls: &[Call],
+    expected: &[CallResult],
+) -> Result<(), InstanceProblem> {
+    let is_write = |it: &Call| !matches!(it.request.method.as_str(), "GET" | "HEAD" | "OPTIONS");
+    let last_write = calls.iter().take(calls.len().saturating_sub(1)).rposition(is_write);
+    let mut program = ReplayProgram::new(plan)?;
+    let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
+    let mut result = Ok(());
+    for (at, (call, expected)) in calls.iter().zip(expected).enumerate() {
+        program.process().into_iter().for_each(|it| it.begin_request(call.time));
+        let answer = client.call(call).await.map_err(|error| error.to_string());
+        if !compare(expected, &answer, [0; 2]).is_empty() {
+            let (method, path) = (&call.request.method, &call.request.path);
+            let reason = format!(
+                "after a restart from its files, the program answers {method} {path} differently"
+            );
+            result = Err(InstanceProblem { code: "answers-differ", reason });
+            break;
+        }
+        if at + 1 == calls.len().div_ceil(2) || Some(at) == last_write {
+            drop(client);
+            program.checkpoint(call.index.next(), call.time, None).await?;
+            program.pack_and_unpack()?;
+            client = ServiceInstance::new(program.restart().await?, rules.clone());
+        }
+    }
+    if let Some(process) = program.process() {
+        process.stop().await;
+    }
+    result
+}
