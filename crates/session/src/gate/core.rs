@@ -1,17 +1,19 @@
 //! The state that all connections of the gate share.
 
 use super::{
-    audit_log::AuditLog,
-    cancel::CancelRegistry,
-    catalog::Catalog,
-    idempotency_keys::IdempotencyKeys,
-    operation::{Batch, Outcome, truncate_chars},
-    owned::OwnedConnections,
-    pool::{Pool, PooledConnection},
-    requests::Requests,
-    scram::ScramVerifier,
-    settings::{OpenConnections, SettingValues, Settings},
-    vote::OperationError,
+    audit::{audit_log::AuditLog, idempotency_keys::IdempotencyKeys},
+    database::{
+        pool::{Pool, PooledConnection},
+        settings::{OpenConnections, SettingValues, Settings},
+    },
+    driver::{cancel::CancelRegistry, scram::ScramVerifier},
+    run::owned::OwnedConnections,
+    sql::catalog::Catalog,
+    vote::{
+        OperationError,
+        operation::{Batch, Outcome, truncate_chars},
+        requests::Requests,
+    },
     wire::frames,
 };
 use crate::{

@@ -1,6 +1,12 @@
 //! Parses the URL of a database or a gate, and connects to it.
 
-use super::tls::TlsOptions;
+pub(super) mod pool;
+pub(super) mod settings;
+pub(super) mod state;
+pub(super) mod tls;
+pub(super) mod upstream;
+
+use self::tls::TlsOptions;
 use crate::tls::Socket;
 use rustls::pki_types::ServerName;
 use std::{fmt, io, path::Path};

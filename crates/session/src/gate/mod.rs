@@ -16,86 +16,48 @@
 //! - A *private* database connection runs statements for one instance, without a vote.
 //! - A *lookup* is a query with the same result for all instances, such as a driver's type query.
 //!
-//! Read `route`, `vote`, `owned`, `private` and `commit` first: each states the rules of one part.
+//! Read `run/route`, `vote`, `run/read` and `audit/commit` first: each states the rules of a part.
 //!
 //! | file | holds |
 //! |---|---|
 //! | this | the gate's options, startup and listener |
-//! | `handshake`, `scram`, `settings` | how an instance connects and authenticates |
-//! | `connection` | an instance's messages, in batches |
-//! | `lexer`, `sql`, `catalog` | the checks that decide whether SQL may change the database |
-//! | `plan`, `reply`, `format` | from messages to an operation, and from its outcome to replies |
-//! | `operation` | the subject of a vote, and its outcome |
-//! | `class`, `transaction`, `route` | the kind of a batch, its transaction, and where it runs |
-//! | `vote`, `requests` | the vote, without I/O; the requests that are remembered |
-//! | `execute`, `owned`, `state` | running each operation once, on an owned connection |
-//! | `guard`, `pieces` | how PostgreSQL keeps work without a vote from writing |
-//! | `private`, `maintenance` | statements without a vote; periodic cleanup and lock checks |
-//! | `commit`, `audit_log`, `idempotency_keys` | the audit log; one effect per `Idempotency-Key` |
-//! | `signed`, `relay` | signatures on votes, and the relay that creates them |
-//! | `listen`, `cancel` | notifications and cancel requests |
+//! | `driver` | an instance's connection, its messages and its replies |
+//! | `sql` | the checks that decide whether SQL may change the database |
+//! | `vote` | operations, the vote without I/O, and the requests that are remembered |
+//! | `run` | where and how a batch runs |
+//! | `audit` | the audit log, and signatures on votes |
+//! | `database` | connections to the database, with their settings and state |
 //! | `core` | the state that all connections share |
-//! | `database`, `tls`, `upstream`, `pool` | connections to the database |
 //! | `wire` | messages of PostgreSQL's protocol |
 
-mod audit_log;
-mod cancel;
-mod catalog;
-mod class;
-mod commit;
-mod connection;
+mod audit;
 mod core;
 mod database;
-mod execute;
-mod format;
-mod guard;
-mod handshake;
-mod idempotency_keys;
-mod lexer;
-mod listen;
-mod maintenance;
-mod operation;
-mod owned;
-mod pieces;
-mod plan;
-mod pool;
-mod private;
-mod read;
-mod relay;
-mod reply;
-mod requests;
-mod route;
-mod scram;
-mod settings;
-mod signed;
+mod driver;
+mod run;
 mod sql;
-mod state;
-mod tls;
-mod transaction;
-mod upstream;
 mod vote;
-mod wait;
 mod wire;
 
 pub use self::core::GateCounters;
-pub use audit_log::{AUDIT_LOG, AuditLogError, AuditSummary};
+pub use audit::audit_log::{AUDIT_LOG, AuditLogError, AuditSummary};
+pub use audit::relay::Relay;
 pub use database::{Database, DatabaseUrlError};
-pub use relay::Relay;
 
 use self::core::Core;
 use crate::{
     Incident, Tls,
     auth::{PublicKey, hex},
 };
-use audit_log::AuditLog;
-use connection::Connection;
-use owned::OwnedConnections;
-use pool::Pool;
+use audit::audit_log::AuditLog;
+use database::pool::Pool;
+use database::settings::SettingValues;
+use database::upstream::Upstream;
+use driver::connection::Connection;
+use driver::scram::ScramVerifier;
 use quorate_types::{Committee, CommitteeError, FaultModel, plain_text};
-use requests::Requests;
-use scram::ScramVerifier;
+use run::owned::OwnedConnections;
 use serde_json::json;
-use settings::SettingValues;
 use std::{
     fs, io,
     net::SocketAddr,
@@ -109,7 +71,7 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, broadcast},
     time::timeout,
 };
-use upstream::Upstream;
+use vote::requests::Requests;
 
 /// The file with the instances' passwords in the gate's folder.
 const PASSWORDS: &str = "passwords";
@@ -316,10 +278,10 @@ impl Gate {
     pub async fn run(self) {
         tokio::join!(
             self.accept(),
-            maintenance::expire_idle(Arc::clone(&self.core)),
-            maintenance::refresh_catalog(&self.core),
-            maintenance::terminate_blockers(&self.core.private_pools),
-            maintenance::terminate_blockers(&self.core.reader_pools),
+            run::maintenance::expire_idle(Arc::clone(&self.core)),
+            run::maintenance::refresh_catalog(&self.core),
+            run::maintenance::terminate_blockers(&self.core.private_pools),
+            run::maintenance::terminate_blockers(&self.core.reader_pools),
         );
     }
 
@@ -334,7 +296,7 @@ impl Gate {
 }
 
 async fn serve(core: Arc<Core>, socket: TcpStream, handshake_permit: OwnedSemaphorePermit) {
-    let handshake = Box::pin(handshake::accept_instance(&core, socket));
+    let handshake = Box::pin(driver::handshake::accept_instance(&core, socket));
     let accepted = timeout(HANDSHAKE_TIMEOUT, handshake).await;
     drop(handshake_permit);
     let Ok(Ok(Some(accepted))) = accepted else { return };

@@ -5,10 +5,12 @@
 //! Anything not on the list is [`SqlForm::Other`], and runs unchanged once f + 1 instances have
 //! voted for it.
 
-use super::{
-    lexer::{Token, TokenKind, is_in_word, tokenize, without_dollar_tags},
-    wire::Value,
-};
+pub(super) mod catalog;
+pub(super) mod class;
+pub(super) mod lexer;
+
+use self::lexer::{Token, TokenKind, is_in_word, tokenize, without_dollar_tags};
+use super::wire::Value;
 use std::{collections::BTreeSet, ops::Range};
 
 /// The setting that names the request for the following statements.

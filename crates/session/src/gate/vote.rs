@@ -24,12 +24,12 @@
 //! 9. **Twins.** Transactions that have only read, with equal results, are interchangeable. A vote
 //!    counts in any of them whose next step its instance has not taken. See [`twins`].
 
+pub(super) mod operation;
+pub(super) mod requests;
 mod twins;
 
-use super::{
-    operation::{Batch, Operation, Outcome},
-    sql::SqlForm,
-};
+use self::operation::{Batch, Operation, Outcome};
+use super::sql::SqlForm;
 use quorate_types::{Committee, Digest, ReplicaId, Tally};
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -2,8 +2,8 @@
 
 use super::{
     super::{
-        guard::run_guarded,
-        operation::{Action, Batch},
+        run::guard::run_guarded,
+        vote::operation::{Action, Batch},
         wire::Value,
     },
     *,

@@ -1,7 +1,7 @@
 //! Correct instances count although their caches, pools and speeds differ.
 
 use super::{
-    super::{upstream::put_bind, wire::Value},
+    super::{database::upstream::put_bind, wire::Value},
     *,
 };
 use postgres_protocol::message::frontend;

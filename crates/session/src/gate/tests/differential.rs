@@ -5,7 +5,7 @@
 
 use super::{
     super::{
-        upstream::put_bind,
+        database::upstream::put_bind,
         wire::{Value, error_fields, put},
     },
     *,

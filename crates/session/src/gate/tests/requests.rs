@@ -203,7 +203,7 @@ fn a_key_stays_taken_if_one_of_two_commits_of_its_request_fails() {
         let hash = quorate_types::Digest([attempt; 32]);
         crate::chain::derived_headers(1, &hash, Some("00000000000000ab"))[0].1.clone()
     };
-    let keys = idempotency_keys::IdempotencyKeys::default();
+    let keys = audit::idempotency_keys::IdempotencyKeys::default();
     (0..2).for_each(|_| keys.claim(&name(0)).unwrap());
     keys.release(&name(0));
     assert_eq!(keys.claim(&name(1)), Err(vote::OperationError::Repeated));

@@ -1,7 +1,7 @@
 //! Tests of the gate's named rules.
 
 use super::{
-    super::operation::{Action, Batch},
+    super::vote::operation::{Action, Batch},
     *,
 };
 
@@ -255,7 +255,7 @@ async fn unsupported_statements_are_refused_and_a_cancel_needs_two_instances() {
     let cancelling = async {
         for key in &keys[..2] {
             fixture.wait_for_result(sleeping, "1").await;
-            upstream::cancel(&gate, *key).await.unwrap();
+            database::upstream::cancel(&gate, *key).await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };

@@ -1,0 +1,67 @@
+//! Tracks which request has changed the database under each `Idempotency-Key`.
+//!
+//! The client side puts the key's hash into the request's name, and the audit log stores the names.
+//! So a retry has no second effect, even through another client side or after a restart.
+
+use crate::chain::key_of;
+use crate::gate::vote::OperationError;
+use quorate_system::locked;
+use std::{
+    collections::{HashMap, VecDeque, hash_map::Entry},
+    sync::Mutex,
+};
+
+/// How many keys are remembered.
+const KEYS_MAX: usize = 1 << 20;
+
+/// The request that owns a key.
+#[derive(Debug)]
+struct Owner {
+    request: u128,
+    /// How many of its transactions have committed, or are about to.
+    claims: u32,
+}
+
+/// The owner of each key, and the keys from oldest to newest.
+#[derive(Debug, Default)]
+pub(crate) struct IdempotencyKeys(Mutex<(HashMap<u64, Owner>, VecDeque<u64>)>);
+
+fn parse_name(request: &str) -> Option<(u64, u128)> {
+    Some((key_of(request)?, u128::from_str_radix(request, 16).ok()?))
+}
+
+impl IdempotencyKeys {
+    /// Whether another request owns this request's key.
+    pub(crate) fn is_taken(&self, request: &str) -> bool {
+        parse_name(request)
+            .is_some_and(|(key, id)| locked(&self.0).0.get(&key).is_some_and(|it| it.request != id))
+    }
+
+    /// Claims a request's key for one more transaction.
+    pub(crate) fn claim(&self, request: &str) -> Result<(), OperationError> {
+        let Some((key, id)) = parse_name(request) else { return Ok(()) };
+        let (owners, order) = &mut *locked(&self.0);
+        if let Some(owner) = owners.get_mut(&key) {
+            (owner.request == id).then_some(()).ok_or(OperationError::Repeated)?;
+            owner.claims = owner.claims.saturating_add(1);
+            return Ok(());
+        }
+        owners.insert(key, Owner { request: id, claims: 1 });
+        order.push_back(key);
+        if order.len() > KEYS_MAX {
+            order.pop_front().map(|oldest| owners.remove(&oldest));
+        }
+        Ok(())
+    }
+
+    /// Releases the claim of a commit that failed. The key is free once it has no claims.
+    pub(crate) fn release(&self, request: &str) {
+        let Some((key, _)) = parse_name(request) else { return };
+        if let Entry::Occupied(mut owner) = locked(&self.0).0.entry(key) {
+            owner.get_mut().claims -= 1;
+            if owner.get().claims == 0 {
+                owner.remove();
+            }
+        }
+    }
+}
