@@ -1,14 +1,15 @@
 //! The parts of the session tier that `session`, `gate` and `dev --session` share.
 
 pub(crate) mod instance;
+pub(crate) mod workers;
 
 use crate::{Console, Failure};
 use quorate_client::{Authorities, Endpoint};
 use quorate_session::{
     Incident, Tls,
-    auth::{ClientKey, KeysError, PublicKey},
+    auth::{ClientKey, InstanceKey, KeysError, PublicKey},
     client_side::{ClientSideError, ClientSideOptions},
-    gate::{Database, GateError},
+    gate::{Database, GateError, Relay},
     metrics,
 };
 use serde_json::json;
@@ -28,7 +29,7 @@ pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
 /// The host and ports that are tried for a program's database address. The sandbox blocks the
 /// ephemeral ports.
 pub(crate) const DATABASE_HOST: [u8; 4] = [127, 0, 0, 2];
-pub(crate) const DATABASE_PORTS: std::ops::Range<u16> = 6500..6600;
+pub(crate) const DATABASE_PORTS: std::ops::Range<u16> = 6500..7000;
 
 /// How often the files of a certificate are checked for a renewal.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
@@ -72,6 +73,11 @@ pub(crate) struct SessionLimits {
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     max_time: u64,
+    /// For a program in any language: each instance runs this many traced processes, each with one
+    /// request at a time. The client side and all instances need the same number
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(conflicts_with = "at_once")]
+    pub(crate) workers: Option<u16>,
 }
 
 impl SessionLimits {
@@ -81,6 +87,7 @@ impl SessionLimits {
             listen,
             replicas,
             concurrency: usize::from(self.at_once),
+            workers: self.workers.unwrap_or(0).into(),
             timeout: Duration::from_secs(self.max_time),
             body_bytes_max: BODY_BYTES_MAX,
             keys: Vec::new(),
@@ -90,6 +97,34 @@ impl SessionLimits {
             authorities: Authorities::of_system(),
         }
     }
+}
+
+/// Opens a relay to the gate with this URL, at `listen` or at a free address that programs reach.
+pub(crate) async fn open_relay(
+    url: &str,
+    listen: Option<SocketAddr>,
+    key: Option<&InstanceKey>,
+) -> Result<(String, Relay), Failure> {
+    let invalid = |reason: String| {
+        Failure::usage("session-database", reason).hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
+    };
+    let gate = Database::parse(url).map_err(|error| invalid(error.to_string()))?;
+    if gate.login().1.is_empty() {
+        return Err(invalid("the URL has no password".to_owned()));
+    }
+    let free = DATABASE_PORTS.map(|port| SocketAddr::from((DATABASE_HOST, port)));
+    for listen in listen.map_or_else(|| free.collect(), |it| vec![it]) {
+        let opened = Relay::open(listen, gate.clone(), key.cloned()).await;
+        match opened.and_then(|relay| Ok((relay.url()?, relay))) {
+            Ok(opened) => return Ok(opened),
+            Err(error) if error.kind() == std::io::ErrorKind::Other => {
+                return Err(invalid(error.to_string()));
+            }
+            Err(_) => {}
+        }
+    }
+    let failure = Failure::failed("session-listen", "the relay to the gate has no free address");
+    Err(failure.hint("choose another --database-listen"))
 }
 
 /// Serves metrics, if an address is given.

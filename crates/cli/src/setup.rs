@@ -1,5 +1,9 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
+mod agreement;
+
+pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
+
 use crate::{Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
@@ -36,12 +40,23 @@ pub(crate) struct ProgramArguments {
     #[arg(long, value_name = "MS", requires = "run")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     start_wait_ms: Option<u64>,
+    /// How long to wait for a program to start listening [default: 30]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub(crate) start_time: Option<u64>,
+    /// How long to wait for each response of an instance [default: 5000 with --run]
+    #[arg(long, value_name = "MILLISECONDS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    pub(crate) call_timeout: Option<u64>,
+    #[command(flatten)]
+    agreement: AgreementArguments,
 }
 
 impl ProgramArguments {
-    /// Returns the options that delay a replay, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 2] {
+    /// Returns the options that the session tier lacks, and whether each is given.
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 4] {
         [
+            ("--call-timeout", self.call_timeout.is_some()),
+            ("--replace-text or --replace-json", self.agreement.has_body_rules()),
             ("--ready-output", self.ready_output.is_some()),
             ("--start-wait-ms", self.start_wait_ms.is_some()),
         ]
@@ -54,6 +69,28 @@ impl ProgramArguments {
             || files.is_some() && files != table.files
             || self.ready_output.is_some() && self.ready_output != table.ready_output
             || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
+    }
+
+    /// Returns whether a cluster was created with other rules or timeouts for its program.
+    pub(crate) fn settings_differ(&self, table: &InstanceTable) -> bool {
+        self.agreement.differs(table)
+            || self.start_time.is_some_and(|it| it * 1_000 != table.start_timeout_ms)
+            || self.call_timeout.is_some_and(|it| it != table.call_timeout_ms)
+    }
+
+    /// Like [`Self::spec`], for a new cluster. Its timeouts need a program.
+    pub(crate) fn cluster_spec(
+        &self,
+        in_place: Option<&Path>,
+    ) -> Result<Option<ProgramSpec>, Failure> {
+        if self.run.is_none() && self.start_time.or(self.call_timeout).is_some() {
+            return Err(Failure::usage(
+                "program-options",
+                "--start-time and --call-timeout need --run",
+            )
+            .hint("for other services, set `call_timeout_ms` in each quorate.toml"));
+        }
+        self.spec(in_place)
     }
 
     /// Returns whether a cluster has other checkpoints than these arguments ask for.
@@ -69,12 +106,17 @@ impl ProgramArguments {
         let (copies_files, checkpoint_entries) = (in_place.is_none(), self.checkpoint_entries);
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
+        let asked = self.agreement.asked()?;
         Ok(Some(ProgramSpec {
             run: run.clone(),
             files,
             copies_files,
             checkpoint_entries,
             readiness,
+            mechanisms: asked.mechanisms,
+            replace: asked.replace.unwrap_or_default(),
+            start_timeout_ms: self.start_time.map(|it| it * 1_000),
+            call_timeout_ms: self.call_timeout,
         }))
     }
 }

@@ -32,7 +32,7 @@ use crate::{
 use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
-use quorate_host::program::{FilesError, Preamble, Readiness, copy_portably};
+use quorate_host::program::{FilesError, Mechanism, Preamble, Readiness, copy_portably};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
@@ -43,6 +43,7 @@ use quorate_system::{
 };
 use quorate_types::Chain;
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -83,6 +84,23 @@ pub struct ProgramSpec {
     pub checkpoint_entries: Option<u64>,
     /// The conditions under which the program is ready for requests.
     pub readiness: Readiness,
+    /// The mechanisms, unless they are the default ones.
+    pub mechanisms: Option<BTreeSet<Mechanism>>,
+    /// What is replaced in response bodies.
+    pub replace: Vec<quorate_host::BodyRule>,
+    /// How long the program may take to listen, unless that is the default.
+    pub start_timeout_ms: Option<u64>,
+    /// How long it may take to respond, unless that is the default.
+    pub call_timeout_ms: Option<u64>,
+}
+
+impl ProgramSpec {
+    /// Returns the rules of the program's first version.
+    #[must_use]
+    pub fn rules(&self) -> Preamble {
+        let mechanisms = self.mechanisms.clone().unwrap_or(Mechanism::DEFAULT.into());
+        Preamble::NEWEST.with(mechanisms, self.replace.clone())
+    }
 }
 
 /// The description of a cluster to create.
@@ -441,9 +459,11 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     let files = program.files.as_ref().and(files);
     InstanceTable {
         run: Some(program.run.clone()),
-        agree: Preamble::NEWEST.names(),
+        agree: program.rules().names(),
+        replace: program.replace.clone(),
+        start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
         files,
-        call_timeout_ms: PROGRAM_CALL_TIMEOUT_MS,
+        call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),
         checkpoint_entries: program.checkpoint_entries,
         ready_output: program.readiness.output.clone(),
         start_wait_ms: u64::try_from(program.readiness.wait.as_millis()).ok().filter(|ms| *ms > 0),

@@ -286,7 +286,8 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     let number = u16::try_from(own_index).unwrap_or(u16::MAX);
     let mut file = config_file(plan, &cluster, number, port, &host);
     file.request_rules = roster.replicas.iter().filter_map(|it| it.request_rules).max();
-    if file.request_rules.is_none() {
+    let is_asked = plan.program.iter().any(|it| it.mechanisms.is_some() || !it.replace.is_empty());
+    if file.request_rules.is_none() && !is_asked {
         file.instance.agree.clear();
     }
     if !roster.sequencers.is_empty() {
@@ -296,6 +297,9 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
         (file.replica, file.sequencer) = (None, Some(me));
     }
     let run = plan.program.iter().map(|program| ("copy.run".to_owned(), program.run.clone()));
+    let body_rules = file.instance.replace.iter().map(ToString::to_string);
+    let rules = file.instance.agree.iter().cloned().chain(body_rules).enumerate();
+    let run = run.chain(rules.map(|(at, rule)| (format!("copy.agree[{at}]"), rule)));
     let endpoints = contacts.iter().flat_map(|(table, contact)| contact.setup_fields(table));
     let agreement = SharedSettings::from_config(&file)
         .with(endpoints.chain(run))

@@ -309,6 +309,9 @@ pub struct InstanceStatus {
     pub state: String,
     /// The log position of the next request to execute. It is absent if stopped or fenced.
     pub next: Option<u64>,
+    /// About how long the replay of a restoring instance will still take.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seconds_left: Option<u64>,
     /// The reason why the instance is not in step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -334,6 +337,9 @@ pub struct InstanceStatus {
 pub struct ProgramRules {
     /// The names of the rules, as in `quorate deploy --agree`.
     pub agree: Vec<String>,
+    /// What is replaced in response bodies, as options of `quorate deploy`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replace: Vec<String>,
     /// What the operator should fix.
     pub warnings: Vec<ProgramWarning>,
 }

@@ -7,10 +7,10 @@
 
 mod secret;
 
+pub use quorate_replica::checkpoints::ProgramSecret;
 pub use secret::{read_program_secret, save_program_secret};
 
 use crate::program::remove_all;
-use quorate_replica::checkpoints::ProgramSecret;
 use quorate_types::{Digest, UnixMillis};
 use std::{
     fs::{self, OpenOptions},
@@ -46,12 +46,15 @@ const MODULES: &[(&str, &str)] = embedded! {
     "python/quorate_agreed/replace.py"
     "python/quorate_agreed/request.py"
     "python/quorate_agreed/servers.py"
+    "python/quorate_agreed/traced.py"
     "node/agreed.cjs"
     "node/clock.cjs"
     "node/context.cjs"
     "node/randomness.cjs"
     "node/servers.cjs"
     "node/stream.cjs"
+    "node/traced.cjs"
+    "ruby/quorate_agreed.rb"
 };
 
 /// The values that all instances of the service have in common.
@@ -74,6 +77,22 @@ pub struct PreparedCommand {
     pub command: String,
     /// Variables to add to the environment.
     pub variables: Vec<(&'static str, String)>,
+}
+
+impl PreparedCommand {
+    /// Also loads the modules that need the tracer. The program sees their folder at `seen`.
+    pub(super) fn under_tracer(mut self, seen: &Path) -> Self {
+        let ruby = [
+            ("RUBYLIB", path_text(&seen.join("ruby")), ":"),
+            ("RUBYOPT", "-rquorate_agreed".to_owned(), " "),
+        ];
+        for (name, value, separator) in ruby {
+            self.command = prepend_to_variable(&self.command, name, &value, separator);
+            self.variables.push((name, value));
+        }
+        self.variables.push(("QUORATE_TRACED", "1".to_owned()));
+        self
+    }
 }
 
 /// The reason why a program cannot get the agreed values.
@@ -137,17 +156,27 @@ impl AgreedValues {
     /// # Errors
     /// [`AgreedError`]. The program must not start then, because it would disagree with the others.
     pub fn prepare(&self, folder: &Path, command: &str) -> Result<PreparedCommand, AgreedError> {
+        self.prepare_seen_at(folder, folder, command)
+    }
+
+    /// Like [`Self::prepare`], for a program that sees the folder at another path.
+    pub(super) fn prepare_seen_at(
+        &self,
+        folder: &Path,
+        seen: &Path,
+        command: &str,
+    ) -> Result<PreparedCommand, AgreedError> {
         let secret = self.secret()?;
         write_modules(folder, &secret).map_err(|error| AgreedError::Files {
             path: folder.to_owned(),
             reason: error.to_string(),
         })?;
-        let python = path_text(&folder.join(PYTHON));
-        let node = format!("--require {}", quote_for_node(&path_text(&folder.join(NODE))));
+        let python = path_text(&seen.join(PYTHON));
+        let node = format!("--require {}", quote_for_node(&path_text(&seen.join(NODE))));
         let loaders = [("PYTHONPATH", python, ":"), ("NODE_OPTIONS", node, " ")];
         let mut variables = vec![
             ("PYTHONHASHSEED", secret.hash_seed.to_string()),
-            ("QUORATE_SECRET_FILE", path_text(&folder.join(SECRET))),
+            ("QUORATE_SECRET_FILE", path_text(&seen.join(SECRET))),
             ("QUORATE_START_SEED", self.start_seed.clone()),
             ("QUORATE_START_TIME", self.start_ms.to_string()),
         ];

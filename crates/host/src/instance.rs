@@ -16,6 +16,7 @@ use super::{
     json,
     listener::listeners,
 };
+use crate::{BodyRules, program::Program};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
@@ -123,6 +124,7 @@ pub struct ServiceInstance {
     too_long: Bytes,
     connection: Option<Connection>,
     overdue: OverdueRequests,
+    body_rules: BodyRules,
 }
 
 impl ServiceInstance {
@@ -130,7 +132,20 @@ impl ServiceInstance {
     #[must_use]
     pub fn new(endpoint: Endpoint, rules: CallRules) -> Self {
         let too_long = vec![0; rules.body_max.saturating_add(1)].into();
-        Self { endpoint, rules, too_long, connection: None, overdue: OverdueRequests::default() }
+        Self {
+            endpoint,
+            rules,
+            too_long,
+            connection: None,
+            overdue: OverdueRequests::default(),
+            body_rules: BodyRules::default(),
+        }
+    }
+
+    /// Tells the program behind this client that a call follows, and adopts its version's rules.
+    pub async fn announce(&mut self, program: &mut Program, call: &Call) {
+        self.body_rules = program.body_rules();
+        program.begin_request(call.time, call.seed).await;
     }
 
     /// Makes the instance execute one request.
@@ -186,8 +201,8 @@ impl ServiceInstance {
             return Ok(Response::new(UNCOVERABLE));
         };
         self.connection = connection;
-        if coding != ContentCoding::Identity {
-            // This is the length of the compressed body.
+        if coding != ContentCoding::Identity || self.body_rules.covers(&call.request.path) {
+            // This is the length of another body than the one that clients get.
             head.headers.remove(header::CONTENT_LENGTH);
         }
         let has_body = !is_head && !matches!(head.status.as_u16(), 204 | 304);
@@ -234,13 +249,24 @@ impl ServiceInstance {
         self.overdue.clear();
     }
 
-    /// Removes differences that only timing causes from a Git response.
+    /// Removes differences that only timing causes: in Git's responses, and by the body rules.
     fn normalize_body(&self, request: &Request, head: &Parts, body: Bytes) -> Bytes {
         let content_type = head.headers.get(header::CONTENT_TYPE).and_then(|it| it.to_str().ok());
         let can_repack = self.rules.chain >= ChainRules::V2
             && content_type.is_some_and(|it| git::can_repack(request, it));
         let repacked = if can_repack { git::repack(&body) } else { None };
-        repacked.unwrap_or(body)
+        // A rule for pages must not change a download that happens to match it.
+        let is_text = content_type.is_none_or(|it| {
+            let media_type = it.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+            media_type.starts_with("text/")
+                || ["json", "xml"].iter().any(|it| media_type.ends_with(it))
+        });
+        let body = repacked.unwrap_or(body);
+        if is_text && head.status != 206 {
+            self.body_rules.apply(&request.path, body)
+        } else {
+            body
+        }
     }
 
     /// Returns the covered parts of a response.

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 /// The maximum nesting depth of objects and arrays.
 const DEPTH_MAX: usize = 64;
@@ -21,6 +21,18 @@ pub fn canonical_json(text: &[u8]) -> Option<Bytes> {
     let mut scanner = Scanner { rest: text };
     scanner.value(&mut out, 0)?;
     Some(out.into())
+}
+
+/// Returns where the numbers, strings and literals at a path are. The name `*` matches any member
+/// or element. Returns `None` if the text is not JSON.
+pub(super) fn find_scalars(text: &[u8], path: &[String]) -> Option<Vec<Range<usize>>> {
+    let text = std::str::from_utf8(text).ok()?;
+    serde_json::from_str::<IgnoredAny>(text).ok()?;
+    let mut found = Vec::new();
+    Scanner { rest: text }.search(Some(path), 0, &mut |token, rest| {
+        found.push(text.len() - rest - token..text.len() - rest);
+    })?;
+    Some(found)
 }
 
 /// The unread part of a text that is known to be valid JSON.
@@ -80,6 +92,39 @@ impl<'a> Scanner<'a> {
         self.skip(1)?;
         out.push(b']');
         Some(())
+    }
+
+    /// Consumes a value. Reports the length of each scalar at `path`, and of the text after it.
+    fn search(
+        &mut self,
+        path: Option<&[String]>,
+        depth: usize,
+        found: &mut impl FnMut(usize, usize),
+    ) -> Option<()> {
+        let first = self.peek().filter(|_| depth <= DEPTH_MAX)?;
+        if !matches!(first, b'{' | b'[') {
+            let token = self.token()?;
+            if path.is_some_and(<[_]>::is_empty) {
+                found(token.len(), self.rest.len());
+            }
+            return Some(());
+        }
+        self.skip(1)?;
+        for index in 0_usize.. {
+            match self.peek()? {
+                b'}' | b']' => break,
+                b',' => self.skip(1)?,
+                _ => {}
+            }
+            let mut name = index.to_string();
+            if first == b'{' {
+                name = serde_json::from_str(self.token()?).ok()?;
+                self.peek().and_then(|_| self.skip(1))?;
+            }
+            let below = path.and_then(<[_]>::split_first).filter(|it| *it.0 == name || it.0 == "*");
+            self.search(below.map(|it| it.1), depth + 1, found)?;
+        }
+        self.skip(1)
     }
 
     /// Skips whitespace, and returns the next byte without consuming it.

@@ -130,7 +130,7 @@ pub(super) async fn finish_entry(
     answers.clear();
     while let Some(call) = entry.next_call() {
         if let Some(program) = &mut program {
-            program.begin_request(call.time);
+            instance.announce(program, call).await;
         }
         let answer = instance.call_for_layer2(call, timeout_factor).await?;
         answers.add(call, &answer);

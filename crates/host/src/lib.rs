@@ -35,17 +35,20 @@
 //! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
+//! | `progress` | estimates how long a replay will still take |
 //! | `layer2` | puts layer 2 in front of the instance, on a chain with sequencers |
 //! | `batch_answers` | describes the requests of a batch that the instance answers differently |
 //! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
+//! | `body_rules` | replaces values that cannot agree, such as durations |
 //! | `listener` | detects that another process listens on the instance's port |
 //! | [`program`] | starts the instance in a sandbox, if the replica runs the program itself |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
 
 pub mod agreed;
 mod batch_answers;
+mod body_rules;
 mod call_queue;
 mod coding;
 mod connection;
@@ -64,6 +67,7 @@ mod listener;
 mod metrics;
 mod own_program;
 pub mod program;
+mod progress;
 mod replay_program;
 mod reset;
 mod restore;
@@ -75,6 +79,7 @@ mod state_loss;
 mod version_schedule;
 mod worker;
 
+pub use body_rules::{BodyRule, BodyRules};
 pub use history::CallHistory;
 pub use instance::{CallRules, NoAnswer, ServiceInstance};
 pub use json::canonical_json;

@@ -1,13 +1,18 @@
 //! Publishes the instance's state for status pages and metrics.
 
-use super::{FIRST_INDEX, findings::ReplayFindings, state_loss::REPLAY_DIFFERS};
+use super::{
+    FIRST_INDEX, findings::ReplayFindings, progress::ReplayProgress, state_loss::REPLAY_DIFFERS,
+};
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
 use quorate_gateway::{DifferenceStatus, codes};
 use quorate_replica::answers::is_unanswered;
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
-use std::sync::Mutex;
+use std::{
+    sync::Mutex,
+    time::{Duration, Instant},
+};
 
 /// The state of an instance. The crate's documentation describes each state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -79,6 +84,7 @@ struct Published {
     version: Option<Digest>,
     /// The last slot in which a read timed out without harm to the instance.
     late_slot: Option<Slot>,
+    progress: Option<ReplayProgress>,
 }
 
 impl InstanceMetrics {
@@ -172,10 +178,23 @@ impl InstanceMetrics {
         let mut published = locked(&self.published);
         let changed = published.state.name() != state.name();
         published.state = state;
+        published.progress.take_if(|_| changed);
         if matches!(state, InstanceState::InStep { .. }) {
             published.problem = None;
         }
         changed
+    }
+
+    /// Publishes how far a replay has come.
+    pub(super) fn publish_replay(&self, next: Index, end: Index) {
+        self.publish_state(InstanceState::Restoring { next });
+        let (progress, now) = (&mut locked(&self.published).progress, Instant::now());
+        progress.get_or_insert_with(|| ReplayProgress::new(next, now)).advance(next, end, now);
+    }
+
+    /// Returns about how long the current replay will still take.
+    pub fn replay_time_left(&self) -> Option<Duration> {
+        locked(&self.published).progress.as_ref()?.time_left()
     }
 
     /// Returns how the instance's replay differs from the log, if it does.

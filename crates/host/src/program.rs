@@ -9,6 +9,7 @@
 //! | module | job |
 //! |---|---|
 //! | this one | starts the program, and waits for its port |
+//! | `error` | says why a program does not run |
 //! | `readiness` | decides when a listening program is ready |
 //! | `port` | claims a port that no other program gets |
 //! | `environment` | lists the program's environment variables |
@@ -23,6 +24,9 @@
 //! | `packed` | defines the format of a packed state |
 //! | `output` | keeps the end of the program's output |
 //! | `guard` | runs the processes between the replica and the program |
+//! | `supervisor` | waits in those processes for children, signals and messages |
+//! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
+//! | `tracer` | answers the program's system calls with agreed values |
 //! | `descendants` | finds and kills every process that the program started |
 //! | `idle` | waits until the program has finished its work, before its files are kept |
 //! | `file_times` | gives written files the agreed time |
@@ -30,6 +34,7 @@
 
 mod descendants;
 mod environment;
+mod error;
 mod file_times;
 mod files;
 mod folder;
@@ -37,6 +42,7 @@ mod guard;
 mod idle;
 pub(crate) mod kept_layer;
 mod linked;
+mod mechanism;
 mod output;
 mod packed;
 mod port;
@@ -45,14 +51,19 @@ mod readiness;
 mod sandbox;
 mod saving;
 pub mod states;
+mod supervisor;
+#[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
+mod tracer;
 pub mod versions;
 
 pub use descendants::parent_of;
+pub use error::ProgramError;
 pub use files::FilesError;
 use files::copy_files;
 pub(crate) use files::remove_all;
 pub use guard::{guarded_command, run_program};
 pub use linked::copy_portably;
+pub use mechanism::Mechanism;
 pub use output::ProgramOutput;
 pub use port::Port;
 pub use preamble::{Preamble, PreambleError};
@@ -62,19 +73,23 @@ pub(crate) use saving::SaveAttempts;
 pub use saving::Saving;
 pub use versions::InheritedFiles;
 
-use super::agreed::{AgreedError, AgreedValues, PreparedCommand};
+use super::{
+    BodyRules,
+    agreed::{AgreedError, AgreedValues, PreparedCommand},
+};
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
+use mechanism::{AGREED_HOME, AGREED_PORT};
 use quorate_client::Endpoint;
 use quorate_system::Child;
-use quorate_types::{Index, UnixMillis};
+use quorate_types::{Digest, Index, UnixMillis};
 use sandbox::Sandbox;
 use std::{
     io,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
-use thiserror::Error;
+use supervisor::{GuardMessage, TracedProgram};
 use tokio::{
     net::TcpStream,
     process::Command,
@@ -136,16 +151,24 @@ pub struct ProgramPlan {
 impl ProgramPlan {
     /// Recreates the program's folder, and returns how to start the program in it.
     fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
-        let (_, line) = Preamble::split(&self.command).map_err(|error| ProgramError::Start {
-            command: self.command.clone(),
-            reason: error.to_string(),
+        let (rules, line) = Preamble::split(&self.command).map_err(|error| {
+            ProgramError::Start { command: self.command.clone(), reason: error.to_string() }
         })?;
+        rules.mechanisms.iter().flatten().try_for_each(|it| it.check())?;
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
         self.create_folder(time)?;
         match &self.agreed {
-            Some(agreed) => Ok(agreed.prepare(&files::agreed(&self.home), line)?),
+            Some(agreed) => {
+                let seen = files::agreed(self.seen_home());
+                let prepared = agreed.prepare_seen_at(&files::agreed(&self.home), &seen, line)?;
+                Ok(if rules.has(Mechanism::Trace) {
+                    prepared.under_tracer(&seen)
+                } else {
+                    prepared
+                })
+            }
             None => Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() }),
         }
     }
@@ -158,6 +181,19 @@ impl ProgramPlan {
 
     fn rules(&self) -> Preamble {
         Preamble::of(&self.command)
+    }
+
+    /// Returns the path at which the program sees its private folder.
+    fn seen_home(&self) -> &Path {
+        if self.rules().has(Mechanism::Namespaces) { Path::new(AGREED_HOME) } else { &self.home }
+    }
+
+    /// Returns the messages that the tracer needs before the program starts.
+    fn tracer_start(&self, is_worker: bool) -> Result<Vec<GuardMessage>, AgreedError> {
+        let Some(agreed) = &self.agreed else { return Ok(vec![GuardMessage::Start(None)]) };
+        let seed = quorate_proof::sha256(agreed.start_seed.as_bytes());
+        let begin = (!is_worker).then_some(GuardMessage::Begin(seed, UnixMillis(agreed.start_ms)));
+        Ok(begin.into_iter().chain([GuardMessage::Start(Some(agreed.secret()?.secret))]).collect())
     }
 
     /// Returns the command line as the operator wrote it.
@@ -175,7 +211,7 @@ impl ProgramPlan {
         command
             .replace("{port}", &port.to_string())
             .replace("{i}", &self.number.to_string())
-            .replace("{dir}", &quote_for_shell(&files::work(&self.home)))
+            .replace("{dir}", &quote_for_shell(&files::work(self.seen_home()).to_string_lossy()))
     }
 
     /// Recreates the program's folder, and gives its files this modification time.
@@ -200,92 +236,6 @@ impl ProgramPlan {
     }
 }
 
-/// The reason why a program does not run.
-#[derive(Clone, Debug, Eq, Error, PartialEq)]
-pub enum ProgramError {
-    /// Its folder could not be created.
-    #[error(transparent)]
-    Files(#[from] FilesError),
-    /// It cannot get the agreed time and randomness.
-    #[error(transparent)]
-    Agreed(#[from] AgreedError),
-    /// The operating system did not start it.
-    #[error("`{command}` cannot be started: {reason}")]
-    Start {
-        /// The command line.
-        command: String,
-        /// The operating system's error.
-        reason: String,
-    },
-    /// It exited.
-    #[error("`{command}` ended{}", quote_output(.output))]
-    Ended {
-        /// The command line.
-        command: String,
-        /// The last lines of its output.
-        output: String,
-    },
-    /// It runs, but does not listen on its port.
-    #[error(
-        "`{command}` does not listen on 127.0.0.1:{port} after {} s{}",
-        .after.as_secs(),
-        quote_output(.output)
-    )]
-    NotListening {
-        /// The command line.
-        command: String,
-        /// The port on which it should listen.
-        port: u16,
-        /// How long the replica waited.
-        after: Duration,
-        /// The last lines of its output.
-        output: String,
-    },
-    /// It listens, but has not reported that it is ready.
-    #[error(
-        "`{command}` has not printed {text:?} after {} s{}",
-        .after.as_secs(),
-        quote_output(.output)
-    )]
-    NotReady {
-        /// The command line.
-        command: String,
-        /// The text that it should print.
-        text: String,
-        /// How long the replica waited.
-        after: Duration,
-        /// The last lines of its output.
-        output: String,
-    },
-}
-
-fn quote_output(output: &str) -> String {
-    match output {
-        "" => " (no output)".to_owned(),
-        _ => format!("; its last output:\n{output}"),
-    }
-}
-
-impl ProgramError {
-    /// Returns whether the program waits for the secret, because some replicas have never run.
-    pub(super) fn is_waiting_for_secret(&self) -> bool {
-        matches!(self, Self::Agreed(AgreedError::NoSecretYet))
-    }
-
-    /// A stable code that `quorate explain` knows.
-    #[must_use]
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::Files(error) => error.code(),
-            Self::Agreed(error) => error.code(),
-            Self::Start { .. } => "program-start",
-            Self::Ended { .. } => "program-ended",
-            Self::NotListening { .. } => "program-not-listening",
-            Self::NotReady { .. } => "program-not-ready",
-        }
-    }
-}
-
 /// How a program ended that was asked to save its state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Stopped {
@@ -302,6 +252,7 @@ pub struct Program {
     running: Option<RunningProgram>,
     /// Whether a request has begun since the last start.
     was_called: bool,
+    is_worker: bool,
 }
 
 #[derive(Debug)]
@@ -310,6 +261,8 @@ struct RunningProgram {
     guard: Child,
     output: ProgramOutput,
     _port: Port,
+    is_traced: bool,
+    body_rules: BodyRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
 }
@@ -318,7 +271,14 @@ impl Program {
     /// Creates the handle without starting the program.
     #[must_use]
     pub fn new(plan: ProgramPlan) -> Self {
-        Self { plan, running: None, was_called: false }
+        Self { plan, running: None, was_called: false, is_worker: false }
+    }
+
+    /// Creates the handle of a program whose requests are never replayed. Outside of requests, its
+    /// tracer leaves time and randomness real: equal seeds at each start would repeat its tokens.
+    #[must_use]
+    pub fn worker(plan: ProgramPlan) -> Self {
+        Self { is_worker: true, ..Self::new(plan) }
     }
 
     /// Stops the program if it runs, and starts it in a fresh folder. Returns where it listens.
@@ -335,7 +295,11 @@ impl Program {
         let prepared = prepared.map_err(|error| self.start_error(&error))??;
         let port = Port::claim().map_err(|error| self.start_error(&error))?;
         let number = port.number();
-        let running = self.spawn(&prepared, port).map_err(|error| self.start_error(&error))?;
+        let messages = self.plan.tracer_start(self.is_worker)?;
+        let mut running = self.spawn(&prepared, port).map_err(|error| self.start_error(&error))?;
+        for message in messages {
+            running.tell_tracer(message).await;
+        }
         (self.running, self.was_called) = (Some(running), false);
         Ok(number)
     }
@@ -349,12 +313,25 @@ impl Program {
         Ok(endpoint)
     }
 
-    /// Announces that a request with this agreed time begins.
-    pub fn begin_request(&mut self, time: UnixMillis) {
+    /// Announces that a request with this agreed time and seed begins.
+    pub async fn begin_request(&mut self, time: UnixMillis, seed: Digest) {
         self.was_called = true;
-        if let Some(file_times) = self.running.as_mut().and_then(|it| it.file_times.as_mut()) {
+        let Some(running) = &mut self.running else { return };
+        if let Some(file_times) = &mut running.file_times {
             file_times.begin_request(Duration::from_millis(time.0));
         }
+        running.tell_tracer(GuardMessage::Begin(seed, time)).await;
+    }
+
+    /// Announces that the request of a [worker](Self::worker) has ended.
+    pub async fn end_request(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.tell_tracer(GuardMessage::End).await;
+        }
+    }
+
+    pub(crate) fn body_rules(&self) -> BodyRules {
+        self.running.as_ref().map(|it| it.body_rules.clone()).unwrap_or_default()
     }
 
     pub(crate) fn was_called(&self) -> bool {
@@ -388,8 +365,9 @@ impl Program {
         }
         let (mut file_times, time) = (running.file_times.take(), Duration::from_millis(time.0));
         file_times.iter_mut().for_each(|it| it.begin_request(time));
+        let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         // The write fails only if the guard has exited already.
-        let _ = running.guard.write_input(grace.as_millis().to_string().as_bytes()).await;
+        let _ = running.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
         self.stop_within(STOP_TIMEOUT + grace).await;
         file_times.iter_mut().for_each(|it| it.begin_request(time));
         match std::fs::read(files::lock(&self.plan.home)) {
@@ -411,11 +389,21 @@ impl Program {
     }
 
     fn spawn(&self, prepared: &PreparedCommand, claimed: Port) -> io::Result<RunningProgram> {
-        let (plan, port) = (&self.plan, claimed.number());
-        let line = plan.expand(&prepared.command, port);
-        let umask = plan.rules().folder.then_some(folder::UMASK);
-        let job = GuardedJob { line, lock: files::lock(&plan.home), umask };
-        let role = ProcessRole::Guard(job, Sandbox::of(plan, port)?);
+        let (plan, rules) = (&self.plan, self.plan.rules());
+        let body_rules = BodyRules::new(rules.replace.as_deref().unwrap_or_default());
+        let (body_rules, is_traced) =
+            (body_rules.map_err(io::Error::other)?, rules.has(Mechanism::Trace));
+        let port = if is_traced { AGREED_PORT } else { claimed.number() };
+        let sandbox = Sandbox::of(plan, claimed.number())?;
+        let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
+        let job = GuardedJob {
+            line: plan.expand(&prepared.command, port),
+            lock: files::lock(&plan.home),
+            umask: rules.folder.then_some(folder::UMASK),
+            traced: is_traced.then_some(TracedProgram { port: claimed.number(), folders }),
+            has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
+        };
+        let role = ProcessRole::Guard(job, sandbox);
         let start = plan.agreed.as_ref().map(AgreedValues::start_time);
         let file_times = plan.watch_times(start);
         let file_times = file_times
@@ -425,7 +413,7 @@ impl Program {
         let mut command = Command::from(role.command()?);
         command
             .env_clear()
-            .envs(environment::variables(&plan.home, port))
+            .envs(environment::variables(plan.seen_home(), port))
             .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(files::work(&plan.home))
@@ -435,7 +423,15 @@ impl Program {
         let text = plan.readiness.output.as_deref().unwrap_or_default();
         let output = ProgramOutput::follow_and_search(reader, files::log(&plan.home), text)?;
         let command = plan.expand(plan.line(), port);
-        Ok(RunningProgram { command, guard, output, _port: claimed, file_times })
+        Ok(RunningProgram {
+            command,
+            guard,
+            output,
+            _port: claimed,
+            is_traced,
+            body_rules,
+            file_times,
+        })
     }
 
     /// Waits until a process listens on the port.
@@ -457,6 +453,7 @@ impl Program {
             }
             if Instant::now() >= deadline {
                 let (command, after, output) = self.give_up().await;
+                let port = if self.plan.rules().has(Mechanism::Trace) { AGREED_PORT } else { port };
                 return Err(ProgramError::NotListening { command, port, after, output });
             }
             sleep(POLL_PERIOD).await;
@@ -487,17 +484,24 @@ impl Program {
 }
 
 impl RunningProgram {
+    async fn tell_tracer(&mut self, message: GuardMessage) {
+        if self.is_traced {
+            // The write fails only if the guard has exited, which the next call reports.
+            let _ = self.guard.write_input(&message.encode()).await;
+        }
+    }
+
     fn exit_error(&self) -> ProgramError {
         ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
     }
 }
 
-/// Quotes a path for the shell. A plain path stays unquoted, because it may be inside quotes.
-fn quote_for_shell(path: &Path) -> String {
-    let text = path.to_string_lossy();
+/// Quotes a text for the shell. A plain one stays unquoted, because it may be inside quotes.
+#[must_use]
+pub fn quote_for_shell(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+@%,:=".contains(&byte);
-    if text.bytes().all(is_plain) {
-        text.into_owned()
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        text.to_owned()
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
     }
@@ -509,8 +513,8 @@ mod tests {
 
     #[test]
     fn a_path_with_spaces_is_quoted_for_the_shell() {
-        assert_eq!(quote_for_shell(Path::new("/srv/shop-1/data")), "/srv/shop-1/data");
-        assert_eq!(quote_for_shell(Path::new("/my files/it's")), r"'/my files/it'\''s'");
+        assert_eq!(quote_for_shell("/srv/shop-1/data"), "/srv/shop-1/data");
+        assert_eq!(quote_for_shell("/my files/it's"), r"'/my files/it'\''s'");
     }
 
     #[test]

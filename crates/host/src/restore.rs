@@ -426,7 +426,7 @@ impl<D: Disk> Restorer<D> {
             if found.is_some() {
                 return Ok(found);
             }
-            self.metrics.publish_state(InstanceState::Restoring { next: self.next });
+            self.metrics.publish_replay(self.next, self.history.end());
         }
         Ok(None)
     }
@@ -671,7 +671,7 @@ impl<D: Disk> Restorer<D> {
             if let Some(exit) = program.process.try_wait() {
                 return Err(StateLoss::Program(exit));
             }
-            program.process.begin_request(call.time);
+            self.instance.announce(&mut program.process, call).await;
         }
         if self.is_replaced() {
             return Err(StateLoss::Replaced);

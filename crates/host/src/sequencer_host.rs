@@ -330,7 +330,7 @@ impl SequencerInstance {
         self.check_running();
         self.files = Files::Unknown;
         let client = self.client.as_mut()?;
-        self.process.begin_request(call.time);
+        client.announce(&mut self.process, call).await;
         let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
         match client.call_for_layer2(call, timeout_factor).await {
             Ok(answer) => {

@@ -205,6 +205,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-start":
         "The system could not start the service's program (`run` in `[copy]`, or `--run`). The \
          message has the reason.";
+    "program-mechanism-missing":
+        "The program's version runs with a mechanism (`--agree`) that this kernel, container or \
+         service manager forbids. Without it the instance would answer differently, so it does \
+         not start. The message names the remedy. Or create the chain with fewer mechanisms, as \
+         in `--agree trace` or `--agree none`.";
     "program-ended":
         "The service's program exited. The message has its last lines, and \
          `data/program/output.log` in the replica's folder has more. The replica restarts it after \

@@ -14,6 +14,7 @@
 //! |---|---|
 //! | [`client_side`] | sends each request to all instances, and votes on the replies |
 //! | [`sidecar`] | authenticates an instance's requests and replies |
+//! | [`workers`] | gives each process of an instance one request at a time |
 //! | [`gate`] | the voting gate in front of PostgreSQL |
 //! | [`program`] | the modules with which unchanged programs name their requests to the gate |
 //! | [`auth`] | keys, MACs and signatures between the client side and the instances |
@@ -38,6 +39,7 @@ mod retry;
 pub mod saved;
 pub mod sidecar;
 mod tls;
+pub mod workers;
 
 pub use incident::Incident;
 pub use tls::Tls;

@@ -127,7 +127,7 @@ impl OrderingGroup {
         Ok(())
     }
 
-    /// Rule `ring-window`: ordering this block pushes another out of the group record, and a majority
+    /// Rule `ring-window`: ordering this block pushes another out of the record, and a majority
     /// must have executed that one.
     fn check_proposal(&self, slot: Slot, group: &Cluster) -> Result<(), Violation> {
         let dropped = Slot(slot.0.saturating_sub(group.tuning.window));

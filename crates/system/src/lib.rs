@@ -9,12 +9,15 @@
 //! | [`files`] | writes files that are complete or absent, also after a power loss |
 //! | [`clock`] | reads the wall clock |
 //! | [`metrics`] | writes metrics in Prometheus's text format |
+//! | `ptrace` | restarts a traced thread; the only `unsafe` code |
 //! | `sync` | locks a mutex without regard to poisoning ([`locked`]) |
 
 pub mod child;
 pub mod clock;
 pub mod files;
 pub mod metrics;
+#[cfg(target_os = "linux")]
+pub mod ptrace;
 pub mod signals;
 mod sync;
 

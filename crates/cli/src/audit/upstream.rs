@@ -256,7 +256,7 @@ impl FreshInstance {
             Some(layer2) => layer2.call(&call, &mut self.instance, program, 1).await,
             None => {
                 if let Some(program) = program {
-                    program.begin_request(call.time);
+                    self.instance.announce(program, &call).await;
                 }
                 self.instance.call(&call).await
             }

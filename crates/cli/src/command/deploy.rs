@@ -51,10 +51,11 @@ pub(crate) struct Deploy {
     /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
-    /// Add a rule that all later versions keep. With `folder`, checkpoints and deployments keep
-    /// deletions, file times, modes and hard links. Upgrade all members first
-    #[arg(long, value_name = "RULE", value_parser = ["folder"], value_delimiter = ',')]
-    agree: Vec<String>,
+    #[command(flatten)]
+    agreement: crate::setup::AgreementArguments,
+    /// Remove the body rules. Otherwise a version without rules keeps those of the last one
+    #[arg(long, conflicts_with_all = ["replace_text", "replace_json"])]
+    replace_nothing: bool,
     /// The text that this version prints once it is ready; '' for none [default: as configured]
     #[arg(long, value_name = "TEXT")]
     ready_output: Option<String>,
@@ -118,7 +119,7 @@ impl Deploy {
         }
         let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
         let authorities = self.target.cacert.authorities();
-        rules::check_replicas(&target.operations, &authorities, !self.agree.is_empty(), console)
+        rules::check_replicas(&target.operations, &authorities, request.run != self.run, console)
             .await?;
         let (StagedVersion { version, is_running, .. }, reached) =
             propose(target, request, console).await?;
@@ -143,8 +144,12 @@ impl Deploy {
     }
 
     fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
+        let mut asked = self.agreement.asked()?;
+        if self.replace_nothing {
+            asked = Preamble { folder: true, replace: Some(Vec::new()), ..asked };
+        }
         Ok(NewVersion {
-            run: Preamble { folder: !self.agree.is_empty(), ..Preamble::default() }.join(&self.run),
+            run: asked.join(&self.run),
             files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,

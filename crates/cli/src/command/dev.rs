@@ -120,6 +120,9 @@ impl Dev {
         if self.session.session {
             return session::run(&self, console);
         }
+        if self.session.limits.workers.is_some() {
+            return Err(Failure::usage("dev-session", "--workers needs --session"));
+        }
         let folder = StateFolder::open(self.dir.as_deref())?;
         let result = self.run_in(&folder, program, console);
         if folder.temporary {
@@ -134,7 +137,7 @@ impl Dev {
         program: &Program,
         console: &Console,
     ) -> Result<(), Failure> {
-        let (replicas, sequencers) = self.open_cluster(&folder.path, program)?;
+        let (replicas, sequencers) = self.open_cluster(&folder.path, program, console)?;
         for address in instances::unreachable(&replicas) {
             console.note(format_args!("nothing listens at {address}: start that instance"));
         }
@@ -191,7 +194,12 @@ impl Dev {
     }
 
     /// Resumes the cluster in `dir`, or creates one if there is none.
-    fn open_cluster(&self, dir: &Path, program: &Program) -> Result<Processes, Failure> {
+    fn open_cluster(
+        &self,
+        dir: &Path,
+        program: &Program,
+        console: &Console,
+    ) -> Result<Processes, Failure> {
         Staging::recover(dir, STAGING_LABEL).map_err(|error| Failure::file(dir, &error))?;
         if dir.join("policy.txt").exists() {
             match self.resume(dir, program) {
@@ -205,7 +213,7 @@ impl Dev {
         }
         unused::discard(dir)?;
         files::create(dir, STAGING_LABEL, |staged| {
-            self.create(staged, program)?;
+            self.create(staged, program, console)?;
             // A new cluster must not be saved with ports that are in use.
             self.resume(staged, program)?;
             unused::mark(staged)
@@ -213,13 +221,15 @@ impl Dev {
         self.resume(dir, program)
     }
 
-    fn create(&self, dir: &Path, program: &Program) -> Result<(), Failure> {
+    fn create(&self, dir: &Path, program: &Program, console: &Console) -> Result<(), Failure> {
+        let mut spec = self.program.cluster_spec(Some(Path::new(".")))?;
+        spec.iter_mut().try_for_each(|it| setup::drop_missing_mechanisms(it, console))?;
         let plan = ClusterPlan {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
             dir: dir.to_owned(),
             engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
             service: setup::service_for(program, self.service.clone())?,
-            program: self.program.spec(Some(Path::new(".")))?,
+            program: spec,
             port: self.port.unwrap_or(7400),
             hosts: Vec::new(),
             name: self.name.clone().unwrap_or_else(|| "dev.localhost".to_owned()),
@@ -300,6 +310,7 @@ impl Dev {
             ("--service", service.is_some_and(|it| it != file.service)),
             (CHECKPOINTS_OPTION, program.checkpoints_differ(&file.instance)),
             ("--run", program.differs(&file.instance)),
+            ("--agree, body rule or timeout", program.settings_differ(&file.instance)),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
             (
                 "option for headers or canonical JSON",

@@ -77,7 +77,7 @@ impl Init {
             dir: self.dir,
             engine: self.engine,
             service,
-            program: self.program.spec(None)?,
+            program: self.program.cluster_spec(None)?,
             port: self.port,
             hosts: self.host,
             name: self.name,

@@ -69,7 +69,13 @@ impl Session {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         if self.sealed.is_enabled() {
             let _log = self.log.start(console.is_json())?;
-            return self.sealed.run(self.listen, &self.certificate, self.keys.as_deref(), console);
+            return self.sealed.run(
+                self.listen,
+                &self.certificate,
+                self.keys.as_deref(),
+                &self.limits,
+                console,
+            );
         }
         let endpoints = self.replica.iter().map(|url| {
             let url = parse_url(url)?;

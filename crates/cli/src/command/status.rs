@@ -121,9 +121,15 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
-    if let Some(InstanceStatus { url, state, next, reason, rules, .. }) = &status.instance {
+    if let Some(InstanceStatus { url, state, next, seconds_left, reason, rules, .. }) =
+        &status.instance
+    {
         let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
-        line("instance", format!("{url}, {state}{next}"));
+        let left = seconds_left.map_or(String::new(), |it| format!(", about {it} s left"));
+        line("instance", format!("{url}, {state}{next}{left}"));
+        if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
+            line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
+        }
         for reason in reason.iter().flat_map(|reason| reason.lines()) {
             line("", reason.to_owned());
         }

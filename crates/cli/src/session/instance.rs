@@ -1,5 +1,6 @@
 //! Starts one instance of the session tier with the gate as its database, and keeps it running.
 
+use super::workers::Workers;
 use crate::{Console, Failure};
 use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
@@ -36,11 +37,11 @@ pub(crate) struct ExitReason {
     pub(crate) reason: String,
 }
 
-/// A program that is about to be started.
-pub(crate) struct TierInstance {
-    plan: ProgramPlan,
-    /// The prefix that is added to the user's command line to load Quorate's modules.
-    loader_prefix: String,
+/// An instance that is about to be started.
+pub(crate) enum TierInstance {
+    /// One process, whose modules name its requests. The text loads them, before the command line.
+    Single(Box<ProgramPlan>, String),
+    Workers(Workers),
 }
 
 /// The paths and ports that an instance may not reach.
@@ -61,43 +62,14 @@ impl TierInstance {
         agreed: AgreedValues,
         blocked: Blocked,
     ) -> Result<Self, Failure> {
-        let parts = split_url(url).ok_or_else(|| {
-            Failure::usage("session-database", "this is not a URL that the gate printed")
-                .hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
-        })?;
-        let [user, password, host, port, name] = parts;
-        let number = user.trim_start_matches('r').parse().unwrap_or(0);
-        let typed = spec.run.replace("{database}", url);
-        let line = quorate_session::program::prepare(modules, &typed);
+        let mut plan = plan(spec, url, home, agreed, blocked)?;
+        let line = quorate_session::program::prepare(modules, &plan.command);
         let line = line.map_err(|error| Failure::file(modules, &error))?;
-        let absolute = std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?;
-        let loader_prefix = line.strip_suffix(&typed).unwrap_or_default().to_owned();
-        let variables = [
-            ("PGHOST", host),
-            ("PGPORT", port),
-            ("PGUSER", user),
-            ("PGPASSWORD", password),
-            ("PGDATABASE", name),
-            ("DATABASE_URL", url),
-        ];
-        let plan = ProgramPlan {
-            command: line,
-            number,
-            files: spec.files.clone(),
-            inherits: None,
-            saving: Default::default(),
-            home,
-            // The gate is the program's only way to the database.
-            closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
-            closed_ports: blocked.ports,
-            exceptions: SandboxExceptions { open: vec![absolute], allow: Vec::new() },
-            variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
-            agreed: Some(agreed),
-            start_timeout: START_TIMEOUT,
-            readiness: spec.readiness.clone(),
-            checkpoint_entries: None,
-        };
-        Ok(Self { plan, loader_prefix })
+        plan.exceptions
+            .open
+            .push(std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?);
+        let loader_prefix = line.strip_suffix(&plan.command).unwrap_or_default().to_owned();
+        Ok(Self::Single(Box::new(ProgramPlan { command: line, ..plan }), loader_prefix))
     }
 
     /// Runs the program until `shutdown` is set, and restarts it according to `restart`.
@@ -107,13 +79,16 @@ impl TierInstance {
         events: mpsc::Sender<InstanceEvent>,
         mut shutdown: watch::Receiver<bool>,
     ) {
-        let (id, loader_prefix) = (self.plan.number, self.loader_prefix);
+        let (id, plan, loader_prefix) = match self {
+            Self::Single(plan, loader_prefix) => (plan.number, *plan, loader_prefix),
+            Self::Workers(workers) => return workers.supervise(restart, events, shutdown).await,
+        };
         // The command line is shown as it was typed.
         let ended = |error: &ProgramError| ExitReason {
             code: error.code(),
             reason: error.to_string().replace(&loader_prefix, ""),
         };
-        let mut program = Program::new(self.plan);
+        let mut program = Program::new(plan);
         loop {
             let attempt = async {
                 let error = match program.restart().await {
@@ -134,6 +109,47 @@ impl TierInstance {
         }
         program.stop().await;
     }
+}
+
+/// Plans one process that uses the database URL `url` and the private folder `home`.
+pub(super) fn plan(
+    spec: &ProgramSpec,
+    url: &str,
+    home: PathBuf,
+    agreed: AgreedValues,
+    blocked: Blocked,
+) -> Result<ProgramPlan, Failure> {
+    let parts = split_url(url).ok_or_else(|| {
+        Failure::usage("session-database", "this is not a URL that the gate printed")
+            .hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
+    })?;
+    let [user, password, host, port, name] = parts;
+    let number = user.trim_start_matches('r').parse().unwrap_or(0);
+    let variables = [
+        ("PGHOST", host),
+        ("PGPORT", port),
+        ("PGUSER", user),
+        ("PGPASSWORD", password),
+        ("PGDATABASE", name),
+        ("DATABASE_URL", url),
+    ];
+    Ok(ProgramPlan {
+        command: spec.run.replace("{database}", url),
+        number,
+        files: spec.files.clone(),
+        inherits: None,
+        saving: Default::default(),
+        home,
+        // The gate is the program's only way to the database.
+        closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
+        closed_ports: blocked.ports,
+        exceptions: SandboxExceptions::default(),
+        variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
+        agreed: Some(agreed),
+        start_timeout: spec.start_timeout_ms.map_or(START_TIMEOUT, Duration::from_millis),
+        readiness: spec.readiness.clone(),
+        checkpoint_entries: None,
+    })
 }
 
 /// Splits a URL that the gate printed into user, password, host, port and database name.

@@ -40,9 +40,14 @@ pub struct InstanceTable {
     pub run: Option<String>,
     /// The rules of the program's first version: `folder` lets [checkpoints change
     /// nothing](../operate/programs.md#checkpoints), and `contained` stores linked folders with the
-    /// version. Fixed; `deploy --agree` adds rules later.
+    /// version. `trace`, `namespaces` and `fixed-addresses` give instances [equal
+    /// surroundings](../guide/determinism.md). Fixed; `deploy --agree` sets those of later ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agree: Vec<String>,
+    /// What the first version replaces in response bodies: tables with `route`, `text` or `json`,
+    /// and `with`, as for `--replace-text` and `--replace-json`. Fixed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replace: Vec<quorate_host::BodyRule>,
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
@@ -118,6 +123,7 @@ impl Default for InstanceTable {
         Self {
             run: None,
             agree: Vec::new(),
+            replace: Vec::new(),
             files: None,
             start_timeout_ms: 30_000,
             save_timeout_ms: None,
@@ -273,7 +279,10 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let rules = rules.map_err(|_| {
         invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
     })?;
-    let command = rules.join(&command);
+    quorate_host::BodyRules::new(&table.replace)
+        .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;
+    let mechanisms = rules.mechanisms.clone().unwrap_or_default();
+    let command = rules.with(mechanisms, table.replace.clone()).join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence
         || !table.reset_command.is_empty()
         || [&table.reset_url, &table.save_url, &table.load_url].iter().any(|url| url.is_some());

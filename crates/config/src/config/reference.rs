@@ -145,6 +145,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
         "PathBuf" => "path",
         "SocketAddr" => "IP:PORT",
         "Vec<String>" | "Vec<Allowance>" => "strings",
+        "Vec<quorate_host::BodyRule>" => "tables",
         "Vec<PathBuf>" => "paths",
         "Vec<u16>" => "integers",
         "BTreeMap<String, Vec<String>>" => "table",

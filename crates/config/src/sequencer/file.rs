@@ -109,6 +109,7 @@ impl SequencerFile {
         let committee = Committee::new(n, policy.origin().model).map_err(ConfigError::Quorum)?;
         let hosted = self.program_of.as_ref().map(|replica| self.program(path, replica, &policy));
         let (replica, program) = hosted.transpose()?.unzip();
+        let public_urls = replica.iter().flat_map(|it| it.public_urls().to_vec()).collect();
         let snapshots = replica.map_or_else(SnapshotsTable::default, |it| it.file().snapshots);
         let service = if program.is_some() { PROGRAM_SERVICE } else { &self.service };
         let other = &sequencers[usize::from(1 - self.number)];
@@ -124,7 +125,7 @@ impl SequencerFile {
             link: self.link,
             peer: LinkPeer { address: self.peer.to_string(), key: other.key },
             tls: None,
-            gateway_config: self.gateway_config(&policy),
+            gateway_config: GatewayConfig { public_urls, ..self.gateway_config(&policy) },
             synced: self.synced,
             thresholds: checked(self.thresholds)?,
             install_lag: snapshots.install_lag,

@@ -9,8 +9,6 @@ use rustix::{
 };
 use std::{
     fs, io,
-    os::unix::process::ExitStatusExt as _,
-    process::ExitStatus,
     thread::sleep,
     time::{Duration, Instant},
 };
@@ -21,23 +19,6 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Makes this process the parent of every descendant that loses its own.
 pub(super) fn become_subreaper() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
-}
-
-/// Reaps the children that have exited. Returns the status of `wanted`, if it is among them.
-pub(super) fn reap(wanted: Pid) -> Option<ExitStatus> {
-    let ended = std::iter::from_fn(|| wait(WaitOptions::NOHANG).ok().flatten());
-    let wanted = ended.filter(|(id, _)| *id == wanted).last();
-    wanted.map(|(_, status)| ExitStatus::from_raw(status.as_raw()))
-}
-
-/// Reaps the children that have exited, and returns whether no descendant is left.
-pub(super) fn are_gone() -> bool {
-    loop {
-        match wait(WaitOptions::NOHANG) {
-            Ok(Some(_)) => {}
-            result => return result.is_err_and(|error| error == Errno::CHILD),
-        }
-    }
 }
 
 /// Kills all descendants, and waits until they are gone.

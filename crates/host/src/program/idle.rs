@@ -35,11 +35,14 @@ fn process_tree(root: i32) -> Vec<i32> {
     tree
 }
 
-/// Returns whether a thread of the process is runnable (`R`) or waits for a disk (`D`).
+/// Returns whether a thread of the process runs (`R`), or waits for a disk (`D`) or tracer (`t`).
 fn is_busy(process: i32) -> bool {
     let threads = format!("/proc/{process}/task");
     ids_in(&threads).any(|thread| {
-        matches!(stat_word(&format!("{threads}/{thread}/stat"), 0).as_deref(), Some("R" | "D"))
+        matches!(
+            stat_word(&format!("{threads}/{thread}/stat"), 0).as_deref(),
+            Some("R" | "D" | "t")
+        )
     })
 }
 

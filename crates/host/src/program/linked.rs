@@ -258,7 +258,10 @@ fn repoint_script(path: &Path, venv: &Path) -> io::Result<()> {
             RELOCATABLE.to_owned() + &rest.concat()
         }
         ref lines if path.ends_with("activate") => {
-            let own = format!("VIRTUAL_ENV=\"$HOME/../work/\"{}\n", super::quote_for_shell(venv));
+            let own = format!(
+                "VIRTUAL_ENV=\"$HOME/../work/\"{}\n",
+                super::quote_for_shell(&venv.to_string_lossy())
+            );
             let repoint = |line: &&str| match line.split_once("VIRTUAL_ENV=") {
                 Some((start, old)) if old.trim_start_matches(['"', '\'']).starts_with('/') => {
                     format!("{start}{own}")

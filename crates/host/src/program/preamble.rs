@@ -8,14 +8,17 @@
 //! The rules belong to a version, because a policy cannot change. The line is part of the version's
 //! hash. A release that does not know it hands it to the shell, which exits.
 
+use super::Mechanism;
+use crate::BodyRule;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use thiserror::Error;
 
 const NAME: &str = "quorate-agree/";
 const START: &str = "quorate-agree/1 || exit # ";
 
 /// The rules of a version. The default is that of a version without a preamble.
-#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Preamble {
     /// Whether checkpoints and deployments keep deletions, times, modes and hard links.
@@ -23,6 +26,12 @@ pub struct Preamble {
     /// Whether the version holds a copy of everything that its files link to.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub contained: bool,
+    /// How instances get equal surroundings. A deployment without them keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mechanisms: Option<BTreeSet<Mechanism>>,
+    /// What is replaced in response bodies. A deployment without rules keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replace: Option<Vec<BodyRule>>,
 }
 
 /// A preamble names rules that this build does not know.
@@ -31,36 +40,46 @@ pub struct Preamble {
 pub struct PreambleError(String);
 
 impl Preamble {
-    /// The rules of a new chain's program.
-    pub const NEWEST: Self = Self { folder: true, contained: true };
+    /// The rules that every new chain's program has.
+    pub const NEWEST: Self =
+        Self { folder: true, contained: true, mechanisms: None, replace: None };
 
     /// Returns the rules with these names.
     pub fn of_names(names: &[String]) -> Result<Self, PreambleError> {
         let mut rules = Self::default();
         for name in names {
-            let flag = rules.flags().into_iter().find(|it| name.eq_ignore_ascii_case(it.0));
-            *flag.ok_or_else(|| PreambleError(name.clone()))?.1 = true;
+            match name.to_ascii_lowercase().as_str() {
+                "folder" => rules.folder = true,
+                "contained" => rules.contained = true,
+                other => {
+                    let mechanism =
+                        Mechanism::from_name(other).ok_or_else(|| PreambleError(name.clone()))?;
+                    rules.mechanisms.get_or_insert_default().insert(mechanism);
+                }
+            }
         }
         Ok(rules)
     }
 
-    fn flags(&mut self) -> [(&'static str, &mut bool); 2] {
-        [("folder", &mut self.folder), ("contained", &mut self.contained)]
-    }
-
-    /// Returns every combination of rules.
-    pub(super) fn all() -> impl Iterator<Item = Self> {
-        (0..1_u32 << Self::default().flags().len()).map(|bits| {
-            let mut rules = Self::default();
-            (0..).zip(rules.flags()).for_each(|(at, flag)| *flag.1 = bits >> at & 1 == 1);
-            rules
-        })
-    }
-
-    /// Returns the names of the rules.
+    /// Returns the names of the rules and the mechanisms.
     #[must_use]
-    pub fn names(mut self) -> Vec<String> {
-        self.flags().into_iter().filter(|it| *it.1).map(|it| it.0.to_owned()).collect()
+    pub fn names(&self) -> Vec<String> {
+        let flags = [self.folder.then_some("folder"), self.contained.then_some("contained")];
+        let mechanisms = self.mechanisms.iter().flatten().map(|it| it.name());
+        flags.into_iter().flatten().chain(mechanisms).map(str::to_owned).collect()
+    }
+
+    /// Returns whether the version runs with this mechanism.
+    #[must_use]
+    pub fn has(&self, mechanism: Mechanism) -> bool {
+        self.mechanisms.as_ref().is_some_and(|it| it.contains(&mechanism))
+    }
+
+    /// Sets the mechanisms and the body rules, in the one form in which they are stored.
+    #[must_use]
+    pub fn with(self, mechanisms: BTreeSet<Mechanism>, replace: Vec<BodyRule>) -> Self {
+        let mechanisms = Some(mechanisms).filter(|it| !it.is_empty());
+        Self { mechanisms, replace: Some(replace).filter(|it| !it.is_empty()), ..self }
     }
 
     /// Splits a stored command line into its rules and the line for the shell.
@@ -80,10 +99,10 @@ impl Preamble {
 
     /// Returns the command line to store.
     #[must_use]
-    pub fn join(self, line: &str) -> String {
-        match self == Self::default() {
+    pub fn join(&self, line: &str) -> String {
+        match *self == Self::default() {
             true => line.to_owned(),
-            false => format!("{START}{}\n{line}", serde_json::to_string(&self).unwrap_or_default()),
+            false => format!("{START}{}\n{line}", serde_json::to_string(self).unwrap_or_default()),
         }
     }
 }

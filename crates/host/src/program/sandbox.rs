@@ -27,17 +27,20 @@ pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;
 
-use super::{ProgramPlan, files};
+use super::{AGREED_HOME, Mechanism, ProgramPlan, files};
 use access::AccessList;
 use filter::Fallbacks;
 use rustix::{
     process::{DumpableBehavior, set_dumpable_behavior},
-    thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities},
+    thread::{
+        CapabilitySet, CapabilitySets, capabilities, remove_capability_from_bounding_set,
+        set_capabilities,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{
     env, io,
-    path::{PathBuf, absolute},
+    path::{Path, PathBuf, absolute},
 };
 use tracing::warn;
 
@@ -73,6 +76,21 @@ pub(super) struct Sandbox {
     /// The port on which the program listens.
     port: u16,
     exceptions: SandboxExceptions,
+    /// Whether the program gets the same process ids, host name and paths as all other instances.
+    is_equal: bool,
+}
+
+/// Returns the paths at which a program sees the folders that it writes to, each with a name.
+pub(super) fn own_folders(
+    sandbox: Option<&Sandbox>,
+    home: &Path,
+) -> io::Result<Vec<(PathBuf, String)>> {
+    let home = home.canonicalize()?;
+    let mut homes = vec![mounts::below(mounts::HOST, &home), home];
+    homes.extend(sandbox.filter(|it| it.is_equal).map(|_| AGREED_HOME.into()));
+    let shared = SHARED.iter().filter(|_| sandbox.is_some_and(|it| it.kernel.has_mounts()));
+    let shared = shared.map(|it| (it.into(), (*it).to_owned()));
+    Ok(homes.into_iter().map(|it| (it, AGREED_HOME.to_owned())).chain(shared).collect())
 }
 
 impl Sandbox {
@@ -88,8 +106,10 @@ impl Sandbox {
         if !kernel.has_landlock() {
             return Ok(None);
         }
+        let is_equal = plan.rules().has(Mechanism::Namespaces);
         Ok(Some(Self {
-            kernel: kernel.clone(),
+            kernel: KernelFeatures { pids: kernel.pids || is_equal, ..kernel.clone() },
+            is_equal,
             home: absolute(&plan.home)?,
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
@@ -114,11 +134,20 @@ impl Sandbox {
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
         let filters = self.kernel.seccomp.then(|| filter::compile(fallbacks)).transpose()?;
         if self.kernel.has_mounts() {
-            mounts::enter(&access, Some(&self.home), self.kernel.pids)?;
-            env::set_current_dir(files::work(&self.home))?;
+            let alias = self.is_equal.then_some(Path::new(AGREED_HOME));
+            alias.iter().try_for_each(|_| mounts::name_host())?;
+            mounts::enter(&access, Some(&self.home), alias, self.kernel.pids)?;
+            env::set_current_dir(files::work(alias.unwrap_or(&self.home)))?;
         }
         rules::apply(self, &access).map_err(io::Error::other)?;
         filters.iter().flatten().try_for_each(filter::apply)?;
+        // Otherwise each `exec` of a superuser would count as gaining capabilities, and randomise
+        // addresses again. Other users may not do this, and need not.
+        for capability in (0..u64::BITS).map(|bit| CapabilitySet::from_bits_retain(1 << bit)) {
+            if !CAPABILITIES.contains(capability) {
+                let _ = remove_capability_from_bounding_set(capability);
+            }
+        }
         let held = capabilities(None)?;
         let kept = CapabilitySets {
             effective: held.effective & CAPABILITIES,

@@ -195,7 +195,7 @@ impl ProgramVersions {
 }
 
 /// Parses a hash in the exact form that file names use.
-pub(crate) fn parse_digest(text: &str) -> Option<Digest> {
+pub fn parse_digest(text: &str) -> Option<Digest> {
     let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
     let bytes: Option<Vec<u8>> = (0..32).map(byte).collect();
     let digest = Digest(bytes?.try_into().ok()?);

@@ -563,18 +563,29 @@ fn contain(
 /// Hashes a version's command line, and `folder`, which is a copy of the files `from`. The targets
 /// of absolute links differ between operators, and are not hashed.
 fn version_digest(command: &str, folder: &Path, from: &Path) -> io::Result<Digest> {
+    hash_version(command, &hash_files(&Preamble::of(command), folder, from)?)
+}
+
+/// The path, the kind and the hash of each entry of a version.
+type HashedFiles = Vec<(Vec<u8>, u8, Digest)>;
+
+fn hash_files(rules: &Preamble, folder: &Path, from: &Path) -> io::Result<HashedFiles> {
     let mut listed = Vec::new();
-    for path in list_entries(folder, Preamble::of(command).folder)? {
+    for path in list_entries(folder, rules.folder)? {
         let (kind, hash) = hash_entry(&folder.join(&path))?;
         listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, hash));
     }
-    if Preamble::of(command).contained {
+    if rules.contained {
         for entry in LinkedFiles::find(folder, from)?.hashed() {
             let (path, (kind, hash)) = entry?;
             listed.push((path.as_os_str().as_bytes().to_vec(), kind as u8, hash));
         }
     }
     listed.sort();
+    Ok(listed)
+}
+
+fn hash_version(command: &str, listed: &HashedFiles) -> io::Result<Digest> {
     borsh::to_vec(&("quorate-program/1", command, listed)).map(|bytes| sha256(&bytes))
 }
 

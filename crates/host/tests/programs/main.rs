@@ -3,16 +3,18 @@
 mod replica;
 mod sequencer;
 mod site;
+mod traced;
 
 use quorate_host::{
+    ReplayProgram,
     agreed::{read_program_secret, save_program_secret},
-    program::{GUARD_COMMAND, Program, ProgramPlan, run_program},
+    program::{GUARD_COMMAND, Preamble, Program, ProgramPlan, Saving, run_program},
 };
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob},
     units::Position,
 };
-use quorate_types::UnixMillis;
+use quorate_types::{Digest, Index, UnixMillis};
 use replica::Replica;
 use sequencer::Sequencer;
 use site::{Site, command};
@@ -22,6 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{runtime::Builder, time::timeout};
+use traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals;
 
 /// Long enough for a machine that is also compiling.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,6 +44,8 @@ fn main() {
         panic!("{reason}");
     }
     let tests = tests! {
+        traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
+        the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives
         a_version_that_does_not_start_can_be_rolled_back
@@ -183,10 +188,34 @@ fn a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled() {
     // A program that exits slowly outlasts the first stop.
     let command = format!("trap 'sleep 0.2' TERM; {}", command("one"));
     let mut program = Program::new(ProgramPlan { command, ..site.plan() });
-    Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+    block_on(async {
         program.restart().await.unwrap();
         let _ = timeout(Duration::ZERO, program.stop()).await;
         program.stop().await;
     });
     assert!(!site.is_program_running());
+}
+
+fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version() {
+    let line = format!("echo >>starts; (trap '' TERM; sleep 600) & {}", command("one"));
+    for (keeps, expected, starts) in [(false, Err("program-not-saved"), 1), (true, Ok(()), 2)] {
+        let (site, command) = (Site::with_common_secret(), Preamble::NEWEST.join(&line));
+        let keep_killed = keeps.then(|| site.add(&command).to_string());
+        let saving = Saving { timeout: Duration::from_millis(100), keep_killed };
+        let mut program =
+            ReplayProgram::new(ProgramPlan { command, saving, ..site.plan() }).unwrap();
+        block_on(async {
+            program.restart().await.unwrap();
+            program.process().unwrap().begin_request(UnixMillis(5), Digest::ZERO).await;
+            let kept = program.checkpoint(Index(9), UnixMillis(5), None).await;
+            assert_eq!(kept.map_err(|it| it.code), expected);
+            program.restart().await.unwrap();
+            program.process().unwrap().stop().await;
+        });
+        assert_eq!(fs::read(site.path("data/program/work/starts")).unwrap().len(), starts);
+    }
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }

@@ -60,7 +60,9 @@ impl Node {
         }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
         let covers_batches = new.methods.iter().any(|it| it == "POST")
-            && (new.path == "/" || new.path.starts_with("/.well-known"));
+            && (new.path == "/"
+                || new.path.starts_with("/.well-known/quorate")
+                || new.path == "/.well-known");
         if !config.layer2().is_empty() && !new.methods.is_empty() && !covers_batches {
             return Err(malformed(
                 "with layer 2, the log holds batches, so an acceptance cannot name the methods or \

@@ -320,7 +320,18 @@ impl Node {
         let sandbox = self.config.sandbox().ok().flatten();
         let versions = self.config.program().map(|plan| ProgramVersions::beside(&plan.home));
         let rules = versions.map(|it| it.status(instance.version()));
-        Some(InstanceStatus { url, state, next, reason, code, version, difference, sandbox, rules })
+        Some(InstanceStatus {
+            url,
+            state,
+            next,
+            seconds_left: instance.replay_time_left().map(|it| it.as_secs()),
+            reason,
+            code,
+            version,
+            difference,
+            sandbox,
+            rules,
+        })
     }
 
     fn log(&self) -> Option<LogStatus> {

@@ -47,8 +47,13 @@ pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) 
 
 /// Checks that a version could be started.
 pub(crate) fn check_form(new: &NewVersion) -> Result<(), Refusal> {
-    let (_, line) = Preamble::split(&new.run)
+    let (rules, line) = Preamble::split(&new.run)
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
+    quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
+        .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
+    for mechanism in rules.mechanisms.unwrap_or_default() {
+        mechanism.check().map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
+    }
     if line.trim().is_empty() {
         let detail = "a version of the program needs a command line";
         return Err(Refusal::new(400, "deploy-malformed", detail));

@@ -18,6 +18,7 @@ use crate::{
     metrics::{PerReplica, write_counter},
     retry::{KeyReused, ResponseCache, retry_id},
     saved::SavedExchange,
+    workers::worker_of,
 };
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
@@ -29,7 +30,7 @@ use quorate_system::locked;
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId, Tally};
 use reply::{BallotState, ReplyBallot};
 use request::OutgoingRequest;
-use sessions::{COOKIE, SessionState, Sessions, random_name, session_cookie};
+use sessions::{COOKIE, RequestQueue, Sessions, random_name, session_cookie};
 use std::{
     io,
     net::SocketAddr,
@@ -43,7 +44,7 @@ use std::{
 use thiserror::Error;
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, broadcast, mpsc},
+    sync::{Mutex, Semaphore, broadcast, mpsc},
     time::{Instant, timeout_at},
 };
 
@@ -63,6 +64,8 @@ pub struct ClientSideOptions {
     /// How many requests may be in progress at once. This must not exceed the smallest connection
     /// pool of an instance, or the instances could deadlock.
     pub concurrency: usize,
+    /// How many [workers](crate::workers) each instance has, or 0. It replaces `concurrency`.
+    pub workers: usize,
     /// How long instances may take to reply.
     pub timeout: Duration,
     /// The size limit for the body of a request or a reply.
@@ -144,6 +147,8 @@ struct Shared {
     instances: Vec<Arc<Instance>>,
     sessions: Sessions,
     concurrency: Semaphore,
+    /// Orders each worker's requests, as a session's lock and queue do.
+    workers: Vec<Mutex<RequestQueue>>,
     responses: ResponseCache,
     counters: Arc<ClientSideCounters>,
     incidents: broadcast::Sender<Incident>,
@@ -168,7 +173,10 @@ impl ClientSide {
             committee,
             instances: options.replicas.iter().map(instance).collect(),
             sessions: Sessions::new(committee.n()),
-            concurrency: Semaphore::new(options.concurrency.max(1)),
+            concurrency: Semaphore::new(options.concurrency.max(options.workers).max(1)),
+            workers: (0..options.workers)
+                .map(|_| RequestQueue::new(committee.n()).into())
+                .collect(),
             responses: ResponseCache::default(),
             counters: Arc::new(ClientSideCounters { agreed, failed, deviations }),
             incidents: broadcast::channel(1000).0,
@@ -288,9 +296,14 @@ impl Shared {
         let cookie = cookies.filter_map(|it| session_cookie(it.to_str().ok()?)).next();
         let (session, is_new) = self.sessions.find_or_create(cookie, &name);
         let mut state = session.state.lock().await;
+        let mut worker = match worker_of(&session.name, self.workers.len()) {
+            Some(number) => Some(self.workers[number].lock().await),
+            None => None,
+        };
         let Ok(_permit) = self.concurrency.acquire().await else { return stopping() };
         let request = OutgoingRequest::next(head, body, &session.name, &mut state, time, retry);
-        let mut response = self.broadcast(request, &mut state).await;
+        let mut response =
+            self.broadcast(request, worker.as_deref_mut().unwrap_or(&mut state.queue)).await;
         if is_new {
             let secure = if self.options.tls.is_some() { "; Secure" } else { "" };
             let cookie =
@@ -307,13 +320,13 @@ impl Shared {
     async fn broadcast(
         self: &Arc<Self>,
         request: OutgoingRequest,
-        state: &mut SessionState,
+        queue: &mut RequestQueue,
     ) -> Response<Bytes> {
         let request = Arc::new(request);
         let deadline = Instant::now() + self.options.timeout;
         let (sender, mut receiver) = mpsc::channel(self.instances.len());
         for (index, instance) in self.instances.iter().enumerate() {
-            let (previous, done) = state.enqueue(index);
+            let (previous, done) = queue.enqueue(index);
             let (instance, request) = (Arc::clone(instance), Arc::clone(&request));
             let (sender, shared) = (sender.clone(), Arc::clone(self));
             let replica = ReplicaId(u16::try_from(index).unwrap_or(0));

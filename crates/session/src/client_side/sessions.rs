@@ -44,11 +44,20 @@ pub(crate) struct SessionState {
     pub(crate) chain: String,
     /// The hash of the last request.
     pub(crate) head: Digest,
-    /// For each instance, a channel that closes when it has finished the previous request.
+    pub(crate) queue: RequestQueue,
+}
+
+/// For each instance, a channel that closes when it has finished the previous request.
+#[derive(Debug)]
+pub(crate) struct RequestQueue {
     pending: Vec<Option<Receiver<()>>>,
 }
 
-impl SessionState {
+impl RequestQueue {
+    pub(crate) fn new(replicas: usize) -> Self {
+        Self { pending: (0..replicas).map(|_| None).collect() }
+    }
+
     /// Queues a request for an instance. The caller awaits the receiver before it sends the
     /// request, and drops the sender when it is done.
     pub(crate) fn enqueue(&mut self, replica: usize) -> (Option<Receiver<()>>, Sender<()>) {
@@ -98,9 +107,8 @@ impl Sessions {
         let is_name = |it: &&str| it.len() == 32 && it.bytes().all(|byte| byte.is_ascii_hexdigit());
         let reused = cookie.filter(is_name);
         let name = reused.unwrap_or(fresh).to_owned();
-        let pending = (0..self.replicas).map(|_| None).collect();
-        let initial =
-            SessionState { next: 0, chain: fresh.to_owned(), head: Digest::ZERO, pending };
+        let queue = RequestQueue::new(self.replicas);
+        let initial = SessionState { next: 0, chain: fresh.to_owned(), head: Digest::ZERO, queue };
         let session = Arc::new(Session { name: name.clone(), state: AsyncMutex::new(initial) });
         live.insert(name.clone(), (Arc::clone(&session), Instant::now()));
         order.push_back(name);

@@ -48,6 +48,7 @@ fn options(replicas: Vec<Endpoint>) -> ClientSideOptions {
     ClientSideOptions {
         listen: "127.0.0.1:0".parse().unwrap(),
         replicas,
+        workers: 0,
         concurrency: 4,
         timeout: Duration::from_secs(120),
         body_bytes_max: 1000,

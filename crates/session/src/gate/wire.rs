@@ -17,6 +17,10 @@ pub(crate) const RESULT_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
 /// The tag of the message with an instance's signature, which PostgreSQL does not have.
 pub(crate) const SIGNATURE: u8 = b'~';
 
+/// The tag with which a relay names the request, and the setting that announces support for it.
+pub(crate) const REQUEST: u8 = b'^';
+pub(crate) const NAMING: &str = "quorate.naming";
+
 /// The size limit for a message before an instance has authenticated.
 const STARTUP_BYTES_MAX: usize = 10_000;
 
@@ -227,6 +231,8 @@ pub(crate) enum PgMessage {
     CopyEnd(Bytes),
     /// The instance's signature on the next statement or chunk.
     Signature(Bytes),
+    /// The name of the request that the next statements belong to. It is empty for none.
+    Request(String),
     /// A FunctionCall, or a message of an unknown type.
     Other(u8),
 }
@@ -259,6 +265,7 @@ impl PgMessage {
             b'X' => Self::Terminate,
             b'd' => Self::CopyData(frame.body()),
             b'c' | b'f' => Self::CopyEnd(frame.bytes().clone()),
+            REQUEST => Self::Request(BodyReader(frame.body()).text()?),
             SIGNATURE => Self::Signature(frame.body()),
             other => Self::Other(other),
         })

@@ -9,6 +9,7 @@ use crate::{
         self, SessionLimits,
         instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
         print_incidents,
+        workers::Workers,
     },
 };
 use quorate_client::Endpoint;
@@ -54,7 +55,7 @@ pub(crate) struct SessionArguments {
     #[arg(long, value_name = "DIR", requires = "sealed")]
     save: Option<PathBuf>,
     #[command(flatten)]
-    limits: SessionLimits,
+    pub(super) limits: SessionLimits,
 }
 
 /// Runs the session tier until a signal stops it.
@@ -110,17 +111,27 @@ fn gate_options(port: u16, upstream: Database, replicas: u16, folder: &Path) -> 
     }
 }
 
+fn program_spec(dev: &Dev, console: &Console) -> Result<ProgramSpec, Failure> {
+    let mut spec = dev.program.spec(Some(Path::new(".")))?.unwrap_or_default();
+    if dev.session.limits.workers.is_some() {
+        crate::setup::drop_missing_mechanisms(&mut spec, console)?;
+    } else if spec.mechanisms.as_ref().is_some_and(|it| !it.is_empty()) {
+        return Err(Failure::usage("dev-session", "with --session, --agree needs --workers"));
+    }
+    Ok(spec)
+}
+
 async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failure> {
     let mut stop = std::pin::pin!(stop_signal()?);
+    let spec = program_spec(dev, console)?;
     let n = dev.replicas.unwrap_or(3);
     let port = dev.port.unwrap_or(8400).min(u16::MAX - 1);
     let database = session::parse_database(dev.session.database.as_deref().unwrap_or_default())?;
     let closed_ports = database.tcp_port().into_iter().collect();
     let options = gate_options(port + 1, database, n, folder);
     let gate = Gate::open(options).await.map_err(|error| session::gate_failure(&error))?;
-    let spec = dev.program.spec(Some(Path::new(".")))?.unwrap_or_default();
-    let planned = plan_instances(&spec, folder, &gate, n, closed_ports)?;
-
+    let planned =
+        plan_instances(&spec, &dev.session.limits, folder, &gate, n, closed_ports).await?;
     let (events, mut receiver) = mpsc::channel(64);
     let (shutdown, shutdown_receiver) = watch::channel(false);
     let mut running = JoinSet::new();
@@ -231,8 +242,9 @@ async fn wait_until_started(
 
 /// Plans the instances. Each gets the gate as its database, and cannot reach the real database or
 /// the other instances' files.
-fn plan_instances(
+async fn plan_instances(
     spec: &ProgramSpec,
+    limits: &SessionLimits,
     folder: &Path,
     gate: &Gate,
     n: u16,
@@ -250,19 +262,21 @@ fn plan_instances(
     let modules = folder.join("modules");
     let start_ms = wall_clock().0;
     let home = |id: u16| folder.join(format!("r{id}"));
-    let instance = |id: u16| {
+    let mut instances = Vec::new();
+    for id in 0..n {
         let others = (0..n).filter(|other| *other != id).map(home);
         let paths = [folder.join("gate"), keys.clone()].into_iter().chain(others).collect();
-        TierInstance::new(
-            spec,
-            &gate.url(id).unwrap_or_default(),
-            home(id),
-            &modules,
-            AgreedValues::at_genesis(keys.clone(), start_ms),
-            Blocked { paths, ports: closed_ports.clone() },
-        )
-    };
-    (0..n).map(instance).collect()
+        let (url, blocked) =
+            (gate.url(id).unwrap_or_default(), Blocked { paths, ports: closed_ports.clone() });
+        let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
+        instances.push(match limits.workers {
+            None => TierInstance::new(spec, &url, home(id), &modules, agreed, blocked)?,
+            Some(_) => TierInstance::Workers(
+                Workers::open(spec, limits, (&url, None), &home(id), agreed, blocked).await?,
+            ),
+        });
+    }
+    Ok(instances)
 }
 
 fn print_ready(
@@ -284,13 +298,14 @@ fn print_ready(
     console.line(format_args!(
         "ready: http://{address}, {} instances of `{}`\n\
          instances  {}\n\
-         output     {}/r*/output.log\n\
+         output     {}/r*{}/output.log\n\
          audit log  {}\n\
          stop       Ctrl-C",
         instances.len(),
         spec.run,
         urls.join(" "),
         folder.display(),
+        if folder.join("r0/w0").exists() { "/w*" } else { "" },
         log.display(),
     ));
 }

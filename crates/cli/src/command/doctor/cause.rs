@@ -19,6 +19,8 @@ pub(super) enum Cause {
     Order,
     /// A date or a time of day.
     Time,
+    /// How long something took.
+    Duration,
     /// A random value.
     Random,
     /// Numbers that differ in their last digits.
@@ -54,6 +56,10 @@ impl Cause {
             Self::Time => {
                 "likely cause: the local clock. Fix: take the time from the request's \
                  Quorate-Time header (Unix milliseconds), and format it in UTC"
+            }
+            Self::Duration => {
+                "likely cause: a measured duration. Fix: switch it off in the program, or remove \
+                 it with --replace-text, --replace-json or --volatile-field"
             }
             Self::Random => {
                 "likely cause: a random value. Fix: derive ids from the request's Quorate-Index \

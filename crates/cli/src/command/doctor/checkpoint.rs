@@ -6,6 +6,15 @@ use quorate_host::{
 };
 use quorate_types::Call;
 
+fn is_write(call: &Call) -> bool {
+    !matches!(call.request.method.as_str(), "GET" | "HEAD" | "OPTIONS")
+}
+
+/// Whether the calls could show that a restart lost a write.
+pub(super) fn is_meaningful(calls: &[Call]) -> bool {
+    calls.iter().rev().skip(1).any(is_write)
+}
+
 /// Sends the calls again, with a checkpoint midway and one after the last write.
 ///
 /// # Errors
@@ -16,13 +25,14 @@ pub(super) async fn check(
     calls: &[Call],
     expected: &[CallResult],
 ) -> Result<(), InstanceProblem> {
-    let is_write = |it: &Call| !matches!(it.request.method.as_str(), "GET" | "HEAD" | "OPTIONS");
     let last_write = calls.iter().take(calls.len().saturating_sub(1)).rposition(is_write);
     let mut program = ReplayProgram::new(plan)?;
     let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
     let mut result = Ok(());
     for (at, (call, expected)) in calls.iter().zip(expected).enumerate() {
-        program.process().into_iter().for_each(|it| it.begin_request(call.time));
+        if let Some(process) = program.process() {
+            client.announce(process, call).await;
+        }
         let answer = client.call(call).await.map_err(|error| error.to_string());
         if !compare(expected, &answer, [0; 2]).is_empty() {
             let (method, path) = (&call.request.method, &call.request.path);

@@ -1,6 +1,6 @@
 //! Compares two responses that should be equal: status, headers and body.
 
-use super::cause::Cause;
+use super::{cause::Cause, durations};
 use quorate_host::canonical_json;
 use quorate_types::Response;
 use serde_json::Value;
@@ -120,6 +120,7 @@ fn compare_headers(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Di
         let text = |values: Option<&Vec<String>>| values.map(|values| values.join(" | "));
         let cause = match (text(a), text(b)) {
             _ if name == "set-cookie" => Cause::Session,
+            _ if durations::is_name(name) => Cause::Duration,
             (Some(a), Some(b)) => Cause::from_texts(&a, &b, ports),
             _ => Cause::Unknown,
         };
@@ -159,6 +160,8 @@ fn compare_bodies(a: &Response, b: &Response, ports: [u16; 2], out: &mut Vec<Dif
     };
     let cause = if lines(&a.body) == lines(&b.body) {
         Cause::Order
+    } else if durations::is_at(&a.body, offset) && durations::is_at(&b.body, offset) {
+        Cause::Duration
     } else {
         let [a, b] = [word_at(&a.body, offset), word_at(&b.body, offset)];
         Cause::from_texts(&a, &b, ports)
@@ -197,6 +200,7 @@ fn compare_json(path: &str, a: &Value, b: &Value, ports: [u16; 2], out: &mut Vec
             }
             return;
         }
+        _ if durations::is_value(path, a) && durations::is_value(path, b) => Cause::Duration,
         _ => Cause::from_scalars(a, b, ports),
     };
     let values = [shorten(&a.to_string()), shorten(&b.to_string())];

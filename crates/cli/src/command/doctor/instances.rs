@@ -1,6 +1,6 @@
 //! Starts two instances of a service that share only their program.
 
-use super::{cause::INSTANCE_NAMES, compare::CallResult};
+use super::{cause::INSTANCE_NAMES, compare::CallResult, replay::Recording};
 use crate::{
     Failure,
     arguments::parse_instance_url,
@@ -14,17 +14,18 @@ use quorate_config::{
 use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules, ServiceInstance,
-    agreed::AgreedValues,
-    program::{Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions},
+    agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
+    program::{
+        Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions, states::parse_digest,
+    },
 };
 use quorate_proof::Coverage;
-use quorate_system::{Child, Restart};
-use quorate_types::{Call, Digest, Index, Request, UnixMillis};
+use quorate_system::{Child, Restart, clock::wall_clock};
+use quorate_types::{Call, Digest, UnixMillis};
 use std::{
     fs::{self, File},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -39,8 +40,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before the second instance starts. Clocks with a resolution of seconds then differ.
 const SECOND_INSTANCE_DELAY: Duration = Duration::from_millis(1100);
 
-/// The size limit of a response body. It equals a gateway's default.
-const BODY_BYTES_MAX: usize = 1 << 20;
+/// The size limit of a response body. No gateway allows more.
+pub(super) const BODY_BYTES_MAX: usize = 32 << 20;
 
 /// Environment variables that differ between replicas even if the replicas start the program
 /// themselves. Each has a value for the first and for the second instance.
@@ -112,16 +113,43 @@ pub(super) struct Launcher {
 }
 
 impl Launcher {
-    /// Creates the directory. The agreed time of the instances starts at `first_time`.
-    pub(super) fn new(first_time: UnixMillis) -> Result<Self, Failure> {
+    /// Creates the directory. The instances get the recording's time and secret, or new ones.
+    pub(super) fn new(recording: Option<&Recording>) -> Result<Self, Failure> {
         let dir = create_temp_folder("quorate-doctor")?;
-        let keys = dir.join("keys");
+        let (keys, start_ms) =
+            (dir.join("keys"), recording.map_or(wall_clock().0, |it| it.recorded_at));
+        let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
+        let launcher = Self { dir, created: Instant::now(), agreed };
         fs::create_dir(&keys).map_err(|error| Failure::file(&keys, &error))?;
-        let secret = SecretShare::generate()
-            .and_then(|share| CommonSecret::from_shares([&share]).create(&keys));
-        secret.map_err(|error| Failure::failed(error.code(), error))?;
-        let agreed = AgreedValues::at_genesis(keys, first_time.0);
-        Ok(Self { dir, created: Instant::now(), agreed })
+        if let Some(Recording { secret, hash_seed, .. }) = recording {
+            let invalid = || Failure::usage("replay-malformed", "the secret is not 64 hex digits");
+            let secret = ProgramSecret {
+                secret: parse_digest(secret).ok_or_else(invalid)?.0,
+                hash_seed: *hash_seed,
+            };
+            save_program_secret(&keys, &secret).map_err(|error| Failure::file(&keys, &error))?;
+        } else {
+            let secret = SecretShare::generate()
+                .and_then(|share| CommonSecret::from_shares([&share]).create(&keys));
+            secret.map_err(|error| Failure::failed(error.code(), error))?;
+        }
+        Ok(launcher)
+    }
+
+    pub(super) fn start_time(&self) -> UnixMillis {
+        UnixMillis(self.agreed.start_ms)
+    }
+
+    /// Returns what another launcher needs to start equal instances.
+    pub(super) fn recording(&self, host: String) -> Result<Recording, Failure> {
+        let ProgramSecret { secret, hash_seed } = read_program_secret(&self.agreed.keys_dir)
+            .map_err(|error| Failure::failed(error.code(), error))?;
+        Ok(Recording {
+            recorded_at: self.agreed.start_ms,
+            host,
+            secret: Digest(secret).to_string(),
+            hash_seed,
+        })
     }
 
     /// Starts instance 0 or 1 if necessary, and waits until it listens.
@@ -178,9 +206,12 @@ impl Launcher {
         number: usize,
         start_timeout: Duration,
     ) -> ProgramPlan {
-        let variables = MACHINE_VARIABLES.iter();
+        // Replicas set these two themselves, or not at all.
+        let variables = MACHINE_VARIABLES.iter().filter(|it| {
+            !["GOMAXPROCS", "HOSTNAME"].contains(&it.0) || spec.rules().mechanisms.is_none()
+        });
         ProgramPlan {
-            command: quorate_host::program::Preamble::NEWEST.join(&spec.run),
+            command: spec.rules().join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             inherits: None,
@@ -273,19 +304,18 @@ impl Instance {
         }
     }
 
-    /// Sends the requests one by one. `schedule` lists their positions in `requests`.
-    pub(super) async fn send_all(
-        &mut self,
-        requests: &[Arc<Request>],
-        schedule: &[usize],
-        first_time: UnixMillis,
-    ) -> Vec<CallResult> {
-        let mut results = Vec::with_capacity(schedule.len());
-        for call in calls(requests, schedule, first_time) {
-            if let Some(program) = &mut self.managed {
-                program.begin_request(call.time);
-            }
-            results.push(self.client.call(&call).await.map_err(|error| error.to_string()));
+    pub(super) async fn send(&mut self, call: &Call) -> CallResult {
+        if let Some(program) = &mut self.managed {
+            self.client.announce(program, call).await;
+        }
+        self.client.call(call).await.map_err(|error| error.to_string())
+    }
+
+    /// Sends the calls one by one.
+    pub(super) async fn send_all(&mut self, calls: &[Call]) -> Vec<CallResult> {
+        let mut results = Vec::with_capacity(calls.len());
+        for call in calls {
+            results.push(self.send(call).await);
         }
         results
     }
@@ -331,26 +361,4 @@ pub(super) fn default_rules(is_managed: bool) -> CallRules {
         call_timeout: Duration::from_millis(call_timeout_ms),
         reserved_paths: Vec::new(),
     }
-}
-
-/// Returns the calls that every instance gets.
-pub(super) fn calls(
-    requests: &[Arc<Request>],
-    schedule: &[usize],
-    first_time: UnixMillis,
-) -> Vec<Call> {
-    let call = |(index, request)| Call {
-        index: Index(index),
-        time: UnixMillis(first_time.0.saturating_add(index)),
-        seed: seed(index),
-        request: Arc::clone(request),
-    };
-    (1..).zip(schedule.iter().filter_map(|&it| requests.get(it))).map(call).collect()
-}
-
-/// Returns the seed that both instances receive for an entry.
-fn seed(index: u64) -> Digest {
-    let mut bytes = [0x5e; 32];
-    bytes[24..].copy_from_slice(&index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
-    Digest(bytes)
 }

@@ -1,10 +1,11 @@
 //! Reads the requests that both instances receive.
 
 use crate::{Failure, files::read_text};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use quorate_proof::Coverage;
-use quorate_types::{Request, Salt};
-use serde::Deserialize;
+use quorate_proof::{ChainRules, Coverage, passing::FieldRules};
+use quorate_types::{Call, Digest, Index, Request, Salt, UnixMillis};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::{collections::BTreeMap, fs, iter::repeat_n, path::Path, sync::Arc};
 
@@ -14,18 +15,71 @@ const REQUESTS_MAX: usize = 100_000;
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// One line of a replay file.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+pub(super) struct Line {
     #[serde(default = "default_method")]
-    method: String,
+    pub(super) method: String,
     /// The path, including the query.
-    path: String,
+    pub(super) path: String,
     #[serde(default)]
-    headers: BTreeMap<String, String>,
+    pub(super) headers: BTreeMap<String, String>,
     /// A string is sent unchanged, any other value as JSON.
-    #[serde(default)]
-    body: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) body: Option<Value>,
+    /// A body that is not text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) body_base64: Option<String>,
+    /// The agreed time at which the request was recorded.
+    pub(super) time: Option<u64>,
+}
+
+/// The first line of a recording. Its cookies and ids are valid only under these values.
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Recording {
+    pub(super) recorded_at: u64,
+    pub(super) host: String,
+    /// The secret of the doctor's instances, which no cluster uses.
+    pub(super) secret: String,
+    pub(super) hash_seed: u32,
+}
+
+/// The requests of one check.
+#[derive(Default)]
+pub(super) struct Replay {
+    pub(super) requests: Vec<Arc<Request>>,
+    times: Vec<Option<u64>>,
+    pub(super) recording: Option<Recording>,
+}
+
+impl Replay {
+    /// Returns the positions of the requests in the order in which they are sent. A recording has
+    /// no repeats, which would change the seeds and use up its tokens.
+    pub(super) fn schedule(&self) -> Vec<usize> {
+        let times = |request: &Request| match request.method.as_str() {
+            "GET" | "HEAD" if self.recording.is_none() => REPEATS,
+            _ => 1,
+        };
+        let numbered = self.requests.iter().enumerate();
+        numbered.flat_map(|(position, request)| repeat_n(position, times(request))).collect()
+    }
+
+    /// Returns the calls that every instance gets.
+    pub(super) fn calls(&self, mut time: UnixMillis) -> Vec<Call> {
+        let calls = (1..).zip(self.schedule()).map(|(index, at)| {
+            time.0 = self.times.get(at).copied().flatten().unwrap_or(time.0.saturating_add(1));
+            call(index, time, Arc::clone(&self.requests[at]))
+        });
+        calls.collect()
+    }
+}
+
+/// Returns a call whose seed depends only on its index.
+pub(super) fn call(index: u64, time: UnixMillis, request: Arc<Request>) -> Call {
+    let mut seed = [0x5e; 32];
+    seed[24..].copy_from_slice(&index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+    Call { index: Index(index), time, seed: Digest(seed), request }
 }
 
 fn default_method() -> String {
@@ -33,45 +87,35 @@ fn default_method() -> String {
 }
 
 /// Reads the requests of a replay file, in order.
-pub(super) fn read(path: &Path, coverage: &Coverage) -> Result<Vec<Request>, Failure> {
+pub(super) fn read(path: &Path, coverage: &Coverage) -> Result<Replay, Failure> {
     let length = fs::metadata(path).map_err(|error| Failure::file(path, &error))?.len();
     if length > FILE_BYTES_MAX {
         let message = format!("{}: longer than {FILE_BYTES_MAX} bytes", path.display());
         return Err(Failure::usage("replay-malformed", message));
     }
     let text = read_text(path)?;
-    let requests = parse(&text, coverage).map_err(|reason| {
+    let replay = parse(&text, coverage).map_err(|reason| {
         Failure::usage("replay-malformed", format!("{}: {reason}", path.display()))
             .hint("write lines like {\"method\": \"POST\", \"path\": \"/orders\", \"body\": {..}}")
     })?;
-    if requests.is_empty() {
+    if replay.requests.is_empty() {
         let message = format!("{} contains no request", path.display());
         return Err(Failure::usage("replay-malformed", message));
     }
-    Ok(requests)
+    Ok(replay)
 }
 
 /// The number of times that each GET or HEAD request is sent. One try is not enough, because two
 /// random orders are sometimes equal by chance.
 const REPEATS: usize = 8;
 
-/// Returns the positions of the requests in the order in which they are sent, with repeats.
-pub(super) fn schedule(requests: &[Arc<Request>]) -> Vec<usize> {
-    let times = |request: &Request| match request.method.as_str() {
-        "GET" | "HEAD" => REPEATS,
-        _ => 1,
-    };
-    let numbered = requests.iter().enumerate();
-    numbered.flat_map(|(position, request)| repeat_n(position, times(request))).collect()
-}
-
 /// Returns the requests to send if there is no replay file.
-pub(super) fn probes() -> Vec<Request> {
+pub(super) fn probes() -> Replay {
     let line = |method: &str, path: &str, body: Option<Value>| Line {
         method: method.to_owned(),
         path: path.to_owned(),
-        headers: BTreeMap::new(),
         body,
+        ..Line::default()
     };
     let lines = [
         line("GET", "/", None),
@@ -81,14 +125,23 @@ pub(super) fn probes() -> Vec<Request> {
         line("GET", "/", None),
     ];
     let coverage = Coverage::default();
-    lines.into_iter().map(|line| request(line, &coverage)).collect()
+    Replay {
+        requests: lines.map(|line| request(line, &coverage).into()).into(),
+        ..Replay::default()
+    }
 }
 
-fn parse(text: &str, coverage: &Coverage) -> Result<Vec<Request>, String> {
-    let mut requests = Vec::new();
+fn parse(text: &str, coverage: &Coverage) -> Result<Replay, String> {
+    let mut replay = Replay::default();
     for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let number = number + 1;
-        if requests.len() == REQUESTS_MAX {
+        if replay.requests.is_empty()
+            && let Ok(recording) = serde_json::from_str(line)
+        {
+            replay.recording = Some(recording);
+            continue;
+        }
+        if replay.requests.len() == REQUESTS_MAX {
             return Err(format!("line {number}: more than {REQUESTS_MAX} requests"));
         }
         let line: Line =
@@ -96,13 +149,21 @@ fn parse(text: &str, coverage: &Coverage) -> Result<Vec<Request>, String> {
         if !line.path.starts_with('/') {
             return Err(format!("line {number}: the path must begin with a slash"));
         }
-        requests.push(request(line, coverage));
+        if line
+            .body_base64
+            .as_ref()
+            .is_some_and(|it| line.body.is_some() || BASE64_STANDARD.decode(it).is_err())
+        {
+            return Err(format!("line {number}: body_base64 must be base64, and the only body"));
+        }
+        replay.times.push(line.time);
+        replay.requests.push(request(line, coverage).into());
     }
-    Ok(requests)
+    Ok(replay)
 }
 
-/// Builds the request that a gateway would order. Only covered headers reach the service.
-fn request(line: Line, coverage: &Coverage) -> Request {
+/// Builds the request that a gateway would order.
+pub(super) fn request(line: Line, coverage: &Coverage) -> Request {
     let (path, query) = line.path.split_once('?').unwrap_or((&line.path, ""));
     let mut headers: BTreeMap<String, String> = line
         .headers
@@ -110,14 +171,19 @@ fn request(line: Line, coverage: &Coverage) -> Request {
         .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
         .collect();
     let body = match line.body {
-        None | Some(Value::Null) => Bytes::new(),
+        None | Some(Value::Null) => Bytes::from(
+            BASE64_STANDARD.decode(line.body_base64.unwrap_or_default()).unwrap_or_default(),
+        ),
         Some(Value::String(text)) => text.into(),
         Some(value) => {
             headers.entry("content-type".to_owned()).or_insert("application/json".to_owned());
             value.to_string().into()
         }
     };
-    let fields = coverage.request_fields().filter_map(|name| headers.remove_entry(name)).collect();
+    let mut fields: Vec<_> =
+        coverage.request_fields().filter_map(|name| headers.remove_entry(name)).collect();
+    let rules = FieldRules { chain: ChainRules::NEWEST, coverage };
+    fields.extend(headers.into_iter().filter(|it| rules.is_further(&it.0)));
     Request {
         method: line.method,
         path: path.to_owned(),
@@ -139,12 +205,19 @@ mod tests {
                     {\"method\":\"POST\",\"path\":\"/\",\"body\":{\"n\":1}}\n\
                     {\"method\":\"PUT\",\"path\":\"/\",\"body\":\"text\"}\n";
         let coverage = Coverage { request: vec!["x-own".to_owned()], response: Vec::new() };
-        assert!(parse(text, &coverage).unwrap()[0].fields.contains(&("x-own".into(), "1".into())));
-        let requests = parse(text, &Coverage::default()).unwrap();
+        assert!(
+            parse(text, &coverage).unwrap().requests[0]
+                .fields
+                .contains(&("x-own".into(), "1".into()))
+        );
+        let requests = parse(text, &Coverage::default()).unwrap().requests;
         assert_eq!(requests.len(), 3);
         assert_eq!(requests[0].method, "GET");
         assert_eq!((requests[0].path.as_str(), requests[0].query.as_str()), ("/a", "?b=1"));
-        assert_eq!(requests[0].fields, [("accept".to_owned(), "x/y".to_owned())]);
+        assert_eq!(
+            requests[0].fields,
+            [("accept".into(), "x/y".into()), ("x-own".into(), "1".into())]
+        );
         assert_eq!(&requests[1].body[..], b"{\"n\":1}");
         assert_eq!(requests[1].fields[0].1, "application/json");
         assert_eq!((&requests[2].body[..], requests[2].fields.len()), (&b"text"[..], 0));
@@ -157,7 +230,7 @@ mod tests {
             ["{\"path\":\"/\",\"more\":1}", "{\"method\":\"GET\"}", "GET /", "{\"path\":\"x\"}"]
         {
             let text = format!("{{\"path\":\"/\"}}\n{invalid}");
-            let reason = parse(&text, &Coverage::default()).unwrap_err();
+            let reason = parse(&text, &Coverage::default()).err().unwrap();
             assert!(reason.starts_with("line 2: "), "{reason}");
         }
     }

@@ -3,7 +3,10 @@
 use super::{
     cause::Cause,
     compare::{CallResult, Difference, Location, compare},
+    durations,
 };
+use quorate_config::init::ProgramSpec;
+use quorate_host::{BodyRule, BodyRules, CallRules, program::Mechanism};
 use quorate_types::Request;
 use serde_json::{Value, json};
 use std::{
@@ -40,6 +43,7 @@ pub(super) struct Report {
     findings: Vec<Finding>,
     canonical_json: bool,
     volatile_headers: BTreeSet<String>,
+    body_rules: Vec<BodyRule>,
 }
 
 impl Report {
@@ -55,6 +59,11 @@ impl Report {
         let mut finding_indices = BTreeMap::new();
         for ((position, a), b) in schedule.iter().zip(results[0]).zip(results[1]) {
             let Some(request) = requests.get(*position) else { continue };
+            if let (Ok(a), Ok(b)) = (a, b)
+                && a.body != b.body
+            {
+                durations::add_rules(&request.path, &a.body, &b.body, &mut report.body_rules);
+            }
             for difference in compare(a, b, ports) {
                 differing.insert(position);
                 if !is_configurable(&difference) {
@@ -93,6 +102,34 @@ impl Report {
             finding.last = number;
             finding.more += 1;
         }
+    }
+
+    /// Adds the settings that may remove the findings. Returns whether any is new.
+    pub(super) fn amend(&self, spec: &mut ProgramSpec, rules: &mut CallRules) -> bool {
+        let is_random = |it: &Finding| {
+            !matches!(it.cause, Cause::Duration | Cause::Spelling | Cause::Silence)
+                && !self.volatile_headers.contains(&it.location.to_string())
+        };
+        // No setting changes a status, so a later success would only be a race's luck.
+        if self
+            .findings
+            .iter()
+            .any(|it| matches!(it.location, Location::Status | Location::Response))
+        {
+            return false;
+        }
+        let before = (spec.rules(), rules.canonical_json, rules.volatile.len());
+        rules.canonical_json |= self.canonical_json;
+        rules.volatile.extend(self.volatile_headers.iter().cloned());
+        self.body_rules.iter().for_each(|it| durations::add(it.clone(), &mut spec.replace));
+        let is_new = before != (spec.rules(), rules.canonical_json, rules.volatile.len());
+        // Generators may mix addresses into their seeds. This eases exploits, so it comes last.
+        if !is_new && self.findings.iter().any(is_random) && before.0.has(Mechanism::Trace) {
+            let mechanisms = spec.mechanisms.get_or_insert(Mechanism::DEFAULT.into());
+            return Mechanism::FixedAddresses.check().is_ok()
+                && mechanisms.insert(Mechanism::FixedAddresses);
+        }
+        is_new && BodyRules::new(&spec.replace).is_ok()
     }
 
     /// Returns why the check failed, or `None` if all responses were equal.
@@ -185,7 +222,9 @@ impl Report {
 /// Whether a setting can make replicas ignore the difference.
 fn is_configurable(difference: &Difference) -> bool {
     match &difference.location {
-        Location::Header(name) => DROPPABLE_HEADERS.contains(&name.as_str()),
+        Location::Header(name) => {
+            DROPPABLE_HEADERS.contains(&name.as_str()) || difference.cause == Cause::Duration
+        }
         _ => difference.cause == Cause::Spelling,
     }
 }

@@ -137,6 +137,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          shown another replica's. `quorate evidence list` shows what this one has. When you accuse \
          a sequencer, this code means that the given receipts prove no misbehaviour. For \
          `verify`, it means that the status accuses nobody.";
+    "program-options":
+        "An option for the program is invalid, or does not fit the others. The message names it. \
+         A body rule has a route that may end with `*`, a regular expression with a group or a \
+         JSON pointer, and a replacement of at most 64 bytes.";
     "evidence-malformed":
         "The file does not contain evidence in the expected format. It needs the accused, a \
          charge, and two messages in base64. Copy it from `divergent` in `quorate status --output \

@@ -6,18 +6,18 @@ use crate::{
     files::{self, create_temp_folder, remove_folder},
     runtime::{end_signal, multi_threaded},
     session::{
-        BODY_BYTES_MAX, TlsArguments,
+        BODY_BYTES_MAX, SessionLimits, TlsArguments,
         instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
-        keys_failure, read_client_keys,
+        keys_failure, open_relay, read_client_keys,
+        workers::Workers,
     },
 };
 use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_crypto::{CommonSecret, SecretShare};
-use quorate_host::agreed::AgreedValues;
+use quorate_host::{agreed::AgreedValues, program::Mechanism};
 use quorate_session::{
     auth::{CLIENT_KEYS, ClientKey, GATE_KEYS, InstanceKey, KeysError, generate_keys},
-    gate::{Database, Relay},
     saved::SavedExchange,
     sidecar::Sidecar,
 };
@@ -47,7 +47,7 @@ pub(super) struct SealedArguments {
     /// Run a sidecar in front of the instance at this URL: accept only sealed requests, and seal
     /// its responses
     #[arg(long = "door", value_name = "URL", requires = "key")]
-    #[arg(conflicts_with_all = ["replica", "run"])]
+    #[arg(conflicts_with_all = ["replica", "run", "workers"])]
     sidecar: Option<String>,
     /// Like --door, but also run the instance's program, which must listen on `{port}`
     #[arg(long, value_name = "COMMAND", conflicts_with = "replica")]
@@ -56,12 +56,17 @@ pub(super) struct SealedArguments {
     /// The folder with the program's files. The program gets a copy [default: the current folder]
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
+    /// With --workers: the mechanisms, as for `quorate dev` [default: trace,namespaces]
+    #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', ignore_case = true)]
+    #[arg(requires_all = ["run", "workers"])]
+    #[arg(value_parser = ["trace", "namespaces", "fixed-addresses"])]
+    agree: Option<Vec<String>>,
     /// The database URL that the gate printed for this instance
     #[arg(long, value_name = "URL", requires = "key")]
     database: Option<String>,
     /// The address at which the program reaches the gate, through a relay that adds TLS and signs
     /// its votes [default: a free port of 127.0.0.2]
-    #[arg(long, value_name = "IP:PORT", requires = "database")]
+    #[arg(long, value_name = "IP:PORT", requires = "database", conflicts_with = "workers")]
     database_listen: Option<SocketAddr>,
     /// The folder with this instance's keys
     #[arg(long, value_name = "DIR")]
@@ -85,6 +90,7 @@ impl SealedArguments {
         listen: SocketAddr,
         certificate: &TlsArguments,
         keys: Option<&Path>,
+        limits: &SessionLimits,
         console: &Console,
     ) -> Result<Exit, Failure> {
         if let Some(folder) = &self.make_keys {
@@ -116,7 +122,7 @@ impl SealedArguments {
         }
         match (&self.check, keys) {
             (Some(path), Some(keys)) => check_saved(path, &read_client_keys(keys)?, console),
-            _ => self.serve(listen, certificate, console),
+            _ => self.serve(listen, certificate, limits, console),
         }
     }
 
@@ -124,13 +130,14 @@ impl SealedArguments {
         &self,
         listen: SocketAddr,
         certificate: &TlsArguments,
+        limits: &SessionLimits,
         console: &Console,
     ) -> Result<Exit, Failure> {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
         let key = InstanceKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
         let runtime = multi_threaded()?;
-        let url = runtime.block_on(self.start_relay(&key))?;
         let Some(run) = &self.run else {
+            let url = runtime.block_on(self.start_relay(&key))?;
             if let Some(url) = url.filter(|_| !console.is_json()) {
                 console.line(format_args!("database {url}"));
             }
@@ -140,8 +147,8 @@ impl SealedArguments {
             return runtime.block_on(sidecar);
         };
         let home = create_temp_folder("quorate-session")?;
-        let instance = self.instance(run, &url.unwrap_or_default(), keys, &home)?;
         let exit = runtime.block_on(async {
+            let instance = self.instance(run, limits, &key, keys, &home).await?;
             let (events, mut receiver) = mpsc::channel(16);
             let (shutdown, shutdown_receiver) = watch::channel(false);
             let running = tokio::spawn(instance.supervise(RESTART, events, shutdown_receiver));
@@ -165,38 +172,17 @@ impl SealedArguments {
     /// Starts the relay from the program to the gate, and returns its URL.
     async fn start_relay(&self, key: &InstanceKey) -> Result<Option<String>, Failure> {
         let Some(url) = &self.database else { return Ok(None) };
-        let invalid = |reason: String| {
-            Failure::usage("session-database", reason).hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
-        };
-        let gate = Database::parse(url).map_err(|error| invalid(error.to_string()))?;
-        if gate.login().1.is_empty() {
-            return Err(invalid("the URL has no password".to_owned()));
-        }
-        let free = crate::session::DATABASE_PORTS
-            .map(|port| SocketAddr::from((crate::session::DATABASE_HOST, port)));
-        for listen in self.database_listen.map_or_else(|| free.collect(), |it| vec![it]) {
-            let opened = Relay::open(listen, gate.clone(), key.clone()).await;
-            match opened.and_then(|relay| Ok((relay.url()?, relay))) {
-                Ok((url, relay)) => {
-                    tokio::spawn(relay.run());
-                    return Ok(Some(url));
-                }
-                Err(error) if error.kind() == ErrorKind::Other => {
-                    return Err(invalid(error.to_string()));
-                }
-                Err(_) => {}
-            }
-        }
-        let failure =
-            Failure::failed("session-listen", "the relay to the gate has no free address");
-        Err(failure.hint("choose another --database-listen"))
+        let (url, relay) = open_relay(url, self.database_listen, Some(key)).await?;
+        tokio::spawn(relay.run());
+        Ok(Some(url))
     }
 
     /// Plans the program, which shares its time and randomness with the other instances.
-    fn instance(
+    async fn instance(
         &self,
         run: &str,
-        url: &str,
+        limits: &SessionLimits,
+        key: &InstanceKey,
         keys: &Path,
         home: &Path,
     ) -> Result<TierInstance, Failure> {
@@ -206,16 +192,26 @@ impl SealedArguments {
         let files = self.files.as_deref().unwrap_or(Path::new("."));
         let files = files.canonicalize().map_err(|error| Failure::file(files, &error))?;
         let keys = keys.canonicalize().map_err(|error| Failure::file(keys, &error))?;
-        let spec =
-            ProgramSpec { run: run.to_owned(), files: Some(files), ..ProgramSpec::default() };
-        TierInstance::new(
-            &spec,
-            url,
-            home.join("program"),
-            &home.join("modules"),
-            AgreedValues::at_genesis(keys.clone(), start_ms),
-            Blocked { paths: vec![keys], ports: Vec::new() },
-        )
+        let mechanisms = self
+            .agree
+            .as_ref()
+            .map(|it| it.iter().filter_map(|it| Mechanism::from_name(it)).collect());
+        let spec = ProgramSpec {
+            run: run.to_owned(),
+            files: Some(files),
+            mechanisms,
+            ..ProgramSpec::default()
+        };
+        let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
+        let blocked = Blocked { paths: vec![keys], ports: Vec::new() };
+        if limits.workers.is_some() {
+            let gate = (self.database.as_deref().unwrap_or_default(), Some(key));
+            return Workers::open(&spec, limits, gate, home, agreed, blocked)
+                .await
+                .map(TierInstance::Workers);
+        }
+        let url = self.start_relay(key).await?.unwrap_or_default();
+        TierInstance::new(&spec, &url, home.join("program"), &home.join("modules"), agreed, blocked)
     }
 }
 

@@ -110,7 +110,8 @@ impl Instance {
 /// Runs the same requests without checkpoints, with them, and from fetched states. Returns the
 /// first two answers that differ.
 fn first_difference(rules: Preamble, seed: u64) -> Option<[Vec<String>; 2]> {
-    let [mut plain, mut kept, mut fetched] = [(); 3].map(|()| Instance::start(fixture(rules), 1));
+    let [mut plain, mut kept, mut fetched] =
+        [(); 3].map(|()| Instance::start(fixture(rules.clone()), 1));
     for now_s in 2..50 {
         if now_s % 13 == 0 {
             (kept, fetched) = (kept.switch(now_s, None), fetched.switch(now_s, None));
@@ -179,6 +180,10 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
     assert_eq!(versions.status(Some(old)).warnings[0].code, "program-old-folder-rules");
     assert_eq!(versions.status(Some(deploy("later", &[opted]))).agree, ["folder", "contained"]);
+    let traced = deploy(&Preamble::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
+    assert_eq!(deploy("run", &[opted, traced]), traced, "a version inherits the last mechanisms");
+    let none = Preamble { mechanisms: Some([].into()), ..Preamble::NEWEST };
+    assert_eq!(deploy(&none.join("run"), &[traced]), opted);
     fs::remove_dir_all(versions.folder(&old)).unwrap();
     assert_eq!(deploy("old", &[old, opted]), old);
 

@@ -4,7 +4,11 @@
 //! kernel has, and some kill a process for trying. So a child process probes each mechanism once.
 
 use super::{
-    super::guard::ProcessRole,
+    super::{
+        guard::{ProcessRole, fix_addresses},
+        supervisor::wait_for_tracer,
+        tracer,
+    },
     access::AccessList,
     filter::{self, Fallbacks},
     mounts,
@@ -56,6 +60,11 @@ pub(in crate::program) enum Probe {
     Mounts {
         pids: bool,
     },
+    EqualNamespaces,
+    /// The guard's half of tracing, and `Traced` in a child.
+    Trace,
+    Traced,
+    FixedAddresses,
 }
 
 /// The mechanisms that [`LIMIT`] allows.
@@ -103,6 +112,10 @@ impl KernelFeatures {
         self.landlock > 0
     }
 
+    pub(in crate::program) fn why_no_mounts(&self) -> Option<&str> {
+        self.no_mounts.as_deref()
+    }
+
     pub(super) fn has_mounts(&self) -> bool {
         self.no_mounts.is_none()
     }
@@ -110,7 +123,7 @@ impl KernelFeatures {
 
 impl Probe {
     /// Runs the probe in a child. The inner result is its output, or why the system refused.
-    fn run_in_child(self) -> io::Result<Result<String, String>> {
+    pub(in crate::program) fn run_in_child(self) -> io::Result<Result<String, String>> {
         let output = ProcessRole::Probe(self).command()?.stdin(Stdio::null()).output()?;
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         match output.status.signal() {
@@ -137,8 +150,20 @@ impl Probe {
                 mounts::prepare(pids)?;
                 Self::Mounts { pids }.run_in_child()?.map_err(io::Error::other)
             }
+            Self::EqualNamespaces => {
+                mounts::prepare(true)?;
+                mounts::name_host()?;
+                Self::Mounts { pids: true }.run_in_child()?.map_err(io::Error::other)
+            }
+            Self::Trace => {
+                tracer::probe(ProcessRole::Probe(Self::Traced).command()?).map(|()| String::new())
+            }
+            Self::Traced => {
+                wait_for_tracer().and_then(|()| tracer::check_from_inside()).map(|()| String::new())
+            }
+            Self::FixedAddresses => fix_addresses().map(|()| String::new()),
             Self::Mounts { pids } => {
-                mounts::enter(&AccessList::of_system()?, None, pids).map(|()| String::new())
+                mounts::enter(&AccessList::of_system()?, None, None, pids).map(|()| String::new())
             }
         }
     }

@@ -49,7 +49,7 @@ const OLD: &str = "/old";
 const NEW: &str = "/new";
 
 /// The folder in which entries of the shared folders are mounted.
-const HOST: &str = "/.host";
+pub(super) const HOST: &str = "/.host";
 
 /// Gives the next child of this process the right to mount, and with `pids` the process id 1.
 pub(super) fn prepare(pids: bool) -> io::Result<()> {
@@ -75,8 +75,20 @@ pub(super) fn prepare(pids: bool) -> io::Result<()> {
     Ok(())
 }
 
+/// Gives this process a host name that is equal everywhere, and that resolves without a lookup.
+pub(super) fn name_host() -> io::Result<()> {
+    unshare(UnshareFlags::NEWUTS).map_err(context("a UTS namespace"))?;
+    rustix::system::sethostname(b"localhost").map_err(context("the host name"))
+}
+
 /// Moves this process into a new root. `home` is the program's folder, and a probe has none.
-pub(super) fn enter(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()> {
+/// It is also mounted at `alias`.
+pub(super) fn enter(
+    access: &AccessList,
+    home: Option<&Path>,
+    alias: Option<&Path>,
+    pids: bool,
+) -> io::Result<()> {
     let home = home.map(Path::canonicalize).transpose()?;
     unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).map_err(context("a mount namespace"))?;
     // The system's mounts and unmounts propagate into this namespace, but ours do not leave it.
@@ -88,7 +100,7 @@ pub(super) fn enter(access: &AccessList, home: Option<&Path>, pids: bool) -> io:
     fs::create_dir("old")?;
     pivot_root(".", "old").map_err(context("a new root"))?;
     let mask = umask(Mode::from_raw_mode(0o022));
-    build(access, home.as_deref(), pids)?;
+    build(access, home.as_deref(), alias, pids)?;
     umask(mask);
     env::set_current_dir(NEW)?;
     pivot_root(".", ".").map_err(context("a new root"))?;
@@ -96,7 +108,12 @@ pub(super) fn enter(access: &AccessList, home: Option<&Path>, pids: bool) -> io:
     env::set_current_dir("/")
 }
 
-fn build(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()> {
+fn build(
+    access: &AccessList,
+    home: Option<&Path>,
+    alias: Option<&Path>,
+    pids: bool,
+) -> io::Result<()> {
     mount_tmpfs(Path::new(NEW), c"mode=755")?;
     let mut writable = vec![below(NEW, Path::new("/dev/pts"))];
     for name in SHARED {
@@ -114,6 +131,14 @@ fn build(access: &AccessList, home: Option<&Path>, pids: bool) -> io::Result<()>
         writable.push(target);
     }
     mount_devices()?;
+    if let Some((home, alias)) = home.zip(alias) {
+        let (source, target) = (below(OLD, home), below(NEW, alias));
+        bind(&source, &target)?;
+        if files::agreed(&source).exists() {
+            bind(&files::agreed(&source), &files::agreed(&target))?;
+        }
+        writable.push(target);
+    }
     // Links come first, because the system's folders may later be mounted over theirs.
     for (path, target) in &access.links {
         link(target, &path_in_new_root(path)?)?;
@@ -227,7 +252,7 @@ fn safe_flags() -> MountFlags {
     MountFlags::NOSUID | MountFlags::NODEV
 }
 
-fn below(root: impl AsRef<Path>, path: &Path) -> PathBuf {
+pub(super) fn below(root: impl AsRef<Path>, path: &Path) -> PathBuf {
     root.as_ref().join(path.strip_prefix("/").unwrap_or(path))
 }
 

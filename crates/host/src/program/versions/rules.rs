@@ -1,10 +1,10 @@
 //! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
 
-use super::{ProgramVersions, version_digest};
-use crate::program::{FilesError, Preamble};
+use super::{ProgramVersions, hash_files, hash_version};
+use crate::program::{FilesError, Mechanism, Preamble};
 use quorate_gateway::{ProgramRules, ProgramWarning};
 use quorate_types::Digest;
-use std::{fs, path::Path};
+use std::{fs, io, path::Path};
 use tracing::warn;
 
 /// The file that says why the last switch may have lost writes.
@@ -22,7 +22,8 @@ impl ProgramVersions {
     }
 
     /// Like [`Self::add`], but the version inherits the rules of the first one and of those that
-    /// the log has `decided`. If it is one of the latter and is missing, it gets its own rules.
+    /// the log has `decided`, oldest first. If it is one of the latter and is missing, it gets its
+    /// own rules.
     pub fn add_deployed(
         &self,
         command: &str,
@@ -31,18 +32,19 @@ impl ProgramVersions {
     ) -> Result<(Digest, bool), FilesError> {
         self.add_as(files, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
-            for missing in decided.iter().filter(|it| !self.contains(it)) {
-                for command in Preamble::all().map(|it| it.join(line)) {
-                    if version_digest(&command, copy, files.unwrap_or(copy))? == *missing {
-                        return Ok(command);
-                    }
-                }
+            let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
+            let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
+            let missing: Vec<_> = decided.iter().filter(|it| !self.contains(it)).collect();
+            let known = || earlier.iter().chain([&asked]);
+            if let Some(command) = find_missing(&missing, known(), line, copy, files)? {
+                return Ok(command);
             }
-            let earlier = decided.iter().copied().chain(self.stored_first());
-            let mut all = earlier.filter_map(|it| self.rules_of(&it)).chain([asked]);
             // Every release that knows `folder` knows `contained` too.
-            let folder = all.any(|it| it.folder);
-            Ok(Preamble { folder, contained: folder }.join(line))
+            let has_folder = known().any(|it| it.folder);
+            let base = if has_folder { Preamble::NEWEST } else { Preamble::default() };
+            let last = earlier.last().cloned().unwrap_or_default();
+            let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
+            Ok(base.with(mechanisms, asked.replace.or(last.replace).unwrap_or_default()).join(line))
         })
     }
 
@@ -70,12 +72,43 @@ impl ProgramVersions {
     pub fn status(&self, version: Option<Digest>) -> ProgramRules {
         let rules = version.and_then(|it| self.rules_of(&it));
         let warnings = [
-            (OLD_RULES, rules.filter(|it| !it.folder).map(|_| OLD_RULES_REASON.to_owned())),
+            (
+                OLD_RULES,
+                rules.as_ref().filter(|it| !it.folder).map(|_| OLD_RULES_REASON.to_owned()),
+            ),
             (NOT_SAVED, fs::read_to_string(self.0.join(NOT_SAVED_FILE)).ok()),
         ];
         let warnings = warnings.into_iter().filter_map(|(code, reason)| {
             Some(ProgramWarning { code: code.to_owned(), reason: reason? })
         });
-        ProgramRules { agree: rules.unwrap_or_default().names(), warnings: warnings.collect() }
+        let rules = rules.unwrap_or_default();
+        let replace = rules.replace.iter().flatten().map(ToString::to_string).collect();
+        ProgramRules { agree: rules.names(), replace, warnings: warnings.collect() }
     }
+}
+
+/// Returns the command line with the rules under which these files are a missing version.
+fn find_missing<'a>(
+    missing: &[&Digest],
+    known: impl Iterator<Item = &'a Preamble>,
+    line: &str,
+    copy: &Path,
+    from: Option<&Path>,
+) -> io::Result<Option<String>> {
+    let body_rules: Vec<_> =
+        known.filter_map(|it| it.replace.clone()).chain([Vec::new()]).collect();
+    let bases =
+        [Preamble::default(), Preamble { contained: false, ..Preamble::NEWEST }, Preamble::NEWEST];
+    for base in bases.iter().filter(|_| !missing.is_empty()) {
+        let files = hash_files(base, copy, from.unwrap_or(copy))?;
+        for mechanisms in Mechanism::combinations() {
+            for replace in &body_rules {
+                let command = base.clone().with(mechanisms.clone(), replace.clone()).join(line);
+                if missing.contains(&&hash_version(&command, &files)?) {
+                    return Ok(Some(command));
+                }
+            }
+        }
+    }
+    Ok(None)
 }

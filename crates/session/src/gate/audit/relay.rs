@@ -3,6 +3,8 @@
 //! The program connects without TLS on its own machine. The relay uses TLS to the gate if the URL
 //! asks for it, and signs the program's statements if the gate asks for that. So both work with
 //! every driver, and the program never has the instance's key.
+//!
+//! A worker serves one request at a time, so its relay also tells the gate which one that is.
 
 use super::signed::{CopyChunks, SIGNED, vote_digest};
 use crate::gate::{
@@ -11,7 +13,8 @@ use crate::gate::{
     sql::{Effect, Script, truncate_name},
     vote::operation::{LoggedStatement, display_values, logged_chunk},
     wire::{
-        BodyReader, Frame, FrameReader, PgMessage, RESULT_BYTES_MAX, SIGNATURE, Value, error, put,
+        BodyReader, Frame, FrameReader, NAMING, PgMessage, REQUEST, RESULT_BYTES_MAX, SIGNATURE,
+        Value, error, put, put_text,
     },
 };
 use crate::{
@@ -32,6 +35,7 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
+    sync::watch,
     time::timeout,
 };
 
@@ -45,14 +49,29 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Forwards a program's connections to the gate.
 pub struct Relay {
     listener: TcpListener,
-    shared: Arc<(Database, InstanceKey)>,
+    shared: Arc<(Database, Option<InstanceKey>)>,
+    request: Option<watch::Receiver<String>>,
 }
 
 impl Relay {
     /// Checks the certificates that the gate's URL names, and listens on `listen`.
-    pub async fn open(listen: SocketAddr, gate: Database, key: InstanceKey) -> io::Result<Self> {
+    pub async fn open(
+        listen: SocketAddr,
+        gate: Database,
+        key: Option<InstanceKey>,
+    ) -> io::Result<Self> {
         gate.check_tls()?;
-        Ok(Self { listener: TcpListener::bind(listen).await?, shared: Arc::new((gate, key)) })
+        Ok(Self {
+            listener: TcpListener::bind(listen).await?,
+            shared: Arc::new((gate, key)),
+            request: None,
+        })
+    }
+
+    /// Gives every statement the name that this channel has when the statement arrives.
+    #[must_use]
+    pub fn naming(self, request: watch::Receiver<String>) -> Self {
+        Self { request: Some(request), ..self }
     }
 
     /// Returns the database URL for the program.
@@ -64,14 +83,19 @@ impl Relay {
     /// Serves the program until the future is dropped.
     pub async fn run(self) {
         let serve = |socket| {
-            let shared = Arc::clone(&self.shared);
-            async move { relay(socket, &shared.0, &shared.1).await }
+            let (shared, request) = (Arc::clone(&self.shared), self.request.clone());
+            async move { relay(socket, &shared.0, shared.1.as_ref(), request).await }
         };
         serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
     }
 }
 
-async fn relay(socket: TcpStream, gate: &Database, key: &InstanceKey) -> io::Result<()> {
+async fn relay(
+    socket: TcpStream,
+    gate: &Database,
+    key: Option<&InstanceKey>,
+    naming: Option<watch::Receiver<String>>,
+) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let (read, mut program) = socket.into_split();
     let mut from_program = FrameReader::new(read);
@@ -98,14 +122,23 @@ async fn relay(socket: TcpStream, gate: &Database, key: &InstanceKey) -> io::Res
     let (request, nonce) = (named_request(&first), u128::from_be_bytes(crate::random()?));
     let mut signer =
         Signer { key, request, nonce, statements: HashMap::new(), chunks: CopyChunks::default() };
-    let must_sign = AtomicBool::new(false);
+    let (must_sign, mut can_name, mut is_in_batch) = (AtomicBool::new(false), false, false);
     tokio::select! {
         sent = forward(from_program, socket, |frame, out| {
+            let is_statement = matches!(frame.tag(), b'Q' | b'P' | b'B' | b'D' | b'E');
+            if let Some(name) = naming.as_ref().filter(|_| is_statement && !is_in_batch) {
+                signer.rename(&name.borrow(), out);
+            }
+            is_in_batch = (is_in_batch || is_statement) && !matches!(frame.tag(), b'Q' | b'S');
             if must_sign.load(Ordering::Relaxed) {
                 signer.sign(frame, out);
             }
         }) => sent,
-        received = forward(FrameReader::new(read), program, |frame, _| {
+        received = forward(FrameReader::new(read), program, |frame, out| {
+            can_name |= frame.tag() == b'S' && frame.body().starts_with(NAMING.as_bytes());
+            if frame.tag() == b'Z' && naming.is_some() && !can_name {
+                out.put(error("FATAL", "0A000", "this gate cannot serve workers", "upgrade it"));
+            }
             if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
                 must_sign.store(true, Ordering::Relaxed);
             }
@@ -134,7 +167,7 @@ async fn forward(
 
 /// Tracks a connection's messages, to know each statement's text and request.
 struct Signer<'a> {
-    key: &'a InstanceKey,
+    key: Option<&'a InstanceKey>,
     request: String,
     nonce: u128,
     statements: HashMap<String, (Arc<Script>, Vec<u32>)>,
@@ -142,6 +175,13 @@ struct Signer<'a> {
 }
 
 impl Signer<'_> {
+    fn rename(&mut self, request: &str, out: &mut BytesMut) {
+        if self.request != request {
+            request.clone_into(&mut self.request);
+            put(out, REQUEST, |out| put_text(out, request));
+        }
+    }
+
     fn sign(&mut self, frame: &Frame, out: &mut BytesMut) {
         match PgMessage::parse(frame) {
             Ok(PgMessage::Query(text)) => self.sign_sql(&Script::parse(&text), &[], &[], out),
@@ -190,9 +230,10 @@ impl Signer<'_> {
     }
 
     fn put_signature(&mut self, logged: &LoggedStatement, out: &mut BytesMut) {
+        let Some(key) = self.key else { return };
         self.nonce = self.nonce.wrapping_add(1);
         let nonce = self.nonce.to_be_bytes();
-        let signature = self.key.sign(&vote_digest(&self.request, &hex(&nonce), logged));
+        let signature = key.sign(&vote_digest(&self.request, &hex(&nonce), logged));
         put(out, SIGNATURE, |out| {
             out.put_slice(&nonce);
             out.put_slice(&signature);

@@ -173,6 +173,10 @@ impl Connection {
             match PgMessage::parse(&frame) {
                 Ok(PgMessage::Terminate) => return Err(Disconnect::Socket),
                 Ok(PgMessage::Signature(signature)) => self.signed.add_signature(signature),
+                Ok(PgMessage::Request(name)) => {
+                    self.request = Some(name).filter(|it| !it.is_empty());
+                    self.release_owned_of_old_request().await;
+                }
                 Ok(PgMessage::Other(tag)) if tag != b'F' => return Err(invalid("")),
                 Ok(message) => return Ok(message),
                 Err(_) => return Err(invalid("strings must be valid UTF-8")),

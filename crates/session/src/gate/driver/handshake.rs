@@ -11,7 +11,7 @@ use crate::gate::{
     sql,
     vote::OperationError,
     wire::{
-        BodyReader, FrameReader, MESSAGE_BYTES_MAX, Malformed, Reader, Writer, error, put,
+        BodyReader, FrameReader, MESSAGE_BYTES_MAX, Malformed, NAMING, Reader, Writer, error, put,
         put_ready, put_text, split,
     },
 };
@@ -320,6 +320,7 @@ impl Handshake<'_> {
             put_parameter(&mut self.out, name, value);
         }
         pooled.release().await;
+        put_parameter(&mut self.out, NAMING, "on");
         if !self.core.verifying_keys.is_empty() {
             put_parameter(&mut self.out, SIGNED, "on");
         }

@@ -75,7 +75,7 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     for (id, url) in fixture.urls.iter().enumerate() {
         let key = InstanceKey::read(&folder.path().join(format!("r{id}.key"))).unwrap();
         let listen = "127.0.0.1:0".parse().unwrap();
-        let relay = Relay::open(listen, Database::parse(url).unwrap(), key).await.unwrap();
+        let relay = Relay::open(listen, Database::parse(url).unwrap(), Some(key)).await.unwrap();
         let database = Database::parse(&relay.url().unwrap()).unwrap();
         tokio::spawn(relay.run());
         signing.push(Upstream::connect(&database).await.unwrap());
@@ -244,4 +244,27 @@ async fn begin_opens_a_transaction_outside_of_a_request_while_a_cursor_is_held()
         alone.query_text(sql).await.unwrap();
     }
     assert_eq!(alone.status, b'T');
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_relay_names_the_request_for_a_driver_that_knows_none() {
+    let Some(fixture) = Fixture::new().await else { return };
+    let ((name, named), mut drivers) = (tokio::sync::watch::channel(String::new()), Vec::new());
+    for url in &fixture.urls {
+        let relay =
+            Relay::open("127.0.0.1:0".parse().unwrap(), Database::parse(url).unwrap(), None);
+        let relay = relay.await.unwrap().naming(named.clone());
+        let database = Database::parse(&relay.url().unwrap()).unwrap();
+        tokio::spawn(relay.run());
+        drivers.push(Upstream::connect(&database).await.unwrap());
+    }
+    let insert = "INSERT INTO accounts SELECT count(*) FROM accounts RETURNING id";
+    for request in ["0", "1"] {
+        assert!(
+            drivers[0].query_text(insert).await.unwrap_err().to_string().contains("no request")
+        );
+        name.send_replace(request.to_owned());
+        assert_eq!(run_on_all(&mut drivers, insert).await, all_ok(request));
+        name.send_replace(String::new());
+    }
 }

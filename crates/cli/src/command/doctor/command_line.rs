@@ -1,0 +1,37 @@
+//! Writes the settings under which two instances agreed as a command.
+
+use quorate_config::init::ProgramSpec;
+use quorate_host::{CallRules, program::quote_for_shell};
+
+/// Returns the options of `quorate dev` and `quorate init`, quoted for a shell.
+pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
+    let mechanisms = spec.mechanisms.as_ref().map(|all| {
+        let names: Vec<_> = all.iter().map(|it| it.name()).collect();
+        if names.is_empty() { "none".to_owned() } else { names.join(",") }
+    });
+    let current = std::env::current_dir().unwrap_or_default();
+    let files =
+        spec.files.as_ref().map(|it| it.strip_prefix(current).unwrap_or(it).display().to_string());
+    let wait_ms = Some(spec.readiness.wait.as_millis()).filter(|it| *it > 0);
+    let values = [
+        ("--run", Some(spec.run.clone())),
+        ("--files", files.map(|it| if it.is_empty() { ".".to_owned() } else { it })),
+        ("--agree", mechanisms),
+        ("--ready-output", spec.readiness.output.clone()),
+        ("--start-wait-ms", wait_ms.map(|it| it.to_string())),
+        ("--start-time", spec.start_timeout_ms.map(|it| (it / 1_000).to_string())),
+        ("--call-timeout", spec.call_timeout_ms.map(|it| it.to_string())),
+        ("--checkpoint-entries", spec.checkpoint_entries.map(|it| it.to_string())),
+    ];
+    let volatile = rules.volatile.iter().map(|it| ("--volatile-field", Some(it.clone())));
+    let given = values
+        .into_iter()
+        .chain(volatile)
+        .filter_map(|(name, value)| Some(format!("{name} {}", quote_for_shell(&value?))));
+    let others = spec
+        .replace
+        .iter()
+        .map(ToString::to_string)
+        .chain(rules.canonical_json.then(|| "--canonical-json".to_owned()));
+    given.chain(others).collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,95 @@
+//! The options that make the instances of a program agree.
+
+use crate::{Console, Failure};
+use quorate_config::{InstanceTable, init::ProgramSpec};
+use quorate_host::{
+    BodyRule, BodyRules,
+    program::{Mechanism, Preamble, ProgramError},
+};
+use std::collections::BTreeSet;
+
+#[derive(clap::Args)]
+pub(crate) struct AgreementArguments {
+    /// How instances get equal surroundings. `trace`: time, randomness, the port and file
+    /// attributes, in any language. `namespaces`: process ids, paths and the host name.
+    /// `fixed-addresses`: memory addresses, which makes exploits easier. Every value includes
+    /// `folder`: checkpoints keep deletions, times, modes and hard links [default:
+    /// trace,namespaces; for `deploy`, as before]
+    #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "run")]
+    #[arg(ignore_case = true)]
+    #[arg(value_parser = ["trace", "namespaces", "fixed-addresses", "none", "folder"])]
+    agree: Vec<String>,
+    /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
+    /// It is for values that cannot agree, such as a duration
+    #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "run")]
+    #[arg(allow_hyphen_values = true)]
+    replace_text: Vec<String>,
+    /// Likewise for the value at a JSON pointer, in which `*` stands for any member or element
+    #[arg(long, num_args = 3, value_names = ["ROUTE", "POINTER", "JSON"], requires = "run")]
+    #[arg(allow_negative_numbers = true)]
+    replace_json: Vec<String>,
+}
+
+impl AgreementArguments {
+    pub(crate) fn has_body_rules(&self) -> bool {
+        !self.replace_text.is_empty() || !self.replace_json.is_empty()
+    }
+
+    /// Returns the rules that the options name. The others are `None`.
+    pub(crate) fn asked(&self) -> Result<Preamble, Failure> {
+        let named: BTreeSet<_> =
+            self.agree.iter().filter_map(|it| Mechanism::from_name(it)).collect();
+        let has_none = self.agree.iter().any(|it| it.eq_ignore_ascii_case("none"));
+        if has_none && !named.is_empty() {
+            return Err(Failure::usage(
+                "program-options",
+                "--agree has both `none` and a mechanism",
+            ));
+        }
+        let texts = self.replace_text.chunks_exact(3).map(|it| (it, Some(it[1].clone()), None));
+        let pointers = self.replace_json.chunks_exact(3).map(|it| (it, None, Some(it[1].clone())));
+        let rules = texts.chain(pointers).map(|(it, text, json)| BodyRule {
+            route: it[0].clone(),
+            text,
+            json,
+            with: it[2].clone(),
+        });
+        let rules: Vec<_> = rules.collect();
+        BodyRules::new(&rules).map_err(|reason| Failure::usage("program-options", reason))?;
+        Ok(Preamble {
+            folder: !self.agree.is_empty() || self.has_body_rules(),
+            contained: false,
+            mechanisms: (has_none || !named.is_empty()).then_some(named),
+            replace: self.has_body_rules().then_some(rules),
+        })
+    }
+
+    /// Returns whether the options name other rules than a cluster's first version has.
+    pub(super) fn differs(&self, table: &InstanceTable) -> bool {
+        let Ok(asked) = self.asked() else { return true };
+        let stored = table.agree.iter().filter_map(|it| Mechanism::from_name(it)).collect();
+        asked.mechanisms.is_some_and(|it| it != stored)
+            || asked.replace.is_some_and(|it| it != table.replace)
+    }
+}
+
+/// Leaves out the default mechanisms that this machine lacks, with a note. Named ones must exist.
+pub(crate) fn drop_missing_mechanisms(
+    spec: &mut ProgramSpec,
+    console: &Console,
+) -> Result<(), Failure> {
+    let (wanted, is_default) =
+        (spec.rules().mechanisms.unwrap_or_default(), spec.mechanisms.is_none());
+    for mechanism in &wanted {
+        match mechanism.check() {
+            Err(ProgramError::Missing { reason, .. }) if is_default => {
+                if !console.is_json() {
+                    console.note(format_args!("running without `{}`: {reason}", mechanism.name()));
+                }
+                spec.mechanisms.get_or_insert_with(|| wanted.clone()).remove(mechanism);
+            }
+            checked => checked.map_err(|error| Failure::failed(error.code(), error))?,
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! The reasons why a program does not run.
+
+use super::{FilesError, Mechanism};
+use crate::agreed::AgreedError;
+use std::time::Duration;
+use thiserror::Error;
+
+/// The reason why a program does not run.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+pub enum ProgramError {
+    /// Its folder could not be created.
+    #[error(transparent)]
+    Files(#[from] FilesError),
+    /// It cannot get the agreed time and randomness.
+    #[error(transparent)]
+    Agreed(#[from] AgreedError),
+    /// Its version needs a mechanism that this machine lacks.
+    #[error(
+        "this machine forbids the mechanism `{}` ({reason}): {}; or leave it out of --agree",
+        .mechanism.name(),
+        .mechanism.remedy()
+    )]
+    Missing {
+        /// The mechanism.
+        mechanism: Mechanism,
+        /// How the system refused it.
+        reason: String,
+    },
+    /// The operating system did not start it.
+    #[error("`{command}` cannot be started: {reason}")]
+    Start {
+        /// The command line.
+        command: String,
+        /// The operating system's error.
+        reason: String,
+    },
+    /// It exited.
+    #[error("`{command}` ended{}", quote_output(.output))]
+    Ended {
+        /// The command line.
+        command: String,
+        /// The last lines of its output.
+        output: String,
+    },
+    /// It runs, but does not listen on its port.
+    #[error(
+        "`{command}` does not listen on 127.0.0.1:{port} after {} s{}",
+        .after.as_secs(),
+        quote_output(.output)
+    )]
+    NotListening {
+        /// The command line.
+        command: String,
+        /// The port on which it should listen.
+        port: u16,
+        /// How long the replica waited.
+        after: Duration,
+        /// The last lines of its output.
+        output: String,
+    },
+    /// It listens, but has not reported that it is ready.
+    #[error(
+        "`{command}` has not printed {text:?} after {} s{}",
+        .after.as_secs(),
+        quote_output(.output)
+    )]
+    NotReady {
+        /// The command line.
+        command: String,
+        /// The text that it should print.
+        text: String,
+        /// How long the replica waited.
+        after: Duration,
+        /// The last lines of its output.
+        output: String,
+    },
+}
+
+fn quote_output(output: &str) -> String {
+    match output {
+        "" => " (no output)".to_owned(),
+        _ => format!("; its last output:\n{output}"),
+    }
+}
+
+impl ProgramError {
+    /// Returns whether the program waits for the secret, because some replicas have never run.
+    pub(crate) fn is_waiting_for_secret(&self) -> bool {
+        matches!(self, Self::Agreed(AgreedError::NoSecretYet))
+    }
+
+    /// A stable code that `quorate explain` knows.
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Files(error) => error.code(),
+            Self::Agreed(error) => error.code(),
+            Self::Missing { .. } => "program-mechanism-missing",
+            Self::Start { .. } => "program-start",
+            Self::Ended { .. } => "program-ended",
+            Self::NotListening { .. } => "program-not-listening",
+            Self::NotReady { .. } => "program-not-ready",
+        }
+    }
+}

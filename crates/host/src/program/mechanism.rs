@@ -1,0 +1,97 @@
+//! The mechanisms that give all instances of a program equal surroundings.
+
+use super::{KernelFeatures, ProgramError, sandbox::Probe};
+use quorate_system::locked;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Mutex,
+};
+
+/// The port on which every traced program believes that it listens.
+pub(super) const AGREED_PORT: u16 = 40_000;
+
+/// The path at which every program with namespaces finds its private folder.
+pub(super) const AGREED_HOME: &str = "/quorate";
+
+/// One way to make the instances of a program agree.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mechanism {
+    /// A tracer answers system calls: time, randomness, the port and the attributes of files.
+    Trace,
+    /// The program has the same process ids, host name and paths everywhere.
+    Namespaces,
+    /// The kernel does not randomise the program's addresses, which makes exploits easier.
+    FixedAddresses,
+}
+
+impl Mechanism {
+    /// The mechanisms of a new chain.
+    pub const DEFAULT: [Self; 2] = [Self::Trace, Self::Namespaces];
+
+    const ALL: [Self; 3] = [Self::Trace, Self::Namespaces, Self::FixedAddresses];
+
+    /// Returns the name for `--agree`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Trace => "trace",
+            Self::Namespaces => "namespaces",
+            Self::FixedAddresses => "fixed-addresses",
+        }
+    }
+
+    /// Returns the mechanism with this name, in any letter case.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns every set of mechanisms.
+    pub(super) fn combinations() -> impl Iterator<Item = BTreeSet<Self>> {
+        let chosen = |bits: u8| Self::ALL.into_iter().filter(move |it| bits >> *it as u8 & 1 == 1);
+        (0..1 << Self::ALL.len()).map(move |bits| chosen(bits).collect())
+    }
+
+    /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
+    pub fn check(self) -> Result<(), ProgramError> {
+        static REFUSALS: Mutex<BTreeMap<Mechanism, Option<String>>> = Mutex::new(BTreeMap::new());
+        let mut refusals = locked(&REFUSALS);
+        let refusal = match refusals.get(&self) {
+            Some(known) => known.clone(),
+            None => self.probe().map_err(|error| ProgramError::Start {
+                command: format!("a probe of {}", self.name()),
+                reason: error.to_string(),
+            })?,
+        };
+        refusals.insert(self, refusal.clone());
+        refusal.map_or(Ok(()), |reason| Err(ProgramError::Missing { mechanism: self, reason }))
+    }
+
+    /// Returns why the system refuses the mechanism, if it does.
+    fn probe(self) -> io::Result<Option<String>> {
+        let probe = match (self, KernelFeatures::get()?.why_no_mounts()) {
+            (Self::Trace, _) => Probe::Trace,
+            (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
+            (Self::Namespaces, None) => Probe::EqualNamespaces,
+            (Self::FixedAddresses, _) => Probe::FixedAddresses,
+        };
+        Ok(probe.run_in_child()?.err())
+    }
+
+    pub(super) fn remedy(self) -> &'static str {
+        match self {
+            Self::Trace => {
+                "use x86-64, set kernel.yama.ptrace_scope to at most 1, and allow ptrace and \
+                 process_vm_* in the container or unit"
+            }
+            Self::Namespaces => {
+                "enable Landlock, and allow user, mount, PID and UTS namespaces and sethostname \
+                 in the kernel, container or unit"
+            }
+            Self::FixedAddresses => "allow the system call personality in the container or unit",
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The loop of the guard and of init: waits for children, signals and the parent's messages.
+//!
+//! It starts no thread, because a process cannot do that after it has created a PID namespace.
+
+use super::{descendants, tracer::Tracer};
+use borsh::{BorshDeserialize, BorshSerialize};
+use nix::{
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::{
+        signal::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SigSet},
+        signalfd::{SfdFlags, SignalFd},
+    },
+};
+use quorate_types::{Digest, UnixMillis};
+use rustix::{
+    io::{Errno, ioctl_fionbio, read},
+    process::{Pid, Signal, WaitOptions, kill_current_process_group, wait},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    io::{self, Write as _, stdin},
+    os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
+    path::PathBuf,
+    process::{Child, Command, ExitStatus},
+    time::{Duration, Instant},
+};
+
+/// How long a program may take to exit after `SIGTERM`.
+const GRACE_MS: u64 = 1_000;
+
+/// Under load, messages are read at the program's system calls and otherwise this often, because
+/// waking for each would cost a context switch per request.
+const BUSY_PERIOD: Duration = Duration::from_millis(10);
+
+/// How many stops are handled before signals and deadlines get their turn.
+const STOPS_MAX: usize = 1_000;
+
+/// Every message has this length, and is written at once. So no read splits one.
+const MESSAGE_BYTES: usize = 48;
+
+/// How a supervised command ended.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(super) enum Ended {
+    ByItself(ExitStatus),
+    /// It and all its descendants exited within the grace period.
+    OnRequest(ExitStatus),
+    Killed,
+}
+
+/// What the tracer has to know about a program. `ps` shows it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct TracedProgram {
+    /// The port on which it really listens.
+    pub(super) port: u16,
+    /// The folders that it may write to, as it sees them, with names that are equal everywhere.
+    pub(super) folders: Vec<(PathBuf, String)>,
+}
+
+/// A message on the pipe to the guard or to init.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy)]
+pub(super) enum GuardMessage {
+    /// A traced program may start, with this secret for its randomness.
+    Start(Option<[u8; 32]>),
+    /// A request with this seed and time begins.
+    Begin(Digest, UnixMillis),
+    /// Time and randomness are real until the next request.
+    End,
+    /// Once the pipe closes, the program gets this long to exit.
+    Save { grace_ms: u64 },
+}
+
+impl GuardMessage {
+    pub(super) fn encode(self) -> [u8; MESSAGE_BYTES] {
+        let mut bytes = [0; MESSAGE_BYTES];
+        // The longest message has 41 bytes.
+        let _ = borsh::to_writer(&mut bytes[..], &self);
+        bytes
+    }
+}
+
+/// Waits until the parent traces this process.
+pub(super) fn wait_for_tracer() -> io::Result<()> {
+    let mut message = [0; MESSAGE_BYTES];
+    let length = read(stdin(), &mut message)?;
+    let is_start = message[..length] == GuardMessage::Start(None).encode();
+    if is_start {
+        Ok(())
+    } else {
+        Err(io::Error::other("the program was stopped before its start"))
+    }
+}
+
+/// Runs a command, and then kills all its descendants. `extra_grace` extends their time to exit.
+pub(super) fn supervise(
+    command: Command,
+    extra_grace: Duration,
+    traced: Option<TracedProgram>,
+) -> io::Result<Ended> {
+    descendants::become_subreaper()?;
+    let ended = Supervisor::start(command, traced).and_then(|it| it.run(extra_grace));
+    descendants::kill_all();
+    ended
+}
+
+struct Supervisor {
+    child: Child,
+    status: Option<ExitStatus>,
+    tracer: Option<Tracer>,
+    signals: SignalFd,
+    grace_ms: u64,
+    must_stop: bool,
+    /// Whether a message came since the last wait that timed out.
+    is_busy: bool,
+}
+
+impl Supervisor {
+    fn start(mut command: Command, traced: Option<TracedProgram>) -> io::Result<Self> {
+        ioctl_fionbio(stdin(), true)?;
+        let child = command.spawn().map_err(|error| {
+            let name = command.get_program().display();
+            io::Error::other(format!("`{name}` cannot be run: {error}"))
+        })?;
+        // A signal to the whole group is meant for the program. This process stays until that
+        // exits. The child would have inherited this mask.
+        let mask = SigSet::from_iter([SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
+        mask.thread_block()?;
+        let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK)?;
+        let tracer = traced.map(|it| Tracer::seize(child.id().cast_signed(), it)).transpose()?;
+        Ok(Self {
+            child,
+            status: None,
+            tracer,
+            signals,
+            grace_ms: GRACE_MS,
+            must_stop: false,
+            is_busy: false,
+        })
+    }
+
+    fn run(mut self, extra_grace: Duration) -> io::Result<Ended> {
+        while !self.must_stop {
+            let timeout = self.serve_children().filter(Duration::is_zero);
+            if let Some(status) = self.status {
+                return Ok(Ended::ByItself(status));
+            }
+            if !self.must_stop {
+                self.sleep(timeout.or(self.is_busy.then_some(BUSY_PERIOD)))?;
+            }
+        }
+        self.tell_child(GuardMessage::Save { grace_ms: self.grace_ms });
+        self.child.stdin = None;
+        let _ = kill_current_process_group(Signal::TERM);
+        let deadline = Instant::now() + Duration::from_millis(self.grace_ms) + extra_grace;
+        while let Some(timeout) = self.serve_children() {
+            let Some(left) = deadline.checked_duration_since(Instant::now()) else {
+                return Ok(Ended::Killed);
+            };
+            self.sleep(Some(timeout.min(left)))?;
+        }
+        Ok(self.status.map_or(Ended::Killed, Ended::OnRequest))
+    }
+
+    /// Handles the descendants that have stopped or exited. Returns how long this process may
+    /// sleep, or `None` if no descendant is left.
+    fn serve_children(&mut self) -> Option<Duration> {
+        for _ in 0..STOPS_MAX {
+            let (id, status) = match wait(WaitOptions::NOHANG) {
+                Ok(Some(event)) => event,
+                Err(Errno::CHILD) => return None,
+                Ok(None) | Err(_) => return Some(Duration::MAX),
+            };
+            if id == Pid::from_child(&self.child) && !status.stopped() {
+                self.status = Some(ExitStatus::from_raw(status.as_raw()));
+            }
+            // The replica announced the request before it sent it, so the message is here by now.
+            self.read_messages();
+            if let Some(tracer) = &mut self.tracer {
+                tracer.on_change(id.as_raw_pid(), status.as_raw());
+            }
+        }
+        Some(Duration::ZERO)
+    }
+
+    fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        let (pipe, readable) = (stdin(), PollFlags::POLLIN);
+        let of_pipe = if self.is_busy { PollFlags::empty() } else { readable };
+        let mut sources =
+            [PollFd::new(self.signals.as_fd(), readable), PollFd::new(pipe.as_fd(), of_pipe)];
+        // A closed pipe is always ready.
+        let count = if self.must_stop { 1 } else { 2 };
+        let timeout = timeout.and_then(|it| it.try_into().ok()).unwrap_or(PollTimeout::NONE);
+        let is_quiet = match poll(&mut sources[..count], timeout) {
+            Err(nix::Error::EINTR) => true,
+            ready => ready? == 0,
+        };
+        let [has_signal, has_input] = sources.map(|it| it.any() == Some(true));
+        if has_signal && let Some(signal) = self.signals.read_signal()? {
+            self.must_stop |= signal.ssi_signo != SIGCHLD as u32;
+        }
+        self.is_busy &= !is_quiet;
+        if has_input || is_quiet {
+            self.read_messages();
+        }
+        Ok(())
+    }
+
+    fn read_messages(&mut self) {
+        let mut buffer = [0; 16 * MESSAGE_BYTES];
+        while let Ok(length) = read(stdin(), &mut buffer) {
+            self.must_stop |= length == 0;
+            self.is_busy = true;
+            for mut bytes in buffer[..length].chunks(MESSAGE_BYTES) {
+                match (GuardMessage::deserialize(&mut bytes), &mut self.tracer) {
+                    (Ok(GuardMessage::Save { grace_ms }), _) => self.grace_ms = grace_ms,
+                    (Ok(message), Some(tracer)) => {
+                        tracer.on_message(message);
+                        if matches!(message, GuardMessage::Start(_)) {
+                            self.tell_child(GuardMessage::Start(None));
+                        }
+                    }
+                    _ => {}
+                }
+            }
+            if length < buffer.len() {
+                return;
+            }
+        }
+    }
+
+    fn tell_child(&mut self, message: GuardMessage) {
+        if let Some(pipe) = &mut self.child.stdin {
+            // Init may have exited already.
+            let _ = pipe.write_all(&message.encode());
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Answers a program's system calls with values that all instances agree on.
+//!
+//! A seccomp filter stops a thread at the calls that matter, and the guard handles them through
+//! `ptrace`. If the tracer cannot read or write a call's arguments, the kernel runs it unchanged.
+//! The tracer is no security boundary: the sandbox is. Logs replay through its values, so those
+//! must never change.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | attaches, and handles each kind of stop |
+//! | `filter` | chooses the calls that stop |
+//! | `thread` | reads and writes a stopped thread's memory |
+//! | `clock`, `randomness` | answer with the request's time and random bytes |
+//! | `network` | translates the agreed port |
+//! | `attributes` | gives files equal times, inode numbers and order |
+
+mod attributes;
+mod clock;
+mod filter;
+mod network;
+mod randomness;
+mod thread;
+
+pub(super) use filter::install;
+
+use super::supervisor::{GuardMessage, TracedProgram};
+use attributes::{Attributes, PendingStat};
+use clock::Clock;
+use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
+use nix::{
+    sys::ptrace::{self, Options},
+    unistd::Pid,
+};
+use quorate_system::ptrace::{Resume, listen, resume};
+use quorate_types::{Digest, UnixMillis};
+use randomness::Streams;
+use rustix::process::{WaitOptions, wait};
+use std::{
+    collections::BTreeMap,
+    io::{self, Write as _},
+    os::fd::IntoRawFd as _,
+    process::{Command, Stdio},
+};
+use thread::Thread;
+
+/// The stop signal at the end of a system call.
+const CALL_END: i32 = SIGTRAP | 0x80;
+
+/// A system call, at its start.
+struct SystemCall {
+    thread: Thread,
+    number: libc::c_long,
+    arguments: [u64; 6],
+}
+
+/// What the tracer does with a call.
+enum Action {
+    /// The kernel skips it, and it returns this.
+    Return(u64),
+    /// The kernel runs it, and the tracer has work at its end.
+    Finish(AfterCall),
+}
+
+enum AfterCall {
+    /// Puts back an argument that the tracer changed.
+    Restore(u64, Vec<u8>),
+    /// Translates the socket address that is returned here.
+    Address(u64),
+    Stat(PendingStat),
+    /// Sorts the folder entries that are returned here.
+    Listing(u64),
+}
+
+pub(super) struct Tracer {
+    init: i32,
+    /// Whether init has started the program. What init does is not the same in all releases.
+    is_running: bool,
+    port: u16,
+    clock: Clock,
+    streams: Streams,
+    attributes: Attributes,
+    pending: BTreeMap<i32, AfterCall>,
+}
+
+impl Tracer {
+    /// Traces init, and everything that it will start. They die with this process.
+    pub(super) fn seize(init: i32, program: TracedProgram) -> io::Result<Self> {
+        let options = Options::PTRACE_O_TRACESECCOMP
+            | Options::PTRACE_O_TRACEEXEC
+            | Options::PTRACE_O_TRACECLONE
+            | Options::PTRACE_O_TRACEFORK
+            | Options::PTRACE_O_TRACEVFORK
+            | Options::PTRACE_O_TRACESYSGOOD
+            | Options::PTRACE_O_EXITKILL;
+        ptrace::seize(Pid::from_raw(init), options)
+            .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
+        let (clock, streams, pending) = Default::default();
+        let attributes = Attributes::new(program.folders);
+        Ok(Self {
+            init,
+            is_running: false,
+            port: program.port,
+            clock,
+            streams,
+            attributes,
+            pending,
+        })
+    }
+
+    pub(super) fn on_message(&mut self, message: GuardMessage) {
+        match message {
+            GuardMessage::Start(secret) => self.streams.set_secret(secret),
+            GuardMessage::Begin(seed, time) => {
+                self.clock.begin(time);
+                self.streams.set_seed(Some(seed));
+            }
+            GuardMessage::End => {
+                self.clock = Clock::default();
+                self.streams.set_seed(None);
+            }
+            GuardMessage::Save { .. } => {}
+        }
+    }
+
+    /// Handles a status that `wait` returned, and lets a stopped thread go on.
+    pub(super) fn on_change(&mut self, id: i32, status: i32) {
+        let (thread, pending) = (Thread(Pid::from_raw(id)), self.pending.remove(&id));
+        if !libc::WIFSTOPPED(status) {
+            return self.clock.forget(thread);
+        }
+        let mut delivered = 0;
+        match (status >> 16, libc::WSTOPSIG(status)) {
+            (libc::PTRACE_EVENT_STOP, SIGSTOP | SIGTSTP | SIGTTIN | SIGTTOU) => {
+                return drop(listen(id));
+            }
+            (0, CALL_END) => _ = pending.and_then(|it| self.finish_call(thread, it)),
+            (0, signal) => delivered = signal,
+            _ if id == self.init => {}
+            (libc::PTRACE_EVENT_SECCOMP, _) if self.is_running => _ = self.start_call(thread),
+            (libc::PTRACE_EVENT_EXEC, _) => _ = self.start_image(thread),
+            _ => {}
+        }
+        let how = if self.pending.contains_key(&id) { Resume::Syscall } else { Resume::Continue };
+        // This fails only if the thread has been killed.
+        let _ = resume(id, how, delivered);
+    }
+
+    /// Edits the auxiliary vector of a new process image. Without the vDSO, clocks make calls.
+    fn start_image(&mut self, thread: Thread) -> Option<()> {
+        self.is_running = true;
+        let stack = ptrace::getregs(thread.0).ok()?.rsp;
+        let [count] = thread.read_words(stack)?;
+        let mut at = stack.checked_add(count.checked_add(2)?.checked_mul(8)?)?;
+        while thread.read_words(at)? != [0] {
+            at += 8;
+        }
+        for at in (at + 8..).step_by(16) {
+            match thread.read_words(at)? {
+                [libc::AT_NULL, _] => break,
+                [libc::AT_SYSINFO_EHDR, _] => thread.write_words(at, [libc::AT_IGNORE, 0])?,
+                [libc::AT_RANDOM, address] => _ = self.streams.seed_image(thread, address),
+                _ => {}
+            }
+        }
+        Some(())
+    }
+
+    fn start_call(&mut self, thread: Thread) -> Option<()> {
+        let mut registers = ptrace::getregs(thread.0).ok()?;
+        let libc::user_regs_struct { orig_rax, rdi, rsi, rdx, r10, r8, r9, .. } = registers;
+        let (number, arguments) = (orig_rax.cast_signed(), [rdi, rsi, rdx, r10, r8, r9]);
+        let call = SystemCall { thread, number, arguments };
+        let action = (self.clock.handle(&call))
+            .or_else(|| self.streams.handle(&call))
+            .or_else(|| network::handle(&call, self.port))
+            .or_else(|| self.attributes.handle(&call))?;
+        match action {
+            Action::Return(value) => {
+                (registers.orig_rax, registers.rax) = (u64::MAX, value);
+                ptrace::setregs(thread.0, registers).ok()?;
+            }
+            Action::Finish(after) => _ = self.pending.insert(thread.0.as_raw(), after),
+        }
+        Some(())
+    }
+
+    fn finish_call(&mut self, thread: Thread, after: AfterCall) -> Option<()> {
+        let result = usize::try_from(ptrace::getregs(thread.0).ok()?.rax.cast_signed()).ok();
+        match (after, result) {
+            (AfterCall::Restore(address, bytes), _) => thread.patch(address, &bytes),
+            (_, None) => None,
+            (AfterCall::Address(address), _) => network::hide_port(thread, address, self.port),
+            (AfterCall::Stat(stat), _) => {
+                self.attributes.edit(thread, stat, self.clock.file_time())
+            }
+            (AfterCall::Listing(address), Some(length)) => {
+                attributes::sort(thread, address, length)
+            }
+        }
+    }
+}
+
+/// Traces a child that runs [`check_from_inside`].
+pub(super) fn probe(mut child: Command) -> io::Result<()> {
+    let mut child = child.stdout(Stdio::piped()).spawn()?;
+    let mut tracer = Tracer::seize(child.id().cast_signed(), TracedProgram::default())?;
+    (tracer.init, tracer.is_running) = (0, true);
+    tracer.on_message(GuardMessage::Start(Some([0; 32])));
+    tracer.on_message(GuardMessage::Begin(Digest::ZERO, UnixMillis(0)));
+    child.stdin.iter_mut().try_for_each(|it| it.write_all(&GuardMessage::Start(None).encode()))?;
+    while let Ok(Some((id, status))) = wait(WaitOptions::empty()) {
+        if status.exit_status() == Some(0) {
+            return Ok(());
+        }
+        tracer.on_change(id.as_raw_pid(), status.as_raw());
+    }
+    let output = child.stdout.take().map(io::read_to_string).transpose()?.unwrap_or_default();
+    Err(io::Error::other(format!("a traced process failed: {}", output.trim())))
+}
+
+/// Checks that the tracer answers the calls of this process.
+pub(super) fn check_from_inside() -> io::Result<()> {
+    let device = install()?;
+    // Only the tracer returns this descriptor.
+    let opened = std::fs::File::open(randomness::DEVICE)?.into_raw_fd();
+    // The draw makes it write to this process, for which a system call filter could kill it.
+    let is_answered = opened == randomness::DESCRIPTOR && rustix::io::read(&device, &mut [0])? == 1;
+    if is_answered { Ok(()) } else { Err(io::Error::other("the tracer cannot reach its memory")) }
+}

@@ -1,0 +1,183 @@
+//! Gives the files in a program's folders the same attributes and order at every instance.
+//!
+//! The replica dates written files only before the next request. Until then a file has the real
+//! time, which is no whole millisecond, and the tracer reports the agreed one instead.
+
+use super::{Action, AfterCall, SystemCall, Thread, clock::timespec};
+use crate::program::files::is_python;
+use quorate_proof::sha256;
+use std::{
+    collections::HashMap,
+    io::ErrorKind,
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::{Component, Path, PathBuf},
+    time::Duration,
+};
+
+/// How many links a path may have, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// For how many files the first path is remembered.
+const PATHS_MAX: usize = 100_000;
+
+/// File systems differ in the size that they report for a folder.
+const FOLDER_BYTES: u64 = 4_096;
+
+/// The minor number of the device that all these files appear to be on.
+const DEVICE: u64 = 0xff;
+
+/// A call of the `stat` family for one of the program's files.
+pub(super) struct PendingStat {
+    path: PathBuf,
+    address: u64,
+    is_statx: bool,
+}
+
+pub(super) struct Attributes {
+    folders: Vec<(PathBuf, String)>,
+    /// The path from which each real inode got its number, so that its hard links get the same.
+    paths: HashMap<u64, PathBuf>,
+}
+
+impl Attributes {
+    pub(super) fn new(folders: Vec<(PathBuf, String)>) -> Self {
+        Self { folders, paths: HashMap::new() }
+    }
+
+    pub(super) fn handle(&self, call: &SystemCall) -> Option<Action> {
+        let (thread, current) = (call.thread, libc::AT_FDCWD as u64);
+        let no_follow = libc::AT_SYMLINK_NOFOLLOW as u64;
+        let (start, path, flags, address) = match (call.number, call.arguments) {
+            (libc::SYS_stat, [path, address, ..]) => (current, path, 0, address),
+            (libc::SYS_lstat, [path, address, ..]) => (current, path, no_follow, address),
+            (libc::SYS_fstat, [file, address, ..]) => (file, 0, 0, address),
+            (libc::SYS_newfstatat, [start, path, address, flags, ..])
+            | (libc::SYS_statx, [start, path, flags, _, address, _]) => {
+                (start, path, flags, address)
+            }
+            (libc::SYS_getdents64, [_, address, ..]) => {
+                return Some(Action::Finish(AfterCall::Listing(address)));
+            }
+            _ => return None,
+        };
+        let path = if path == 0 { PathBuf::new() } else { thread.read_path(path)? };
+        let start = match start as i32 {
+            _ if path.is_absolute() => self.name(&path).map(|_| PathBuf::new())?,
+            libc::AT_FDCWD => thread.entry("cwd").read_link().ok()?,
+            file => thread.entry(format_args!("fd/{file}")).read_link().ok()?,
+        };
+        let path = resolve(thread, start, &path, flags & no_follow == 0, &mut 0)?;
+        self.name(&path)?;
+        let is_statx = call.number == libc::SYS_statx;
+        Some(Action::Finish(AfterCall::Stat(PendingStat { path, address, is_statx })))
+    }
+
+    /// Returns the name of a path at all instances, or `None` if it is not the program's own.
+    fn name(&self, path: &Path) -> Option<Vec<u8>> {
+        self.folders.iter().find_map(|(folder, name)| {
+            let rest = path.as_os_str().as_bytes().strip_prefix(folder.as_os_str().as_bytes())?;
+            matches!(rest, [] | [b'/', ..]).then(|| [name.as_bytes(), rest].concat())
+        })
+    }
+
+    /// Edits a `struct stat` or a `struct statx`. Both are handled as 18 words.
+    pub(super) fn edit(
+        &mut self,
+        thread: Thread,
+        stat: PendingStat,
+        now: Option<Duration>,
+    ) -> Option<()> {
+        let mut words: [u64; 18] = thread.read_words(stat.address)?;
+        let (mode, links) = (words[3] >> if stat.is_statx { 32 } else { 0 }, words[2] as u32);
+        let (inode, size, modified, times) =
+            if stat.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
+        let is_folder = mode as u32 & libc::S_IFMT == libc::S_IFDIR;
+        let is_dated = (words[modified + 1] as u32).is_multiple_of(1_000_000);
+        let now = now.filter(|_| !is_dated && !is_python(&stat.path));
+        let time = now.map_or([words[modified], words[modified + 1]], timespec);
+        words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
+        words[inode] = self.inode(thread, words[inode], stat.path, !is_folder && links != 1)?;
+        if is_folder {
+            words[size] = FOLDER_BYTES;
+        }
+        match stat.is_statx {
+            true => words[17] = DEVICE << 32,
+            false => words[0] = DEVICE,
+        }
+        thread.write_words(stat.address, words)
+    }
+
+    /// Returns a hash of the file's path. It has 52 bits, so that JavaScript holds it exactly.
+    fn inode(&mut self, thread: Thread, real: u64, path: PathBuf, is_linked: bool) -> Option<u64> {
+        let is_same = |first: &PathBuf| {
+            outside(thread, first).symlink_metadata().is_ok_and(|it| it.ino() == real)
+        };
+        let path = self.paths.remove(&real).filter(|it| is_linked && is_same(it)).unwrap_or(path);
+        let hash = sha256(&self.name(&path)?);
+        if self.paths.len() == PATHS_MAX {
+            self.paths.clear();
+        }
+        self.paths.insert(real, path);
+        Some(u64::from_be_bytes(*hash.0.first_chunk()?) >> 12)
+    }
+}
+
+/// Returns the path by which the tracer reaches one of the thread's paths that has no links.
+fn outside(thread: Thread, path: &Path) -> PathBuf {
+    let mut outside = thread.entry("root");
+    outside.as_mut_os_string().push(path);
+    outside
+}
+
+/// Resolves a path inside the thread's root, from the folder `at`. Returns `None` if it is missing.
+fn resolve(
+    thread: Thread,
+    mut at: PathBuf,
+    path: &Path,
+    follows: bool,
+    links: &mut usize,
+) -> Option<PathBuf> {
+    let mut components = path.components().peekable();
+    while let Some(component) = components.next() {
+        match component {
+            Component::CurDir => {}
+            Component::ParentDir => _ = at.pop(),
+            component => at.push(component),
+        }
+        if !matches!(component, Component::Normal(_)) || !follows && components.peek().is_none() {
+            continue;
+        }
+        match outside(thread, &at).read_link() {
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+            target => {
+                *links += 1;
+                at.pop();
+                at = resolve(
+                    thread,
+                    at,
+                    &target.ok().filter(|_| *links <= LINKS_MAX)?,
+                    true,
+                    links,
+                )?;
+            }
+        }
+    }
+    Some(at)
+}
+
+/// Sorts the entries that one `getdents64` returned, since each file system has its own order.
+pub(super) fn sort(thread: Thread, address: u64, length: usize) -> Option<()> {
+    /// An entry has its inode, the position after it, its length, its type and its name.
+    const NAME_OFFSET: usize = 19;
+    let listing = thread.read(address, length)?;
+    let (mut rest, mut entries) = (&listing[..], Vec::new());
+    while !rest.is_empty() {
+        let length = u16::from_ne_bytes(*rest.get(16..)?.first_chunk()?);
+        let entry = rest.split_off(..usize::from(length))?;
+        entries.push((entry.get(NAME_OFFSET..)?, entry));
+    }
+    let positions: Vec<_> = entries.iter().map(|it| &it.1[8..16]).collect();
+    entries.sort_unstable();
+    let parts = entries.iter().zip(positions).flat_map(|((_, it), at)| [&it[..8], at, &it[16..]]);
+    thread.write(address, &parts.collect::<Vec<_>>().concat())
+}

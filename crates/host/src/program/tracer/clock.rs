@@ -1,0 +1,170 @@
+//! The wall clock of a traced program. It stands at the agreed time of the request.
+//!
+//! Monotonic clocks stay real, so timers work. Loops that wait for the wall clock end too: it gains
+//! a little with a thread's calls, follows the thread's sleeps, and runs on after [`LEASE`].
+
+use super::{Action, AfterCall, SystemCall, Thread};
+use quorate_system::clock::since_epoch;
+use quorate_types::UnixMillis;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+pub(super) const WALL_CLOCKS: [i32; 3] =
+    [libc::CLOCK_REALTIME, libc::CLOCK_REALTIME_COARSE, libc::CLOCK_TAI];
+
+const LEASE: Duration = Duration::from_secs(30);
+const CALLS_PER_MICROSECOND: u64 = 512;
+
+/// The requests of one batch have the same time. They begin this far apart, because programs make
+/// ids from the clock.
+const REQUEST_STEP: Duration = Duration::from_micros(10);
+
+/// Shorter sleeps do not move the clock. They poll for something, so their number varies.
+const SLEEP_MIN: Duration = Duration::from_millis(100);
+
+/// Without a request, the clock is real.
+#[derive(Default)]
+pub(super) struct Clock(Option<RequestClock>);
+
+struct RequestClock {
+    agreed: Duration,
+    start: Duration,
+    began: Instant,
+    threads: BTreeMap<Thread, ThreadClock>,
+}
+
+#[derive(Default)]
+struct ThreadClock {
+    calls: u64,
+    slept: Duration,
+}
+
+impl Clock {
+    pub(super) fn begin(&mut self, time: UnixMillis) {
+        let agreed = Duration::from_millis(time.0);
+        let previous = self.0.as_ref().filter(|it| it.agreed <= agreed);
+        let start = previous.map_or(agreed, |it| agreed.max(it.start + REQUEST_STEP));
+        self.0 =
+            Some(RequestClock { agreed, start, began: Instant::now(), threads: BTreeMap::new() });
+    }
+
+    pub(super) fn forget(&mut self, thread: Thread) {
+        if let Some(clock) = &mut self.0 {
+            clock.threads.remove(&thread);
+        }
+    }
+
+    /// Returns the time that a file gets if it is written now.
+    pub(super) fn file_time(&self) -> Option<Duration> {
+        self.0.as_ref().map(|it| it.agreed + it.overtime())
+    }
+
+    pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
+        let (clock, thread) = (self.0.as_mut()?, call.thread);
+        let (is_absolute, written) =
+            (|flags| flags as i32 & libc::TIMER_ABSTIME != 0, Action::Return(0));
+        match (call.number, call.arguments) {
+            (libc::SYS_clock_gettime, [_, address, ..]) => {
+                thread.write_words(address, timespec(clock.read(thread))).and(Some(written))
+            }
+            (libc::SYS_gettimeofday, [address, zone, ..]) => {
+                let [seconds, nanoseconds] = timespec(clock.read(thread));
+                if zone != 0 {
+                    thread.write_words(zone, [0])?;
+                }
+                thread.write_words(address, [seconds, nanoseconds / 1_000]).and(Some(written))
+            }
+            (libc::SYS_time, [address, ..]) => {
+                let seconds = clock.now(thread).as_secs();
+                if address != 0 {
+                    thread.write_words(address, [seconds])?;
+                }
+                Some(Action::Return(seconds))
+            }
+            (libc::SYS_clock_nanosleep, [_, flags, address, ..]) if is_absolute(flags) => {
+                let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
+                clock.sleep(thread, length);
+                Some(action)
+            }
+            (libc::SYS_clock_nanosleep, [_, _, address, ..]) => {
+                clock.sleep(thread, read_timespec(thread, address)?);
+                None
+            }
+            (libc::SYS_futex, [_, _, _, address, ..]) => {
+                Some(shift_deadline(thread, address, clock.now(thread))?.1)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl RequestClock {
+    fn overtime(&self) -> Duration {
+        Some(self.began.elapsed()).filter(|it| *it > LEASE).unwrap_or_default()
+    }
+
+    fn now(&self, thread: Thread) -> Duration {
+        let gained = self.threads.get(&thread).map_or(Duration::ZERO, |it| {
+            it.slept + Duration::from_micros(it.calls / CALLS_PER_MICROSECOND)
+        });
+        self.start + gained.max(self.overtime())
+    }
+
+    fn read(&mut self, thread: Thread) -> Duration {
+        self.threads.entry(thread).or_default().calls += 1;
+        self.now(thread)
+    }
+
+    fn sleep(&mut self, thread: Thread, length: Duration) {
+        if length >= SLEEP_MIN {
+            let slept = &mut self.threads.entry(thread).or_default().slept;
+            *slept = slept.saturating_add(length).min(LEASE);
+        }
+    }
+}
+
+/// Moves a deadline to real time while its call lasts. Also returns the length of the wait.
+fn shift_deadline(thread: Thread, address: u64, now: Duration) -> Option<(Duration, Action)> {
+    let deadline = read_timespec(thread, address)?;
+    let length = deadline.saturating_sub(now);
+    let bytes = |time| timespec(time).map(u64::to_ne_bytes).concat();
+    thread.patch(address, &bytes(since_epoch() + length))?;
+    Some((length, Action::Finish(AfterCall::Restore(address, bytes(deadline)))))
+}
+
+/// Returns `None` for a time that is invalid, or that stands for "never".
+fn read_timespec(thread: Thread, address: u64) -> Option<Duration> {
+    let [seconds @ ..0x100_0000_0000, nanoseconds @ ..1_000_000_000] =
+        thread.read_words(address)?
+    else {
+        return None;
+    };
+    Some(Duration::new(seconds, nanoseconds as u32))
+}
+
+pub(super) fn timespec(time: Duration) -> [u64; 2] {
+    [time.as_secs(), time.subsec_nanos().into()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_moves_with_requests_and_with_the_calls_and_sleeps_of_one_thread() {
+        let [one, other] = [1, 2].map(|id| Thread(nix::unistd::Pid::from_raw(id)));
+        let mut clock = Clock::default();
+        for (time, start) in [(7, 7_000), (7, 7_010), (8, 8_000)] {
+            clock.begin(UnixMillis(time));
+            let clock = clock.0.as_mut().unwrap();
+            assert!((0..511).all(|_| clock.read(one).as_micros() == start));
+            clock.sleep(one, Duration::from_millis(99));
+            clock.sleep(one, Duration::from_millis(100));
+            assert_eq!([one, other].map(|it| clock.read(it).as_micros()), [start + 100_001, start]);
+            clock.began -= LEASE;
+            assert!(clock.read(other) > LEASE);
+        }
+    }
+}

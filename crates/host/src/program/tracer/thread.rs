@@ -1,0 +1,72 @@
+//! Reads and writes the memory of a stopped thread. The program chooses every address.
+
+use nix::{
+    sys::{
+        ptrace,
+        uio::{RemoteIoVec, process_vm_readv, process_vm_writev},
+    },
+    unistd::Pid,
+};
+use std::{
+    ffi::OsString,
+    io::{IoSlice, IoSliceMut},
+    os::unix::ffi::OsStringExt as _,
+    path::PathBuf,
+};
+
+/// Paths are read in aligned pieces of this size, so that no read crosses into a missing page.
+const PIECE_BYTES: u64 = 256;
+
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) struct Thread(pub(super) Pid);
+
+impl Thread {
+    /// Returns the path of one of the thread's entries in `/proc`.
+    pub(super) fn entry(self, name: impl std::fmt::Display) -> PathBuf {
+        format!("/proc/{}/{name}", self.0).into()
+    }
+
+    pub(super) fn read(self, address: u64, len: usize) -> Option<Vec<u8>> {
+        let (mut bytes, remote) = (vec![0; len], RemoteIoVec { base: address as usize, len });
+        let read = process_vm_readv(self.0, &mut [IoSliceMut::new(&mut bytes)], &[remote]);
+        (read == Ok(len)).then_some(bytes)
+    }
+
+    pub(super) fn write(self, address: u64, bytes: &[u8]) -> Option<()> {
+        let remote = RemoteIoVec { base: address as usize, len: bytes.len() };
+        let written = process_vm_writev(self.0, &[IoSlice::new(bytes)], &[remote]);
+        (written == Ok(bytes.len())).then_some(())
+    }
+
+    /// Changes whole words of an argument, which may be in a read-only page.
+    pub(super) fn patch(self, address: u64, bytes: &[u8]) -> Option<()> {
+        (address..).step_by(8).zip(bytes.chunks_exact(8)).try_for_each(|(address, word)| {
+            let address = std::ptr::without_provenance_mut(address as usize);
+            ptrace::write(self.0, address, i64::from_ne_bytes(word.try_into().ok()?)).ok()
+        })
+    }
+
+    pub(super) fn read_words<const N: usize>(self, address: u64) -> Option<[u64; N]> {
+        let (bytes, mut words) = (self.read(address, 8 * N)?, [0; N]);
+        for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(8)) {
+            *word = u64::from_ne_bytes(bytes.try_into().ok()?);
+        }
+        Some(words)
+    }
+
+    pub(super) fn write_words<const N: usize>(self, address: u64, words: [u64; N]) -> Option<()> {
+        self.write(address, words.map(u64::to_ne_bytes).as_flattened())
+    }
+
+    pub(super) fn read_path(self, address: u64) -> Option<PathBuf> {
+        let mut path = Vec::new();
+        while path.len() < libc::PATH_MAX as usize {
+            let at = address.checked_add(path.len() as u64)?;
+            path.append(&mut self.read(at, (PIECE_BYTES - at % PIECE_BYTES) as usize)?);
+            if let Ok(text) = std::ffi::CStr::from_bytes_until_nul(&path) {
+                return Some(OsString::from_vec(text.to_bytes().to_vec()).into());
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,32 @@
+//! Stands in for the tracer on processors where no safe call can skip a system call.
+
+use super::supervisor::{GuardMessage, TracedProgram};
+use std::{io, os::fd::OwnedFd, process::Command};
+
+pub(super) enum Tracer {}
+
+impl Tracer {
+    pub(super) fn seize(_init: i32, _program: TracedProgram) -> io::Result<Self> {
+        unsupported()
+    }
+
+    pub(super) fn on_message(&mut self, _message: GuardMessage) {}
+
+    pub(super) fn on_change(&mut self, _thread: i32, _status: i32) {}
+}
+
+pub(super) fn install() -> io::Result<OwnedFd> {
+    unsupported()
+}
+
+pub(super) fn probe(_child: Command) -> io::Result<()> {
+    unsupported()
+}
+
+pub(super) fn check_from_inside() -> io::Result<()> {
+    unsupported()
+}
+
+fn unsupported<T>() -> io::Result<T> {
+    Err(io::Error::other("the tracer needs an x86-64 processor"))
+}
