@@ -314,8 +314,9 @@ stage_clients() {
 stage_services() {
     local dir=examples/services service
     local readmes=("$dir/python/README.md" "$dir/flask/README.md" "$dir/git/README.md")
+    command -v php > /dev/null || install_package php-cli || true
     # Each item is FOLDER:REQUIRED_COMMAND.
-    for service in node:node express:npm go:go; do
+    for service in node:node express:npm go:go php:php; do
         if command -v "${service#*:}" > /dev/null; then
             readmes+=("$dir/${service%:*}/README.md")
         else
@@ -324,6 +325,7 @@ stage_services() {
     done
     python3 examples/check.py "$TARGET/debug/quorate" 8600 "${readmes[@]}" |
         tee "$LOGS/services.log"
+    QUORATE="$BUILT/debug/quorate" .ci/languages/check
     executed "$(count_after commands < "$LOGS/services.log")" \
         "commands of services in other languages"
 }
@@ -353,6 +355,7 @@ stage_session() {
     QUORATE="$BUILT/debug/quorate" NODE_MODULES="$tools/node_modules" examples/session/hosts/check.sh
     # The applications take minutes, so they run only before a release.
     if [ "${ALL:-no}" = yes ]; then
+        php --ri pdo_pgsql > /dev/null 2>&1 || install_package php-cli php-pgsql || true
         "$tools/venv/bin/pip" install --quiet --requirement examples/session/applications/requirements.txt
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
             NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh

@@ -4,8 +4,8 @@ Runs every `$ command` of the READMEs, in one shell per README, and compares its
 lines below it. If a README starts no cluster, this script starts one. A command that ends in `&`
 keeps running, and its output only has to include those lines. `quorate` is BINARY.
 
-Ports and folders are replaced. Entry numbers, slot numbers and times are ignored. PORT must be a
-multiple of ten, and it and the next 400 ports must be free.
+Ports and folders are replaced. Entry numbers, slot numbers, times and random ids are ignored. PORT
+must be a multiple of ten, and it and the next 400 ports must be free.
 """
 
 import os
@@ -38,6 +38,7 @@ def parse_commands(readme):
 
 def normalize(line):
     """Masks the parts of a line that differ between runs."""
+    line = re.sub(r'"[0-9a-f]{32}"', "ID", re.sub(r'"[-0-9]{10}T[0-9:.]+Z"', "TIME", line))
     return re.sub(r"[0-9.]+ ms\b", "N ms", re.sub(r"(entry|slot) [0-9]+", r"\1 N", line))
 
 
@@ -57,6 +58,7 @@ class Shell:
             **{f":{740 + 10 * i}": f":{port // 10 + 10 * i}" for i in range(2)},
             ":900": f":{port // 10 + 30}",
             ":8400": f":{port + 310}",
+            "target/bank/": f"{folder}/bank/",
             "venv/": f"{folder}/venv/",
             "repositories/": f"{folder}/repositories/",
         }

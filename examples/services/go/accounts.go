@@ -5,6 +5,8 @@
 package main
 
 import (
+	"crypto/rand"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"log"
@@ -14,6 +16,7 @@ import (
 	"regexp"
 	"sort"
 	"sync"
+	"time"
 )
 
 type account struct {
@@ -25,6 +28,12 @@ type transfer struct {
 	From   string `json:"from"`
 	To     string `json:"to"`
 	Amount int64  `json:"amount"`
+}
+
+type receipt struct {
+	transfer
+	ID   string    `json:"id"`
+	Time time.Time `json:"time"`
 }
 
 type problem struct {
@@ -66,8 +75,16 @@ func (b *bank) transfer(w http.ResponseWriter, r *http.Request) {
 	} else {
 		from.Balance -= request.Amount
 		to.Balance += request.Amount
-		respond(w, 200, request)
+		respond(w, 200, receipt{request, newID(), time.Now()})
 	}
+}
+
+func newID() string {
+	id := make([]byte, 16)
+	if _, err := rand.Read(id); err != nil {
+		panic(err)
+	}
+	return hex.EncodeToString(id)
 }
 
 // Go iterates over a map in random order, so list sorts the accounts.
@@ -96,11 +113,6 @@ func (b *bank) total(w http.ResponseWriter, _ *http.Request) {
 	respond(w, 200, map[string]int64{"accounts": int64(len(b.accounts)), "total": total})
 }
 
-func (b *bank) reset(w http.ResponseWriter, _ *http.Request) {
-	clear(b.accounts)
-	respond(w, 200, map[string]int{"accounts": 0})
-}
-
 func respond(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
@@ -117,7 +129,6 @@ func main() {
 	mux.HandleFunc("GET /accounts", b.list)
 	mux.HandleFunc("GET /accounts/{name}", b.read)
 	mux.HandleFunc("GET /total", b.total)
-	mux.HandleFunc("POST /internal/reset", b.reset)
 	listener, err := net.Listen("tcp", os.Args[1])
 	if err != nil {
 		log.Fatal(err)

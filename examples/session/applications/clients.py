@@ -46,7 +46,7 @@ def django(client: Client, name: str) -> str:
     return client.submit("/admin/auth/group/add/", "csrfmiddlewaretoken", {"name": name})
 
 
-def sequelize(client: Client, name: str) -> str:
+def notes(client: Client, name: str) -> str:
     client.send("POST", "/notes", {"title": name})
     return client.fetch("/notes")
 
@@ -72,10 +72,19 @@ def trac(client: Client, name: str) -> str:
     return client.submit("/newticket", "__FORM_TOKEN", ticket)
 
 
+def miniflux(client: Client, name: str) -> str:
+    """Uses only the API. The pages list their security policy in Go's map order, and so differ."""
+    client.headers["Authorization"] = "Basic " + base64.b64encode(b"admin:for-development").decode()
+    key = json.loads(client.send("POST", "/v1/api-keys", {"description": name}))
+    client.headers = {"X-Auth-Token": key["token"]}
+    client.send("POST", "/v1/categories", {"title": name})
+    return client.fetch("/v1/categories")
+
+
 def main() -> None:
     application, url, number = sys.argv[1:]
-    visits: list[Callable[[Client, str], str]] = [django, sequelize, kinto, trac]
-    visit = next(it for it in visits if it.__name__ == application)
+    visits: list[Callable[[Client, str], str]] = [django, kinto, trac, miniflux]
+    visit = next((it for it in visits if it.__name__ == application), notes)
     names = [f"item-{number}-{client}" for client in range(CLIENTS)]
     with ThreadPoolExecutor(CLIENTS) as threads:
         for name, page in zip(names, threads.map(lambda it: visit(Client(url), it), names)):
