@@ -185,7 +185,7 @@ fn a_replay_file_determines_the_requests() {
     assert!(!again.is_empty() && again.iter().all(|it| it.path == got.path), "{again:?}");
     assert_eq!(
         (request_header(got, "accept"), request_header(got, "x-own")),
-        (Some("text/plain"), None)
+        (Some("text/plain"), Some("1"))
     );
     user.write("requests.jsonl", "{\"path\":\"/\"}\nGET /\n");
     let run = user.run(&arguments).fails(2, "replay-malformed");

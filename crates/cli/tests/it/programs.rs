@@ -62,6 +62,9 @@ class Shop(http.server.BaseHTTPRequestHandler):
 http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Shop).serve_forever()
 "#;
 
+/// Without namespaces, a shop writes the pid by which a test can signal it.
+pub(crate) const REAL_PIDS: [&str; 2] = ["--agree", "trace"];
+
 /// Returns the command line that starts [`SHOP`]. Its path is absolute, as tests run without PATH.
 pub(crate) fn run_line() -> String {
     let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
@@ -81,7 +84,7 @@ impl Fixture {
     fn start() -> Self {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base, "--run", &run, "--files", "shop"];
-        let dev = Dev::start(&user, &arguments);
+        let dev = Dev::start(&user, &[&arguments[..], &REAL_PIDS].concat());
         let ready = dev.event("ready");
         Self { user, base, dev, ready }
     }
@@ -91,7 +94,7 @@ impl Fixture {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base];
         let program = ["--run", &run, "--files", "shop"];
-        user.run(&[&["init"], &arguments[..], &program].concat()).exits(0);
+        user.run(&[&["init"], &arguments[..], &program, &REAL_PIDS].concat()).exits(0);
         for i in 0..4 {
             let name = format!("cluster/r{i}/quorate.toml");
             let config = fs::read_to_string(user.path(&name)).unwrap();
@@ -247,7 +250,7 @@ fn the_doctor_starts_a_program_as_replicas_do() {
     user.run(&[&doctor[..], &["requests.jsonl"]].concat()).exits(0);
     // Each instance has a different pid.
     user.write("requests.jsonl", "{\"path\": \"/read/pid\"}\n");
-    user.run(&[&doctor[..], &["requests.jsonl"]].concat()).fails(1, "answers-differ");
+    user.run(&[&doctor[..], &["requests.jsonl"], &REAL_PIDS].concat()).fails(1, "answers-differ");
 }
 
 #[test]
@@ -261,4 +264,41 @@ fn a_program_that_does_not_start_is_reported_at_once() {
     user.run(&["explain", "program-ended"]).exits(0);
     let run = user.run(&["dev", "--files", "."]);
     assert_eq!(run.exit, 2, "--files needs --run: {run:?}");
+}
+
+#[test]
+fn a_missing_mechanism_is_left_out_by_default_and_stops_the_start_if_it_was_named() {
+    let ((user, _, run), limit) =
+        (Fixture::prepare(), [("QUORATE_SANDBOX_LIMIT", "no-namespaces")]);
+    let doctor = ["doctor", "determinism", "--run", &run, "--files", "shop", "--agree=namespaces"];
+    user.run_with(&doctor, &limit, b"").fails(1, "program-mechanism-missing");
+    assert!(
+        user.run_with(&doctor[..6], &limit, b"").exits(0).stderr.contains("without `namespaces`")
+    );
+}
+
+#[test]
+fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_gone() {
+    let (user, base, run) = Fixture::prepare();
+    let cluster = ["--dir", "cluster", "--port", &base];
+    let mut dev = Dev::start(
+        &user,
+        &[&cluster[..], &["--run", &run, "--files", "shop", "--agree=none"]].concat(),
+    );
+    let url = gateway(&dev.event("ready"), 0);
+    user.line(&format!("curl -X POST {url}/order/12ms")).exits(0);
+    fs::create_dir_all(user.path("new/node_modules")).unwrap();
+    user.write("new/shop.py", SHOP);
+    user.write("new/node_modules/part", "linked");
+    let rules = ["--agree=trace", "--replace-text", "/*", "([0-9]+)ms", "0"];
+    user.run(&[&["deploy", "--run", &run, "--files", "new", &url][..], &rules].concat()).exits(0);
+    fs::remove_dir_all(user.path("new")).unwrap();
+    user.line("snapshot --config cluster/r0/quorate.toml backup").exits(0);
+    assert!(fs::read_dir(user.path("backup/versions")).unwrap().count() >= 2);
+    dev.stop();
+    let dev = Dev::start(&user, &cluster);
+    dev.event("ready");
+    for (path, body) in [("", "0ms"), ("read/node_modules/part", "linked")] {
+        assert_eq!(user.line(&format!("curl {url}/{path}")).exits(0).stdout, body);
+    }
 }

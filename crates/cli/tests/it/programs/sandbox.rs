@@ -170,7 +170,13 @@ impl ProbedReplica {
         fixture.write("files/probe.py", include_str!("probe.py"));
         let (named, database) = (&facts["named"], &facts["database"]);
         let line = format!("DATABASE={database} {PYTHON} probe.py {{port}} {named}");
-        fixture.init(&["--files", "files", "--run", &line]);
+        let has_namespaces = fixture
+            .command("unshare")
+            .args(["-Urpfu", "--mount-proc", "true"])
+            .status()
+            .is_ok_and(|it| it.success());
+        let agree = if limit.is_empty() && has_namespaces { "trace,namespaces" } else { "trace" };
+        fixture.init(&["--files", "files", "--run", &line, "--agree", agree]);
         let tables = "[log]\narchive = \"../../opened/archive\"\nkeep_days = 9\n\
                       [copy]\nopen = [\"../../opened\", \"/tmp\"]\n";
         fixture.configure(|text| text.replace("[copy]\n", &format!("{tables}{settings}\n")));
