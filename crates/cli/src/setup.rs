@@ -47,14 +47,20 @@ pub(crate) struct ProgramArguments {
     #[arg(long, value_name = "MILLISECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600_000))]
     pub(crate) call_timeout: Option<u64>,
+    /// A route such as '/orders/*' whose GET and HEAD change nothing. A second instance at each
+    /// replica answers them without ordering, for clients that ask for that
+    #[arg(long, value_name = "ROUTE", requires = "run")]
+    #[arg(value_parser = |it: &str| quorate_host::route::check(it).map(|()| it.to_owned()))]
+    read_route: Vec<String>,
     #[command(flatten)]
     agreement: AgreementArguments,
 }
 
 impl ProgramArguments {
     /// Returns the options that the session tier lacks, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 4] {
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 5] {
         [
+            ("--read-route", !self.read_route.is_empty()),
             ("--call-timeout", self.call_timeout.is_some()),
             ("--replace-text or --replace-json", self.agreement.has_body_rules()),
             ("--ready-output", self.ready_output.is_some()),
@@ -74,6 +80,7 @@ impl ProgramArguments {
     /// Returns whether a cluster was created with other rules or timeouts for its program.
     pub(crate) fn settings_differ(&self, table: &InstanceTable) -> bool {
         self.agreement.differs(table)
+            || !self.read_route.is_empty() && self.read_route != table.read_routes
             || self.start_time.is_some_and(|it| it * 1_000 != table.start_timeout_ms)
             || self.call_timeout.is_some_and(|it| it != table.call_timeout_ms)
     }
@@ -117,6 +124,7 @@ impl ProgramArguments {
             replace: asked.replace.unwrap_or_default(),
             start_timeout_ms: self.start_time.map(|it| it * 1_000),
             call_timeout_ms: self.call_timeout,
+            read_routes: self.read_route.clone(),
         }))
     }
 }

@@ -1,5 +1,9 @@
 //! Describes a verified exchange, as text or JSON.
 
+mod read;
+
+pub(crate) use read::ReadReport;
+
 use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Assurance;
@@ -47,6 +51,14 @@ struct Head {
     root: String,
 }
 
+fn verdict_text(first_use: bool, fresh: bool) -> &'static str {
+    match (first_use, fresh) {
+        (true, _) => "first use",
+        (false, true) => "verified",
+        (false, false) => "verified, not fresh",
+    }
+}
+
 impl VerdictReport {
     /// Describes a verdict under the policy of `origin`. `first_use` means that the policy came
     /// from the gateway itself.
@@ -54,11 +66,7 @@ impl VerdictReport {
         let facts = &verdict.facts;
         Self {
             verified: true,
-            verdict: match (first_use, verdict.fresh) {
-                (true, _) => "first use",
-                (false, true) => "verified",
-                (false, false) => "verified, not fresh",
-            },
+            verdict: verdict_text(first_use, verdict.fresh),
             fresh: verdict.fresh,
             first_use,
             signers: verdict.signers,
@@ -132,6 +140,7 @@ pub(crate) enum AnyReport {
     Proven(VerdictReport),
     /// Only sequencers signed it.
     Soft(SoftReport),
+    Read(ReadReport),
 }
 
 /// Verifies a receipt with `verify`. A failure has the stable code of the first problem, and the
@@ -214,6 +223,7 @@ impl AnyReport {
     /// Adds the request's duration.
     pub(crate) fn with_elapsed(self, elapsed: Duration) -> Self {
         match self {
+            Self::Read(report) => Self::Read(report.with_elapsed_ms(rounded_ms(elapsed))),
             Self::Proven(report) => Self::Proven(report.with_elapsed(elapsed)),
             Self::Soft(report) => {
                 Self::Soft(SoftReport { elapsed_ms: Some(rounded_ms(elapsed)), ..report })
@@ -224,6 +234,7 @@ impl AnyReport {
     /// Returns the time that the quorum agreed on, or that the sequencer signed.
     pub(crate) fn time(&self) -> UnixMillis {
         match self {
+            Self::Read(report) => UnixMillis(report.time),
             Self::Proven(report) => UnixMillis(report.time),
             Self::Soft(report) => UnixMillis(report.time),
         }
@@ -232,6 +243,7 @@ impl AnyReport {
     /// Returns one line, such as `soft: sequencer s0, final by 12:00:05 UTC, 1.1 ms, receipt ID`.
     pub(crate) fn line(&self) -> String {
         match self {
+            Self::Read(report) => report.line(),
             Self::Proven(report) => report.line(),
             Self::Soft(report) => report.line(),
         }

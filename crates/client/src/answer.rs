@@ -6,7 +6,7 @@ use quorate_proof::{
     ClientSignatureError, Coverage, ReceivedResponse, SentRequest, Verdict, VerifyError,
     with_defaults,
 };
-use quorate_types::{Proven, Response};
+use quorate_types::{EntryFacts, Proven, Response};
 use serde::Deserialize;
 use std::time::Duration;
 use thiserror::Error;
@@ -40,10 +40,19 @@ impl Answer {
 
 /// Returns the covered parts of a verified response, with its proof.
 pub(crate) fn proven(response: &ReceivedResponse, verdict: &Verdict) -> Option<Proven> {
-    let proof = header(response, "quorate-proof")?.trim();
+    proven_by(response, "quorate-proof", verdict.facts)
+}
+
+/// The same for the proof in this header.
+pub(crate) fn proven_by(
+    response: &ReceivedResponse,
+    name: &str,
+    facts: EntryFacts,
+) -> Option<Proven> {
+    let proof = header(response, name)?.trim();
     let proof = proof.strip_prefix(':')?.strip_suffix(':')?;
     let proof = String::from_utf8(STANDARD.decode(proof).ok()?).ok()?;
-    Some(Proven { response: covered(response)?, facts: verdict.facts, proof })
+    Some(Proven { response: covered(response)?, facts, proof })
 }
 
 /// Returns the parts of a response that a proof or a receipt covers.

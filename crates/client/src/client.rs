@@ -3,8 +3,10 @@
 mod forward;
 mod layered;
 mod one_key;
+mod read;
 
 pub use one_key::Unanswered;
+pub use read::{ProvenRead, ReadAnswer};
 
 use crate::{
     answer::{
@@ -206,6 +208,22 @@ impl Client {
         endpoints: &[Endpoint],
         sent: SentRequest,
     ) -> Result<Answer, Vec<(Endpoint, SendError)>> {
+        let (start, request) = (Instant::now(), &sent);
+        let attempt =
+            |endpoint, timeout| async move { self.attempt(&endpoint, request, timeout).await };
+        let ((verdict, response, first_form), endpoint, passed_over) =
+            self.first_success(endpoints, sent.body.len(), attempt).await?;
+        let (sent, elapsed) = (first_form.unwrap_or(sent), start.elapsed());
+        Ok(Answer { verdict, sent, response, endpoint, elapsed, passed_over })
+    }
+
+    /// Tries the gateways in rounds. Returns the first success, its gateway and earlier errors.
+    async fn first_success<T, F: Future<Output = Result<T, SendError>>>(
+        &self,
+        endpoints: &[Endpoint],
+        body_bytes: usize,
+        attempt: impl Fn(Endpoint, ExchangeTimeout) -> F,
+    ) -> Result<(T, Endpoint, Vec<(Endpoint, SendError)>), Vec<(Endpoint, SendError)>> {
         let start = Instant::now();
         let mut passed_over: Vec<(Endpoint, SendError)> = Vec::new();
         let mut endpoints = endpoints.to_vec();
@@ -216,20 +234,9 @@ impl Client {
                 if remaining.is_zero() {
                     return Err(passed_over);
                 }
-                let timeout = self.attempt_timeout(sent.body.len(), remaining, endpoints.len());
-                let error = match self.attempt(&endpoint, &sent, timeout).await {
-                    Ok((verdict, response, first_form)) => {
-                        let sent = first_form.unwrap_or(sent);
-                        let elapsed = start.elapsed();
-                        return Ok(Answer {
-                            verdict,
-                            sent,
-                            response,
-                            endpoint,
-                            elapsed,
-                            passed_over,
-                        });
-                    }
+                let timeout = self.attempt_timeout(body_bytes, remaining, endpoints.len());
+                let error = match attempt(endpoint.clone(), timeout).await {
+                    Ok(success) => return Ok((success, endpoint, passed_over)),
                     Err(error) => error,
                 };
                 if !error.is_passing() {

@@ -39,7 +39,10 @@ pub mod trust;
 pub mod url;
 
 pub use answer::{Answer, FRONT_END, NotVerified, Reason, Refused, SendError, Unsendable};
-pub use client::{Call, Client, Options, Unanswered, plain, plain_with, with_other_key_form};
+pub use client::{
+    Call, Client, Options, ProvenRead, ReadAnswer, Unanswered, plain, plain_with,
+    with_other_key_form,
+};
 pub use key::{RequestSigner, idempotency_key, quoted_key};
 pub use line::{Stream, connect};
 pub use pins::{HeldPin, PinError, Pins, read_policy};

@@ -92,6 +92,8 @@ pub struct ProgramSpec {
     pub start_timeout_ms: Option<u64>,
     /// How long it may take to respond, unless that is the default.
     pub call_timeout_ms: Option<u64>,
+    /// The routes whose reads need no ordering.
+    pub read_routes: Vec<String>,
 }
 
 impl ProgramSpec {
@@ -461,6 +463,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         run: Some(program.run.clone()),
         agree: program.rules().names(),
         replace: program.replace.clone(),
+        read_routes: program.read_routes.clone(),
         start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
         files,
         call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),

@@ -1,7 +1,7 @@
 //! The interface from a gateway to its replica, and the types of the replica's status.
 
 use bytes::Bytes;
-use quorate_proof::{GroupId, Policy};
+use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -21,6 +21,15 @@ pub trait Backend: Clone + Send + Sync + 'static {
         &self,
         request: Request,
     ) -> impl Future<Output = Result<TimedResponse, Refusal>> + Send;
+
+    /// Answers a read without ordering it, with a read proof. After `None`, it is submitted.
+    fn read(
+        &self,
+        _request: &Request,
+        _kind: ReadKind,
+    ) -> impl Future<Output = Option<Proven>> + Send {
+        std::future::ready(None)
+    }
 
     /// Reads a resource that the replica publishes under `/.well-known/quorate/`.
     ///
@@ -59,6 +68,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
         group: GroupId,
         _request: Request,
         _hops: u8,
+        _read: Option<ReadKind>,
     ) -> impl Future<Output = Result<Proven, Refusal>> + Send {
         std::future::ready(Err(
             crate::codes::GROUP_WRONG.refusal(format!("ask a gateway of {group}"))

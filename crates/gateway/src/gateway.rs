@@ -1,7 +1,7 @@
 //! The gateway in front of a replica: submits each request, and responds with a proof.
 
 use crate::{
-    backend::{Backend, ResourceBody, TimedResponse},
+    backend::{Backend, ResourceBody, TimedResponse, Timing},
     codes,
     config::{ConfigError, GatewayConfig},
     frontend::Permits,
@@ -10,7 +10,7 @@ use crate::{
     well_known::{self, PLAIN_TEXT, Page},
 };
 use http::{HeaderMap, HeaderValue};
-use quorate_proof::{GroupId, Policy, certificate::with_certificate};
+use quorate_proof::{GroupId, Policy, ReadKind, certificate::with_certificate, read::READ};
 use quorate_types::{Proven, Refusal, Request};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -70,8 +70,15 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let (mut reply, in_flight) = match other {
             None => self.answer(call, request, permits, preference).await?,
             Some(group) => {
-                let (proven, in_flight) =
-                    permits.hold_during(relay(self.backend.clone(), group, request, hops)).await?;
+                let (proven, in_flight) = permits
+                    .hold_during(relay(
+                        self.backend.clone(),
+                        group,
+                        request,
+                        hops,
+                        read_kind(&call.head.headers)?,
+                    ))
+                    .await?;
                 (
                     call.writer.certified(
                         proven,
@@ -100,7 +107,7 @@ impl<B: Backend> ReplicaHandler<B> {
         mut preference: Option<ProofPreference>,
     ) -> Forwarded {
         let limit = call.limits.certify_timeout_for(request.body.len());
-        let ordering = order(self.backend.clone(), limit, request);
+        let ordering = order(self.backend.clone(), limit, request, read_kind(&call.head.headers)?);
         let (TimedResponse { mut proven, timing }, in_flight) =
             permits.hold_during(ordering).await?;
         if preference == Some(ProofPreference::Certificate) {
@@ -129,13 +136,14 @@ async fn relay(
     group: GroupId,
     request: Request,
     hops: u8,
+    read: Option<ReadKind>,
 ) -> Result<Proven, Refusal> {
     if hops >= HOPS_MAX {
         return Err(codes::GROUP_DOWN.refusal(format!(
             "{hops} gateways have passed this request on without reaching {group}"
         )));
     }
-    backend.forward(group, request, hops + 1).await
+    backend.forward(group, request, hops + 1, read).await
 }
 
 async fn ready(backend: &impl Backend) -> Result<ResourceBody, Refusal> {
@@ -153,9 +161,25 @@ async fn order<B: Backend>(
     backend: B,
     limit: Duration,
     request: Request,
+    read: Option<ReadKind>,
 ) -> Result<TimedResponse, Refusal> {
+    if let Some(kind) = read
+        && let Ok(Some(proven)) = timeout(limit, backend.read(&request, kind)).await
+    {
+        return Ok(TimedResponse { proven, timing: Timing::default() });
+    }
     timeout(limit, backend.submit(request)).await.map_err(|_| {
         let detail = format!("no certified response within {} ms", limit.as_millis());
         codes::CERTIFY_TIMEOUT.refusal(detail)
     })?
+}
+
+/// Returns the kind of read without ordering that a request asks for, if any.
+fn read_kind(headers: &HeaderMap) -> Result<Option<ReadKind>, Refusal> {
+    let mut values = headers.get_all(READ).iter();
+    let Some(first) = values.next() else { return Ok(None) };
+    let kind =
+        first.to_str().ok().and_then(|it| it.parse().ok()).filter(|_| values.next().is_none());
+    let detail = "Quorate-Read must be one value, `current` or `after=N`, in lower case";
+    kind.map(Some).ok_or_else(|| codes::READ_MALFORMED.refusal(detail))
 }

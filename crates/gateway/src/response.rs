@@ -17,7 +17,11 @@ use http::{
         CACHE_CONTROL, CONTENT_TYPE, LINK, ORIGIN, RETRY_AFTER, VARY, WWW_AUTHENTICATE,
     },
 };
-use quorate_proof::{ChainRules, content_digest, response_content};
+use quorate_proof::{
+    ChainRules, content_digest,
+    read::{READ_PROOF, is_read_proof},
+    response_content,
+};
 use quorate_types::{Proven, Refusal, Response as ServiceResponse};
 use serde::Serialize;
 use std::{fmt::Write as _, ops::Range};
@@ -28,6 +32,7 @@ const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-appli
 const QUORATE_EPOCH: HeaderName = HeaderName::from_static("quorate-epoch");
 const QUORATE_INDEX: HeaderName = HeaderName::from_static("quorate-index");
 const QUORATE_PROOF: HeaderName = HeaderName::from_static("quorate-proof");
+const QUORATE_READ_PROOF: HeaderName = HeaderName::from_static(READ_PROOF);
 const QUORATE_SALT: HeaderName = HeaderName::from_static("quorate-salt");
 const QUORATE_STATE: HeaderName = HeaderName::from_static("quorate-state");
 const QUORATE_TIME: HeaderName = HeaderName::from_static("quorate-time");
@@ -150,6 +155,16 @@ impl ResponseWriter {
         values.add_display(QUORATE_TIME, facts.time);
         values.add(QUORATE_STATE, |out| push_binary(out, "sha-256=", &facts.state.0));
         values.add(QUORATE_SALT, |out| push_binary(out, "", &facts.salt.0));
+        if is_read_proof(&proven.proof) {
+            // No log holds this proof, so no link could lead to it.
+            values.add(QUORATE_READ_PROOF, |out| push_binary(out, "", proven.proof.as_bytes()));
+            values.write(headers)?;
+            self.cors.write(headers, origin);
+            if headers.contains_key(ACCESS_CONTROL_EXPOSE_HEADERS) {
+                headers.append(ACCESS_CONTROL_EXPOSE_HEADERS, QUORATE_READ_PROOF.into());
+            }
+            return Ok((response, body));
+        }
         let inline =
             self.should_inline(&proven.proof, preference) || has_links && preference.is_none();
         if inline {
@@ -340,7 +355,7 @@ struct Cors {
 
 impl Cors {
     fn new(config: &GatewayConfig) -> Self {
-        let own_request = "content-digest, prefer, signature, signature-input";
+        let own_request = "content-digest, prefer, quorate-read, signature, signature-input";
         let settable = config.coverage.request_fields().filter(|&name| name != "cookie");
         let readable = config.coverage.response_fields().filter(|&name| name != "set-cookie");
         let own_response = "content-digest, date, link, preference-applied, quorate-epoch, \

@@ -267,10 +267,12 @@ mod tests {
     #[test]
     fn every_file_of_the_modules_is_embedded() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("agreed");
-        let (mut folders, mut found) = (vec![root.join("python"), root.join("node")], Vec::new());
+        let (mut folders, mut found) =
+            (Vec::from(["python", "node", "ruby"].map(|it| root.join(it))), Vec::new());
         while let Some(folder) = folders.pop() {
             for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
-                let is_source = path.extension().is_some_and(|it| it == "py" || it == "cjs");
+                let is_source =
+                    path.extension().is_some_and(|it| it == "py" || it == "cjs" || it == "rb");
                 if path.is_dir() {
                     folders.push(path);
                 } else if is_source {

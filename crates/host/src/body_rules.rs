@@ -2,7 +2,7 @@
 //!
 //! The rules belong to a program's version. Proofs cover the body after the replacement.
 
-use super::{json::find_scalars, program::quote_for_shell};
+use super::{json::find_scalars, program::quote_for_shell, route};
 use bytes::Bytes;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
@@ -43,15 +43,8 @@ impl BodyRule {
         [option, &self.route, pattern, &self.with]
     }
 
-    fn covers(&self, path: &str) -> bool {
-        self.route.strip_suffix('*').map_or(path == self.route, |start| path.starts_with(start))
-    }
-
     fn compile(&self) -> Result<Finder, String> {
-        let start = self.route.strip_suffix('*').unwrap_or(&self.route);
-        if !start.starts_with('/') || start.contains(['*', '?']) {
-            return Err("the route must be a path, which may end with *".to_owned());
-        }
+        route::check(&self.route)?;
         if self.with.len() > VALUE_BYTES_MAX
             || self.arguments().iter().any(|it| it.len() > PATTERN_BYTES_MAX)
         {
@@ -119,21 +112,25 @@ impl BodyRules {
     }
 
     pub(super) fn covers(&self, path: &str) -> bool {
-        self.0.iter().any(|it| it.0.covers(path))
+        self.0.iter().any(|it| route::covers(&it.0.route, path))
     }
 
     /// Applies the rules for a path, in their order.
     #[must_use]
     pub fn apply(&self, path: &str, body: Bytes) -> Bytes {
-        self.0.iter().filter(|it| it.0.covers(path)).fold(body, |body, (rule, finder)| {
-            let (mut parts, mut copied) = (Vec::new(), 0);
-            for found in finder.find(&body).into_iter().filter(|it| it.len() <= VALUE_BYTES_MAX) {
-                parts.extend([&body[copied..found.start], rule.with.as_bytes()]);
-                copied = found.end;
-            }
-            parts.push(&body[copied..]);
-            if parts.len() == 1 { body } else { parts.concat().into() }
-        })
+        self.0.iter().filter(|it| route::covers(&it.0.route, path)).fold(
+            body,
+            |body, (rule, finder)| {
+                let (mut parts, mut copied) = (Vec::new(), 0);
+                for found in finder.find(&body).into_iter().filter(|it| it.len() <= VALUE_BYTES_MAX)
+                {
+                    parts.extend([&body[copied..found.start], rule.with.as_bytes()]);
+                    copied = found.end;
+                }
+                parts.push(&body[copied..]);
+                if parts.len() == 1 { body } else { parts.concat().into() }
+            },
+        )
     }
 }
 

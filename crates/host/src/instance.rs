@@ -142,6 +142,18 @@ impl ServiceInstance {
         }
     }
 
+    /// Returns another client for the same instance.
+    pub(crate) fn sibling(&self, program: &Program) -> Self {
+        Self {
+            endpoint: self.endpoint.clone(),
+            rules: self.rules.clone(),
+            too_long: self.too_long.clone(),
+            connection: None,
+            overdue: OverdueRequests::default(),
+            body_rules: program.body_rules(),
+        }
+    }
+
     /// Tells the program behind this client that a call follows, and adopts its version's rules.
     pub async fn announce(&mut self, program: &mut Program, call: &Call) {
         self.body_rules = program.body_rules();

@@ -35,9 +35,11 @@
 //! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
+//! | `pacing` | slows a replay down where it has differed before |
 //! | `progress` | estimates how long a replay will still take |
 //! | `layer2` | puts layer 2 in front of the instance, on a chain with sequencers |
 //! | `batch_answers` | describes the requests of a batch that the instance answers differently |
+//! | `read_host`, [`route`] | run a second instance for unordered reads; name its routes |
 //! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
@@ -66,12 +68,15 @@ mod layer2;
 mod listener;
 mod metrics;
 mod own_program;
+mod pacing;
 pub mod program;
 mod progress;
+mod read_host;
 mod replay_program;
 mod reset;
 mod restore;
 mod review;
+pub mod route;
 mod sequencer_host;
 mod snapshot_store;
 mod snapshots;
@@ -85,6 +90,8 @@ pub use instance::{CallRules, NoAnswer, ServiceInstance};
 pub use json::canonical_json;
 pub use layer2::Unbatcher;
 pub use metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics};
+pub use pacing::PAUSE_MAX;
+pub use read_host::{READ_ROUTE_WRITES, ReadHost};
 pub use replay_program::ReplayProgram;
 pub use reset::ResetMethod;
 pub use review::ReviewPlan;

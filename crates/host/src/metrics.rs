@@ -1,7 +1,8 @@
 //! Publishes the instance's state for status pages and metrics.
 
 use super::{
-    FIRST_INDEX, findings::ReplayFindings, progress::ReplayProgress, state_loss::REPLAY_DIFFERS,
+    FIRST_INDEX, findings::ReplayFindings, progress::ReplayProgress, read_host::FirstInstance,
+    state_loss::REPLAY_DIFFERS,
 };
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
@@ -64,6 +65,8 @@ pub struct InstanceProblem {
 #[derive(Debug, Default)]
 pub struct InstanceMetrics {
     published: Mutex<Published>,
+    /// What the read instance follows.
+    pub(super) first: FirstInstance,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.

@@ -95,6 +95,9 @@ impl OwnProgram {
         let plan = self.schedule.program_plan();
         let started = match plan.clone() {
             Ok(plan) => {
+                if let Some(start) = self.schedule.start_point() {
+                    self.metrics.first.publish_start(&plan, start.next);
+                }
                 self.process = Program::new(plan);
                 self.process.restart().await.map_err(StateLoss::Program)
             }

@@ -315,12 +315,21 @@ impl Program {
 
     /// Announces that a request with this agreed time and seed begins.
     pub async fn begin_request(&mut self, time: UnixMillis, seed: Digest) {
+        self.begin(time, GuardMessage::Begin(seed, time)).await;
+    }
+
+    /// Announces a batch of reads that the log does not hold.
+    pub(crate) async fn begin_reads(&mut self, time: UnixMillis, seed: Digest) {
+        self.begin(time, GuardMessage::BeginReads(seed, time)).await;
+    }
+
+    async fn begin(&mut self, time: UnixMillis, message: GuardMessage) {
         self.was_called = true;
         let Some(running) = &mut self.running else { return };
         if let Some(file_times) = &mut running.file_times {
             file_times.begin_request(Duration::from_millis(time.0));
         }
-        running.tell_tracer(GuardMessage::Begin(seed, time)).await;
+        running.tell_tracer(message).await;
     }
 
     /// Announces that the request of a [worker](Self::worker) has ended.

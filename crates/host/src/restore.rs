@@ -249,6 +249,9 @@ impl<D: Disk> Restorer<D> {
             }
             schedule.scan_entry(self.history.rules.version, &item, self.layer2.as_mut());
         }
+        if !schedule.is_switch_due() {
+            self.metrics.first.publish_reach(schedule.scanned());
+        }
         Ok(schedule.is_switch_due())
     }
 
@@ -416,7 +419,7 @@ impl<D: Disk> Restorer<D> {
             let item = self.history.item(self.next)?;
             let mut found = None;
             if let Some((call, logged)) = self.history.call_at(self.next, &item)? {
-                self.review.wait_before(&logged, &self.history).await?;
+                self.review.wait_before(&call, &logged, &self.history).await?;
                 found = self.replay(&call, &logged, origin).await?.map(|it| (it, logged));
             }
             self.next = self.next.next();

@@ -7,6 +7,7 @@ use super::{
     findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
     history::CallHistory,
     metrics::InstanceMetrics,
+    pacing::Pacing,
     program::{ProgramPlan, versions::ProgramVersions},
     state_loss::StateLoss,
 };
@@ -18,7 +19,7 @@ use quorate_replica::{
     retries::Retries,
     was_called,
 };
-use quorate_types::{Exchange, Index, Request};
+use quorate_types::{Call, Exchange, Index, Request};
 use std::{
     fs, io::Write as _, ops::Range, os::unix::fs::OpenOptionsExt as _, path::PathBuf, sync::Arc,
     time::Duration,
@@ -62,6 +63,7 @@ pub(super) struct ReplayReview {
     started: Index,
     others_answer: bool,
     retries: Retries,
+    pacing: Pacing,
     /// Whether the current attempt still has to wait for the instance to get ready.
     must_wait: bool,
     /// The difference that is not accepted, and the request of its entry.
@@ -93,6 +95,7 @@ impl ReplayReview {
             started,
             others_answer: false,
             retries: Retries::new(plan.wait_max),
+            pacing: Pacing::default(),
             must_wait: false,
             unaccepted: None,
             named_path: None,
@@ -147,9 +150,13 @@ impl ReplayReview {
     /// [`StateLoss::Superseded`] if the attempt should begin again, from a fetched state.
     pub(super) async fn wait_before<D: Disk>(
         &mut self,
+        call: &Call,
         logged: &Exchange,
         history: &CallHistory<D>,
     ) -> Result<(), StateLoss> {
+        if let Some(pause) = self.pacing.pause_before(call) {
+            sleep(pause).await;
+        }
         if logged.response.status == 503 || !std::mem::take(&mut self.must_wait) {
             return Ok(());
         }
@@ -193,6 +200,7 @@ impl ReplayReview {
     /// Records the first difference of an attempt. The previous list of later differences stays,
     /// unless this attempt builds a new one.
     pub(super) fn record_first(&mut self, first: Difference, logged: &Exchange, lists_all: bool) {
+        self.pacing.note_difference(first.entry);
         let same =
             self.unaccepted.take().filter(|(it, _)| it.first.entry == first.entry && !lists_all);
         let later = same.map_or_else(LaterDifferences::default, |(findings, _)| findings.later);
@@ -202,6 +210,7 @@ impl ReplayReview {
 
     /// Records a further difference of the same attempt.
     pub(super) fn record_later(&mut self, difference: Difference) {
+        self.pacing.note_difference(difference.entry);
         if let Some((findings, _)) = &mut self.unaccepted {
             findings.later.add(difference);
         }

@@ -210,6 +210,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          service manager forbids. Without it the instance would answer differently, so it does \
          not start. The message names the remedy. Or create the chain with fewer mechanisms, as \
          in `--agree trace` or `--agree none`.";
+    "read-route-writes":
+        "A request to one of `read_routes` changed the program's later answers, for example by \
+         counting visits or drawing from a random generator. The log is not affected, but this \
+         replica answers no reads without ordering until it restarts. Find the route with \
+         `quorate doctor determinism --read-route ..`, and remove it.";
     "program-ended":
         "The service's program exited. The message has its last lines, and \
          `data/program/output.log` in the replica's folder has more. The replica restarts it after \

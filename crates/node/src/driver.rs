@@ -11,5 +11,6 @@
 pub(crate) mod barrier;
 pub(crate) mod fault_filter;
 pub(crate) mod outlet;
+pub(crate) mod read_instance;
 pub(crate) mod replies;
 pub(crate) mod thread;

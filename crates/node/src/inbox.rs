@@ -8,7 +8,7 @@
 
 use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
 use quorate_protocol::{Engine, Protocol};
-use quorate_replica::{Message, Ticket};
+use quorate_replica::{Message, Ticket, reads::ReadSubmission};
 use quorate_system::locked;
 use quorate_types::{Batch, Refusal, ReplicaId, Request, Response, Slot, UnixMillis};
 use std::{
@@ -61,6 +61,8 @@ pub(crate) enum Notice {
     TakeSnapshot,
     /// The process ends.
     Stop,
+    /// The read instance has answered a batch.
+    ReadAnswered { id: u64, answers: Vec<Option<Response>> },
 }
 
 /// An event that CometBFT reports to the driver.
@@ -96,12 +98,13 @@ pub(crate) struct PeerInput<M> {
 pub(crate) struct Round<M> {
     pub(crate) messages: Vec<PeerInput<M>>,
     pub(crate) submits: Vec<Submit>,
+    pub(crate) reads: Vec<ReadSubmission>,
     pub(crate) notices: Vec<Notice>,
 }
 
 impl<M> Default for Round<M> {
     fn default() -> Self {
-        Self { messages: Vec::new(), submits: Vec::new(), notices: Vec::new() }
+        Self { messages: Vec::new(), submits: Vec::new(), reads: Vec::new(), notices: Vec::new() }
     }
 }
 
@@ -116,6 +119,7 @@ pub(crate) struct Inbox<M = PeerMessage> {
 struct Queues<M> {
     peers: Vec<VecDeque<PeerInput<M>>>,
     submits: VecDeque<Submit>,
+    reads: Vec<ReadSubmission>,
     /// Needs no limit: each notice is a link change, an abandoned request or a slot's responses.
     notices: VecDeque<Notice>,
     asleep: bool,
@@ -127,6 +131,7 @@ impl<M> Inbox<M> {
         let waiting = Queues {
             peers: (0..n).map(|_| VecDeque::new()).collect(),
             submits: VecDeque::new(),
+            reads: Vec::new(),
             notices: VecDeque::new(),
             asleep: false,
         };
@@ -169,6 +174,15 @@ impl<M> Inbox<M> {
         Ok(())
     }
 
+    /// Queues a read. Returns `false` if too many wait.
+    pub(crate) fn read(&self, read: ReadSubmission) -> bool {
+        let mut waiting = locked(&self.waiting);
+        let has_room = waiting.reads.len() < self.submits_max;
+        waiting.reads.extend(has_room.then_some(read));
+        self.wake_driver(waiting);
+        has_room
+    }
+
     pub(crate) fn notify(&self, notice: Notice) {
         let mut waiting = locked(&self.waiting);
         waiting.notices.push_back(notice);
@@ -202,6 +216,7 @@ impl<M> Inbox<M> {
         }
         let count = waiting.submits.len().min(ROUND_REQUESTS_MAX);
         round.submits.extend(waiting.submits.drain(..count));
+        round.reads.append(&mut waiting.reads);
         round.notices.extend(waiting.notices.drain(..));
     }
 
@@ -217,6 +232,7 @@ impl<M> Inbox<M> {
 impl<M> Queues<M> {
     fn is_empty(&self) -> bool {
         self.submits.is_empty()
+            && self.reads.is_empty()
             && self.notices.is_empty()
             && self.peers.iter().all(VecDeque::is_empty)
     }

@@ -12,6 +12,7 @@ use crate::{
     },
     cometbft::{CometBft, CometBftStatus},
     counter::CounterProcess,
+    driver::read_instance::ReadInstance,
     driver::{
         barrier::Barrier,
         fault_filter::FaultFilter,
@@ -195,11 +196,11 @@ impl Assembled {
         fatal: &Fatal,
     ) -> Result<Self, RunError> {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
-        let (me, membership) = (config.me(), membership(config));
+        let (me, membership, metrics) = (config.me(), membership(config), Arc::default());
         let (committee, trust) = (membership.committee, VoteTrust::of(config)?);
         let replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;
         let inbox = Arc::new(Inbox::new(committee.n(), config.file().ordering.waiting_max));
-        let (metrics, reader) = (Arc::new(BarrierMetrics::default()), log.reader());
+        let (reader, history) = (log.reader(), history(config, coverage, &log.reader()));
         let host = start_host(config, coverage, &reader, &recovered, &inbox)?;
         let status = node_status(config, &metrics, host.as_ref());
         status.recovered(recovered.certificate.as_deref());
@@ -222,6 +223,7 @@ impl Assembled {
             snapshots: saver.map_err(RunError::no_thread)?,
             fatal: fatal.clone(),
             pages,
+            read_instance: ReadInstance::start(config, host.as_ref(), history, &inbox)?,
             host,
             counter: trust.counter.clone(),
             cometbft,
@@ -230,13 +232,12 @@ impl Assembled {
             voted_marker: config.voted_marker(),
             sequencers: feed.clone(),
         };
-        let barrier = start_barrier(wal, outlet, recovered.lost)?;
         let driver = Driver::new(DriverParts {
             me,
             replica,
             inbox: Arc::clone(&inbox),
             carrier: Arc::clone(&carrier),
-            barrier,
+            barrier: start_barrier(wal, outlet, recovered.lost)?,
             verifier: verifier(&membership)?,
             domain: trust.domain,
             status: Arc::clone(&status),
@@ -340,6 +341,17 @@ fn start_cometbft(
     CometBft::start(config, keys, Arc::clone(carrier), Arc::clone(log), notices).map(Some)
 }
 
+fn history(
+    config: &Config,
+    coverage: &Coverage,
+    reader: &LogReader<FileDisk>,
+) -> CallHistory<FileDisk> {
+    CallHistory {
+        reader: reader.clone(),
+        rules: ExecutionRules::from(&replica_config(config, coverage.clone())),
+    }
+}
+
 /// Starts the host of this replica's service instance, if the service is an external program.
 fn start_host(
     config: &Config,
@@ -353,7 +365,6 @@ fn start_host(
     if matches!(instance.reset, Some(ResetMethod::Program(_))) {
         check_confinement(config.sandbox(), &config.file().name, "replica")?;
     }
-    let replica_rules = ExecutionRules::from(&replica_config(config, coverage.clone()));
     // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
     // the replica tells the host.
     let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_));
@@ -369,7 +380,7 @@ fn start_host(
     let host = Host::start(quorate_host::HostParts {
         instance: ServiceInstance::new(instance.endpoint.clone(), rules),
         layer2: Unbatcher::of(config.policy(), coverage),
-        history: CallHistory { reader: reader.clone(), rules: replica_rules },
+        history: history(config, coverage, reader),
         reset: instance.reset.clone(),
         snapshots: snapshots.transpose()?,
         review: config.review_plan(),
@@ -414,6 +425,10 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
             pipeline: ordering.pipeline,
             waiting_max: ordering.waiting_max,
             waiting_per_peer_max: ordering.waiting_max.div_ceil(2),
+            read_call_timeout: config
+                .instance_rules()
+                .map(|it| it.call_timeout)
+                .unwrap_or_default(),
             request_timeout: ordering.view_timeout(),
             snapshot_bytes: snapshots.every_bytes,
             snapshot_lag: snapshots.install_lag,

@@ -88,7 +88,7 @@ impl Checkpoint {
 }
 
 impl NoteSignature {
-    fn read(line: &str) -> Option<Self> {
+    pub(crate) fn read(line: &str) -> Option<Self> {
         let (name, base64) = line.strip_prefix("\u{2014} ")?.split_once(' ')?;
         let bytes = base64_bytes(base64)?;
         let (id, bytes) = bytes.split_first_chunk::<4>()?;
@@ -134,7 +134,7 @@ pub fn checkpoint_text(
     out
 }
 
-fn push_line(out: &mut String, name: &str, id: [u8; 4], parts: &[&[u8]]) {
+pub(crate) fn push_line(out: &mut String, name: &str, id: [u8; 4], parts: &[&[u8]]) {
     let mut bytes = Vec::with_capacity(76);
     bytes.extend_from_slice(&id);
     parts.iter().for_each(|part| bytes.extend_from_slice(part));

@@ -28,6 +28,7 @@
 //! | [`resaved`] | the repair of these files after an editor has saved them |
 //! | [`client_signature`] | a client's RFC 9421 signature |
 //! | [`receipt`] | the soft and final receipts of layer 2 |
+//! | [`read`] | the proof of a read that was not ordered |
 //! | [`idempotency`] | the two forms of an `Idempotency-Key` |
 //! | [`identity`] | client identities and request fingerprints, for at-most-once execution |
 
@@ -48,6 +49,7 @@ pub mod origin;
 pub mod passing;
 pub mod policy;
 pub mod public_url;
+pub mod read;
 pub mod receipt;
 pub mod request_check;
 pub mod request_rules;
@@ -80,6 +82,7 @@ pub use origin::{GroupOrigin, Origin, OriginError};
 pub use passing::{FieldRules, joined_fields};
 pub use policy::{Policy, PolicyError, flat_policy, group_policy, sites_policy};
 pub use public_url::PublicUrl;
+pub use read::{ReadKind, ReadQuorum, ReadVerdict, verify_read};
 pub use request_check::{RequestFault, check_request, split_target};
 pub use request_rules::RequestRules;
 pub use saved::{SavedError, parse_request, parse_response, write_request, write_response};

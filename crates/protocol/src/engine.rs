@@ -280,6 +280,10 @@ impl Protocol for Engine {
         each!(self, it => it.wants(from, message))
     }
 
+    fn highest_proposed(&self) -> Slot {
+        each!(self, it => it.highest_proposed())
+    }
+
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         each!(self, it =>
             one: handle_without_lanes(&mut **it, at, input, out),

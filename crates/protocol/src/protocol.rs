@@ -56,6 +56,11 @@ pub trait Protocol: Sized {
     /// signature check. `from` is the peer on the authenticated link.
     fn wants(&self, from: ReplicaId, message: &Self::Message) -> bool;
 
+    /// The highest slot for which a proposal has arrived. It affects only the speed of reads.
+    fn highest_proposed(&self) -> Slot {
+        Slot(0)
+    }
+
     /// Advances by one input. Effects are carried out in the order in which they are pushed.
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>);
 }

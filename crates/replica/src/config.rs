@@ -99,6 +99,8 @@ pub struct Limits {
     pub report_grace: Duration,
     /// With sites: how long a representative may take to deliver something from another site.
     pub turn_timeout: Duration,
+    /// How long the read instance of a program may take.
+    pub read_call_timeout: Duration,
 }
 
 impl Limits {
@@ -138,6 +140,7 @@ impl Default for Limits {
             snapshot_lag: 20_000,
             report_grace: Duration::from_millis(40),
             turn_timeout: Duration::from_millis(600),
+            read_call_timeout: Duration::ZERO,
         }
     }
 }

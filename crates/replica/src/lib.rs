@@ -14,6 +14,7 @@
 //! | `Log` | `pipeline/log` | decided slots, the replicated state, the Merkle log, certificates |
 //! | `Collectors` | `pipeline/collect` | the receivers of this replica's cosignatures |
 //! | `Outcomes` | `outcomes/` | calls to the service instance, and outcome reports |
+//! | `Reads` | [`reads`] | the reads that are answered without ordering |
 //! | `Recovery` | `recovery/` | peers' progress, state transfer, snapshots, rejoin, bootstrap |
 //!
 //! A request passes these stages of `pipeline/` in order. Only a stage can create its own output
@@ -44,6 +45,7 @@ mod outcomes;
 mod pipeline;
 pub mod port;
 mod quota;
+pub mod reads;
 mod recovery;
 pub mod replica;
 pub mod shares;

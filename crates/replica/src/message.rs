@@ -1,6 +1,6 @@
 //! The messages that replicas send each other.
 
-use crate::{pipeline::signatures::Signatures, recovery::bootstrap::Greeting};
+use crate::{pipeline::signatures::Signatures, reads::ReadMessage, recovery::bootstrap::Greeting};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_service::Cursor;
@@ -61,6 +61,8 @@ pub enum Message<M> {
     Greeting(Greeting),
     /// A quorum's cosignatures, from a collector.
     ExecProof(Arc<ExecProof>),
+    /// Reads that are answered without ordering.
+    Read(ReadMessage),
 }
 
 /// A quorum's cosignatures of one head, whose last entry names the state after its slot.
@@ -229,6 +231,7 @@ impl<M: Claims> Claims for Message<M> {
             | Self::AskAnswer { .. }
             | Self::Answer { .. }
             | Self::ExecProof(_)
+            | Self::Read(_)
             | Self::Greeting(_) => {}
         }
     }

@@ -6,6 +6,7 @@
 use crate::{
     message::Message,
     pipeline::{certify::Certified, signatures::Signatures},
+    reads::ReadInput,
     recovery::{bootstrap::Disks, entries::EntriesRequest, snapshot::Snapshot},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -18,8 +19,8 @@ use quorate_protocol::{
     orderer::{FromOrderer, ToOrderer},
 };
 use quorate_types::{
-    Batch, Call, Digest, Index, LogItem, Refusal, ReplicaId, Report, Request, Response, Slot,
-    StableCertificate, View,
+    Batch, Call, Digest, Index, LogItem, Proven, Refusal, ReplicaId, Report, Request, Response,
+    Slot, StableCertificate, View,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -72,6 +73,8 @@ pub enum Input<P: Protocol> {
     },
     /// A message from the external orderer, such as CometBFT.
     FromOrderer(FromOrderer<Batch>),
+    /// Reads from the gateway, or answers of the read instance.
+    Read(ReadInput),
 }
 
 /// What the disk held at start.
@@ -113,6 +116,8 @@ pub enum Timer<T> {
     Reports,
     /// A representative has waited long enough for its site's last outcome reports.
     SiteReports,
+    /// A batch of reads is due for another attempt, or has waited too long.
+    Read,
 }
 
 /// Everything that a replica can ask for.
@@ -239,6 +244,15 @@ pub enum Effect<P: Protocol> {
     ToOrderer(ToOrderer<Batch>),
     /// End the process with this reason, because the replica cannot mask the fault.
     Halt(String),
+    /// Have the read instance answer calls, and report that with [`ReadInput::Answered`].
+    ReadCalls {
+        /// Identifies the answers.
+        id: u64,
+        /// The size of the log that the instance must have executed, and no more.
+        size: u64,
+        /// The reads.
+        calls: Vec<Call>,
+    },
 }
 
 impl<P: Protocol> Effect<P> {
@@ -301,4 +315,8 @@ pub enum Reply {
     Earlier(Index),
     /// The request was not executed now.
     Refused(Refusal),
+    /// The answer to a read, with a read proof.
+    Read(Box<Proven>),
+    /// The read was not answered. The gateway orders it instead.
+    NotRead,
 }

@@ -21,6 +21,7 @@ use crate::{
     },
     port::{Effect, Effects, Input, Record, Recovered, Timer},
     quota::Quota,
+    reads::{ReadInput, Reads},
     recovery::{Recovery, StartAction, snapshot::Snapshot, sync::Step},
     status::ReplicaStatus,
 };
@@ -51,6 +52,7 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     collectors: Collectors,
     sites: SiteRelay,
     recovery: Recovery,
+    reads: Reads,
     quota: Quota,
     /// The peers whose links are down.
     unreachable: BTreeSet<ReplicaId>,
@@ -60,6 +62,13 @@ pub struct Replica<P: Protocol<Command = Batch>> {
 macro_rules! facts {
     ($it:ident) => {
         Facts { log: &$it.log, unreachable: &$it.unreachable, votes: $it.voter.votes() }
+    };
+}
+
+/// The same for reads, which a replica does not answer while a transfer replaces its state.
+macro_rules! read_facts {
+    ($it:ident) => {
+        Facts { votes: $it.voter.votes() && !$it.recovery.syncer().replaces_state(), ..facts!($it) }
     };
 }
 
@@ -80,6 +89,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             demand: Demand::new(config.clone()),
             judge: Judge::new(config.clone()),
             outcomes: Outcomes::new(config.clone(), signer.clone()),
+            reads: Reads::new(config.clone(), verifier.policy()),
             log: Log::new(config.clone(), service, cosigner, verifier),
             collectors: Collectors::new(config.clone()),
             sites: SiteRelay::new(config.clone()),
@@ -156,6 +166,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         usage.extend(self.judge.queue_usage());
         usage.extend(self.outcomes.queue_usage());
         usage.extend(self.log.queue_usage());
+        usage.extend(self.reads.queue_usage());
         usage.extend(self.recovery.queue_usage());
         usage
     }
@@ -174,7 +185,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::RejoinAsk { .. } | Message::RejoinOffer(_) => votes,
             Message::RejoinReport { .. } => self.recovery.is_rejoining(),
             Message::Greeting(_) => self.recovery.has_bootstrap(),
-            Message::Progress(_) | Message::Sync(_) => true,
+            Message::Progress(_) | Message::Sync(_) | Message::Read(_) => true,
             Message::Report(_)
             | Message::OutcomeReports(_)
             | Message::AskAnswer { .. }
@@ -205,6 +216,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             self.release_verdicts(at, out);
             self.check_outcome_due(at, out);
         }
+        if !self.reads.is_idle() {
+            self.serve_reads(at, out);
+        }
         self.sites.note_waits(now, &self.outcomes, &self.log);
         self.demand.arm_request_timer(&self.outcomes, &self.log, out);
         let is_in_view = self.voter.votes() && self.demand.primary().is_some();
@@ -229,6 +243,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.outcomes.check_invariants(self.log.progress());
         self.log.check_invariants(self.recovery.syncer().replaces_state());
         self.collectors.check_invariants();
+        self.reads.check_invariants();
         self.sites.check_invariants(self.log.stable_slot());
         self.recovery.check_invariants(self.voter.votes());
     }
@@ -244,6 +259,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                     self.demand.submit(at.now, requests, &self.outcomes, facts!(self), out);
                 self.suspect(at, overdue, out);
             }
+            Input::Read(ReadInput::Submit(reads)) => self.reads.submit(at.now, reads, out),
+            Input::Read(ReadInput::Answered { id, answers }) => self.reads.on_answered(id, answers),
             Input::Abandon(ticket) => self.demand.abandon(ticket),
             Input::Answered { slot, answers } => {
                 self.outcomes.on_answers(slot, answers, self.voter.votes(), out);
@@ -260,8 +277,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 self.suspect(at, overdue, out);
             }
             Input::Timer(Timer::Progress) => self.tick(at, out),
-            // `check_outcome_due` runs after every input, so this timer only has to cause one.
-            Input::Timer(Timer::Reports) => {}
+            // Their work is done after every input, so these timers only have to cause one.
+            Input::Timer(Timer::Reports | Timer::Read) => {}
             Input::Timer(Timer::SiteReports) => {
                 self.sites.on_reports_timer(at.now, &self.outcomes, facts!(self), out)
             }
@@ -309,6 +326,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 let stable = self.add_cosign(via, cosign, out);
                 self.drive_stable(at, stable, out);
             }
+            Message::Read(it) => self.reads.on_message(at, via, it, read_facts!(self), out),
             Message::ExecProof(proof) => self.add_proof(at, via, proof, out),
             Message::Progress(progress) => {
                 let is_stuck = self.recovery.on_progress(via, progress);
@@ -345,6 +363,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let Recovered { records, lost, has_voted, log_size, snapshot, items, certificate, nonce } =
             recovered;
         self.demand.start(at.now);
+        self.reads.start(&nonce);
         let restored = self.log.restore(log_size, snapshot.as_deref(), items, certificate, out);
         if let Err(reason) = restored {
             return self.halt(reason, out);
@@ -606,6 +625,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             if answers.is_new {
                 self.demand.on_answers(&answers.responses);
             }
+            self.answer_reads(out);
             let recorded = self.log.execute(slot, answers.responses)?;
             stable = self.publish(recorded, out).or(stable);
         }
@@ -728,6 +748,27 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.outcomes.on_message(via, message, self.log.executed(), &mut self.quota, out);
         if let Some(slot) = reported {
             self.sites.carry_reports(now, slot, &self.outcomes, facts!(self), out);
+        }
+    }
+
+    // --- reads ---------------------------------------------------------------------------------
+
+    fn serve_reads(&mut self, at: Moment, out: &mut Effects<P>) {
+        self.answer_reads(out);
+        let proposed = self.voter.engine().highest_proposed();
+        let probe = self.reads.poll(at, proposed, read_facts!(self), out);
+        self.answer_reads(out);
+        if let Some(probe) = probe {
+            self.demand.submit_own(at.now, probe, facts!(self), out);
+            self.propose(at, out);
+        }
+    }
+
+    /// Answers the reads that name the executed slot. It must run before the next slot does.
+    fn answer_reads(&mut self, out: &mut Effects<P>) {
+        while let Some((batch, given)) = self.reads.take_due(&self.log, out) {
+            let results = self.log.read(&batch.calls, given);
+            self.reads.answer(&batch, results, &self.log, out);
         }
     }
 

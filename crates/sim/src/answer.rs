@@ -8,7 +8,9 @@ use quorate_crypto::Verifier;
 use quorate_ledger::LogError;
 use quorate_proof::{
     Entry, ReceivedResponse, SentRequest, Verdict, VerifyError, checkpoint_text, content_digest,
-    digest_value, head_text, proof_text, response_content, salt_value, verify,
+    digest_value, head_text, proof_text,
+    read::{READ_PROOF, is_read_proof},
+    response_content, salt_value, verify,
 };
 use quorate_replica::Certified;
 use quorate_types::{
@@ -125,7 +127,10 @@ fn proof(
     proof_text(index, path, &checkpoint)
 }
 
-fn write(request: &Request, Proven { response, facts, proof }: Proven) -> ReceivedResponse {
+pub(crate) fn write(
+    request: &Request,
+    Proven { response, facts, proof }: Proven,
+) -> ReceivedResponse {
     let body = Bytes::copy_from_slice(response_content(&request.method, &response));
     let mut headers = response.fields;
     for (name, value) in [
@@ -135,7 +140,10 @@ fn write(request: &Request, Proven { response, facts, proof }: Proven) -> Receiv
         ("quorate-time", facts.time.to_string()),
         ("quorate-state", digest_value(&facts.state)),
         ("quorate-salt", salt_value(&facts.salt)),
-        ("quorate-proof", format!(":{}:", STANDARD.encode(proof))),
+        (
+            if is_read_proof(&proof) { READ_PROOF } else { "quorate-proof" },
+            format!(":{}:", STANDARD.encode(proof)),
+        ),
     ] {
         headers.push((name.to_owned(), value));
     }

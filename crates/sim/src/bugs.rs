@@ -59,11 +59,13 @@ pub enum PlanSource {
     Sites,
     /// The swarm, with the engine `ring`.
     Ring,
+    /// Reads without ordering.
+    Reads,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -76,6 +78,7 @@ impl PlanSource {
         Self::SiteStories,
         Self::Sites,
         Self::Ring,
+        Self::Reads,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -94,6 +97,7 @@ impl PlanSource {
             Self::SiteStories => "site-stories",
             Self::Sites => "sites",
             Self::Ring => "ring",
+            Self::Reads => "reads",
         }
     }
 
@@ -113,6 +117,7 @@ impl PlanSource {
                 Plan::draw_with(seed, plan_of(Mix::Swarm).n, &Behaviour::AGAINST_LAGGARDS, true)
             }
             Self::Twins => plan_of(Mix::Twins),
+            Self::Reads => plan_of(Mix::Reads),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),
             Self::Lanes => plan_of(Mix::Swarm).with_engine(EngineKind::DqPbft),

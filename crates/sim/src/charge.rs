@@ -8,7 +8,10 @@ use crate::{
 };
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_protocol::wire::{Body, RingRequest};
-use quorate_replica::Message;
+use quorate_replica::{
+    Message,
+    reads::{ReadMessage, ReadReply},
+};
 use quorate_types::{ReplicaId, Request};
 
 /// Returns the work to decode a message and, if the replica wants it, to verify its new signatures.
@@ -85,7 +88,7 @@ pub(crate) fn step(message: Option<&PeerMessage>) -> Work {
     let mut work = Work::default();
     work.add(Operation::Step, 1);
     let cosignatures = match message {
-        Some(Message::Cosign(_)) => 1,
+        Some(Message::Cosign(_) | Message::Read(ReadMessage::Reply(_, ReadReply::Signed(..)))) => 1,
         Some(Message::ExecProof(proof)) => proof.signatures.signers().len(),
         _ => 0,
     };
@@ -115,6 +118,7 @@ pub(crate) fn add_action(me: ReplicaId, add_action: &Action, work: &mut Work) {
     work.add(Operation::EncodeByte, length(message));
     let signatures = match &**message {
         Message::Cosign(_) => 2,
+        Message::Read(ReadMessage::Ask(_) | ReadMessage::Reply(_, ReadReply::Signed(..))) => 1,
         Message::RejoinReport { .. } => 1,
         Message::Engine(it) if matches!(it.body, Body::Poll(_)) => 1,
         message => u64::from(message.signer() == Some(me)),

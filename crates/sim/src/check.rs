@@ -10,7 +10,7 @@ use crate::{
     model::{Expected, Model, NoAgreement, ReplayKey, Tolerance, fingerprint},
     violation::{Check, Violation},
 };
-use quorate_replica::Snapshot;
+use quorate_replica::{Snapshot, reads::is_start_probe};
 use quorate_types::{Index, LogItem, Request, Response, Slot, StableCertificate, Time};
 use std::{
     borrow::Borrow,
@@ -143,7 +143,7 @@ impl ClientRequests {
     ) -> Result<(), Violation> {
         let wanted = fingerprint(request);
         let same = |other: &Request| other.signature.is_none() && fingerprint(other) == wanted;
-        if self.0.contains(&wanted) || invented.any(same) {
+        if self.0.contains(&wanted) || invented.any(same) || is_start_probe(request) {
             return Ok(());
         }
         let key = request.field("idempotency-key").unwrap_or_default();

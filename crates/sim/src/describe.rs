@@ -16,6 +16,7 @@ use quorate_protocol::{
 use quorate_replica::{
     Message, Timer,
     message::{StateMap, Sync},
+    reads::ReadMessage,
 };
 use quorate_types::{
     Batch, Digest, Item, ReplicaId, Request, Slot, StableCertificate, Wire as _, lanes::owner_of,
@@ -115,6 +116,12 @@ pub fn describe(message: &PeerMessage) -> Description {
         }
         Message::AskAnswer { slot, digest } => {
             description("AskAnswer", format!("s{slot}"), short(digest))
+        }
+        Message::Read(ReadMessage::Ask(it)) => {
+            description("AskReads", format!("s{}", it.slot), format!("batch {}", it.id))
+        }
+        Message::Read(ReadMessage::Reply(id, _)) => {
+            description("ReadReply", "", format!("batch {id}"))
         }
         Message::Greeting(greeting) => {
             let details = if greeting.votes { "votes" } else { "does not vote" };
@@ -370,6 +377,7 @@ pub fn timer(timer: &TimerName) -> &'static str {
         Timer::Progress => "progress announcement timer",
         Timer::Batch => "batch timer",
         Timer::Sync => "state transfer timeout",
+        Timer::Read => "timeout for reads",
         Timer::SiteReports => "timeout for the site's reports",
         Timer::Reports => "outcome report timeout",
     }

@@ -48,6 +48,8 @@ pub struct FleetConfig {
     pub bits_per_s: u64,
     /// The size of each request's body, in bytes.
     pub payload: usize,
+    /// How many of 100 requests are reads: `after` ones with sites, and otherwise `current` ones.
+    pub read_percent: u8,
     /// The largest number of requests in a batch.
     pub batch: usize,
     /// The number of clients. They are assigned to the live gateways, from the last one down.
@@ -147,6 +149,7 @@ impl FleetConfig {
             regions: first.spread(Region::all().count()),
             bits_per_s: 1_000_000_000,
             payload: 512,
+            read_percent: 0,
             batch: 200,
             clients: replicas.into(),
             requests: 1_000,

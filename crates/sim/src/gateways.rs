@@ -95,6 +95,9 @@ impl World {
 
     /// Writes a gateway's answer, and passes it to the client.
     pub(crate) fn reply(&mut self, id: MachineId, ticket: Ticket, reply: Reply) {
+        if let Reply::Read(proven) = reply {
+            return self.check_read(id, ticket, *proven);
+        }
         let Some((operation, gateway)) = self.tickets.get(&ticket).copied() else { return };
         if gateway != id {
             return;
@@ -105,6 +108,7 @@ impl World {
         let written = match &reply {
             Reply::Certified(certified) => Ok(answer::certified(&self.cluster, replica, certified)),
             Reply::Earlier(index) => answer::earlier(&self.cluster, replica, process, *index),
+            Reply::Read(_) | Reply::NotRead => return,
             Reply::Refused(refusal) => {
                 let describe = || format!("refused, {}: {}", refusal.code, refusal.detail);
                 self.note_answered(operation, id, describe, false);

@@ -80,6 +80,7 @@ pub mod outcome;
 mod plain;
 pub mod plan;
 mod process;
+mod readers;
 mod recovery;
 pub mod reference_log;
 pub mod regions;

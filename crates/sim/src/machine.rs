@@ -20,7 +20,7 @@ use crate::{
 };
 use quorate_crypto::ProvenRecord;
 use quorate_ledger::MemoryDisk;
-use quorate_replica::{Input as ReplicaInput, Ticket};
+use quorate_replica::{Input as ReplicaInput, Ticket, reads::ReadSubmission};
 use quorate_types::{ReplicaId, Request, Response, Slot};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -70,6 +70,7 @@ pub(crate) enum Input {
     Record(Arc<ProvenRecord>),
     Link { peer: ReplicaId, up: bool },
     Submit { ticket: Ticket, request: Box<Request>, operation: usize },
+    Read(ReadSubmission),
     Abandon { ticket: Ticket },
     Answered { slot: Slot, answers: Vec<Option<Response>> },
 }
@@ -244,6 +245,7 @@ impl World {
             Input::Answered { slot, answers } => {
                 process.handle(now, ReplicaInput::Answered { slot, answers }, actions)
             }
+            Input::Read(read) => process.read(now, read, actions),
             Input::Abandon { ticket } => {
                 self.outcome.count_injected("client-abandons");
                 process.handle(now, ReplicaInput::Abandon(ticket), actions);

@@ -211,6 +211,11 @@ impl Model {
         }
     }
 
+    /// Returns the value of the key at this path.
+    pub(crate) fn value(&self, path: &str) -> Option<&Bytes> {
+        self.store.get(path)
+    }
+
     fn is_late(&self, request: &Request) -> bool {
         let created = request.signature.as_ref().map(|signature| created_s(signature).unwrap_or(0));
         created.is_some_and(|s| s.abs_diff(self.time.seconds()) > SIGNATURE_AGE_S_MAX)

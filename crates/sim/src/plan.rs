@@ -152,6 +152,8 @@ pub struct Plan {
     /// Whether to check that no correct leader is replaced. This holds only with few faults.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_blame: bool,
+    /// Whether reads without ordering are sent until the faults end.
+    pub has_readers: bool,
 }
 
 fn is_default_engine(engine: &EngineKind) -> bool {
@@ -296,6 +298,7 @@ impl Plan {
             engine: EngineKind::Pbft,
             instances: None,
             checks_blame: false,
+            has_readers: false,
         }
     }
 

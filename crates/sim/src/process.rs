@@ -26,6 +26,7 @@ use quorate_replica::{
     Comparison, Effect, Input, Message, Replica, Reply, Signatures, Snapshot, Submission, Ticket,
     Timer,
     entries::{EntriesRequest, answer},
+    reads::{ReadInput, ReadSubmission},
 };
 use quorate_types::{
     Call, Digest, Index, LogItem, ReplicaId, Request as HttpRequest, Slot, StableCertificate, Time,
@@ -300,6 +301,11 @@ impl Process {
             }
             Err(forged) => actions.push(Action::Forged(forged)),
         }
+    }
+
+    /// Submits a read without ordering at this gateway.
+    pub(crate) fn read(&mut self, now: Time, read: ReadSubmission, actions: &mut Vec<Action>) {
+        self.handle(now, Input::Read(ReadInput::Submit(vec![read])), actions);
     }
 
     /// Submits a client's request at this gateway. Returns `false` if its signature is wrong. A

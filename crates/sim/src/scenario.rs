@@ -44,6 +44,7 @@ impl Scenario {
         Self::swarm(Mix::Instances, "one seed with faulty instances"),
         Self::swarm(Mix::Counters, "one seed with faulty counters"),
         Self::swarm(Mix::Leaders, "one seed with Byzantine leaders"),
+        Self::swarm(Mix::Reads, "one seed with reads that are not ordered"),
         Self::fixed("calm", "nothing fails", calm),
         Self::fixed("view-change", "the primary is down for a while", view_change),
         Self::fixed("partition", "the primary is cut off", partition),

@@ -58,12 +58,21 @@ pub enum Mix {
     Counters,
     /// Byzantine replicas abuse the leadership of a lane or of the ordering instance.
     Leaders,
+    /// Reads without ordering, under the faults of `swarm` and `twins`.
+    Reads,
 }
 
 impl Mix {
     /// All mixes.
-    pub const ALL: [Self; 6] =
-        [Self::Swarm, Self::Twins, Self::Disks, Self::Instances, Self::Counters, Self::Leaders];
+    pub const ALL: [Self; 7] = [
+        Self::Swarm,
+        Self::Twins,
+        Self::Disks,
+        Self::Instances,
+        Self::Counters,
+        Self::Leaders,
+        Self::Reads,
+    ];
 
     /// Returns the value for `--mix`.
     #[must_use]
@@ -75,6 +84,7 @@ impl Mix {
             Self::Instances => "copies",
             Self::Counters => "counters",
             Self::Leaders => "leaders",
+            Self::Reads => "reads",
         }
     }
 
@@ -88,6 +98,7 @@ impl Mix {
             Self::Instances => "swarm-copies",
             Self::Counters => "swarm-counters",
             Self::Leaders => "swarm-leaders",
+            Self::Reads => "swarm-reads",
         }
     }
 
@@ -99,6 +110,10 @@ impl Mix {
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
             Self::Leaders => Plan::draw_leaders(seed, size),
+            Self::Reads => {
+                let faults = if seed.is_multiple_of(2) { Self::Swarm } else { Self::Twins };
+                Plan { has_readers: true, ..faults.draw(seed, size) }
+            }
         }
     }
 }

@@ -156,6 +156,9 @@ impl World {
 
     /// Checks that the clients' history is linearizable, independently of the log.
     fn check_history(&mut self, trace: &RunRecord) {
+        if let Err(violation) = self.readers.check(trace) {
+            self.fail(violation);
+        }
         match linearizability::check(&trace.history, &HiddenEffects::of(trace)) {
             Ok(HistoryCounts { keys, operations, unanswered, too_long }) => {
                 for (name, count) in [

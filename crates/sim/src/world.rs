@@ -16,6 +16,7 @@ use crate::{
     outcome::{Outcome, mix},
     plan::{Fault, Plan},
     process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName},
+    readers::Readers,
     reference_log::ReferenceLog,
     rng::Rng,
     sites::witness::SiteWitness,
@@ -52,6 +53,7 @@ pub(crate) enum Event {
     RestoreLinks { links: BTreeSet<(MachineId, MachineId)> },
     Link { id: MachineId, peer: ReplicaId, up: bool },
     Heal,
+    Read,
     Order { id: MachineId, incarnation: u64, request: RingRequest },
     Call { client: usize },
     Retry { client: usize, operation: usize },
@@ -85,6 +87,7 @@ pub(crate) struct World {
     pub(crate) history: Vec<Operation>,
     pub(crate) tickets: BTreeMap<Ticket, (usize, MachineId)>,
     pub(crate) attempts: u64,
+    pub(crate) readers: Readers,
     /// Whether faults may happen and Byzantine replicas may misbehave.
     faults_enabled: bool,
     /// Whether the last phase has begun, in which each gateway gets one more request.
@@ -208,6 +211,7 @@ impl World {
             history: Vec::new(),
             tickets: BTreeMap::new(),
             attempts: 0,
+            readers: Readers::default(),
             probing: false,
             witness: Witness::default(),
             reference_log,
@@ -239,6 +243,9 @@ impl World {
             self.schedule(at, Event::Fault(fault));
         }
         self.schedule(self.plan.healed, Event::Heal);
+        if self.plan.has_readers {
+            self.schedule(Time::default(), Event::Read);
+        }
         for client in 0..self.clients.len() {
             let at = Time::default().plus(Duration::from_millis(self.rng.range(1, 500)));
             self.schedule(at, Event::Call { client });
@@ -325,6 +332,7 @@ impl World {
             Event::Link { id, peer, up } => self.submit_input(id, Input::Link { peer, up }),
             Event::Order { id, incarnation, request } => self.order(id, incarnation, &request),
             Event::Heal => self.heal(),
+            Event::Read => self.send_read(),
             Event::Call { client } => self.call(client),
             Event::Retry { client, operation } => self.retry(client, operation),
             Event::Abandon { id, ticket } => self.abandon(id, ticket),

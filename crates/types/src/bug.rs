@@ -222,6 +222,11 @@ bugs! {
     RecordNotPersisted = "record-not-persisted",
     /// The seed may pick a member that has already led in this cycle.
     LeaderRepeats = "leader-repeats",
+    // Reads without ordering.
+    /// f + 1 signers prove a `current` read.
+    ReadQuorumSmall = "read-quorum-small",
+    /// Nobody compares the index of an `after` read with the one that was asked for.
+    ReadIndexUnchecked = "read-index-unchecked",
 }
 
 impl fmt::Display for Bug {

@@ -77,6 +77,8 @@ pub(super) struct Load {
     pub(super) policy: Option<PathBuf>,
     /// The requests per second, if the rate is fixed. Needs [`Generator::Bench`].
     pub(super) rate: Option<u64>,
+    /// Whether the requests are `current` reads. That needs `quorate bench`.
+    pub(super) is_current: bool,
 }
 
 /// The result of one run of a load generator.
@@ -93,11 +95,25 @@ pub(super) struct Sample {
 }
 
 impl Load {
+    /// Returns this load as reads. All use one generator, so that they can be compared.
+    pub(super) fn reading(self, is_current: bool) -> Self {
+        Self { generator: Generator::Bench, is_current, ..self }
+    }
+
     /// Returns a load for wrk if that is installed, else for `quorate bench`.
     pub(super) fn new(targets: &[String], request: Request, connections: u64) -> Self {
         let generator = find_program("wrk").map_or(Generator::Bench, |_| Generator::Wrk);
         let targets = targets.to_vec();
-        Self { generator, targets, request, connections, keys: 0, policy: None, rate: None }
+        Self {
+            generator,
+            targets,
+            request,
+            connections,
+            keys: 0,
+            policy: None,
+            rate: None,
+            is_current: false,
+        }
     }
 
     /// Runs the generator, which may write temporary files to `dir`.
@@ -168,6 +184,7 @@ impl Load {
             .args(["--connections", &self.connections.to_string()])
             .args(["--method", method, "--path", path])
             .args((self.keys > 0).then(|| format!("--keys={}", self.keys)))
+            .args(self.is_current.then_some("--read=current"))
             .args(self.rate.map(|rate| format!("--rate={rate}")));
         match *media_type {
             OCTET_STREAM => command.args(["--payload", &body.len().to_string()]),

@@ -111,6 +111,31 @@ impl Peer {
         }
     }
 
+    /// Returns a load that writes one key, and the loads that read it, each with a name.
+    pub(super) fn reads(
+        self,
+        targets: &[String],
+        payload: u64,
+        connections: u64,
+    ) -> Option<(Load, Vec<(&'static str, Load)>)> {
+        let load = |request: Request, is_current| {
+            let [path, body] = [&request.path, &request.body].map(|it| it.replace("{n}", "read"));
+            Load::new(targets, Request { path, body, ..request }, connections).reading(is_current)
+        };
+        let write = self.writes(targets, payload, 1).request;
+        let reads = match self.kind {
+            PeerKind::Quorate => [("current", true), ("ordered", false)]
+                .map(|it| (it.0, load(Request::get(&write.path), it.1)))
+                .into(),
+            PeerKind::Etcd => {
+                let (path, body) = ("/v3/kv/range".to_owned(), r#"{"key":"{n}"}"#.to_owned());
+                vec![("linearizable", load(Request { path, body, ..write.clone() }, false))]
+            }
+            _ => return None,
+        };
+        Some((load(write, false), reads))
+    }
+
     /// Measures a load. Only a failed request to Quorate makes the run invalid, because CometBFT
     /// with its default settings refuses more than 100 waiting clients.
     pub(super) fn measure(self, runner: &mut Runner, load: &Load) -> Result<Sample, String> {

@@ -73,10 +73,10 @@ fn words(name: &str, key: &str) -> Vec<String> {
 fn the_replica_unit_allows_what_a_program_and_its_sandbox_need() {
     let words = |key| words("quorate.service", key);
     let landlock = ["landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self"];
-    for call in landlock.into_iter().chain(["seccomp", "@mount"]) {
+    for call in landlock.into_iter().chain(["seccomp", "@mount", "ptrace", "sethostname"]) {
         assert!(words("SystemCallFilter").iter().any(|word| word == call), "{call}");
     }
-    assert_eq!(words("RestrictNamespaces"), ["user", "mnt", "ipc", "pid"]);
+    assert_eq!(words("RestrictNamespaces"), ["user", "mnt", "ipc", "pid", "uts"]);
     assert_eq!(words("SystemCallErrorNumber"), ["EPERM"]);
     assert!(words("MemoryDenyWriteExecute").is_empty(), "it breaks JIT compilers");
 }

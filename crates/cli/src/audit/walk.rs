@@ -428,6 +428,7 @@ pub(crate) fn check_exchange(
     if let Some(shard) = policy.shard()
         && ![quorate_types::DEPLOY_PATH, quorate_replica::acceptance::ACCEPT_PATH]
             .contains(&&*request.path)
+        && !quorate_replica::reads::is_start_probe(request)
         && !shard
             .rule
             .tenant(&request.path, &request.fields)

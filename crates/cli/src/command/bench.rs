@@ -93,6 +93,9 @@ pub(crate) struct Bench {
     /// The targets are sequencers: verify every soft receipt, and check that it becomes final
     #[arg(long, conflicts_with_all = ["unproven", "verify", "save_requests"])]
     soft: bool,
+    /// With --method GET --payload 0: ask for reads without ordering, `current` or `after=N`
+    #[arg(long, value_name = "KIND", conflicts_with_all = ["sign", "soft", "body"])]
+    read: Option<quorate_proof::ReadKind>,
     /// Send this many requests per second across all connections (open loop)
     #[arg(long, value_name = "R")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
@@ -222,7 +225,8 @@ impl Bench {
         getrandom::fill(&mut seed).map_err(|error| Failure::failed("no-randomness", error))?;
         let template =
             load::Template { method: &self.method, path: &self.path, body, keys: self.keys };
-        Load::new(&template, policy, signer, self.verify || self.soft, u128::from_be_bytes(seed))
+        Load::new(&template, policy, signer, self.verify || self.soft, u128::from_be_bytes(seed))?
+            .reading(self.read)
     }
 }
 

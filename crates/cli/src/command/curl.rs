@@ -9,16 +9,16 @@ use crate::{
     runtime::block_on,
     tolerance::{self, ToleranceArguments},
     trust,
-    verdict::{AnyReport, check_age, unverified},
+    verdict::{AnyReport, ReadReport, check_age, unverified},
     wait::Wait,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_client::{
-    Assurance, Call, Client, Endpoint, Ground, LayeredAnswer, LayeredError, Options, SendError,
-    TransportError, Trusted, Url, receipt::NOT_LEADING, served_policy,
+    Assurance, Call, Client, Endpoint, Ground, LayeredAnswer, LayeredError, Options, ProvenRead,
+    ReadAnswer, SendError, TransportError, Trusted, Url, receipt::NOT_LEADING, served_policy,
 };
-use quorate_proof::{ReceivedResponse, SentRequest, write_request, write_response};
+use quorate_proof::{ReadKind, ReceivedResponse, SentRequest, write_request, write_response};
 use serde::Serialize;
 use std::{
     io::IsTerminal as _,
@@ -87,6 +87,10 @@ pub(crate) struct Curl {
     /// The receipt to wait for, if a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
+    /// Ask for a GET or HEAD that is proven, but not ordered or logged. `current` is as new as an
+    /// ordered one. `after=N` is the answer at entry N or later, and needs only f+1 replicas
+    #[arg(long, value_name = "KIND")]
+    read: Option<ReadKind>,
     #[command(flatten)]
     tolerance: ToleranceArguments,
     /// The URL to request
@@ -133,8 +137,13 @@ impl Curl {
             client = client.signing_as(keys::request_signer(path)?);
         }
         let is_write = !matches!(call.method.as_str(), "GET" | "HEAD");
-        let unanswered = match client.call(&endpoints, call).await {
-            Ok(answer) => return self.show(url, &trusted, &answer, console),
+        let answer = match self.read {
+            Some(kind) => client.read(&endpoints, call, kind).await,
+            None => client.call(&endpoints, call).await.map(|it| ReadAnswer::Ordered(it.into())),
+        };
+        let unanswered = match answer {
+            Ok(ReadAnswer::Read(read)) => return self.show_read(url, &trusted, &read, console),
+            Ok(ReadAnswer::Ordered(answer)) => return self.show(url, &trusted, &answer, console),
             Err(unanswered) => unanswered,
         };
         let (key, error) = (unanswered.key.clone(), client.main_error(unanswered));
@@ -178,6 +187,29 @@ impl Curl {
         )
         .with_elapsed(answer.elapsed);
         self.print(&report, &answer.endpoint, &answer.response, console)?;
+        trust::pin_on_first_use(trusted, &url.endpoint, console)?;
+        Ok(Exit::Done)
+    }
+
+    fn show_read(
+        &self,
+        url: &Url,
+        trusted: &Trusted,
+        read: &ProvenRead,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        for (endpoint, error) in &read.passed_over {
+            console.note(format_args!("note: {endpoint}: {}: {error}", error.code()));
+        }
+        self.save(&read.sent, &read.response, &read.endpoint)?;
+        let origin = crate::groups::origin_for(&trusted.policy, &read.sent);
+        let report = ReadReport::new(&read.verdict, origin, trusted.ground == Ground::FirstUse);
+        self.print(
+            &AnyReport::Read(report).with_elapsed(read.elapsed),
+            &read.endpoint,
+            &read.response,
+            console,
+        )?;
         trust::pin_on_first_use(trusted, &url.endpoint, console)?;
         Ok(Exit::Done)
     }

@@ -310,7 +310,10 @@ impl Dev {
             ("--service", service.is_some_and(|it| it != file.service)),
             (CHECKPOINTS_OPTION, program.checkpoints_differ(&file.instance)),
             ("--run", program.differs(&file.instance)),
-            ("--agree, body rule or timeout", program.settings_differ(&file.instance)),
+            (
+                "--agree, --read-route, body rule or timeout",
+                program.settings_differ(&file.instance),
+            ),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
             (
                 "option for headers or canonical JSON",

@@ -30,7 +30,8 @@ use crate::{
     setup::{ProgramArguments, drop_missing_mechanisms},
 };
 use instances::{Launcher, Service};
-use quorate_host::{CallRules, InstanceProblem};
+use quorate_host::{CallRules, InstanceProblem, route};
+use quorate_replica::reads::is_eligible;
 use replay::Replay;
 use report::Report;
 use std::{
@@ -245,6 +246,27 @@ impl Determinism {
         let (Service::Managed(spec), None) = (service, report.failure_reason()) else {
             return Ok(Comparison { report, checkpoints: None });
         };
+        if !spec.read_routes.is_empty() {
+            let (mut third, mut results) =
+                (launcher.instance(service, 1, start_timeout, rules).await?, first_results.clone());
+            for (call, result) in calls.iter().zip(&mut results) {
+                let has_route =
+                    spec.read_routes.iter().any(|it| route::covers(it, &call.request.path));
+                if !(has_route && is_eligible(&call.request)) {
+                    *result = third.send(call).await;
+                }
+            }
+            third.stop().await;
+            let report = Report::new(
+                &replay.requests,
+                &replay.schedule(),
+                [&first_results, &results],
+                ports,
+            );
+            if report.failure_reason().is_some() {
+                return Ok(Comparison { report: report.blaming_reads(), checkpoints: None });
+            }
+        }
         let mut plan = launcher.plan(spec, 0, start_timeout);
         if spec.checkpoint_entries.is_none() {
             // A mere note is not worth a long wait.

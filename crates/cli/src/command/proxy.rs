@@ -5,6 +5,7 @@
 mod health;
 mod promises;
 mod public_url;
+mod reads;
 mod upstream;
 
 use crate::{
@@ -65,6 +66,9 @@ pub(crate) struct Proxy {
     /// The receipt to wait for, if a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
+    /// Ask for GET and HEAD without ordering, unless they bring an Idempotency-Key
+    #[arg(long, value_enum, value_name = "KIND")]
+    read: Option<reads::ReadMode>,
     #[command(flatten)]
     tolerance: ToleranceArguments,
     /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
@@ -132,8 +136,15 @@ impl Proxy {
         // Without `--max-time`, allow enough time for two attempts with a large body.
         let per_mebibyte =
             if self.max_time.is_none() { TIMEOUT_PER_MEBIBYTE * 2 } else { Duration::ZERO };
-        let upstream =
-            VerifyingUpstream::new(client, per_mebibyte, health, url, self.max_age, self.wait);
+        let upstream = VerifyingUpstream::new(
+            client,
+            per_mebibyte,
+            health,
+            url,
+            self.max_age,
+            self.wait,
+            self.read,
+        );
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;
         upstream.set_counters(relay.counters());

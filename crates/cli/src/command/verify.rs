@@ -6,14 +6,15 @@ mod evidence;
 use crate::{
     Console, Exit, Failure, files,
     trust::PolicyFile,
-    verdict::{AnyReport, VerdictReport, check_age, unverified},
+    verdict::{AnyReport, ReadReport, VerdictReport, check_age, unverified},
 };
 use quorate_proof::{
     Policy, SavedError, Strict, Tolerance,
     as_sent::salt_of,
     check_as_sent, parse_request, parse_response,
+    read::has_read_proof,
     resaved::{Edit, restored},
-    verify,
+    verify, verify_read,
 };
 use std::path::{Path, PathBuf};
 
@@ -116,6 +117,14 @@ impl Verify {
         };
         let report = if received.fields.iter().any(|(name, _)| is_receipt(name)) {
             AnyReport::verify_receipt(policy, &sent, &received, false)?
+        } else if has_read_proof(&received) {
+            let verdict = verify_read(policy, &Strict, &sent, &received)
+                .map_err(|error| Failure::not_verified(error.code(), &error))?;
+            AnyReport::Read(ReadReport::new(
+                &verdict,
+                crate::groups::origin_for(policy, &sent),
+                false,
+            ))
         } else {
             let verdict = verify(policy, &Strict, &sent, &received)
                 .map_err(|error| Failure::not_verified(error.code(), &error))?;

@@ -131,6 +131,8 @@ pub(super) fn plan(
         ("PGUSER", user),
         ("PGPASSWORD", password),
         ("PGDATABASE", name),
+        // The relay adds TLS. Some drivers demand it unless they are told otherwise.
+        ("PGSSLMODE", "disable"),
         ("DATABASE_URL", url),
     ];
     Ok(ProgramPlan {

@@ -30,6 +30,7 @@ mod output;
 mod programs;
 mod proxy;
 mod pruning;
+mod reads;
 mod released_names;
 mod ring;
 mod running;

@@ -2,7 +2,7 @@
 
 use super::{Call, Client};
 use crate::{
-    answer::{NotVerified, SendError, Unsendable, proven},
+    answer::{NotVerified, SendError, Unsendable},
     key::idempotency_key,
     transport::ExchangeTimeout,
     url::Endpoint,
@@ -64,9 +64,9 @@ impl Client {
         let timeout =
             ExchangeTimeout { min: limit, per_mebibyte: self.per_mebibyte, max: Duration::MAX };
         let (verdict, response, executed) =
-            lenient.as_ref().unwrap_or(self).attempt(endpoint, &sent, timeout).await?;
+            lenient.as_ref().unwrap_or(self).attempt_read(endpoint, &sent, timeout).await?;
         let is_new = has_key || executed.is_none_or(|it| it.fields.iter().any(|it| it.0 == nonce));
-        proven(&response, &verdict).filter(|_| is_new).ok_or_else(|| {
+        verdict.proven(&response).filter(|_| is_new).ok_or_else(|| {
             let reason = VerifyError::Unbound(nonce).into();
             SendError::NotVerified(Box::new(NotVerified { reason, sent, response }))
         })

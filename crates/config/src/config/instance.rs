@@ -48,6 +48,10 @@ pub struct InstanceTable {
     /// and `with`, as for `--replace-text` and `--replace-json`. Fixed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replace: Vec<quorate_host::BodyRule>,
+    /// The routes whose reads a second instance answers [without ordering](../guide/reads.md):
+    /// paths, which may end with `*`. They must change nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub read_routes: Vec<String>,
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
@@ -123,6 +127,7 @@ impl Default for InstanceTable {
         Self {
             run: None,
             agree: Vec::new(),
+            read_routes: Vec::new(),
             replace: Vec::new(),
             files: None,
             start_timeout_ms: 30_000,
@@ -281,6 +286,15 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     })?;
     quorate_host::BodyRules::new(&table.replace)
         .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;
+    for route in &table.read_routes {
+        let is_ordered = !file.layer2.is_empty();
+        let checked = if is_ordered {
+            Err("with layer 2, all reads are ordered")
+        } else {
+            quorate_host::route::check(route)
+        };
+        checked.map_err(|reason| invalid("copy.read_routes", route, reason))?;
+    }
     let mechanisms = rules.mechanisms.clone().unwrap_or_default();
     let command = rules.with(mechanisms, table.replace.clone()).join(&command);
     let has_restore_settings = table.restore != RestoreMode::Fence

@@ -63,6 +63,8 @@ pub(super) enum GuardMessage {
     Start(Option<[u8; 32]>),
     /// A request with this seed and time begins.
     Begin(Digest, UnixMillis),
+    /// Reads begin that the log does not hold. They leave no trace in later values.
+    BeginReads(Digest, UnixMillis),
     /// Time and randomness are real until the next request.
     End,
     /// Once the pipe closes, the program gets this long to exit.

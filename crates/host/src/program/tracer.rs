@@ -114,6 +114,10 @@ impl Tracer {
                 self.clock.begin(time);
                 self.streams.set_seed(Some(seed));
             }
+            GuardMessage::BeginReads(seed, time) => {
+                self.clock.begin_reads(time);
+                self.streams.set_seed(Some(seed));
+            }
             GuardMessage::End => {
                 self.clock = Clock::default();
                 self.streams.set_seed(None);

@@ -24,13 +24,17 @@ use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
     AnswerStatus, Backend, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead,
-    LogStatus, NewAcceptance, NewVersion, OperationsBackend, PeerStatus, RecordedAcceptance,
-    Resource, ResourceBody, StagedVersion, Status, TimedResponse, Timing, codes,
+    LogStatus, NewAcceptance, NewVersion, OperationsBackend, PeerStatus, ProgramWarning,
+    RecordedAcceptance, Resource, ResourceBody, StagedVersion, Status, TimedResponse, Timing,
+    codes,
 };
-use quorate_host::{InstanceState, program::versions::ProgramVersions};
-use quorate_proof::GroupId;
+use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
+use quorate_proof::{GroupId, ReadKind};
 use quorate_protocol::dqbft::LaneStatus;
-use quorate_replica::{ReplicaStatus, Reply, Ticket};
+use quorate_replica::{
+    ReplicaStatus, Reply, Ticket,
+    reads::{ReadSubmission, is_eligible},
+};
 use quorate_system::clock::wall_clock;
 use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt, Tally};
 use std::{
@@ -82,6 +86,21 @@ impl Deref for Node {
 }
 
 impl Node {
+    /// Ignores an outage, because an `after` read needs no quorum.
+    async fn try_read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
+        let mut routes = self.config.file().instance.read_routes.iter();
+        let has_route =
+            self.config.instance().is_none() || routes.any(|it| route::covers(it, &request.path));
+        if !has_route || !is_eligible(request) || !self.links.all_take_reads() {
+            return None;
+        }
+        let (ticket, receiver) = self.replies.register();
+        if !self.inbox.read(ReadSubmission { ticket, kind, request: request.clone().into() }) {
+            self.replies.cancel(ticket);
+        }
+        if let Reply::Read(proven) = receiver.await.ok()?.reply { Some(*proven) } else { None }
+    }
+
     /// Returns the reason why the replica could not answer a request now.
     fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
         let status = &self.status;
@@ -319,7 +338,12 @@ impl Node {
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();
         let versions = self.config.program().map(|plan| ProgramVersions::beside(&plan.home));
-        let rules = versions.map(|it| it.status(instance.version()));
+        let mut rules = versions.map(|it| it.status(instance.version()));
+        if let Some((rules, reason)) = rules.as_mut().zip(instance.read_routes_problem()) {
+            rules
+                .warnings
+                .push(ProgramWarning { code: READ_ROUTE_WRITES.into(), reason: reason.into() });
+        }
         Some(InstanceStatus {
             url,
             state,
@@ -385,6 +409,12 @@ impl Drop for TicketGuard<'_> {
 }
 
 impl Backend for Node {
+    async fn read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
+        let (proven, metrics) = (self.try_read(request, kind).await, &self.status.metrics);
+        if proven.is_some() { &metrics.reads_proven } else { &metrics.reads_ordered }.inc();
+        proven.map(|it| self.faults.serve(it))
+    }
+
     async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
         self.status.metrics.requests.inc();
         self.links.check_understood(&request)?;
@@ -419,6 +449,9 @@ impl Backend for Node {
                 (self.published.proven(&certified), timing)
             }
             Reply::Earlier(index) => (self.earlier_response(index).await?, Timing::default()),
+            Reply::Read(_) | Reply::NotRead => {
+                return Err(codes::NOT_READY.refusal("the request was not ordered"));
+            }
             Reply::Refused(refusal) => {
                 self.status.metrics.refused.inc();
                 return Err(refusal);
@@ -450,13 +483,19 @@ impl Backend for Node {
         self.router.as_ref().map_or(Ok(None), |it| it.route(request))
     }
 
-    async fn forward(&self, group: GroupId, request: Request, hops: u8) -> Result<Proven, Refusal> {
+    async fn forward(
+        &self,
+        group: GroupId,
+        request: Request,
+        hops: u8,
+        read: Option<ReadKind>,
+    ) -> Result<Proven, Refusal> {
         let router = self
             .router
             .as_ref()
             .ok_or_else(|| codes::GROUP_WRONG.refusal("there are no groups"))?;
         self.status.metrics.forwarded.inc();
-        let proven = router.forward(group, request, hops).await;
+        let proven = router.forward(group, request, hops, read).await;
         proven
             .map(|it| self.faults.serve(it))
             .inspect_err(|_| _ = self.status.metrics.forwards_failed.inc())

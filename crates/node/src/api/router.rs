@@ -10,7 +10,9 @@ use crate::{
 use quorate_client::{Call, Client, Endpoint, SendError, TransportError};
 use quorate_config::Config;
 use quorate_gateway::{Limits, codes};
-use quorate_proof::{GroupId, Policy, PublicUrl, Shard, idempotency, public_url::FORWARDED};
+use quorate_proof::{
+    GroupId, Policy, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED, read::READ,
+};
 use quorate_system::locked;
 use quorate_types::{Proven, Refusal, Request};
 use std::{
@@ -109,6 +111,7 @@ impl Router {
         group: GroupId,
         request: Request,
         hops: u8,
+        read: Option<ReadKind>,
     ) -> Result<Proven, Refusal> {
         let mut refusal =
             codes::GROUP_DOWN.refusal(format!("no gateway of {group} can be reached"));
@@ -119,8 +122,9 @@ impl Router {
         let (started, limit) =
             (Instant::now(), self.limits.certify_timeout_for(request.body.len()) + MARGIN);
         let url = request.field(FORWARDED).and_then(PublicUrl::of_forwarded);
-        let call =
+        let mut call =
             Call::from_request(request, url.as_ref().map_or(&self.authority, |it| &it.authority));
+        call.fields.extend(read.map(|kind| (READ.to_owned(), kind.to_string())));
         let order = locked(&gateways.order).clone();
         for (number, endpoint) in order.iter().enumerate() {
             let Some(left) = limit.checked_sub(started.elapsed()) else { break };

@@ -1,5 +1,6 @@
 //! Carries out the replica's effects on the log of entries, the links and the gateway.
 
+use super::read_instance::ReadInstance;
 use crate::{
     cometbft::CometBft,
     counter::CounterProcess,
@@ -44,6 +45,8 @@ pub(crate) enum Action {
     Seal { size: u64, signatures: Signatures },
     /// Have this replica's service instance execute a slot's calls.
     Call { slot: Slot, calls: Arc<Vec<Call>> },
+    /// Have the read instance answer reads, after this many log entries.
+    ReadCalls { id: u64, size: u64, calls: Vec<Call> },
     /// Tell the host whether its instance gave the agreed responses in a slot.
     Agreed { slot: Slot, kept_up: bool },
     /// The replica lost its disk.
@@ -70,6 +73,7 @@ pub(crate) struct Outlet {
     pub(crate) fatal: Fatal,
     pub(crate) pages: PageSender,
     pub(crate) host: Option<Host>,
+    pub(crate) read_instance: ReadInstance,
     /// The trusted counter, if the engine needs one.
     pub(crate) counter: Option<CounterProcess>,
     pub(crate) cometbft: Option<CometBft>,
@@ -94,6 +98,7 @@ impl Outlet {
         }
         drop(log);
         self.with_host(Host::on_log_grown);
+        self.read_instance.advance(from.0 + items.len() as u64);
     }
 
     fn certify(&self, certificate: Arc<StableCertificate>) {
@@ -189,6 +194,7 @@ impl barrier::Outlet<Action> for Outlet {
                 }
             }
             Action::Call { slot, calls } => self.with_host(|host| host.call(slot, calls)),
+            Action::ReadCalls { id, size, calls } => self.read_instance.read(id, size, calls),
             Action::Voting => self.mark_voted(),
             Action::DiskLost => self.with_host(Host::on_disk_lost),
             Action::Agreed { slot, kept_up } => self.with_host(|it| it.on_agreed(slot, kept_up)),

@@ -20,7 +20,9 @@ use quorate_protocol::{
     Engine, Protocol, To,
     orderer::{Block, FromOrderer},
 };
-use quorate_replica::{Effect, Input, Recovered, Replica, Reply, Submission, Timer};
+use quorate_replica::{
+    Effect, Input, Recovered, Replica, Reply, Submission, Timer, reads::ReadInput,
+};
 use quorate_rollup::base::server::ServerInput;
 use quorate_system::clock::wall_clock;
 use quorate_types::{Refusal, ReplicaId, Request, Time, View, Wire};
@@ -96,6 +98,9 @@ impl Driver {
                     Notice::Attested { request, answer } => {
                         self.feed(Input::Attested { request, answer });
                     }
+                    Notice::ReadAnswered { id, answers } => {
+                        self.feed(Input::Read(ReadInput::Answered { id, answers }))
+                    }
                     Notice::CometBft(notice) => self.handle_cometbft(notice),
                     Notice::GroupRecord(record) => self.handle_record(record),
                     Notice::Answered { slot, answers } => {
@@ -105,6 +110,9 @@ impl Driver {
             }
             self.deliver(round.messages.drain(..));
             self.submit(&mut round.submits);
+            if !round.reads.is_empty() {
+                self.feed(Input::Read(ReadInput::Submit(std::mem::take(&mut round.reads))));
+            }
         }
     }
 
@@ -320,6 +328,7 @@ impl Driver {
             Effect::Attest(request) => Action::Attest(request),
             Effect::SendPage { to, request } => Action::SendPage { to, request },
             Effect::Seal { size, signatures } => Action::Seal { size, signatures },
+            Effect::ReadCalls { id, size, calls } => Action::ReadCalls { id, size, calls },
             Effect::Call { slot, calls } => Action::Call { slot, calls },
             Effect::Agreed { slot, matched } => {
                 let kept_up = matched.into_iter().all(|is_match| is_match);

@@ -112,6 +112,8 @@ struct Outgoing {
     sent_bytes: AtomicU64,
     /// Whether the peer, when it was last reached, ran a release that accepts only quoted keys.
     needs_quoted_keys: AtomicBool,
+    /// Whether it did not know messages about reads then.
+    lacks_reads: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
 }
@@ -155,6 +157,7 @@ impl Links {
                 up,
                 sent_bytes,
                 needs_quoted_keys,
+                lacks_reads: AtomicBool::default(),
                 mismatch,
             });
             let connector = identity.connector(peer.key)?;
@@ -209,6 +212,11 @@ impl Links {
         Ok(())
     }
 
+    /// Whether no peer is known to run a release without reads.
+    pub(crate) fn all_take_reads(&self) -> bool {
+        self.outgoing().all(|(_, it)| !it.lacks_reads.load(Relaxed))
+    }
+
     /// Returns the peers that ran an earlier release when they were last linked.
     pub(crate) fn earlier_releases(&self) -> impl Iterator<Item = ReplicaId> {
         self.outgoing().filter(|(_, it)| it.needs_quoted_keys.load(Relaxed)).map(|(peer, _)| peer)
@@ -251,6 +259,7 @@ async fn keep_dialling(
             Ok(link) => {
                 info!(peer = %peer.id, address = peer.address, "link up");
                 *locked(&outgoing.mismatch) = None;
+                outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 set_up(true);
                 backoff = BACKOFF.0;

@@ -3,15 +3,16 @@
 //! There are no certificates, names or authorities: a replica's TLS key is its identity. The
 //! application protocol (ALPN, RFC 7301) begins with `quorate-replica/VERSION/CHAIN`, so a
 //! handshake between different chains or link versions fails before any message is read. Each side
-//! offers that name with four suffixes, in this order:
+//! offers that name with five suffixes, in this order:
 //!
-//! 1. `/bare-keys/settings` is like the next one, and also announces that this replica orders
+//! 1. `/reads/bare-keys/settings` is like the next one, and also announces messages about reads.
+//! 2. `/bare-keys/settings` is like the next one, and also announces that this replica orders
 //!    requests whose `Idempotency-Key` has no quotes.
-//! 2. With `/settings`, both sides first compare their settings ([`settings`]), including the
+//! 3. With `/settings`, both sides first compare their settings ([`settings`]), including the
 //!    policy's digest. A refusal names the setting that differs. Releases up to `febc878` lack it.
-//! 3. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
+//! 4. `/POLICY` is the digest of the policy that entry 0 of the log names, which never changes.
 //!    Members with different policies share no log, and would sign different states.
-//! 4. The name without a suffix only serves to tell such members why they are refused.
+//! 5. The name without a suffix only serves to tell such members why they are refused.
 //!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
@@ -56,6 +57,7 @@ const SETTINGS: &str = "/settings";
 
 /// The suffix with which a replica announces that it accepts keys without quotes.
 const BARE_KEYS: &str = "/bare-keys/settings";
+const READS: &str = "/reads/bare-keys/settings";
 
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
@@ -92,7 +94,7 @@ struct LinkProtocol {
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
         let prefix = format!("quorate-replica/{LINK_VERSION}/{chain}");
-        let suffixes = [BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
+        let suffixes = [READS, BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
         let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings), compared: Compared::All }
@@ -299,6 +301,11 @@ impl Connector {
 /// Whether the peer of a link orders requests whose `Idempotency-Key` has no quotes.
 pub(super) fn takes_bare_keys(link: &client::TlsStream<TcpStream>) -> bool {
     link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(BARE_KEYS.as_bytes()))
+}
+
+/// Whether the peer knows messages about reads. An earlier release would close the link.
+pub(super) fn takes_reads(link: &client::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(READS.as_bytes()))
 }
 
 fn spki(key: &PublicKey) -> Vec<u8> {

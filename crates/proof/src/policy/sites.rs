@@ -42,12 +42,12 @@ pub fn sites_policy(
 }
 
 impl Policy {
-    fn sites_line(&self) -> Option<&str> {
+    pub(super) fn sites_line(&self) -> Option<&str> {
         self.text.lines().find_map(|line| line.strip_prefix(SITES_LINE))
     }
 
     /// Returns the lines that begin with a keyword, each with its second word.
-    fn lines_of(&self, keyword: &str) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn lines_of(&self, keyword: &str) -> impl Iterator<Item = (&str, &str)> {
         self.text.lines().filter_map(move |line| {
             let mut words = line.split([' ', '\t']).filter(|word| !word.is_empty());
             words.next().filter(|first| *first == keyword)?;

@@ -622,6 +622,10 @@ impl<V: Voting> Protocol for Dqbft<V> {
         is_useful && engine.listens_to(from, message)
     }
 
+    fn highest_proposed(&self) -> Slot {
+        self.order.highest_proposed()
+    }
+
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         self.touched.clear();
         match input {

@@ -772,6 +772,10 @@ impl<C: Command, V: Voting> Protocol for SlotEngine<C, V> {
         }
     }
 
+    fn highest_proposed(&self) -> Slot {
+        self.state.slots.iter().rfind(|it| it.1.proposal.is_some()).map_or(Slot(0), |it| *it.0)
+    }
+
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>) {
         std::mem::swap(&mut self.state.out, out);
         self.on_input(at, input);

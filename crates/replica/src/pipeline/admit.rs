@@ -6,6 +6,7 @@
 use crate::{
     config::{Config, Limits},
     outcomes::{acceptance::SignedScope, deploy, outcome},
+    reads::is_start_probe,
     recovery::rejoin,
 };
 use quorate_crypto::Verified;
@@ -111,7 +112,10 @@ impl Admission {
             && request.fields.is_empty()
             && (deploy::is_deployment(self.config.rules, request)
                 || SignedScope::in_request(request).is_some());
-        match is_from_operator || group.owns(&rule.check(request, *has_instances)?) {
+        match is_from_operator
+            || is_start_probe(request)
+            || group.owns(&rule.check(request, *has_instances)?)
+        {
             true => Ok(()),
             false => {
                 Err(Refusal::new(421, "group-wrong", format!("{group} does not own this tenant")))

@@ -15,7 +15,7 @@ use crate::{
     port::{Reply, Ticket},
 };
 use quorate_crypto::{Cosigner, Verifier};
-use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text};
+use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text, read::ReadStatement};
 use quorate_protocol::Accusation;
 use quorate_types::{
     Committee, Cosignature, Digest, EntryFacts, Exchange, Head, Index, QueueUsage, ReplicaId,
@@ -496,6 +496,19 @@ impl Certifier {
             }
         }
         Ok(None)
+    }
+
+    pub(crate) fn sign_read(&self, statement: &ReadStatement) -> Signature {
+        self.cosigner.cosign(statement.text(&self.origin).as_bytes())
+    }
+
+    pub(crate) fn is_read_signed(
+        &self,
+        by: ReplicaId,
+        statement: &ReadStatement,
+        signature: &Signature,
+    ) -> bool {
+        is_signed_by(&self.verifier, by, statement.text(&self.origin).as_bytes(), signature)
     }
 
     fn is_valid_signature(&self, replica: ReplicaId, cosign: &Cosign) -> bool {

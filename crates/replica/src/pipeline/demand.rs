@@ -25,7 +25,7 @@ use quorate_proof::EntryKind;
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
     Asked, Batch, Digest, Index, Item, Moment, Outcome, QueueUsage, Refusal, Rejoin, ReplicaId,
-    Response, Slot, Time, View,
+    Request, Response, Slot, Time, View,
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -300,6 +300,21 @@ impl Demand {
             Some(proposer) => forward(&To::One(proposer), requests, out),
             // A view change is running. `enter` forwards all waiting requests when it ends.
             None => {}
+        }
+    }
+
+    /// Submits an unsigned request of this replica itself. Nobody waits for its reply.
+    pub(crate) fn submit_own<P: Protocol>(
+        &mut self,
+        now: Time,
+        request: Arc<Request>,
+        facts: Facts<'_>,
+        out: &mut Effects<P>,
+    ) {
+        if let Ok(asked) =
+            self.add(now, Ticket(u64::MAX), Proposal::part_of_verified(request), facts.log)
+        {
+            self.forward_to_proposer(vec![asked], facts.votes, out);
         }
     }
 

@@ -4,6 +4,8 @@
 //! replays a log after a restart, in state transfer and in an audit. A repeated request changes
 //! nothing, so the log alone leads from one state root to the next (rule `log-determines-state`).
 
+mod read;
+
 use crate::{
     bodies::LARGE_BYTES,
     config::Config,
@@ -606,6 +608,16 @@ impl Execution {
                 return Response::new(204);
             }
         }
+        self.run_service(request, index, time, seed)
+    }
+
+    fn run_service(
+        &mut self,
+        request: &Request,
+        index: Index,
+        time: UnixMillis,
+        seed: Digest,
+    ) -> Response {
         let mut context = Context::new(time, index, seed, &self.rules.authority, &mut self.state);
         let mut response = self.service.handle(&mut context, request);
         if self.rules.version >= ChainRules::V2 {

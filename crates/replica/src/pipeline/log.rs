@@ -24,7 +24,8 @@ use quorate_proof::{Entry, Frontier, leaf_hash, verify_stable};
 use quorate_protocol::Protocol;
 use quorate_service::Service;
 use quorate_types::{
-    Call, Index, LogItem, QueueUsage, ReplicaId, Request, Response, Slot, StableCertificate,
+    Call, Digest, Index, LogItem, QueueUsage, ReplicaId, Request, Response, Slot,
+    StableCertificate,
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, sync::Arc};
@@ -155,6 +156,15 @@ impl Log {
 
     fn decided_max(&self) -> u64 {
         self.config.window.saturating_mul(2)
+    }
+
+    /// Executes reads on the current state, or covers what a read instance has `given`.
+    pub(crate) fn read(
+        &mut self,
+        calls: &[Call],
+        given: Vec<Option<Response>>,
+    ) -> Vec<Option<(Response, Digest)>> {
+        self.execution.as_mut().map(|it| it.read(calls, given)).unwrap_or_default()
     }
 
     // --- certificates --------------------------------------------------------------------------

@@ -10,7 +10,7 @@ use crate::{
 use quorate_crypto::{Claim, Claims as _, ProvenRecord};
 use quorate_ledger::MemoryDisk;
 use quorate_proof::GroupId;
-use quorate_replica::{Input as ReplicaInput, Ticket};
+use quorate_replica::{Input as ReplicaInput, Ticket, reads::ReadSubmission};
 use quorate_types::{ReplicaId, Request, Time};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -55,6 +55,7 @@ pub(super) enum Input {
     },
     DiskDone,
     LinkDown(ReplicaId),
+    Read(ReadSubmission),
     Submit {
         ticket: Ticket,
         request: Box<Request>,
@@ -157,6 +158,10 @@ impl Machine {
             Input::DiskDone => self.process.on_disk_done(&mut actions),
             Input::LinkDown(peer) => {
                 self.process.handle(now, ReplicaInput::Link { peer, up: false }, &mut actions)
+            }
+            Input::Read(read) => {
+                *work += charge::step(None);
+                self.process.read(now, read, &mut actions);
             }
             Input::Submit { ticket, request } => {
                 *work += charge::step(None);

@@ -15,10 +15,10 @@ use crate::{
     transport::{Hop, Stage, Transport},
 };
 use quorate_crypto::ProvenRecord;
-use quorate_proof::GroupId;
+use quorate_proof::{GroupId, ReadKind};
 use quorate_protocol::To;
-use quorate_replica::{Reply, Ticket};
-use quorate_types::{Request, Salt, Time};
+use quorate_replica::{Reply, Ticket, reads::ReadSubmission};
+use quorate_types::{Index, Request, Salt, Time};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// When the first client starts. All engine instances have entered their first view by then.
@@ -208,8 +208,31 @@ impl<'a> Fleet<'a> {
             salt: Salt([0; 16]),
             signature: None,
         };
-        let ticket = self.route(index, group, request);
+        // The factor spreads the reads evenly over each hundred requests.
+        let is_read =
+            (self.answers.len() + self.sent_at.len()) * 61 % 100 < self.setting.read_percent.into();
+        let ticket = if is_read {
+            self.read(index, &request.path)
+        } else {
+            self.route(index, group, request)
+        };
         self.sent_at.insert(ticket, self.now);
+    }
+
+    fn read(&mut self, index: usize, path: &str) -> Ticket {
+        self.sequence += 1;
+        let (ticket, request) =
+            (Ticket(self.sequence), crate::readers::request(path, self.sequence));
+        let kind = if self.setting.engine.has_sites() {
+            ReadKind::After(Index(0))
+        } else {
+            ReadKind::Current
+        };
+        self.submit_input(
+            index,
+            Input::Read(ReadSubmission { ticket, kind, request: request.into() }),
+        );
+        ticket
     }
 
     /// Submits a request at a machine, or at its preferred gateway of another group.
@@ -232,7 +255,13 @@ impl<'a> Fleet<'a> {
 
     fn on_reply(&mut self, index: usize, ticket: Ticket, reply: &Reply) -> Result<(), String> {
         match (self.callers.remove(&ticket), reply) {
-            (None, Reply::Certified(_) | Reply::Earlier(_)) => self.on_answer(index, ticket),
+            (None, Reply::NotRead) => {
+                let request = crate::readers::request("/kv/ordered", ticket.0).into();
+                self.submit_input(index, Input::Submit { ticket, request });
+            }
+            (None, Reply::Certified(_) | Reply::Earlier(_) | Reply::Read(_)) => {
+                self.on_answer(index, ticket)
+            }
             (Some(caller), Reply::Certified(certified)) => {
                 let machine = &self.machines[index];
                 let answer = prove_certified(&machine.cluster, machine.me, certified);

@@ -251,6 +251,7 @@ fn draw_base(
         link_notice: Some(Duration::from_millis(rng.below(300))),
         instances: None,
         checks_blame: false,
+        has_readers: false,
     };
     plan.with_engine(engine)
 }

@@ -272,6 +272,7 @@ impl Run {
                 earlier.map(|(_, proven)| proven).ok_or_else(pruned)
             }
             Reply::Refused(refusal) => Err(refusal),
+            Reply::Read(_) | Reply::NotRead => Err(Refusal::new(500, "not-ready", "not ordered")),
         }
     }
 

@@ -52,7 +52,12 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     let mut table = Table::new(&["system", "to", "connections"], &columns);
     let columns = [Column::Median("peak memory MiB", 0), Column::Median("disk MiB", 0)];
     let mut resources = Table::new(&["one node of"], &columns);
+    let mut reads = Table::new(
+        &["system", "reads", "connections"],
+        &[THROUGHPUT, Column::Median("p50 ms", 2), Column::Ratio("current / this")],
+    );
     for _ in runner.rounds() {
+        measure_reads(runner, &peers, &mut reads)?;
         let mut round = Vec::new();
         for (peer, program) in &peers {
             round.extend(measure_peer(runner, *peer, program, &mut resources)?);
@@ -70,7 +75,36 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     let chart = Some(draw(&table, &runner.options.numbers("connections"))?);
     let note = "The last column divides Quorate's row `all` with as many connections by this row, \
                 within each round. For `baseline`, it uses Quorate's row with the same `to`.";
-    Ok(Report { tables: vec![table, resources], notes: vec![note.to_owned()], chart })
+    Ok(Report { tables: vec![table, resources, reads], notes: vec![note.to_owned()], chart })
+}
+
+/// Measures reads of one key, on systems of their own, which leaves the writes' memory unchanged.
+fn measure_reads(
+    runner: &mut Runner,
+    peers: &[(Peer, PathBuf)],
+    table: &mut Table,
+) -> Result<(), String> {
+    let mut current = std::collections::BTreeMap::new();
+    for (peer, program) in
+        peers.iter().filter(|it| matches!(it.0.kind, PeerKind::Quorate | PeerKind::Etcd))
+    {
+        let system = peer.start(runner, program)?;
+        for connections in runner.options.numbers("connections") {
+            let Some((write, reads)) =
+                peer.reads(&system.nodes, runner.options.number("payload"), connections)
+            else {
+                continue;
+            };
+            runner.apply(&write, std::time::Duration::from_secs(1))?;
+            for (name, load) in reads {
+                let Sample { per_second, p50_ms, .. } = runner.measure(&load)?;
+                let ratio = current.get(&connections).map_or(f64::NAN, |it| it / per_second);
+                current.extend(load.is_current.then_some((connections, per_second)));
+                table.add(&[&peer.name, &name, &connections], &[per_second, p50_ms, ratio]);
+            }
+        }
+    }
+    Ok(())
 }
 
 fn is_quorate(peer: Peer) -> bool {

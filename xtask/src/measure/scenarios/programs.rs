@@ -6,7 +6,7 @@ use crate::{
     measure::{
         load::{Load, Request},
         runner::{Report, Runner},
-        table::{P50, P99, THROUGHPUT, Table},
+        table::{Column, P50, P99, THROUGHPUT, Table},
     },
     path_error, stdout_of,
 };
@@ -57,5 +57,27 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
             }
         }
     }
-    Ok(Report::new([table]))
+    let mut ratios = Table::new(
+        &["Go, 100 connections"],
+        &[THROUGHPUT, Column::Median("other per second", 0), Column::Ratio("ratio")],
+    );
+    for _ in runner.rounds().filter(|_| find_program("go").is_some()) {
+        let mut rate = |options: &[&str], path, is_current| -> Result<f64, String> {
+            let cluster = runner.start_cluster(
+                &[&["--files", &files.to_string_lossy(), "--run", "./counter"], options].concat(),
+            )?;
+            Ok(runner
+                .measure(&Load::new(&cluster.nodes, Request::get(path), 100).reading(is_current))?
+                .per_second)
+        };
+        let tracer =
+            (rate(&["--agree", "trace"], "/", false)?, rate(&["--agree", "none"], "/", false)?);
+        let reads = (rate(&["--read-route", "/slow"], "/slow", true)?, rate(&[], "/slow", false)?);
+        for (name, (ours, other)) in
+            [("traced, to untraced", tracer), ("current reads of 20 ms, to ordered", reads)]
+        {
+            ratios.add(&[&name], &[ours, other, ours / other]);
+        }
+    }
+    Ok(Report::new([table, ratios]))
 }

@@ -5,7 +5,11 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use http_body_util::Full;
 use quorate_client::{Call, Client, Endpoint, Options, RequestSigner, quoted_key};
-use quorate_proof::{Policy, ReceivedResponse, SentRequest, Strict, verify};
+use quorate_proof::{
+    Policy, ReadKind, ReceivedResponse, SentRequest, Strict,
+    read::{READ, has_read_proof},
+    verify, verify_read,
+};
 use std::cell::Cell;
 
 /// The form of the requests, as given on the command line.
@@ -37,6 +41,7 @@ pub(super) struct Load {
     signing: Option<Client>,
     /// Whether responses must be verified.
     pub(super) verify: bool,
+    read: Option<ReadKind>,
     key: Cell<u128>,
     number: Cell<u64>,
     keys: Option<u64>,
@@ -101,6 +106,7 @@ impl Load {
             policy,
             signing,
             verify,
+            read: None,
             key: Cell::new(seed),
             number: Cell::new(NUMBER_MIN + (seed >> 88) as u64),
             keys: template.keys,
@@ -124,6 +130,9 @@ impl Load {
         }
         if !body.is_empty() {
             headers.insert(header::CONTENT_TYPE, self.media_type.clone());
+        }
+        if let Some(kind) = self.read {
+            headers.insert(READ, kind.to_string().try_into().ok()?);
         }
         headers.insert("idempotency-key", HeaderValue::try_from(key).ok()?);
         Some(Prepared { message: self.message(&target, headers, body)?, sent: None })
@@ -149,6 +158,7 @@ impl Load {
     fn sent(&self, target: &str, key: String, body: Bytes) -> Option<SentRequest> {
         let (path, query) = quorate_proof::split_target(target)?;
         let mut headers = vec![("idempotency-key".to_owned(), key)];
+        headers.extend(self.read.map(|kind| (READ.to_owned(), kind.to_string())));
         if !body.is_empty() {
             let media_type = self.media_type.to_str().ok()?;
             headers.push(("content-type".to_owned(), media_type.to_owned()));
@@ -176,6 +186,16 @@ impl Load {
         Some(message)
     }
 
+    /// Makes the requests ask for this kind of read.
+    pub(super) fn reading(self, read: Option<ReadKind>) -> Result<Self, Failure> {
+        let is_read = matches!(self.method, Method::GET | Method::HEAD)
+            && matches!(&self.body, Body::Fixed(it) if it.is_empty());
+        if read.is_some() && !is_read {
+            return Err(Failure::usage("request-method", "--read needs --method GET --payload 0"));
+        }
+        Ok(Self { read, ..self })
+    }
+
     /// Verifies a response. The error is the code of the failed check.
     pub(super) fn check_proof(
         &self,
@@ -183,6 +203,11 @@ impl Load {
         response: &ReceivedResponse,
     ) -> Result<(), &'static str> {
         let Some(policy) = &self.policy else { return Ok(()) };
+        if has_read_proof(response) {
+            return verify_read(policy, &Strict, sent, response)
+                .map(drop)
+                .map_err(|error| error.code());
+        }
         verify(policy, &Strict, sent, response).map(|_| ()).map_err(|error| error.code())
     }
 }

@@ -33,6 +33,8 @@ pub(super) enum Cause {
     Surroundings,
     /// A cookie that contains a signed or encrypted time or random number.
     Session,
+    /// An earlier request to a read route changed something.
+    ReadWrites,
     /// None of these.
     Unknown,
 }
@@ -85,6 +87,10 @@ impl Cause {
             Self::Session => {
                 "likely cause: a session id or an expiry time in a cookie. Fix: see the section \
                  on cookies in docs/guide/determinism.md"
+            }
+            Self::ReadWrites => {
+                "cause: an earlier request to a read route wrote, or drew from a random \
+                 generator; instance 1 did not get it. Fix: remove that route from --read-route"
             }
             Self::Unknown => {
                 "unknown cause: something differs between the processes. Fix: check the common \

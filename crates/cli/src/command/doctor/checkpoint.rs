@@ -10,6 +10,15 @@ fn is_write(call: &Call) -> bool {
     !matches!(call.request.method.as_str(), "GET" | "HEAD" | "OPTIONS")
 }
 
+/// Keeps a recorded pause after a write, in which the program may have finished it.
+pub(super) async fn pause_before(calls: &[Call], at: usize) {
+    if let [.., previous, call] = &calls[..=at]
+        && is_write(previous)
+    {
+        tokio::time::sleep(call.time.distance(previous.time).min(quorate_host::PAUSE_MAX)).await;
+    }
+}
+
 /// Whether the calls could show that a restart lost a write.
 pub(super) fn is_meaningful(calls: &[Call]) -> bool {
     calls.iter().rev().skip(1).any(is_write)
@@ -30,6 +39,7 @@ pub(super) async fn check(
     let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
     let mut result = Ok(());
     for (at, (call, expected)) in calls.iter().zip(expected).enumerate() {
+        pause_before(calls, at).await;
         if let Some(process) = program.process() {
             client.announce(process, call).await;
         }

@@ -314,7 +314,8 @@ impl Instance {
     /// Sends the calls one by one.
     pub(super) async fn send_all(&mut self, calls: &[Call]) -> Vec<CallResult> {
         let mut results = Vec::with_capacity(calls.len());
-        for call in calls {
+        for (at, call) in calls.iter().enumerate() {
+            super::checkpoint::pause_before(calls, at).await;
             results.push(self.send(call).await);
         }
         results

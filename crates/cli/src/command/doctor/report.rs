@@ -104,11 +104,29 @@ impl Report {
         }
     }
 
+    /// Blames the read routes for all findings. No setting removes them.
+    pub(super) fn blaming_reads(self) -> Self {
+        let findings = self
+            .findings
+            .into_iter()
+            .map(|it| Finding { cause: Cause::ReadWrites, ..it })
+            .collect();
+        Self {
+            requests: self.requests,
+            differing: self.differing,
+            differing_when_configured: self.differing,
+            findings,
+            ..Self::default()
+        }
+    }
+
     /// Adds the settings that may remove the findings. Returns whether any is new.
     pub(super) fn amend(&self, spec: &mut ProgramSpec, rules: &mut CallRules) -> bool {
         let is_random = |it: &Finding| {
-            !matches!(it.cause, Cause::Duration | Cause::Spelling | Cause::Silence)
-                && !self.volatile_headers.contains(&it.location.to_string())
+            !matches!(
+                it.cause,
+                Cause::Duration | Cause::Spelling | Cause::Silence | Cause::ReadWrites
+            ) && !self.volatile_headers.contains(&it.location.to_string())
         };
         // No setting changes a status, so a later success would only be a race's luck.
         if self

@@ -4,13 +4,15 @@ use super::{
     health::{GatewayHealth, Outcome},
     promises::{Exchange, Promises},
     public_url::ServiceUrl,
+    reads::{ReadMode, Reads},
 };
 use crate::{
     verdict::{check_age, receipt_cause},
     wait::Wait,
 };
 use quorate_client::{
-    Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, SendError, Unanswered,
+    Assurance, Call, Client, Endpoint, LayeredAnswer, LayeredError, ProvenRead, ReadAnswer,
+    SendError, Unanswered,
     receipt::{NOT_FINAL, NOT_LEADING},
 };
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
@@ -42,6 +44,7 @@ struct Inner {
     max_age_s: Option<u64>,
     wait: Wait,
     promises: Promises,
+    reads: Option<Reads>,
     counters: OnceLock<Counters>,
 }
 
@@ -54,6 +57,7 @@ impl VerifyingUpstream {
         url: ServiceUrl,
         max_age_s: Option<u64>,
         wait: Wait,
+        read: Option<ReadMode>,
     ) -> Self {
         let (counters, promises) = (OnceLock::new(), Promises::default());
         Self(Arc::new(Inner {
@@ -64,6 +68,7 @@ impl VerifyingUpstream {
             max_age_s,
             wait,
             promises,
+            reads: read.map(Reads::new),
             counters,
         }))
     }
@@ -76,7 +81,15 @@ impl VerifyingUpstream {
 
 impl Upstream for VerifyingUpstream {
     async fn send(&self, request: Request) -> Result<Relayed, Refusal> {
-        self.0.accept(&self.0.ask(request).await?)
+        let answer = self.0.ask(request).await?;
+        let (sent, relayed) = match &answer {
+            ReadAnswer::Ordered(answer) => (&answer.sent, self.0.accept(answer)?),
+            ReadAnswer::Read(read) => (&read.sent, self.0.accept_read(read)?),
+        };
+        if let (Some(reads), Relayed::Proven(proven)) = (&self.0.reads, &relayed) {
+            reads.note(self.0.client.policy(), sent, proven.facts.index);
+        }
+        Ok(relayed)
     }
 
     async fn receipt(&self, id: &str) -> Result<Option<String>, Refusal> {
@@ -111,7 +124,8 @@ impl Upstream for VerifyingUpstream {
 
 impl Inner {
     /// Tries the gateways with one idempotency key until a response verifies.
-    async fn ask(&self, mut request: Request) -> Result<LayeredAnswer, Refusal> {
+    async fn ask(&self, mut request: Request) -> Result<ReadAnswer, Refusal> {
+        request.fields.retain(|it| it.0 != quorate_proof::read::READ);
         let policy = self.client.policy();
         if RequestRules::of_policy(policy.text()) != RequestRules::None {
             drop_forbidden_headers(&mut request);
@@ -126,13 +140,26 @@ impl Inner {
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0)
             .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
-        match extended.as_ref().unwrap_or(&self.client).call(&order, call).await {
+        let client = extended.as_ref().unwrap_or(&self.client);
+        let result = match self.reads.as_ref().map(|it| it.kind(policy, &call)) {
+            Some(kind) => client.read(&order, call, kind).await,
+            None => client.call(&order, call).await.map(|it| ReadAnswer::Ordered(it.into())),
+        };
+        match result {
             Ok(answer) => {
-                self.record_failures(&answer.passed_over, true);
-                let outcome =
-                    answer.assurance.verdict().map_or(Outcome::Soft, |_| Outcome::Verified);
-                self.health.record(&answer.endpoint, outcome, Instant::now());
-                self.health.record_latency(answer.elapsed);
+                let (endpoint, elapsed, passed_over, outcome) = match &answer {
+                    ReadAnswer::Read(it) => {
+                        (&it.endpoint, it.elapsed, &it.passed_over, Outcome::Verified)
+                    }
+                    ReadAnswer::Ordered(it) => {
+                        let outcome =
+                            it.assurance.verdict().map_or(Outcome::Soft, |_| Outcome::Verified);
+                        (&it.endpoint, it.elapsed, &it.passed_over, outcome)
+                    }
+                };
+                self.record_failures(passed_over, true);
+                self.health.record(endpoint, outcome, Instant::now());
+                self.health.record_latency(elapsed);
                 Ok(answer)
             }
             Err(Unanswered { key, failures, .. }) => {
@@ -147,6 +174,13 @@ impl Inner {
                 Err(refusal)
             }
         }
+    }
+
+    fn accept_read(&self, read: &ProvenRead) -> Result<Relayed, Refusal> {
+        check_age(read.verdict.facts.time, self.max_age_s)
+            .map_err(|failure| codes::ANSWER_TOO_OLD.refusal(failure.message))?;
+        let malformed = || codes::ANSWER_UNVERIFIED.refusal("the verified response is malformed");
+        read.proven().map(Relayed::Proven).ok_or_else(malformed)
     }
 
     /// Accepts a verified response, unless it is too old.

@@ -123,8 +123,19 @@ impl Figure {
             return Err(Failure::usage("sim-figure", message));
         }
         crate::files::prepare_folder(&self.out)?;
-        let (mut table, mut rows) = (Table::begin(console, sites::COLUMNS), Vec::new());
+        let columns =
+            if topology == Topology::Reads { sites::READ_COLUMNS } else { sites::COLUMNS };
+        let (mut table, mut rows) = (Table::begin(console, columns), Vec::new());
         for (series, config) in engines.into_iter().flat_map(|it| topology.clusters(it)) {
+            if topology == Topology::Reads {
+                for percent in sites::READ_PERCENTS {
+                    let numbers = sites::run_reads(&config, self.clients.unwrap_or(10), percent)
+                        .map_err(|it| failed(&config, &it))?;
+                    table.add(config.engine.name(), &numbers);
+                    rows.push(Row { series: series.clone(), numbers });
+                }
+                continue;
+            }
             let run = |clients| sites::run(&config, clients).map_err(|it| failed(&config, &it));
             for clients in self.clients.map_or(sites::CLIENTS.into(), |it| vec![it]) {
                 let numbers = run(clients)?;

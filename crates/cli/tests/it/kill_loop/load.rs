@@ -3,12 +3,12 @@
 use super::{
     cart::{Orders, shop},
     history::OPERATIONS_MAX,
-    keys::{Keys, LastCounter},
+    keys::{Keys, LastCounter, PendingOperation},
     random::Random,
 };
 use bytes::Bytes;
-use quorate_client::{Answer, Call, Client, Endpoint, Options, SendError};
-use quorate_proof::{Policy, SentRequest};
+use quorate_client::{Answer, Call, Client, Endpoint, Options, ReadAnswer, SendError};
+use quorate_proof::{Policy, ReadKind, SentRequest};
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
@@ -204,6 +204,10 @@ async fn run_client(shared: Arc<LoadState>, n: u64, mut random: Random) {
     let mut last = LastCounter::default();
     while !shared.stop.load(Relaxed) {
         let pending = shared.keys.draw(&mut random, &mut last);
+        if pending.call().method == "GET" && random.below(2) == 0 {
+            read_current(&shared, &client, pending, n).await;
+            continue;
+        }
         let sent = client.prepare(pending.call()).expect("a request that can be sent");
         match shared.send_with_retries(&client, &sent).await {
             Some(response) if response.status == 502 => {
@@ -218,6 +222,23 @@ async fn run_client(shared: Arc<LoadState>, n: u64, mut random: Random) {
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
         shared.throttle().await;
     }
+}
+
+/// Reads a key without ordering. The history judges the answer like any other.
+async fn read_current(shared: &LoadState, client: &Client, pending: PendingOperation, n: u64) {
+    let mut gateways = shared.gateways.clone();
+    gateways.rotate_left(usize::try_from(n).unwrap() % shared.gateways.len());
+    let response = match client.read(&gateways, pending.call(), ReadKind::Current).await {
+        Ok(ReadAnswer::Read(read)) => read.response,
+        Ok(ReadAnswer::Ordered(answer)) if answer.response.status < 500 => answer.response,
+        _ => return shared.keys.withdraw(pending),
+    };
+    shared.keys.record_response(
+        pending,
+        response.status,
+        &response.body,
+        &mut LastCounter::default(),
+    );
 }
 
 /// Sends a write every 20 ms to each gateway in turn, without waiting for the previous one.

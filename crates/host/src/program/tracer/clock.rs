@@ -26,7 +26,11 @@ const SLEEP_MIN: Duration = Duration::from_millis(100);
 
 /// Without a request, the clock is real.
 #[derive(Default)]
-pub(super) struct Clock(Option<RequestClock>);
+pub(super) struct Clock {
+    request: Option<RequestClock>,
+    /// The agreed time and the start of the last request that the log holds.
+    logged: Option<(Duration, Duration)>,
+}
 
 struct RequestClock {
     agreed: Duration,
@@ -44,25 +48,30 @@ struct ThreadClock {
 impl Clock {
     pub(super) fn begin(&mut self, time: UnixMillis) {
         let agreed = Duration::from_millis(time.0);
-        let previous = self.0.as_ref().filter(|it| it.agreed <= agreed);
-        let start = previous.map_or(agreed, |it| agreed.max(it.start + REQUEST_STEP));
-        self.0 =
-            Some(RequestClock { agreed, start, began: Instant::now(), threads: BTreeMap::new() });
+        let previous = self.logged.filter(|it| it.0 <= agreed);
+        let start = previous.map_or(agreed, |it| agreed.max(it.1 + REQUEST_STEP));
+        (self.request, self.logged) =
+            (Some(RequestClock::new(agreed, start)), Some((agreed, start)));
+    }
+
+    pub(super) fn begin_reads(&mut self, time: UnixMillis) {
+        let agreed = Duration::from_millis(time.0);
+        self.request = Some(RequestClock::new(agreed, agreed));
     }
 
     pub(super) fn forget(&mut self, thread: Thread) {
-        if let Some(clock) = &mut self.0 {
+        if let Some(clock) = &mut self.request {
             clock.threads.remove(&thread);
         }
     }
 
     /// Returns the time that a file gets if it is written now.
     pub(super) fn file_time(&self) -> Option<Duration> {
-        self.0.as_ref().map(|it| it.agreed + it.overtime())
+        self.request.as_ref().map(|it| it.agreed + it.overtime())
     }
 
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
-        let (clock, thread) = (self.0.as_mut()?, call.thread);
+        let (clock, thread) = (self.request.as_mut()?, call.thread);
         let (is_absolute, written) =
             (|flags| flags as i32 & libc::TIMER_ABSTIME != 0, Action::Return(0));
         match (call.number, call.arguments) {
@@ -101,6 +110,10 @@ impl Clock {
 }
 
 impl RequestClock {
+    fn new(agreed: Duration, start: Duration) -> Self {
+        Self { agreed, start, began: Instant::now(), threads: BTreeMap::new() }
+    }
+
     fn overtime(&self) -> Duration {
         Some(self.began.elapsed()).filter(|it| *it > LEASE).unwrap_or_default()
     }
@@ -157,8 +170,9 @@ mod tests {
         let [one, other] = [1, 2].map(|id| Thread(nix::unistd::Pid::from_raw(id)));
         let mut clock = Clock::default();
         for (time, start) in [(7, 7_000), (7, 7_010), (8, 8_000)] {
+            clock.begin_reads(UnixMillis(time));
             clock.begin(UnixMillis(time));
-            let clock = clock.0.as_mut().unwrap();
+            let clock = clock.request.as_mut().unwrap();
             assert!((0..511).all(|_| clock.read(one).as_micros() == start));
             clock.sleep(one, Duration::from_millis(99));
             clock.sleep(one, Duration::from_millis(100));

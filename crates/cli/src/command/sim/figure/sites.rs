@@ -48,6 +48,9 @@ pub(super) enum Topology {
     /// Five sites on two coasts, with one link between the coasts
     #[value(name = "sites-cairn")]
     Cairn,
+    /// Ten clients that read more and more: the paper's figures 3 and 4
+    #[value(name = "sites-reads")]
+    Reads,
 }
 
 fn link(ms: u64, kbit_per_s: u64, queue: usize) -> WanLink {
@@ -59,6 +62,7 @@ impl Topology {
     pub(super) fn note(self) -> &'static str {
         match self {
             Self::Even => "Simulated. Each pair of sites has a link of 50 ms.",
+            Self::Reads => "Simulated. Reads are `after` under steward, and `current` under pbft.",
             Self::PlanetLab => "Simulated. The links are assumed, between the paper's extremes.",
             Self::Cairn => "Simulated. Three sites are assumed in the east; the west leads.",
         }
@@ -82,6 +86,9 @@ impl Topology {
                     cluster(name, Wan::even(sizes(), Duration::from_millis(50), rate * 1_000))
                 })
                 .into(),
+            Self::Reads => {
+                vec![cluster("", Wan::even(sizes(), Duration::from_millis(50), 10_000_000))]
+            }
             Self::PlanetLab => {
                 let between = |from: usize, to: usize| {
                     let (ms, rate) = PLANETLAB[from.max(to)][from.min(to)];
@@ -117,4 +124,20 @@ pub(super) fn run(cluster: &FleetConfig, clients: u16) -> Result<Vec<f64>, Strin
         load.wan_messages.values().sum::<u64>() as f64 / slots as f64,
         load.wan_bytes.values().sum::<u64>() as f64 / answers.max(1.0),
     ])
+}
+
+pub(super) const READ_COLUMNS: &[&str] = &["read_percent", "requests_per_s", "p50_ms"];
+pub(super) const READ_PERCENTS: [u8; 6] = [0, 25, 50, 75, 90, 100];
+
+/// Returns one row of [`READ_COLUMNS`].
+pub(super) fn run_reads(
+    cluster: &FleetConfig,
+    clients: u16,
+    read_percent: u8,
+) -> Result<Vec<f64>, String> {
+    let (clients, requests) = (clients.into(), usize::from(clients) * 60);
+    let load =
+        FleetConfig { clients, requests, read_percent, time_max: TIME_MAX, ..cluster.clone() }
+            .run()?;
+    Ok(vec![read_percent.into(), load.requests_per_s(), load.median(|_| true).as_secs_f64() * 1e3])
 }

@@ -1,0 +1,42 @@
+//! Chooses the kind of each read that the proxy sends.
+
+use quorate_client::Call;
+use quorate_proof::{GroupId, Policy, ReadKind, SentRequest};
+use quorate_system::locked;
+use quorate_types::Index;
+use std::{collections::BTreeMap, sync::Mutex};
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub(super) enum ReadMode {
+    /// As new as an ordered request
+    Current,
+    /// At least as new as every response that this proxy has verified since its start
+    After,
+}
+
+pub(super) struct Reads {
+    mode: ReadMode,
+    /// The highest verified index of each group, since each counts its own.
+    highest: Mutex<BTreeMap<Option<GroupId>, u64>>,
+}
+
+impl Reads {
+    pub(super) fn new(mode: ReadMode) -> Self {
+        Self { mode, highest: Mutex::default() }
+    }
+
+    pub(super) fn kind(&self, policy: &Policy, call: &Call) -> ReadKind {
+        let ReadMode::After = self.mode else { return ReadKind::Current };
+        let Call { method, path, query, fields, body } = call.clone();
+        let group = policy
+            .for_request(&SentRequest { method, path, query, fields, body })
+            .and_then(Policy::group);
+        ReadKind::After(Index(locked(&self.highest).get(&group).copied().unwrap_or(0)))
+    }
+
+    pub(super) fn note(&self, policy: &Policy, sent: &SentRequest, index: Index) {
+        let mut highest = locked(&self.highest);
+        let highest = highest.entry(policy.for_request(sent).and_then(Policy::group)).or_default();
+        *highest = index.0.max(*highest);
+    }
+}

@@ -1,0 +1,82 @@
+//! Reads without ordering, with real processes. The simulator tests their rules.
+
+use crate::{
+    binary::User,
+    programs::{SHOP, run_line},
+    running::{Dev, free_ports, gateway, many_free_ports, wait_for},
+};
+use serde_json::Value;
+
+/// Repeats a read until it is not ordered.
+fn read(user: &User, kind: &str, url: &str) -> Value {
+    let mut report = Value::Null;
+    wait_for("a read without ordering", || {
+        report =
+            user.line(&format!("curl --output json --save x --read {kind} {url}")).exits(0).json();
+        report["read"].is_string()
+    });
+    report
+}
+
+#[test]
+fn a_read_of_either_group_is_proven_and_leaves_no_entry() {
+    let (user, port) = (User::new(), many_free_ports().to_string());
+    let dev = Dev::start(&user, &["--groups", "2", "--dir", "c", "--port", &port]);
+    let gateway = gateway(&dev.event("ready"), 1);
+    for url in ["a", "b"].map(|key| format!("{gateway}/kv/{key}")) {
+        read(&user, "current", &url);
+        let index =
+            user.line(&format!("curl --output json -X PUT -d tea {url}")).exits(0).json()["index"]
+                .clone();
+        for (kind, signers) in [("current".to_owned(), 3), (format!("after={index}"), 2)] {
+            let report = read(&user, &kind, &url);
+            assert!(report["body"] == "tea" && report["signers"] == signers, "{report}");
+            let files = "--request x/request.http --response x/response.http";
+            let verified = user.line(&format!("verify --policy c/policy.txt {files}")).exits(0);
+            assert!(verified.stdout.contains("not logged"), "{verified:?}");
+        }
+        for options in
+            ["--read after=999999", "--read current -H Idempotency-Key:one-that-may-not-be-new"]
+        {
+            let report = user.line(&format!("curl --output json {options} {url}")).exits(0).json();
+            assert!(report["read"].is_null() && report["body"] == "tea", "{report}");
+        }
+        user.line(&format!("curl -H Quorate-Read:soon {url}")).fails(1, "read-malformed");
+    }
+    for group in ["g0", "g1"] {
+        user.line(&format!("audit --policy c/policy.txt c/{group}-r0/data")).exits(0);
+    }
+}
+
+/// Checks rule `reads-leave-no-trace`.
+#[test]
+fn a_read_route_that_writes_is_found_and_switched_off_and_never_reaches_the_log() {
+    let (user, port, run) = (User::new(), free_ports().to_string(), run_line());
+    std::fs::create_dir(user.path("shop")).unwrap();
+    user.write("shop/shop.py", SHOP);
+    user.write("requests", "{\"path\": \"/order/x\"}\n{\"method\": \"POST\", \"path\": \"/\"}\n");
+    let program =
+        ["--run", &run, "--files", "shop", "--read-route", "/*", "--checkpoint-entries", "12"];
+    let doctor =
+        user.run(&[&["doctor", "determinism", "--replay", "requests"], &program[..]].concat());
+    assert!(doctor.fails(1, "answers-differ").stdout.contains("read route wrote"));
+
+    let dev = Dev::start(&user, &[&["--dir", "c", "--port", &port], &program[..]].concat());
+    let url = gateway(&dev.event("ready"), 0);
+    let mut orders = String::new();
+    for round in 0..2 {
+        for _ in 0..7 {
+            orders = user.line(&format!("curl -X POST {url}/order/{round}")).exits(0).stdout;
+        }
+        assert_eq!(read(&user, "current", &url)["body"], orders);
+    }
+    wait_for("the routes to be switched off", || {
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        let report = user.line(&format!("curl --output json --read after=0 {url}/order/x")).json();
+        if report["read"].is_string() {
+            assert_ne!(report["body"], user.line(&format!("curl {url}")).exits(0).stdout);
+        }
+        user.line(&format!("status {url}")).stdout.contains("read-route-writes")
+    });
+    user.line("audit --policy c/policy.txt --config c/r1/quorate.toml c/r0/data").exits(0);
+}

@@ -1,0 +1,165 @@
+//! Reads that replicas answer without ordering them.
+
+use super::{Call, Client, Unanswered, one_key};
+use crate::{
+    answer::{NotVerified, SendError, proven, proven_by},
+    receipt::{Assurance, LayeredAnswer, LayeredError},
+    transport::ExchangeTimeout,
+    url::Endpoint,
+};
+use quorate_proof::{
+    ReadKind, ReadQuorum, ReadVerdict, ReceivedResponse, SentRequest, Strict, Verdict,
+    check_as_sent, idempotency,
+    read::{READ, READ_PROOF, has_read_proof},
+    verify_read,
+};
+use quorate_types::Proven;
+use std::time::{Duration, Instant};
+
+/// The verified answer to a read.
+#[derive(Clone, Debug)]
+pub enum ReadAnswer {
+    /// It was not ordered, and no log holds it.
+    Read(Box<ProvenRead>),
+    /// It was ordered like any other request, which is at least as new.
+    Ordered(Box<LayeredAnswer>),
+}
+
+/// A response with a verified read proof.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ProvenRead {
+    /// What the proof says.
+    pub verdict: ReadVerdict,
+    /// The request that the proof covers.
+    pub sent: SentRequest,
+    /// The response as it was received.
+    pub response: ReceivedResponse,
+    /// The gateway that answered.
+    pub endpoint: Endpoint,
+    /// The time for all attempts.
+    pub elapsed: Duration,
+    /// The attempts that failed before.
+    pub passed_over: Vec<(Endpoint, LayeredError)>,
+}
+
+impl ProvenRead {
+    /// Returns the parts of the response that the proof covers, with the proof.
+    #[must_use]
+    pub fn proven(&self) -> Option<Proven> {
+        proven_by(&self.response, READ_PROOF, self.verdict.facts)
+    }
+}
+
+pub(super) enum AnyVerdict {
+    Read(ReadVerdict),
+    Ordered(Verdict),
+}
+
+impl AnyVerdict {
+    pub(super) fn proven(&self, response: &ReceivedResponse) -> Option<Proven> {
+        match self {
+            Self::Read(verdict) => proven_by(response, READ_PROOF, verdict.facts),
+            Self::Ordered(verdict) => proven(response, verdict),
+        }
+    }
+}
+
+impl Client {
+    /// Like [`Self::call`], but asks the replicas not to order a `GET` or `HEAD`. They may order it
+    /// anyway. A call that is signed, has a body or brings its own key is always ordered.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn read(
+        &self,
+        endpoints: &[Endpoint],
+        mut call: Call,
+        kind: ReadKind,
+    ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
+        call.fields.retain(|it| !it.0.eq_ignore_ascii_case(READ));
+        let start = Instant::now();
+        if let Some(sent) = self.prepare_read(&call, kind) {
+            let request = &sent;
+            let attempt = |endpoint, timeout| async move {
+                self.attempt_read(&endpoint, request, timeout).await
+            };
+            let widen = |errors: Vec<(_, SendError)>| {
+                errors.into_iter().map(|it| (it.0, it.1.into())).collect()
+            };
+            let ((verdict, response, executed), endpoint, errors) =
+                match self.first_success(endpoints, 0, attempt).await {
+                    Ok(success) => success,
+                    Err(errors) => return Err(Unanswered::of(&sent, widen(errors))),
+                };
+            let (sent, elapsed, passed_over) =
+                (executed.unwrap_or(sent), start.elapsed(), widen(errors));
+            match verdict {
+                AnyVerdict::Read(verdict) => {
+                    return Ok(ReadAnswer::Read(
+                        ProvenRead { verdict, sent, response, endpoint, elapsed, passed_over }
+                            .into(),
+                    ));
+                }
+                // A gateway has spoiled the key, which an ordinary call gets around.
+                _ if one_key::proven_refusal(&sent, &response, false).is_some() => {}
+                AnyVerdict::Ordered(verdict) => {
+                    let assurance = Assurance::Proof(verdict);
+                    return Ok(ReadAnswer::Ordered(
+                        LayeredAnswer { assurance, sent, response, endpoint, elapsed, passed_over }
+                            .into(),
+                    ));
+                }
+            }
+        }
+        Ok(ReadAnswer::Ordered(self.call(endpoints, call).await?.into()))
+    }
+
+    /// Returns `None` if the call has to be ordered. Old signatures could fit the caller's own key.
+    fn prepare_read(&self, call: &Call, kind: ReadKind) -> Option<SentRequest> {
+        let has = |name: &str| call.fields.iter().any(|it| it.0.eq_ignore_ascii_case(name));
+        let is_signed = self.signer.is_some() || has("signature");
+        let is_read = matches!(call.method.as_str(), "GET" | "HEAD") && call.body.is_empty();
+        let mut sent = (is_read && !is_signed && !has(idempotency::HEADER))
+            .then(|| self.prepare(call.clone()))?
+            .ok()?;
+        sent.fields.push((READ.to_owned(), kind.to_string()));
+        ReadQuorum::of(self.policy.for_request(&sent)?)?
+            .is_met(kind.is_current(), |_| true)
+            .then_some(sent)
+    }
+
+    /// One attempt that accepts a read proof too, if the request asks for one.
+    pub(super) async fn attempt_read(
+        &self,
+        endpoint: &Endpoint,
+        sent: &SentRequest,
+        timeout: ExchangeTimeout,
+    ) -> Result<(AnyVerdict, ReceivedResponse, Option<SentRequest>), SendError> {
+        let response = self.transport.exchange(endpoint, sent, timeout).await?;
+        if !has_read_proof(&response) {
+            let (verdict, response, executed) = self.check_proof(endpoint, sent, response).await?;
+            return Ok((AnyVerdict::Ordered(verdict), response, executed));
+        }
+        let verify = |sent: &SentRequest| verify_read(&self.policy, &Strict, sent, &response);
+        let checked = self.verify_any_form(sent, &response, verify).and_then(|verified| {
+            check_as_sent(&self.policy, sent, &response, &verified.0.facts.salt, &self.tolerance)
+                .and(Ok(verified))
+        });
+        match checked {
+            Ok((verdict, executed)) => Ok((AnyVerdict::Read(verdict), response, executed)),
+            Err(error) => Err(SendError::NotVerified(Box::new(NotVerified {
+                reason: error.into(),
+                sent: sent.clone(),
+                response,
+            }))),
+        }
+    }
+}
+
+impl Unanswered<LayeredError> {
+    fn of(sent: &SentRequest, failures: Vec<(Endpoint, LayeredError)>) -> Self {
+        let key = sent.fields.iter().find(|it| it.0 == idempotency::HEADER);
+        Self { key: key.map(|it| it.1.clone()).unwrap_or_default(), failures }
+    }
+}

@@ -1,0 +1,267 @@
+//! Runs the read instance: a second instance of the program, for reads that are not ordered.
+//!
+//! A read that writes after all cannot be undone, and a slow one would delay writes. So reads never
+//! reach the first instance (rule `reads-leave-no-trace`). The read instance copies each of its
+//! starts, follows it through the log, and stops at every slot that has reads.
+
+use crate::{
+    CallHistory, CallRules, InstanceMetrics, ServiceInstance,
+    program::{Program, ProgramPlan},
+    route,
+};
+use quorate_ledger::Disk;
+use quorate_replica::answers::differing_answer;
+use quorate_types::{Call, Index, Response};
+use std::{
+    convert::Infallible,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
+use tokio::{
+    runtime::Builder,
+    sync::{Semaphore, mpsc, watch},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tracing::{info, warn};
+
+/// The code under which a read instance is switched off.
+pub const READ_ROUTE_WRITES: &str = "read-route-writes";
+
+const PARALLEL_READS: usize = 16;
+const JOBS_MAX: usize = 1_024;
+const DIFFERENCES_MAX: u8 = 2;
+
+/// The shortest and the longest pause before a failed read instance starts again.
+const RESTART_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+
+/// One start of the first instance.
+#[derive(Clone, Debug, PartialEq)]
+struct Start {
+    plan: ProgramPlan,
+    next: Index,
+}
+
+/// What the first instance publishes: its start, and the size of the log up to which that holds.
+#[derive(Debug, Default)]
+pub(crate) struct FirstInstance {
+    state: watch::Sender<(Option<Arc<Start>>, u64)>,
+    /// How often the read instance has answered a logged request differently.
+    differences: AtomicU8,
+}
+
+impl FirstInstance {
+    pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index) {
+        let start = Some(Arc::new(Start { plan: plan.clone(), next }));
+        if self.state.borrow().0 != start {
+            self.state.send_replace((start, next.0));
+        }
+    }
+
+    pub(crate) fn publish_reach(&self, size: Index) {
+        self.state
+            .send_if_modified(|(_, reach)| std::mem::replace(reach, size.0.max(*reach)) < size.0);
+    }
+}
+
+impl InstanceMetrics {
+    /// Returns why the read routes are switched off, if they are.
+    pub fn read_routes_problem(&self) -> Option<&'static str> {
+        let reason = "the read instance differed from the log twice, so a read route probably \
+                      writes; all reads are ordered";
+        (self.first.differences.load(Relaxed) >= DIFFERENCES_MAX).then_some(reason)
+    }
+}
+
+type Answers = Vec<Option<Response>>;
+
+/// Reports the answers when it is dropped, so that no batch stays without a reply.
+struct Reads {
+    calls: Vec<Call>,
+    deadline: Instant,
+    answers: Answers,
+    reply: Box<dyn Fn(Answers) + Send>,
+}
+
+impl Drop for Reads {
+    fn drop(&mut self) {
+        (self.reply)(std::mem::take(&mut self.answers));
+    }
+}
+
+/// A size of the log to reach, and the reads to answer there.
+type Job = (u64, Option<Reads>);
+
+/// The handle of the read instance's thread.
+pub struct ReadHost {
+    jobs: mpsc::Sender<Job>,
+    is_ready: Arc<AtomicBool>,
+    call_timeout: Duration,
+}
+
+impl ReadHost {
+    /// Starts the thread. `first` belongs to the first instance.
+    pub fn start<D: Disk>(
+        history: CallHistory<D>,
+        rules: CallRules,
+        routes: Vec<String>,
+        first: Arc<InstanceMetrics>,
+    ) -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let ((sender, jobs), is_ready) = (mpsc::channel(JOBS_MAX), Arc::default());
+        let host = Self {
+            jobs: sender,
+            is_ready: Arc::clone(&is_ready),
+            call_timeout: rules.call_timeout,
+        };
+        let follower = Follower { history, rules, routes, first, jobs, is_ready };
+        thread::Builder::new()
+            .name("read-instance".into())
+            .spawn(move || runtime.block_on(follower.run()))?;
+        Ok(host)
+    }
+
+    /// Reports that the log has this size. Reads at smaller sizes have been queued by now.
+    pub fn advance(&self, size: u64) {
+        // A later job names a larger size.
+        let _ = self.jobs.try_send((size, None));
+    }
+
+    /// Queues reads for the state after `size` entries. `reply` is called once in any case.
+    pub fn read(&self, size: u64, calls: Vec<Call>, reply: impl Fn(Answers) + Send + 'static) {
+        let deadline = Instant::now() + self.call_timeout;
+        let reads = Reads { calls, deadline, answers: Vec::new(), reply: Box::new(reply) };
+        if self.is_ready.load(Relaxed) {
+            let _ = self.jobs.try_send((size, Some(reads)));
+        }
+    }
+}
+
+struct Follower<D: Disk> {
+    history: CallHistory<D>,
+    rules: CallRules,
+    routes: Vec<String>,
+    first: Arc<InstanceMetrics>,
+    jobs: mpsc::Receiver<Job>,
+    is_ready: Arc<AtomicBool>,
+}
+
+/// A running read instance, which has executed every entry before `next`.
+struct Running<'a> {
+    start: &'a Arc<Start>,
+    program: &'a mut Program,
+    client: ServiceInstance,
+    next: Index,
+}
+
+impl<D: Disk> Follower<D> {
+    async fn run(mut self) {
+        let (mut state, mut pause) = (self.first.first.state.subscribe(), RESTART_PAUSE.0);
+        while !self.jobs.is_closed() {
+            if let Some(reason) = self.first.read_routes_problem() {
+                return warn!(code = READ_ROUTE_WRITES, "{reason}");
+            }
+            let Ok(Some(start)) = state.wait_for(|it| it.0.is_some()).await.map(|it| it.0.clone())
+            else {
+                return;
+            };
+            let home = start.plan.home.with_file_name("read-program");
+            let mut program = Program::new(ProgramPlan { home, ..start.plan.clone() });
+            // A start that is cancelled would go on writing the folder.
+            let launched = program.launch().await.map_err(|it| it.to_string());
+            let following = async { self.follow(&start, &mut program, launched?).await };
+            let failure = tokio::select! {
+                Err(reason) = following => Some(reason),
+                _ = state.wait_for(|it| !is_same(it.0.as_ref(), &start)) => None,
+            };
+            let was_ready = self.is_ready.swap(false, Relaxed);
+            while self.jobs.try_recv().is_ok() {}
+            program.stop().await;
+            if let Some(reason) = failure.filter(|_| !self.jobs.is_closed()) {
+                warn!(reason, "the read instance must be restored; reads are ordered meanwhile");
+                pause = if was_ready { RESTART_PAUSE.0 } else { RESTART_PAUSE.1.min(pause * 2) };
+                sleep(pause).await;
+            }
+        }
+    }
+
+    /// Serves until the instance has to be restored. Returns why.
+    async fn follow(
+        &mut self,
+        start: &Arc<Start>,
+        program: &mut Program,
+        port: u16,
+    ) -> Result<Infallible, String> {
+        let endpoint = program.wait_until_started(port).await.map_err(|it| it.to_string())?;
+        let client = ServiceInstance::new(endpoint, self.rules.clone());
+        let mut running = Running { start, program, client, next: start.next };
+        self.replay(&mut running, self.history.end().0).await?;
+        info!(next = running.next.0, "the read instance runs");
+        loop {
+            self.is_ready.fetch_or(self.jobs.is_empty(), Relaxed);
+            let (size, reads) = tokio::select! {
+                job = self.jobs.recv() => job.ok_or("the replica stops")?,
+                exit = running.program.wait() => return Err(exit.to_string()),
+            };
+            self.replay(&mut running, size).await?;
+            if let Some(reads) = reads.filter(|_| running.next.0 == size) {
+                self.read(&mut running, reads).await;
+            }
+        }
+    }
+
+    /// Executes the log up to `size`. It never passes the first instance, which notices switches.
+    async fn replay(&self, running: &mut Running<'_>, size: u64) -> Result<(), String> {
+        let mut state = self.first.first.state.subscribe();
+        let mut reached = std::pin::pin!(async {
+            drop(state.wait_for(|it| it.1 >= size && is_same(it.0.as_ref(), running.start)).await);
+        });
+        if timeout(self.rules.call_timeout, &mut reached).await.is_err() {
+            self.is_ready.store(false, Relaxed);
+            reached.await;
+        }
+        for index in (running.next.0..size).map(Index) {
+            let found = self.history.item(index).and_then(|it| self.history.call_at(index, &it));
+            if let Some((call, logged)) = found.map_err(|it| it.to_string())? {
+                running.client.announce(running.program, &call).await;
+                let answer =
+                    running.client.call_scaled(&call, 2).await.map_err(|it| it.to_string())?;
+                if differing_answer(&self.history.rules, answer, &logged).is_some() {
+                    self.first.first.differences.fetch_add(1, Relaxed);
+                    return Err(format!("it answers entry {index} differently"));
+                }
+            }
+            running.next = index.next();
+        }
+        Ok(())
+    }
+
+    async fn read(&self, running: &mut Running<'_>, mut reads: Reads) {
+        let Some(first) = reads.calls.first().filter(|_| Instant::now() < reads.deadline) else {
+            return;
+        };
+        running.program.begin_reads(first.time, first.seed).await;
+        // Some servers serve one connection at a time, so none stays open.
+        running.client.disconnect();
+        let permits = Arc::new(Semaphore::new(PARALLEL_READS));
+        let tasks = reads.calls.drain(..).map(|call| {
+            let is_allowed = self.routes.iter().any(|it| route::covers(it, &call.request.path));
+            let (mut client, permits) = (running.client.sibling(running.program), permits.clone());
+            tokio::spawn(timeout_at(reads.deadline, async move {
+                let _permit = permits.acquire().await.ok().filter(|_| is_allowed)?;
+                client.call(&call).await.ok()
+            }))
+        });
+        for task in tasks.collect::<Vec<_>>() {
+            reads.answers.push(task.await.ok().and_then(Result::ok).flatten());
+        }
+    }
+}
+
+fn is_same(published: Option<&Arc<Start>>, own: &Arc<Start>) -> bool {
+    published.is_some_and(|it| Arc::ptr_eq(it, own))
+}

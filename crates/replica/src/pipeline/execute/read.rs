@@ -1,0 +1,35 @@
+//! Executes reads that are not ordered. They change nothing.
+
+use super::Execution;
+use crate::outcomes::answers;
+use quorate_types::{Call, Digest, Response};
+
+/// Once a batch's bodies have this many bytes, its other reads are ordered.
+const BODIES_BYTES_MAX: usize = 4 << 20;
+
+impl Execution {
+    /// Returns the covered response and the exchange digest of each read, or `None` for one that
+    /// wrote (rule `reads-leave-no-trace`). `given` holds the answers of a read instance.
+    pub(crate) fn read(
+        &mut self,
+        calls: &[Call],
+        given: Vec<Option<Response>>,
+    ) -> Vec<Option<(Response, Digest)>> {
+        let (before, mut given, mut bytes) = (self.state.clone(), given.into_iter(), 0);
+        let read = |call: &Call| {
+            let response = match self.rules.has_instances {
+                _ if bytes >= BODIES_BYTES_MAX => return None,
+                true => answers::admit(&self.rules, &call.request, given.next()??),
+                false => self.run_service(&call.request, call.index, call.time, call.seed),
+            };
+            if self.state.root() != self.record.service {
+                self.state = before.clone();
+                return None;
+            }
+            bytes += response.body.len();
+            let (exchange, digest) = self.exchange(&call.request, response);
+            Some((exchange.response, digest))
+        };
+        calls.iter().map(read).collect()
+    }
+}

@@ -1,0 +1,282 @@
+//! Forms the gateway's reads of one kind into batches, and repeats them or gives them up (rule
+//! `read-falls-back`).
+
+use super::{
+    BYTES_MAX, IN_FLIGHT_MAX, READS_MAX, ReadBatch, ReadMessage, ReadReply, ReadSubmission,
+    collect::{OwnAnswers, Replies},
+    timeout,
+};
+use crate::{
+    config::Config,
+    message::Message,
+    pipeline::Facts,
+    port::{Effect, Effects, Reply},
+};
+use quorate_proof::ReadQuorum;
+use quorate_protocol::{Protocol, To};
+use quorate_types::{Moment, QueueUsage, ReplicaId, Slot, Time};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+const QUEUE_MAX: usize = 4_096;
+const ATTEMPTS_MAX: u32 = 5;
+
+/// For how long all reads are ordered after a timeout, and a route's after differing answers.
+const TIMEOUT_PAUSE: Duration = Duration::from_secs(1);
+const ROUTE_PAUSE: Duration = Duration::from_secs(60);
+const PAUSED_ROUTES_MAX: usize = 1_024;
+
+/// The wait for replicas that order their start probes. It doubles with each attempt.
+const STARTING_WAIT: Duration = Duration::from_millis(10);
+
+/// A peer whose last reply is this many ids old is not waited for if another attempt may succeed.
+const SILENT_IDS: u64 = 32;
+
+/// A batch that has been sent.
+struct Flight {
+    reads: Vec<ReadSubmission>,
+    until: Time,
+    attempts: u32,
+    id: u64,
+    slot: Slot,
+    /// When to try again if replicas are starting.
+    retry_at: Time,
+    replies: Replies,
+}
+
+enum FlightState {
+    Waiting,
+    Proven,
+    Repeat,
+    Failed,
+}
+
+pub(super) struct Asker {
+    config: Arc<Config>,
+    is_current: bool,
+    /// The reads that are in no batch yet, each with its deadline.
+    queue: VecDeque<(ReadSubmission, Time)>,
+    flights: Vec<Flight>,
+    /// The last id that was sent, and the last one to which each peer replied.
+    id: u64,
+    replied: BTreeMap<ReplicaId, u64>,
+    paused_until: Time,
+    paused_routes: BTreeMap<String, Time>,
+}
+
+impl Asker {
+    pub(super) fn new(config: Arc<Config>, is_current: bool) -> Self {
+        let (queue, flights, replied, paused_until, paused_routes) = Default::default();
+        Self {
+            config,
+            is_current,
+            queue,
+            flights,
+            id: is_current.into(),
+            replied,
+            paused_until,
+            paused_routes,
+        }
+    }
+
+    /// Returns 1 for the id of a `current` batch, and otherwise 0.
+    pub(super) fn kind_of(id: u64) -> usize {
+        usize::from(id % 2 == 1)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.flights.is_empty()
+    }
+
+    /// Returns the route of a path. A program's last segment is taken for an id.
+    fn route<'a>(&self, path: &'a str) -> &'a str {
+        path.rfind('/')
+            .filter(|at| *at > 0 && self.config.has_instances)
+            .map_or(path, |at| &path[..=at])
+    }
+
+    /// Queues a read. Returns `false` if it has to be ordered.
+    pub(super) fn add(&mut self, now: Time, read: ReadSubmission) -> bool {
+        let is_paused = now < self.paused_until
+            || self.paused_routes.get(self.route(&read.request.path)).is_some_and(|it| now < *it);
+        let is_taken = !is_paused && self.queue.len() < QUEUE_MAX;
+        self.queue.extend(is_taken.then(|| (read, now.plus(timeout(&self.config)))));
+        is_taken
+    }
+
+    pub(super) fn on_reply(&mut self, from: ReplicaId, id: u64, reply: ReadReply) {
+        self.replied.insert(from, id.min(self.id));
+        let is_long = matches!(&reply, ReadReply::Signed(digests, _) if digests.len() > READS_MAX);
+        if let Some(flight) = self.flights.iter_mut().find(|it| it.id == id && !is_long) {
+            flight.replies.add(from, reply);
+        }
+    }
+
+    pub(super) fn on_own_answers(&mut self, id: u64, own: OwnAnswers) {
+        if let Some(flight) = self.flights.iter_mut().find(|it| it.id == id) {
+            flight.replies.set_own(own);
+        }
+    }
+
+    pub(super) fn next_deadline(&self, now: Time) -> Option<Time> {
+        let starting = self.flights.iter().filter(|it| it.replies.has(&ReadReply::Starting));
+        let deadlines =
+            self.flights.iter().map(|it| it.until).chain(self.queue.front().map(|it| it.1));
+        deadlines.chain(starting.map(|it| it.retry_at)).filter(|it| *it > now).min()
+    }
+
+    /// Ends the batches that are decided. Returns the next one that it has sent to the peers.
+    pub(super) fn poll<P: Protocol>(
+        &mut self,
+        at: Moment,
+        newest: Slot,
+        quorum: &ReadQuorum,
+        facts: Facts<'_>,
+        out: &mut Effects<P>,
+    ) -> Option<ReadBatch> {
+        for number in (0..self.flights.len()).rev() {
+            match self.state(number, at.now, newest, quorum, facts) {
+                FlightState::Waiting => {}
+                FlightState::Proven => {
+                    let Flight { reads, replies, .. } = self.flights.remove(number);
+                    replies.prove(&reads, facts.log, out);
+                }
+                FlightState::Repeat => {
+                    let Flight { reads, until, attempts, .. } = self.flights.remove(number);
+                    return Some(self.send(at, reads, newest, (attempts + 1, until), out));
+                }
+                FlightState::Failed => self.give_up(number, at.now, out),
+            }
+        }
+        let is_paused = at.now < self.paused_until;
+        let expired = self.queue.iter().take_while(|it| is_paused || it.1 <= at.now).count();
+        out.extend(self.queue.drain(..expired).map(|it| not_read(&it.0)));
+        let reads = self.next_batch(facts)?;
+        // Other replicas are seldom past the newest proposal. A site that is cut off never gets it.
+        let slot = if self.is_current { newest } else { facts.log.executed() };
+        Some(self.send(at, reads, slot, (1, at.now.plus(timeout(&self.config))), out))
+    }
+
+    fn state(
+        &mut self,
+        number: usize,
+        now: Time,
+        newest: Slot,
+        quorum: &ReadQuorum,
+        facts: Facts<'_>,
+    ) -> FlightState {
+        if self.flights[number].replies.verify(quorum, facts.log) {
+            return FlightState::Proven;
+        }
+        let (Flight { until, attempts, id, slot, retry_at, replies, .. }, me) =
+            (&self.flights[number], self.config.me);
+        let (is_past, is_starting) =
+            (replies.has(&ReadReply::Past), replies.has(&ReadReply::Starting));
+        let may_repeat = (is_past || is_starting) && *attempts < ATTEMPTS_MAX;
+        let may_sign = |replica: ReplicaId| {
+            let is_silent = self.replied.get(&replica).unwrap_or(&0) + SILENT_IDS < *id;
+            let is_asked = self.is_current || !self.config.committee.are_apart(me, replica);
+            let is_awaited =
+                is_asked && !facts.unreachable.contains(&replica) && !(is_silent && may_repeat);
+            replies.agrees(replica).unwrap_or(is_awaited || replica == me)
+        };
+        let is_possible = may_sign(me)
+            && quorum.is_met(self.is_current, |it| {
+                u16::try_from(it).is_ok_and(|it| may_sign(ReplicaId(it)))
+            });
+        if now >= *until || !is_possible && !may_repeat {
+            FlightState::Failed
+        } else if may_repeat
+            && (is_starting && now >= *retry_at || !is_possible && is_past && newest > *slot)
+        {
+            FlightState::Repeat
+        } else {
+            FlightState::Waiting
+        }
+    }
+
+    fn give_up<P: Protocol>(&mut self, number: usize, now: Time, out: &mut Effects<P>) {
+        let Flight { reads, until, replies, .. } = self.flights.remove(number);
+        if now >= until {
+            self.paused_until = now.plus(TIMEOUT_PAUSE);
+        }
+        self.paused_routes.retain(|_, until| now < *until);
+        for (position, read) in reads.iter().enumerate() {
+            if replies.differs_at(position) && self.paused_routes.len() < PAUSED_ROUTES_MAX {
+                self.paused_routes
+                    .insert(self.route(&read.request.path).to_owned(), now.plus(ROUTE_PAUSE));
+            }
+            out.push(not_read(read));
+        }
+    }
+
+    /// Takes the reads that this replica has reached, if none is in flight or they fill a batch.
+    fn next_batch(&mut self, facts: Facts<'_>) -> Option<Vec<ReadSubmission>> {
+        let needed = if self.flights.is_empty() { 1 } else { READS_MAX };
+        if self.flights.len() == IN_FLIGHT_MAX || self.queue.len() < needed {
+            return None;
+        }
+        let (end, mut reads, mut bytes) =
+            (facts.log.execution()?.record().next_index, Vec::new(), 0);
+        self.queue.retain(|(read, _)| {
+            let is_taken = reads.len() < READS_MAX
+                && read.kind.floor() < end
+                && bytes + read.request.bytes() <= BYTES_MAX;
+            if is_taken {
+                bytes += read.request.bytes();
+                reads.push(read.clone());
+            }
+            !is_taken
+        });
+        Some(reads).filter(|it| !it.is_empty())
+    }
+
+    fn send<P: Protocol>(
+        &mut self,
+        at: Moment,
+        reads: Vec<ReadSubmission>,
+        slot: Slot,
+        (attempts, until): (u32, Time),
+        out: &mut Effects<P>,
+    ) -> ReadBatch {
+        self.id += 2;
+        let (Config { me, committee, .. }, id) = (&*self.config, self.id);
+        let requests = reads.iter().map(|it| it.request.clone()).collect();
+        let batch = ReadBatch { id, is_current: self.is_current, slot, time: at.clock, requests };
+        let to = match committee.has_sites() && !self.is_current {
+            true => To::Group(
+                committee.members_of(committee.site_of(*me)).filter(|it| it != me).collect(),
+            ),
+            false => To::All,
+        };
+        out.push(Effect::Send { to, message: Message::Read(ReadMessage::Ask(batch.clone())) });
+        let retry_at = at.now.plus(STARTING_WAIT * (1 << attempts));
+        self.flights.push(Flight {
+            reads,
+            until,
+            attempts,
+            id,
+            slot,
+            retry_at,
+            replies: Replies::new(*me),
+        });
+        batch
+    }
+
+    pub(super) fn queue_usage(&self) -> QueueUsage {
+        let name = if self.is_current { "reads.current" } else { "reads.after" };
+        QueueUsage::new(name, self.queue.len(), QUEUE_MAX as u64)
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert!(self.flights.len() <= IN_FLIGHT_MAX, "batches in flight are bounded");
+        assert!(self.paused_routes.len() <= PAUSED_ROUTES_MAX, "paused routes are bounded");
+    }
+}
+
+fn not_read<P: Protocol>(read: &ReadSubmission) -> Effect<P> {
+    Effect::Reply { ticket: read.ticket, reply: Reply::NotRead }
+}
