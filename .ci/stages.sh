@@ -438,11 +438,13 @@ stage_swarm() {
     echo "30 seeds: $first in one build, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
-    local replicas layer2
+    local replicas layer2 reads
     replicas=$(run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}" |
         tee -a /dev/stderr | count_after executed)
     layer2=$(run_simulator layer2 --seeds 120 | tee -a /dev/stderr | count_after executed)
-    executed $((replicas + layer2)) "seeds, $layer2 of them with layer 2"
+    reads=$(MAY_MISS=yes run_seeds --mix reads --seeds 100 |
+        tee -a /dev/stderr | count_after executed)
+    executed $((replicas + layer2 + reads)) "seeds, $layer2 of them with layer 2"
 }
 
 # Simulates twins (replicas that run twice), faulty disks and Byzantine service instances more

@@ -1,6 +1,7 @@
 // Decides what one server's response is: a refusal, a verified response, or neither.
 
 import { INCIDENTAL_HINT, checkAsSent, withoutIncidental } from "./as-sent.mjs";
+import { hasReadProof, verifyRead } from "./read.mjs";
 import { hasLayer2, hasReceipt, saltOfReceipt, verifyReceipt } from "./receipt.mjs";
 import { isBrowser, withBrowserHeaders } from "./request.mjs";
 import { NoResponse, Refused, ask, headerOf, resource } from "./transport.mjs";
@@ -66,7 +67,7 @@ export async function accept(sending, attempt, isKeyGenerated) {
   // The whole request selects the part, because the response decides which headers are essential.
   const toOwner = { ...sending, policy: await steps.ownerOf(sending.policy, attempt.request) };
   const { request, verdict } = await verifyEssential(toOwner, sent, response);
-  const code = inconclusiveCode(toOwner, request, response);
+  const code = "read" in verdict ? undefined : inconclusiveCode(toOwner, request, response);
   if (code !== undefined && (code !== KEY_REUSED || isKeyGenerated)) {
     throw new Inconclusive(code, response, verdict);
   }
@@ -122,7 +123,7 @@ function inconclusiveCode({ policy }, { method }, response) {
 }
 
 /**
- * Verifies a proof or a receipt.
+ * Verifies a proof or a receipt. A read proof fails unless the request asks for its kind.
  *
  * @param {Sending} sending
  * @param {SentRequest} request
@@ -130,7 +131,8 @@ function inconclusiveCode({ policy }, { method }, response) {
  * @returns {Promise<FetchVerdict>}
  */
 export async function verifyExchange({ policy, acceptsReceipts }, request, response) {
-  const verifier = acceptsReceipts && hasReceipt(response) ? verifyReceipt : verify;
+  const verifyProof = hasReadProof(response) ? verifyRead : verify;
+  const verifier = acceptsReceipts && hasReceipt(response) ? verifyReceipt : verifyProof;
   const verdict = await verifier({ policy, request, response });
   return { ...verdict, unchecked: steps.uncheckedHeaders(request, response) };
 }
@@ -187,7 +189,7 @@ export function problemOf(body) {
  */
 async function withLinkedProof(sending, attempt, response) {
   const index = steps.number(headerOf(response, "quorate-index"));
-  const isLinked = headerOf(response, "link").includes("describedby");
+  const isLinked = headerOf(response, "link").includes("describedby") && !hasReadProof(response);
   if (index === undefined || !isLinked || headerOf(response, "quorate-proof")) return response;
   const unavailable = (/** @type {string} */ reason) =>
     steps.fail("proof-unavailable", `the response's linked proof cannot be fetched: ${reason}`);

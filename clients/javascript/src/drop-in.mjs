@@ -47,7 +47,7 @@ export function createFetch(options) {
     }
     const settings = {
       ...options, policy, fetch, wait, outcome, signal: request.signal, init: passed,
-      demote: servers.demote.bind(servers),
+      demote: servers.demote.bind(servers), read: init?.read ?? options.read,
     };
     const { exchange, last, hops } = await follow(call, request, servers, signer, settings);
     await checkIntegrity(request.integrity, exchange.response.body);

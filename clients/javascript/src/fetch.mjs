@@ -11,6 +11,7 @@ import { loadPolicy, loadSigner } from "./files.mjs";
 import { BYTES_MAX, checkOptions, startSending } from "./options.mjs";
 import { reporting } from "./outcome.mjs";
 import { Outgoing } from "./outgoing.mjs";
+import { withRead } from "./read.mjs";
 import { hasLayer2 } from "./receipt.mjs";
 import { prepare, sign, toCall, toUrl } from "./request.mjs";
 import { pollFinal, pollForced } from "./settle.mjs";
@@ -70,7 +71,10 @@ export async function fetchVerified(url, options) {
  */
 export async function sendCall(call, servers, signer, options) {
   const sending = await startSending(options, call.body.length);
-  const request = prepare(call, options.wait === "final" && hasLayer2(sending.policy));
+  const prepared = prepare(call, options.wait === "final" && hasLayer2(sending.policy));
+  // Old signatures could fit the caller's key, and a gateway can foresee the key of a redirect.
+  const isKeyNew = !call.fields.some(([name]) => name === "idempotency-key");
+  const request = await withRead(sending.policy, prepared, options.read, isKeyNew && !signer);
   const outgoing = new Outgoing(request, call.isKeyGenerated,
     signer && ((unsigned, timeMs) => sign(unsigned, signer, sending, timeMs)));
   sending.outcome.record(request);

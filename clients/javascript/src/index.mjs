@@ -3,7 +3,8 @@
 export { createFetch } from "./drop-in.mjs";
 export { fetchFinal, fetchForced, fetchVerified, send } from "./fetch.mjs";
 export { loadPolicy } from "./files.mjs";
-export { sentence, verifyReceipt } from "./receipt.mjs";
+export { sentence, verifyRead } from "./read.mjs";
+export { verifyReceipt } from "./receipt.mjs";
 export { verdictOf } from "./response.mjs";
 export { NoResponse, Refused, Unsendable } from "./transport.mjs";
 export {

@@ -4,10 +4,10 @@ import { isBrowser, toCall, toRequest, toUrl } from "./request.mjs";
 import { Unsendable, readAll } from "./transport.mjs";
 import { NotVerified, steps } from "./verify.mjs";
 
-/** The client reads these options from the `Request`. It passes any other on to the platform. */
+/** The client reads these options itself. It passes any other on to the platform. */
 const INTERPRETED = [
   "body", "cache", "credentials", "duplex", "headers", "integrity", "keepalive", "method", "mode",
-  "redirect", "referrer", "referrerPolicy", "signal", "window",
+  "read", "redirect", "referrer", "referrerPolicy", "signal", "window",
 ];
 
 /**

@@ -2,6 +2,7 @@
 
 import { toTolerance } from "./as-sent.mjs";
 import { loadPolicy } from "./files.mjs";
+import { parseKind } from "./read.mjs";
 import { hasLayer2 } from "./receipt.mjs";
 import { isBrowser } from "./request.mjs";
 
@@ -21,9 +22,12 @@ const LAYER2_HEDGE_S = 4;
  * @param {Partial<SendOptions>} options
  */
 export function checkOptions(options) {
-  const { wait = "soft", maxAge, maxTime, attemptTime, maxBytes, hedgeAfter } = options;
+  const { wait = "soft", read, maxAge, maxTime, attemptTime, maxBytes, hedgeAfter } = options;
   if (!["soft", "final"].includes(wait)) {
     throw new TypeError(`wait must be soft or final, not ${wait}`);
+  }
+  if (read !== undefined && !(typeof read === "string" && parseKind(read))) {
+    throw new TypeError(`read must be current or after=N, not ${read}`);
   }
   const limits = { maxAge, maxTime, attemptTime, maxBytes, hedgeAfter };
   for (const [name, value = 0] of Object.entries(limits)) {

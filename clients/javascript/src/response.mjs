@@ -1,5 +1,6 @@
 // Turns a verified exchange into a `Response` that has nothing unproven in it.
 
+import { READ_PROOF } from "./read.mjs";
 import { steps } from "./verify.mjs";
 
 /** @import { Exchange, FetchVerdict, VerifiedResponse } from "../types/index.mjs" */
@@ -12,9 +13,8 @@ import { steps } from "./verify.mjs";
  * @property {(signal?: AbortSignal) => Promise<Exchange>} settle
  */
 
-const PROOF_HEADERS = [
+const ENTRY_HEADERS = [
   "quorate-index", "quorate-epoch", "quorate-time", "quorate-state", "quorate-salt",
-  "quorate-proof",
 ];
 
 /** @type {WeakMap<Response, FetchVerdict>} */
@@ -40,7 +40,8 @@ export function toResponse(source) {
   const { verdict, response } = source.exchange;
   const { status, fields, body } = response;
   const evidence = "state" in verdict
-    ? PROOF_HEADERS : [verdict.verified ? "quorate-final" : "quorate-soft"];
+    ? [...ENTRY_HEADERS, "read" in verdict ? READ_PROOF : "quorate-proof"]
+    : [verdict.verified ? "quorate-final" : "quorate-soft"];
   const covered = [...steps.RESPONSE_HEADERS, ...steps.coverageOf(response).response];
   const kept = new Set([...covered, "content-digest", ...evidence]);
   const headers = new Headers(fields.filter(([name]) => kept.has(name)));

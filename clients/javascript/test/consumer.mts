@@ -11,6 +11,8 @@ try {
   const response: VerifiedResponse = await verifying("/kv/tea", { method: "PUT", body: "oolong" });
   const verdict = verdictOf(response.clone());
   console.log(sentence(verdict), verdict.verified ? verdict.signers : verdict.sequencer);
+  if (verdict.verified) await verifying("/kv/tea", { read: `after=${verdict.index}` });
+  if ("read" in verdict) console.log(verdict.site);
   // @ts-expect-error A promise has no signers, so the caller must check `verified` first.
   console.log(verdict.signers);
 } catch (error) {

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { after, before, describe, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { createFetch, sentence } from "quorate-client";
 import { NEEDS_BINARY, SLOW, readmeBlocks, relay, runBlock, startCluster } from "./servers.mjs";
 
@@ -20,6 +21,23 @@ function testProofs() {
     const blocks = readmeBlocks("js").filter((code) => !code.includes("wait:"));
     assert.equal(blocks.length, 3);
     for (const code of blocks) await runBlock(code, cluster);
+  });
+
+  test("a read is not ordered, unless it is signed or has the caller's key", async () => {
+    const fetch = fetchWith({ read: "current" });
+    const { index } = (await fetch("/kv/read", put("tea"))).verdict;
+    for (const [init, kind] of [[{}, "current"], [{ read: `after=${index}` }, "after"]]) {
+      let response;
+      for (let tries = 0; tries < 100 && !response?.headers.has("quorate-read-proof"); tries += 1) {
+        await sleep(tries && 200); // A loaded cluster may order any read.
+        response = await fetch("/kv/read", init);
+      }
+      assert.deepEqual([await response.text(), response.verdict.read], ["tea", kind]);
+    }
+    const headers = { "idempotency-key": randomUUID(), "quorate-read": "current" };
+    assert.ok((await fetch("/kv/read", { headers })).headers.has("quorate-proof"));
+    const signing = fetchWith({ read: "current", key: cluster.key });
+    assert.ok((await signing("/kv/read")).headers.has("quorate-proof"));
   });
 
   test("a linked proof and a compact certificate verify", async () => {

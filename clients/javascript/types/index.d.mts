@@ -2,8 +2,13 @@
 export function createFetch(options: FetchOptions): VerifyingFetch;
 
 export interface VerifyingFetch {
-  (input: string | URL | Request, init?: RequestInit): Promise<VerifiedResponse>;
+  (
+    input: string | URL | Request, init?: RequestInit & { read?: ReadKind },
+  ): Promise<VerifiedResponse>;
 }
+
+/** `"current"` is as new as an ordered request. `"after=N"` is the answer at entry N or later. */
+export type ReadKind = "current" | `after=${Count}`;
 
 /** The limits of a request, and the platform's part in it. All times are in seconds. */
 export interface Limits {
@@ -41,6 +46,8 @@ export interface FetchOptions extends Limits, ToleranceOptions {
   key?: KeyInput;
   /** With layer 2, `"soft"` also accepts a sequencer's promise. The default is `"final"`. */
   wait?: "soft" | "final";
+  /** Asks for GET and HEAD without ordering. A call's own `read` overrides it. */
+  read?: ReadKind;
   /** The maximum age of a response. It matters only if you reuse an `Idempotency-Key`. */
   maxAge?: number;
 }
@@ -95,6 +102,13 @@ export interface Proof extends Signed, Checkpoint {
   state: string;
 }
 
+/** Replicas answered after entry `index`. `size` and `root` describe their batch, not a log. */
+export interface ReadProof extends Proof {
+  read: "current" | "after";
+  /** With sites, the one that proves an `after` read. */
+  site: string | undefined;
+}
+
 /** A quorum signed the batch of layer 2 that has this exchange at position `place`. */
 export interface Final extends Signed, Checkpoint {
   verified: true;
@@ -114,7 +128,7 @@ export interface Soft extends Signed {
   synced: boolean;
 }
 
-export type Verdict = Proof | Final | Soft;
+export type Verdict = Proof | ReadProof | Final | Soft;
 
 export type FetchVerdict = Verdict & {
   /**
@@ -232,6 +246,8 @@ export interface Inputs {
 
 /** Checks that a quorum answered this request with this response. It uses no network. */
 export function verify(inputs: Inputs): Promise<Proof>;
+/** Checks a read proof of the kind that the request asks for. It uses no network. */
+export function verifyRead(inputs: Inputs): Promise<ReadProof>;
 /** Checks a sequencer's final receipt, or else its soft receipt. It uses no network. */
 export function verifyReceipt(inputs: Inputs): Promise<Final | Soft>;
 /** Checks a signed log head. Under a bundle, the head's origin selects the group. */
@@ -260,7 +276,7 @@ export interface WaitOptions extends Limits, ToleranceOptions {
   signal?: AbortSignal;
 }
 
-export interface SendOptions extends WaitOptions, Pick<FetchOptions, "key" | "maxAge"> {
+export interface SendOptions extends WaitOptions, Pick<FetchOptions, "key" | "maxAge" | "read"> {
   method?: string;
   fields?: Fields;
   body?: string | Uint8Array;

@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import uuid
 
 import pytest
@@ -23,6 +24,21 @@ def cluster():
 
 def new_url(gateway):
     return f"{gateway}/kv/{uuid.uuid4()}"
+
+
+@pytest.mark.parametrize("read", ["current", "after=1"])
+def test_a_read_is_not_ordered_unless_it_is_signed_or_has_the_callers_key(cluster, connect, read):
+    driver, url = connect(cluster.service(read=read)), new_url(cluster.gateways[0])
+    driver.request("PUT", url, body=b"tea")
+    for _ in range(100):  # A loaded cluster may order any read.
+        if "quorate-read-proof" in (response := driver.request("GET", url)).headers:
+            break
+        time.sleep(0.2)
+    assert (response.text, driver.exchange_of(response).verdict.read) == ("tea", read.split("=")[0])
+    own = {"Idempotency-Key": str(uuid.uuid4()), "Quorate-Read": read}
+    assert "quorate-proof" in driver.request("GET", url, own).headers
+    signing = connect(cluster.service(read=read, signer=Signer.from_file(cluster.key)))
+    assert "quorate-proof" in signing.request("GET", url).headers
 
 
 def test_responses_without_a_body_and_errors_of_the_service_are_verified(cluster, connect):

@@ -6,11 +6,12 @@ A `Service` makes all decisions, without I/O. A driver moves its bytes:
 - `quorate_client.requests` has an adapter;
 - `quorate_client.fetch` needs only the standard library.
 
-`verify` and `verify_receipt` check a saved exchange offline.
+`verify`, `verify_read` and `verify_receipt` check a saved exchange offline.
 """
 
 from .answer import Exchange
 from .errors import NoResponse, Refused, Unsendable
+from .read import ReadVerdict, verify_read
 from .receipt import Promise, verify_receipt
 from .service import Service
 from .signing import Signer
@@ -33,6 +34,7 @@ __all__ = [
     "Policy",
     "Promise",
     "QuorateError",
+    "ReadVerdict",
     "Refused",
     "Request",
     "Response",
@@ -43,5 +45,6 @@ __all__ = [
     "parse_request",
     "parse_response",
     "verify",
+    "verify_read",
     "verify_receipt",
 ]

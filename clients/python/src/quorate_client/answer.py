@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
 from .errors import FRONT_END, KEY_REUSED, NOT_FINAL, Inconclusive, Refused, refusal
+from .read import READ_PROOF, ReadVerdict, has_read_proof, verify_read
 from .receipt import Promise, members_of, salt_of_receipt, verify_receipt
 from .request import Redirect, key_of, waits_for_final, with_other_key_form
 from .verifier import (
@@ -32,7 +33,7 @@ from .verifier import (
 )
 
 ANSWER_PATH = re.compile(rb"/\.well-known/quorate-layer2/answer/[0-9a-f]{32}")
-PROOF_HEADERS = [b"quorate-" + name for name in b"index epoch time state salt proof".split()]
+ENTRY_HEADERS = [b"quorate-" + name for name in b"index epoch time state salt".split()]
 PROBLEM_BYTES_MAX = 1 << 16
 DEFAULT_TOLERANCE = Tolerance()
 # A gateway can earn these proven refusals with a copy of a request that was executed.
@@ -79,7 +80,8 @@ class Exchange:
     def proven_headers(self) -> Headers:
         """Returns the covered headers, those of the checked proof, and `Quorate-Verdict`."""
         if self.verdict.place is None:
-            proof = PROOF_HEADERS
+            is_read = isinstance(self.verdict, ReadVerdict)
+            proof = [*ENTRY_HEADERS, READ_PROOF if is_read else b"quorate-proof"]
         else:
             proof = [b"quorate-final" if self.verdict.verified else b"quorate-soft"]
         response, kept = self.response, {*RESPONSE_FIELDS, b"content-digest", *proof}
@@ -107,7 +109,9 @@ def check(
     # The whole request selects the part, because the response decides what is removed below.
     policy = owner_of(policy, request)
     is_receipt = allows_receipt and has_receipt(response)
-    verifier = verify_receipt if is_receipt else verify
+    # Old signatures could fit a key that the caller chose.
+    is_read = is_key_generated and not is_receipt and has_read_proof(response)
+    verifier = verify_receipt if is_receipt else verify_read if is_read else verify
     essential = without_incidental(request, response, tolerance)
     try:
         verdict = verifier(policy, essential, response)
@@ -121,7 +125,7 @@ def check(
         except NotVerified as other:
             is_closer = other.code == "field-unbound" and error.code != other.code
             raise (other if is_closer else error) from None
-    code = inconclusive_code(policy, request, response)
+    code = None if is_read else inconclusive_code(policy, request, response)
     if code is not None and (code != KEY_REUSED or is_key_generated):
         raise inconclusive(code, response, verdict)
     if is_key_generated:
@@ -184,7 +188,8 @@ def has_receipt(response: Response) -> bool:
 def linked_index(response: Response) -> int | None:
     """Returns the entry whose proof must be fetched, if the response only links to it."""
     is_linked = any(b"describedby" in link for link in every(response.fields, b"link"))
-    if not is_linked or every(response.fields, b"quorate-proof") or has_receipt(response):
+    has_proof = every(response.fields, b"quorate-proof") or has_read_proof(response)
+    if not is_linked or has_proof or has_receipt(response):
         return None
     return number(b",".join(every(response.fields, b"quorate-index")))
 

@@ -45,7 +45,7 @@ def send(
     url: str, policy: Policy, method: str = "GET", fields: Headers = (), body: bytes = b"",
     max_age: float | None = None, *, also: Sequence[str] = (), wait: str = "soft",
     max_time: float | None = None, incidental: Sequence[str] = (),
-    accept_first_answer: bool = False,
+    accept_first_answer: bool = False, read: str | None = None,
 ) -> Exchange:
     """Sends a request as `quorate curl` does. The verdict may be a Promise, unless wait="final".
 
@@ -55,7 +55,7 @@ def send(
     with standard_errors():
         service = Service(
             policy, [url, *also], wait=wait, max_age=max_age, max_time=max_time,
-            incidental=incidental, accept_first_answer=accept_first_answer,
+            incidental=incidental, accept_first_answer=accept_first_answer, read=read,
         )
         with preparing(next(iter(every(list(fields), KEY_HEADER)), None), None):
             body = body if isinstance(body, bytes) else collect(chunks_of(body))
@@ -66,12 +66,12 @@ def send(
 def fetch_verified(
     url: str, policy: Policy, method: str = "GET", fields: Headers = (), body: bytes = b"",
     max_age: float | None = None, *, also: Sequence[str] = (), max_time: float | None = None,
-    incidental: Sequence[str] = (), accept_first_answer: bool = False,
+    incidental: Sequence[str] = (), accept_first_answer: bool = False, read: str | None = None,
 ) -> tuple[Verdict, Response]:
     """Like `send`, but never accepts a promise. The response has only proven headers."""
     sent = send(
         url, policy, method, fields, body, max_age, also=also, wait="final", max_time=max_time,
-        incidental=incidental, accept_first_answer=accept_first_answer,
+        incidental=incidental, accept_first_answer=accept_first_answer, read=read,
     )
     assert isinstance(sent.verdict, Verdict)
     return sent.verdict, sent.proven_response()

@@ -12,6 +12,7 @@ from .answer import Exchange, check, is_refusal, linked_index, refusal_in
 from .as_sent import Tolerance, headers_to_sign
 from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
 from .failover import Failover
+from .read import check_read, with_read
 from .receipt import Promise, members_of, verify_receipt
 from .receipt_poll import poll_servers
 from .request import Redirect, Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
@@ -40,6 +41,8 @@ class Service:
     - `gateways` are URLs. Only their scheme, host and port count.
     - `signer` signs every request.
     - `wait="final"` refuses a sequencer's promise, and waits for the quorum's proof.
+    - `read`, "current" or "after=N", asks for GET and HEAD without ordering. A request's own
+      `Quorate-Read` header overrides it.
     - `max_age` refuses a response that is older than this many seconds.
     - `max_time` limits all attempts together. The default is 30 s, plus 4 s per MiB sent.
     - `attempt_time` limits one attempt. Each MiB that is sent or received adds 2 s.
@@ -56,11 +59,13 @@ class Service:
         max_time: float | None = None, attempt_time: float = ATTEMPT_S,
         response_bytes_max: int = 33 << 20, clock: Clock = SYSTEM_CLOCK,
         incidental: Sequence[str] = (), accept_first_answer: bool = False,
-        hedge_after: float | None = None,
+        hedge_after: float | None = None, read: str | None = None,
     ) -> None:
         if hedge_after is not None and not hedge_after >= 0:
             raise ValueError(f"hedge_after must be at least 0, not {hedge_after}")
         check_wait(wait)
+        check_read(read)
+        self.read = read
         self.tolerance = Tolerance(incidental, accept_first_answer)
         self.policy = policy if isinstance(policy, Policy) else read_policy(policy)
         self.has_layer2 = bool(members_of(self.policy.parts[0].text))
@@ -141,7 +146,9 @@ class Service:
         """Completes a request, and sends it until a response verifies or retrying is useless."""
         request = with_wait(request, self.wait if self.has_layer2 else "soft")
         deadline = self.deadline(None, len(request.body))
-        sending = self.start(request, is_key_generated or key_of(request) is None)
+        is_key_generated = is_key_generated or key_of(request) is None
+        request = with_read(self.policy, request, self.read, is_key_generated and not self.signer)
+        sending = self.start(request, is_key_generated)
         with reporting_key(sending.key):
             exchange = yield from self.fail_over(servers, sending, deadline)
             agreed_s = exchange.verdict.time / 1000
