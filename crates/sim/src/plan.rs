@@ -153,6 +153,7 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_blame: bool,
     /// Whether reads without ordering are sent until the faults end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_readers: bool,
 }
 

@@ -93,7 +93,7 @@ pub(crate) struct Bench {
     /// The targets are sequencers: verify every soft receipt, and check that it becomes final
     #[arg(long, conflicts_with_all = ["unproven", "verify", "save_requests"])]
     soft: bool,
-    /// With --method GET --payload 0: ask for reads without ordering, `current` or `after=N`
+    /// With --method GET --payload 0: ask for `current` or `after=N` reads, without ordering
     #[arg(long, value_name = "KIND", conflicts_with_all = ["sign", "soft", "body"])]
     read: Option<quorate_proof::ReadKind>,
     /// Send this many requests per second across all connections (open loop)

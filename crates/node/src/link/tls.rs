@@ -407,7 +407,7 @@ mod fixtures {
         pub(crate) fn released(chain: Chain, policy: &Digest, key: &SecretKey) -> Self {
             let settings = SharedSettings::default();
             let mut identity = Self::new(chain, policy, settings, key).expect("a key");
-            identity.protocol.offered.drain(..2);
+            identity.protocol.offered.retain(|name| !name.ends_with(SETTINGS.as_bytes()));
             identity
         }
 

@@ -13,6 +13,7 @@ mod mutation;
 #[path = "../oracles/mod.rs"]
 mod oracles;
 mod properties;
+mod reads;
 mod request_form;
 mod sealed;
 mod second_opinion;
