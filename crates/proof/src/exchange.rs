@@ -5,8 +5,7 @@ use crate::{
     text::{digest_value, is_covered_value, push_byte_sequence, push_digest, push_number, trimmed},
     tree::sha256,
 };
-use quorate_types::{Digest, Request, Response, Salt};
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, Request, Response, Salt, Sha256};
 use thiserror::Error;
 
 /// The maximum length of an exchange, in bytes.
@@ -61,7 +60,7 @@ pub fn content_digest(body: &[u8]) -> String {
 /// Returns SHA-256(salt || exchange), which represents the exchange in its public log entry.
 #[must_use]
 pub fn exchange_digest(salt: &Salt, base: &str) -> Digest {
-    Digest(Sha256::new().chain_update(salt.0).chain_update(base).finalize().into())
+    Sha256::of(&[&salt.0, base.as_bytes()])
 }
 
 /// Returns the body that is sent to the client. It is always empty for HEAD, 204 and 304.
@@ -83,23 +82,29 @@ pub(crate) fn has_body(method: &str, status: u16) -> bool {
 /// [`exchange_base`] later refuses repeated headers, non-ASCII values and invalid statuses.
 #[must_use]
 pub fn with_defaults(response: Response, coverage: &Coverage) -> Response {
-    let Response { status, fields: given, body } = response;
-    let announcement = coverage.header_value();
+    let Response { status, fields: mut given, body } = response;
     let mut fields = Vec::with_capacity(given.len() + 2);
     for name in coverage.response_fields() {
         if name == "quorate-covers" {
-            fields.extend(announcement.clone().map(|value| (name.to_owned(), value)));
+            fields.extend(coverage.header_value().map(|value| (name.to_owned(), value)));
             continue;
         }
         let before = fields.len();
-        let matching = given.iter().filter(|(field, _)| field.eq_ignore_ascii_case(name));
-        fields.extend(matching.map(|(_, value)| (name.to_owned(), trimmed(value).to_owned())));
+        let matching = given.iter_mut().filter(|(field, _)| field.eq_ignore_ascii_case(name));
+        fields.extend(matching.map(std::mem::take).map(normalised));
         if name == "cache-control" && fields.len() == before {
             fields.push((name.to_owned(), "no-store, no-transform".to_owned()));
         }
     }
     let body = if has_body("", status) { body } else { Vec::new().into() };
     Response { status, fields, body }
+}
+
+/// Returns a header with a lower-case name and a trimmed value, in the same memory if it can.
+pub(crate) fn normalised((mut name, value): (String, String)) -> (String, String) {
+    name.make_ascii_lowercase();
+    let short = trimmed(&value);
+    (name, if short.len() == value.len() { value } else { short.to_owned() })
 }
 
 /// Builds the signature base of a request and its response, which has at most 65,535 bytes.

@@ -2,8 +2,7 @@
 
 use crate::{idempotency, tree::sha256};
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_types::{Digest, PublicKey, Request};
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, PublicKey, Request, Sha256};
 
 /// The identity of a client. Each identity has its own namespace of idempotency keys.
 #[derive(
@@ -39,10 +38,11 @@ pub fn fingerprint(request: &Request) -> Digest {
 
 /// Like [`fingerprint`], but hashes only the headers that `is_included` accepts.
 pub(crate) fn fingerprint_with(request: &Request, is_included: impl Fn(&str) -> bool) -> Digest {
-    let mut hash = Sha256::new().chain_update(b"quorate-fingerprint/1");
+    let mut hash = Sha256::default();
+    hash.update(b"quorate-fingerprint/1");
     let mut add_part = |bytes: &[u8]| {
         // The length prefix keeps the boundaries between parts unambiguous.
-        hash.update((bytes.len() as u64).to_be_bytes());
+        hash.update(&(bytes.len() as u64).to_be_bytes());
         hash.update(bytes);
     };
     add_part(request.method.as_bytes());
@@ -56,7 +56,7 @@ pub(crate) fn fingerprint_with(request: &Request, is_included: impl Fn(&str) -> 
             _ => add_part(value.as_bytes()),
         }
     }
-    Digest(hash.finalize().into())
+    hash.finish()
 }
 
 #[cfg(test)]

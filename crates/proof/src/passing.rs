@@ -16,7 +16,7 @@
 use crate::{
     chain_rules::ChainRules,
     coverage::{Coverage, RESPONSE_FIELDS},
-    exchange::{ExchangeError, exchange_base, has_body, with_defaults},
+    exchange::{ExchangeError, exchange_base, has_body, normalised, with_defaults},
     idempotency::has_bare_key,
     identity::fingerprint_with,
     public_url::{FORWARDED, PublicUrl},
@@ -24,8 +24,7 @@ use crate::{
     request_rules::RequestRules,
     text::{is_covered_value, is_lower_token, push_byte_sequence, trimmed},
 };
-use quorate_types::{Digest, Request, Response, Salt};
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, Request, Response, Salt, Sha256};
 use std::collections::BTreeMap;
 
 /// The response header that holds the digests of extra request headers:
@@ -66,7 +65,7 @@ impl FieldRules<'_> {
     pub(crate) fn is_forwarded(self, name: &str, value: &str) -> bool {
         self.chain >= ChainRules::V2
             && name == FORWARDED
-            && PublicUrl::of_forwarded(value).is_some()
+            && PublicUrl::forwarded_parts(value).is_some()
     }
 
     pub(crate) fn is_covered(self, name: &str) -> bool {
@@ -117,16 +116,15 @@ impl FieldRules<'_> {
         let mut standard: Vec<(String, String)> = Vec::with_capacity(given.len() + 2);
         let mut extra: BTreeMap<String, String> = BTreeMap::new();
         let is_head = request.method == "HEAD" && has_body("", status);
-        for (name, value) in given {
-            let (name, value) = (name.to_ascii_lowercase(), trimmed(&value));
+        for (name, value) in given.into_iter().map(normalised) {
             if RESPONSE_FIELDS.contains(&name.as_str()) {
                 let first = standard.iter_mut().find(|(known, _)| *known == name);
                 match first.filter(|_| name == "cache-control") {
-                    Some((_, first)) => push_joined(first, value),
-                    None => standard.push((name, value.to_owned())),
+                    Some((_, first)) => push_joined(first, &value),
+                    None => standard.push((name, value)),
                 }
-            } else if self.response_header_passes(&name, is_head) && is_covered_value(value) {
-                push_joined(extra.entry(name).or_default(), value);
+            } else if self.response_header_passes(&name, is_head) && is_covered_value(&value) {
+                push_joined(extra.entry(name).or_default(), &value);
             }
         }
         if is_head && !body.is_empty() {
@@ -191,10 +189,20 @@ impl FieldRules<'_> {
         fingerprint_with(request, |name| self.chain == ChainRules::V1 || self.is_covered(name))
     }
 
+    /// Returns [`Self::fingerprint`] and [`Self::whole_fingerprint`]. They are equal without
+    /// credentials, so the body is then hashed only once.
+    #[must_use]
+    pub fn fingerprints(self, request: &Request) -> [Digest; 2] {
+        let fingerprint = self.fingerprint(request);
+        let has_credentials = request.fields.iter().any(|it| CREDENTIALS.contains(&it.0.as_str()));
+        [fingerprint, if has_credentials { self.whole_fingerprint(request) } else { fingerprint }]
+    }
+
     /// Returns the value of [`BOUND`], or `None` if the request has no extra headers.
     fn binding_value(self, request: &Request) -> Option<String> {
         let mut out = String::new();
         for (name, value) in request.fields.iter().filter(|(name, _)| !self.is_covered(name)) {
+            out.reserve(name.len() + BINDING_OVERHEAD_BYTES);
             if !out.is_empty() {
                 out.push_str(", ");
             }
@@ -208,8 +216,7 @@ impl FieldRules<'_> {
 
 /// Returns the first 16 bytes of SHA-256(salt || "NAME: VALUE").
 fn header_digest(salt: &Salt, name: &str, value: &str) -> [u8; BINDING_DIGEST_BYTES] {
-    let hash = Sha256::new().chain_update(salt.0).chain_update(name);
-    let hash: [u8; 32] = hash.chain_update(": ").chain_update(value).finalize().into();
+    let hash = Sha256::of(&[&salt.0, name.as_bytes(), b": ", value.as_bytes()]).0;
     std::array::from_fn(|index| hash[index])
 }
 

@@ -4,8 +4,6 @@
 //! URL. If it is not the default one, the admitting gateway records it in the ordered request, in
 //! the `forwarded` header (RFC 7239). A client can never set that header.
 
-use crate::text::is_covered_value;
-
 /// The request header that records the URL.
 pub const FORWARDED: &str = "forwarded";
 
@@ -18,16 +16,21 @@ pub struct PublicUrl {
     pub authority: String,
 }
 
+/// Removes the default port from a valid, lower-case authority.
+fn canonical_authority(is_by_tls: bool, authority: &str) -> Option<&str> {
+    let default_port = if is_by_tls { ":443" } else { ":80" };
+    let authority = authority.strip_suffix(default_port).unwrap_or(authority);
+    let is_allowed =
+        |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9') || b".-:[]_~".contains(&byte);
+    (!authority.is_empty() && authority.bytes().all(is_allowed)).then_some(authority)
+}
+
 impl PublicUrl {
     /// Creates a URL from a scheme and an authority. Returns `None` if the authority is invalid.
     #[must_use]
     pub fn new(is_by_tls: bool, authority: &str) -> Option<Self> {
-        let default_port = if is_by_tls { ":443" } else { ":80" };
-        let authority = authority.to_ascii_lowercase();
-        let authority = authority.strip_suffix(default_port).unwrap_or(&authority);
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_~".contains(&byte);
-        let is_valid = !authority.is_empty() && authority.bytes().all(is_allowed);
-        is_valid.then(|| Self { is_by_tls, authority: authority.to_owned() })
+        let authority = canonical_authority(is_by_tls, &authority.to_ascii_lowercase())?.to_owned();
+        Some(Self { is_by_tls, authority })
     }
 
     /// Parses `http[s]://HOST[:PORT]`.
@@ -47,9 +50,16 @@ impl PublicUrl {
     /// Parses a [`FORWARDED`] value. It accepts only the form that [`Self::forwarded`] writes.
     #[must_use]
     pub fn of_forwarded(value: &str) -> Option<Self> {
-        let (authority, scheme) = value.strip_prefix("host=\"")?.split_once("\";proto=")?;
-        let url = Self::new(scheme == "https", authority)?;
-        (is_covered_value(value) && url.forwarded() == value).then_some(url)
+        let (is_by_tls, authority) = Self::forwarded_parts(value)?;
+        Some(Self { is_by_tls, authority: authority.to_owned() })
+    }
+
+    /// Like [`Self::of_forwarded`], but allocates nothing. Every replica checks every request.
+    pub(crate) fn forwarded_parts(value: &str) -> Option<(bool, &str)> {
+        let is_by_tls = value.ends_with('s');
+        let end = if is_by_tls { "\";proto=https" } else { "\";proto=http" };
+        let authority = value.strip_prefix("host=\"")?.strip_suffix(end)?;
+        (canonical_authority(is_by_tls, authority)? == authority).then_some((is_by_tls, authority))
     }
 
     /// `https` or `http`.

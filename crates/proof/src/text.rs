@@ -5,7 +5,13 @@ use quorate_types::{Digest, Salt};
 
 /// Appends standard base64 with padding.
 pub(crate) fn push_base64(out: &mut String, bytes: &[u8]) {
-    STANDARD.encode_string(bytes, out);
+    // Most inputs are digests, for which `encode_string` spends its time on clearing a buffer.
+    let mut buffer = [0; 48];
+    let short = STANDARD.encode_slice(bytes, &mut buffer).ok();
+    match short.and_then(|length| str::from_utf8(&buffer[..length]).ok()) {
+        Some(text) => out.push_str(text),
+        None => STANDARD.encode_string(bytes, out),
+    }
 }
 
 /// Encodes bytes as standard base64 with padding.

@@ -1,19 +1,18 @@
 //! The Merkle tree of RFC 6962: hashes, inclusion paths, and the frontier of a growing log.
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_types::Digest;
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, Sha256};
 
 /// Returns the SHA-256 of the bytes.
 #[must_use]
 pub fn sha256(bytes: &[u8]) -> Digest {
-    Digest(Sha256::digest(bytes).into())
+    Sha256::of(&[bytes])
 }
 
 /// The hash of a leaf: SHA-256(0x00 || data). RFC 6962 section 2.1.
 #[must_use]
 pub fn leaf_hash(data: &[u8]) -> Digest {
-    Digest(Sha256::new().chain_update([0]).chain_update(data).finalize().into())
+    Sha256::of(&[&[0], data])
 }
 
 /// The hash of an inner node: SHA-256(0x01 || left || right). RFC 6962 section 2.1.

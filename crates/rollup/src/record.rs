@@ -5,8 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::{ChainRules, Frontier, receipt::soft::is_id, sha256};
 use quorate_replica::replay::ReplayKey;
-use quorate_types::{Digest, Index, Request, UnixMillis, Wire as _};
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, Index, Request, Sha256, UnixMillis, Wire as _};
 use std::fmt;
 
 /// The largest record that is decoded: the largest body, plus room for the rest of the request.
@@ -80,8 +79,7 @@ pub(crate) fn encode_exactly(value: &impl BorshSerialize) -> Bytes {
 
 /// Extends the chain digest `before` by one record.
 pub fn chain_digest(before: &Digest, record: &[u8]) -> Digest {
-    let hash = Sha256::new().chain_update(b"quorate-record/1").chain_update(before.0);
-    Digest(hash.chain_update(record).finalize().into())
+    Sha256::of(&[b"quorate-record/1", &before.0, record])
 }
 
 /// Extends the chain digest `before` by several records.

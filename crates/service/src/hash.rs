@@ -5,20 +5,19 @@
 //! - A bucket's hash is SHA-256(0x00 || its records, sorted by key), even if it has no records.
 //! - A node's hash is SHA-256(0x01 || left || right). The root is 16 levels above the buckets.
 
-use quorate_types::Digest;
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Digest, Sha256};
 use std::sync::LazyLock;
 
 /// The number of node levels above the buckets.
 pub(crate) const HEIGHT: usize = 16;
 
 pub(crate) fn bucket_of(key: &[u8]) -> u16 {
-    let [high, low, ..] = <[u8; 32]>::from(Sha256::digest(key));
+    let [high, low, ..] = Sha256::of(&[key]).0;
     u16::from_be_bytes([high, low])
 }
 
 pub(crate) fn value_hash(value: &[u8]) -> Digest {
-    Digest(Sha256::digest(value).into())
+    Sha256::of(&[value])
 }
 
 /// Returns a key's length prefix. Keys are far shorter than 2^32 bytes, because a request head is
@@ -29,7 +28,7 @@ pub(crate) fn key_length(key: &[u8]) -> u32 {
 
 /// Hashes a bucket's encoded records, which must be sorted by key.
 pub(crate) fn bucket_hash(records: &[u8]) -> Digest {
-    Digest(Sha256::new_with_prefix([0]).chain_update(records).finalize().into())
+    Sha256::of(&[&[0], records])
 }
 
 /// An item as the root commits to it: its bucket, its key and its value's hash. A state's records
@@ -92,7 +91,7 @@ pub(crate) fn node_hash(left: &Digest, right: &Digest) -> Digest {
     let (_, digests) = node.split_at_mut(1);
     digests[..Digest::SIZE].copy_from_slice(left.as_ref());
     digests[Digest::SIZE..].copy_from_slice(right.as_ref());
-    Digest(Sha256::digest(node).into())
+    Sha256::of(&[&node])
 }
 
 /// Returns the hash of an empty subtree of height `levels`, which is at most [`HEIGHT`].

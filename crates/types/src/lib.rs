@@ -5,6 +5,7 @@
 //! | [`ids`] | newtypes for replicas, views, slots, log indices, epochs and chains |
 //! | [`time`] | local [`Time`] in nanoseconds and agreed [`UnixMillis`] |
 //! | [`digest`] | 32-byte [`Digest`], 16-byte [`Salt`], raw signatures and keys |
+//! | [`sha256`] | the hash function behind the digests |
 //! | [`committee`] | the number of replicas, the fault model and the quorum size |
 //! | [`tally`] | the one type that counts votes |
 //! | [`multisignature`] | signatures of several replicas over one message |
@@ -22,7 +23,7 @@
 //! | [`text`] | the normalization of text files that an editor has saved |
 //! | [`bug`] | seeded bugs, which test the simulator's checks |
 //!
-//! This crate does not sign, hash, read a clock or access files. The rules that comments cite by
+//! This crate does not sign, read a clock or access files. The rules that comments cite by
 //! name are in `docs/internals/rules.md`.
 
 pub mod batch;
@@ -40,6 +41,7 @@ pub mod outcome;
 pub mod proven;
 pub mod request;
 pub mod response;
+pub mod sha256;
 pub mod tally;
 pub mod text;
 pub mod time;
@@ -59,6 +61,7 @@ pub use outcome::{Call, Outcome, Report};
 pub use proven::{EntryFacts, Proven, Refusal};
 pub use request::{ClientSignature, Request};
 pub use response::Response;
+pub use sha256::Sha256;
 pub use tally::Tally;
 pub use text::{TextError, pem_text, plain_text};
 pub use time::{Moment, Time, UnixMillis};

@@ -7,10 +7,9 @@ use super::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain, ProvenRecord, VoteSigner};
 use quorate_types::{
-    Digest, ReplicaId, Signature, Slot, StableCertificate, View, Wire,
+    Digest, ReplicaId, Sha256, Signature, Slot, StableCertificate, View, Wire,
     bug::{Bug, seeded},
 };
-use sha2::{Digest as _, Sha256};
 use std::{collections::BTreeSet, io::BufWriter, slice, sync::Arc};
 
 /// A message of one protocol instance.
@@ -170,7 +169,7 @@ impl Ballot {
 /// The digest of a command, or of the no-op: SHA-256 over a tag and the command's wire form.
 #[must_use]
 pub fn digest_of<C: Wire>(command: Option<&C>) -> Digest {
-    let mut hash = Sha256::new();
+    let mut hash = Sha256::default();
     match command {
         None => hash.update(b"quorate-pbft-noop/1"),
         Some(command) => {
@@ -180,7 +179,7 @@ pub fn digest_of<C: Wire>(command: Option<&C>) -> Digest {
             let _ = command.serialize(&mut BufWriter::new(&mut hash));
         }
     }
-    Digest(hash.finalize().into())
+    hash.finish()
 }
 
 /// The primary's proposal, with the command: `None` is a no-op.
@@ -331,7 +330,7 @@ pub(super) fn hash_of(fields: &impl BorshSerialize) -> Digest {
     let mut bytes = Vec::new();
     // Appending to a Vec cannot fail; see `Wire::to_wire`.
     let _ = fields.serialize(&mut bytes);
-    Digest(Sha256::digest(&bytes).into())
+    Sha256::of(&[&bytes])
 }
 
 /// Claims that the certificate proves the stable slot. Only genesis needs none.

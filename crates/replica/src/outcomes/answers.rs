@@ -8,8 +8,7 @@ use crate::{
 };
 use borsh::BorshSerialize as _;
 use quorate_proof::{ChainRules, passing::FIRST_ANSWER, response_content};
-use quorate_types::{Call, Digest, Exchange, Request, Response};
-use sha2::{Digest as _, Sha256};
+use quorate_types::{Call, Digest, Exchange, Request, Response, Sha256};
 use std::sync::LazyLock;
 
 /// The most bytes of answers in one slot. They are persisted with the outcome report in one record
@@ -24,10 +23,11 @@ pub fn slot_bytes_max(chain: ChainRules) -> usize {
 
 /// The digest by which replicas agree on an answer and fetch it.
 pub(crate) fn digest(answer: &Response) -> Digest {
-    let mut hash = Sha256::new().chain_update(b"quorate-copy-answer/1");
+    let mut hash = Sha256::default();
+    hash.update(b"quorate-copy-answer/1");
     // Writing into a hash never fails.
     let _ = answer.serialize(&mut hash);
-    Digest(hash.finalize().into())
+    hash.finish()
 }
 
 /// Reduces an instance's answer to what a proof covers. Returns a 502 if no proof can cover it.

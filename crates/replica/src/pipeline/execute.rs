@@ -350,33 +350,31 @@ impl Execution {
     /// The entry that answered the same request before, found by its key or by its salt.
     #[must_use]
     pub fn find_answer(&self, request: &Request) -> Option<Index> {
-        let [fingerprint, full] = self.fingerprints(request);
-        let mut seen = self.keys_of(request).into_iter().filter_map(|key| self.replay.lookup(&key));
-        seen.find(|seen| self.replay.matches(seen, &fingerprint, &full)[1]).map(|seen| seen.index)
+        self.records_of(request).find(|seen| self.is_same(seen, request)).map(|seen| seen.index)
     }
 
     /// The entry under the request's key, if it answered the same request.
     pub(crate) fn first_of_key(&self, request: &Request) -> Option<Index> {
-        let [fingerprint, full] = self.fingerprints(request);
-        let seen = self.replay.lookup(&self.keys_of(request)[0])?;
-        self.replay.matches(&seen, &fingerprint, &full)[1].then_some(seen.index)
+        let seen = self.replay.lookup(&ReplayKey::under(self.rules.version, request))?;
+        self.is_same(&seen, request).then_some(seen.index)
     }
 
     /// Whether this attempt, identified by its salt, was answered.
     pub(crate) fn is_executed(&self, request: &Request) -> bool {
-        let mut seen = self.keys_of(request).into_iter().filter_map(|key| self.replay.lookup(&key));
-        seen.any(|seen| seen.salt == request.salt)
+        self.records_of(request).any(|seen| seen.salt == request.salt)
     }
 
-    /// The keys under which the replay table may hold a request.
-    fn keys_of(&self, request: &Request) -> [ReplayKey; 2] {
-        [ReplayKey::under(self.rules.version, request), ReplayKey::salted(&request.salt)]
+    /// The records under the request's key and under its salt.
+    fn records_of(&self, request: &Request) -> impl Iterator<Item = SeenRequest> {
+        let salted = request.field("idempotency-key").map(|_| ReplayKey::salted(&request.salt));
+        let keys = std::iter::once(ReplayKey::under(self.rules.version, request)).chain(salted);
+        keys.filter_map(|key| self.replay.lookup(&key))
     }
 
-    /// The request's fingerprints, without and with its credentials.
-    fn fingerprints(&self, request: &Request) -> [Digest; 2] {
-        let headers = self.rules.headers();
-        [headers.fingerprint(request), headers.whole_fingerprint(request)]
+    /// Whether a record is that of the same request. Only a retry pays for the hashes.
+    fn is_same(&self, seen: &SeenRequest, request: &Request) -> bool {
+        let [fingerprint, full] = self.rules.headers().fingerprints(request);
+        self.replay.matches(seen, &fingerprint, &full)[1]
     }
 
     /// Replays one slot from the log. `items` must be exactly that slot's items.
@@ -494,8 +492,8 @@ impl Execution {
         answers: &mut Answers<'_>,
         fresh: &mut Vec<Fresh>,
     ) -> RequestResult {
-        let [fingerprint, full] = self.fingerprints(request);
-        let [mut key, salted] = self.keys_of(request);
+        let [fingerprint, full] = self.rules.headers().fingerprints(request);
+        let mut key = ReplayKey::under(self.rules.version, request);
         let first = self.replay.lookup(&key);
         let [same, same_credentials] =
             first.map_or([true; 2], |first| self.replay.matches(&first, &fingerprint, &full));
@@ -508,7 +506,7 @@ impl Execution {
         let is_salted = reused || late || retry_of.is_some();
         let seen = if is_salted {
             // Record this answer under the salt, so that the key still leads to its first request.
-            key = salted;
+            key = ReplayKey::salted(&request.salt);
             self.replay.lookup(&key)
         } else {
             first

@@ -34,7 +34,7 @@ use quorate_proof::idempotency::quoted_form;
 use quorate_proof::{ChainRules, Client, client_of, request_check::ANONYMOUS_KEY_LEAST, sha256};
 use quorate_service::State;
 use quorate_types::{
-    Digest, Index, QueueUsage, Request, Response, Salt, UnixMillis,
+    Digest, Index, QueueUsage, Request, Response, Salt, Sha256, UnixMillis,
     bug::{Bug, seeded},
 };
 use record::Remembered;
@@ -118,9 +118,7 @@ impl ReplayKey {
     /// answered with 401 or 422, which must not replace the key's first request.
     #[must_use]
     pub fn salted(salt: &Salt) -> Self {
-        let mut bytes = b"quorate-replay-salt/1".to_vec();
-        bytes.extend_from_slice(&salt.0);
-        Self(sha256(&bytes))
+        Self(Sha256::of(&[b"quorate-replay-salt/1", &salt.0]))
     }
 }
 

@@ -3,11 +3,12 @@
 use super::{PAYLOAD, Scenario, connection_rows, rounds, seconds};
 use crate::measure::{
     chart::{self, Bar, Panel},
-    load::Sample,
+    load::{Load, Sample},
     machine::{MIB, dir_bytes, memory_mib},
     options::{Flag, Kind},
     peers::{Peer, PeerKind},
     runner::{Report, Runner},
+    system::System,
     table::{Column, THROUGHPUT, Table},
 };
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Flag::new("only", Kind::Text, "", "these systems, instead of all that are installed"),
         Flag::new("baseline", Kind::Text, "", "a second `quorate` binary to compare with"),
         Flag::new("to", Kind::Text, "all,one", "connect to all nodes, or to one (etcd's leader)"),
+        Flag::new("stored", Kind::AtLeast(0), "0", "also measure Quorate with this many keys"),
         connection_rows("1,100,200"),
         PAYLOAD,
         rounds("3"),
@@ -30,6 +32,9 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 /// The systems that get the same HTTP request from the same generator, and return the result.
 const HEADLINE: [&str; 3] = ["quorate", "cometbft-tuned", "etcd"];
+
+/// The size of the small state for `--stored`.
+const FEW_KEYS: u64 = 20_000;
 
 /// One row of one round.
 #[derive(Debug)]
@@ -75,7 +80,8 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     let chart = Some(draw(&table, &runner.options.numbers("connections"))?);
     let note = "The last column divides Quorate's row `all` with as many connections by this row, \
                 within each round. For `baseline`, it uses Quorate's row with the same `to`.";
-    Ok(Report { tables: vec![table, resources, reads], notes: vec![note.to_owned()], chart })
+    let tables = [table, resources, reads].into_iter().chain(measure_stored(runner)?).collect();
+    Ok(Report { tables, notes: vec![note.to_owned()], chart })
 }
 
 /// Measures reads of one key, on systems of their own, which leaves the writes' memory unchanged.
@@ -105,6 +111,32 @@ fn measure_reads(
         }
     }
     Ok(())
+}
+
+/// Compares new keys in a large state with overwritten keys in a small one. The two clusters take
+/// turns, because the machine's speed drifts while the large one fills.
+fn measure_stored(runner: &mut Runner) -> Result<Option<Table>, String> {
+    let [stored, payload] = ["stored", "payload"].map(|name| runner.options.number(name));
+    if stored == 0 {
+        return Ok(None);
+    }
+    let large =
+        System::start_cluster(&runner.quorate, &runner.dir.join("large"), runner.port + 500, &[])?;
+    let clusters = [runner.start_cluster(&[])?, large];
+    let [small, large] = clusters.each_ref().map(|it| it.writes(payload, 100));
+    let small = Load { keys: FEW_KEYS, ..small };
+    for (load, mut missing) in [(&large, stored), (&small, FEW_KEYS)] {
+        while missing > 0 {
+            missing = missing.saturating_sub(runner.sample(load)?.responses);
+        }
+    }
+    let mut table = Table::new(&["keys stored"], &[THROUGHPUT, Column::Ratio("/ few keys")]);
+    for _ in runner.rounds() {
+        let (few, many) = (runner.measure(&small)?.per_second, runner.measure(&large)?.per_second);
+        table.add(&[&FEW_KEYS], &[few, f64::NAN]);
+        table.add(&[&stored], &[many, many / few]);
+    }
+    Ok(Some(table))
 }
 
 fn is_quorate(peer: Peer) -> bool {

@@ -10,6 +10,9 @@ use std::sync::Arc;
 /// The number of parts. A clone copies a part when it changes it.
 const PARTS: usize = 1024;
 
+/// The most keys that a search reads one by one. Clients may choose keys that are spread badly.
+const SCAN_MAX: usize = 32;
+
 /// Maps each remembered key to the index of its entry.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
@@ -29,14 +32,14 @@ impl Keys {
 
     pub(super) fn get(&self, key: &ReplayKey) -> Option<Index> {
         let part = self.parts.get(part_of(key))?;
-        let at = part.binary_search_by_key(key, |(key, _)| *key).ok()?;
+        let at = search(part, key).ok()?;
         part.get(at).map(|(_, index)| *index)
     }
 
     /// Sets the index of a key.
     pub(super) fn insert(&mut self, key: ReplayKey, index: Index) {
         let Some(part) = self.parts.get_mut(part_of(&key)).map(Arc::make_mut) else { return };
-        match part.binary_search_by_key(&key, |(key, _)| *key) {
+        match search(part, &key) {
             Ok(at) => part[at].1 = index,
             Err(at) => {
                 part.insert(at, (key, index));
@@ -52,7 +55,7 @@ impl Keys {
             return;
         }
         let Some(part) = self.parts.get_mut(part_of(key)).map(Arc::make_mut) else { return };
-        if let Ok(at) = part.binary_search_by_key(key, |(key, _)| *key) {
+        if let Ok(at) = search(part, key) {
             part.remove(at);
             self.len -= 1;
         }
@@ -62,6 +65,21 @@ impl Keys {
     pub(super) fn keys(&self) -> impl Iterator<Item = &ReplayKey> {
         self.parts.iter().flat_map(|part| part.iter().map(|(key, _)| key))
     }
+}
+
+/// Like a binary search, but it first looks where an even spread would put the key. That reads
+/// neighbouring memory, and each step of a binary search is a cache miss.
+fn search(part: &[(ReplayKey, Index)], key: &ReplayKey) -> Result<usize, usize> {
+    let prefix = |key: &ReplayKey| u32::from_be_bytes(std::array::from_fn(|at| key.0.0[at]));
+    let is_less = |it: &(ReplayKey, Index)| (prefix(&it.0), &it.0) < (prefix(key), key);
+    let guess = ((u64::from(prefix(key) << PARTS.ilog2()) * part.len() as u64) >> 32) as usize;
+    let (before, after) = part.split_at(guess);
+    let at = match after.iter().take(SCAN_MAX).take_while(|it| is_less(it)).count() {
+        0 => guess - before.iter().rev().take(SCAN_MAX).take_while(|it| !is_less(it)).count(),
+        steps => guess + steps,
+    };
+    let at = if at.abs_diff(guess) < SCAN_MAX { at } else { part.partition_point(is_less) };
+    if part.get(at).is_some_and(|it| it.0 == *key) { Ok(at) } else { Err(at) }
 }
 
 /// The parts are in the order of their keys.
@@ -91,5 +109,25 @@ mod tests {
         assert_eq!((before.get(&key(5)), keys.get(&key(5))), (Some(Index(5)), Some(Index(9_999))));
         assert_eq!((before.get(&key(7)), keys.get(&key(7))), (Some(Index(7)), None));
         assert!(before.keys().is_sorted());
+    }
+
+    #[test]
+    fn a_search_equals_a_binary_search_however_the_keys_are_spread() {
+        for prefix in [&[0][..], &[0, 0], &[0, 63, 255, 255, 255]] {
+            let key = |number: u16| {
+                let mut digest = quorate_proof::sha256(&number.to_be_bytes());
+                digest.0[1] &= 63;
+                digest.0[..prefix.len()].copy_from_slice(prefix);
+                ReplayKey(digest)
+            };
+            let mut part: Vec<(ReplayKey, Index)> = Vec::new();
+            for key in (0..300).chain(0..300).map(key) {
+                let expected = part.binary_search_by_key(&key, |it| it.0);
+                assert_eq!(search(&part, &key), expected);
+                if let Err(at) = expected {
+                    part.insert(at, (key, Index(0)));
+                }
+            }
+        }
     }
 }
