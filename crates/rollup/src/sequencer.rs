@@ -6,32 +6,34 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | this one | the state, and the choice of a role |
-//! | `order` | the leader: ordering, pieces, soft answers |
-//! | `held` | requests that wait for room in the tail |
-//! | `follow` | the standby: executing the leader's records |
-//! | `post` | posting to the base layer, and handling its answers |
-//! | `settle` | marking records as final or void |
-//! | `check` | the standby's checks and seals |
-//! | `freshness` | the age of the known base layer state |
-//! | `offers` | requests that must be ordered again |
-//! | `upgrade` | raising the layer's version |
-//! | `signing` | the checks that keep an honest sequencer from being convicted |
-//! | `instance` | the instance of a program |
-//! | `replay` | an instance that replays the records differently |
-//! | `repair` | kept files that differ from the replicas' |
-//! | `switch` | checkpoints and new versions of a program |
-//! | `history` | old records for an instance that replays from the start |
-//! | `handover` | a leader without a program yields to its standby |
-//! | `unconfirmed` | a leader whose answers the replicas do not confirm |
-//! | `large` | requests that are too large for a record |
-//! | `storage` | the write-ahead log's records, and recovery from them |
-//! | `checkpoint` | a final state, and its stored forms |
+//! | `context` | the settings, the time and the effects |
+//! | `peer` | what is known about the other sequencer |
 //! | `audit` | checking the stored data against the policy |
+//! | `check` | the standby's checks and seals |
+//! | `checkpoint` | a final state, and its stored forms |
+//! | `follow` | the standby: executing the leader's records |
+//! | `freshness` | the age of the known base layer state |
+//! | `handover` | a leader without a program yields to its standby |
+//! | `held` | requests that wait for room in the tail |
+//! | `history` | old records for an instance that replays from the start |
+//! | `instance` | the instance of a program |
+//! | `large` | requests that are too large for a record |
+//! | `offers` | requests that must be ordered again |
+//! | `order` | the leader: ordering, pieces, soft answers |
+//! | `post` | posting to the base layer, and handling its answers |
+//! | `repair` | kept files that differ from the replicas' |
+//! | `replay` | an instance that replays the records differently |
+//! | `settle` | marking records as final or void |
+//! | `signing` | the checks that keep an honest sequencer from being convicted |
+//! | `storage` | the write-ahead log's records, and recovery from them |
+//! | `switch` | checkpoints and new versions of a program |
+//! | `unconfirmed` | a leader whose answers the replicas do not confirm |
+//! | `upgrade` | raising the layer's version |
 
 mod audit;
 mod check;
 mod checkpoint;
+mod context;
 mod follow;
 mod freshness;
 mod handover;
@@ -41,6 +43,7 @@ mod instance;
 mod large;
 mod offers;
 mod order;
+mod peer;
 mod post;
 mod repair;
 mod replay;
@@ -53,6 +56,7 @@ mod upgrade;
 
 pub use audit::{AuditDefect, AuditSummary, audit};
 pub use checkpoint::Checkpoint;
+pub use context::Settings;
 pub use instance::InstanceStatus;
 pub use replay::Difference;
 pub use storage::WalRecord;
@@ -64,59 +68,30 @@ use crate::{
     layer::{LayerState, Step},
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
-    thresholds::Thresholds,
     units::{LocalTime, Position},
 };
+use check::Sealing;
+use context::Context;
+use freshness::Freshness;
+use handover::Handover;
+use held::HeldRequests;
+use history::History;
+use instance::Instance;
+use large::LargeRequests;
+use offers::Offers;
 use order::PendingPiece;
+use peer::{HELLO_INTERVAL_MS, PEER_TIMEOUT_MS, Peer};
 use post::Post;
-use quorate_crypto::SecretKey;
-use quorate_proof::{
-    Policy, SignatureCheck as _,
-    receipt::{FinalReceipt, LayerMember, Seal, Word},
-};
+use quorate_proof::{SignatureCheck as _, receipt::FinalReceipt};
 use quorate_types::{Digest, Index, Refusal, Request, Signature};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
-    time::Duration,
 };
-
-/// The longest time between two hellos to the peer, which is the other sequencer.
-const HELLO_INTERVAL_MS: u64 = 100;
-
-/// The time without a message after which the peer counts as silent.
-const PEER_TIMEOUT_MS: u64 = 500;
-/// That time while a large request keeps the peer busy.
-const BUSY_PEER_TIMEOUT_MS: u64 = 2_000;
+use upgrade::UpgradeProgress;
 
 /// How long a starting sequencer waits for a leader, multiplied by its index plus one.
 const LEADER_TIMEOUT_MS: u64 = 600;
-
-/// A sequencer's identity and configuration.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// Its index in the policy.
-    pub me: u8,
-    /// All sequencers.
-    pub sequencers: Vec<LayerMember>,
-    /// The policy that verifies receipts.
-    pub policy: Arc<Policy>,
-    /// Its seal key.
-    pub key: SecretKey,
-    /// Whether answers wait until both disks are synced, or only until both have the record.
-    pub synced: bool,
-    /// Its size limits.
-    pub thresholds: Thresholds,
-    /// The longest wait between a start of its instance and the replay.
-    pub start_timeout: Duration,
-}
-
-impl Settings {
-    /// The peer's index in the policy.
-    pub(crate) fn peer(&self) -> u8 {
-        u8::from(self.me == 0)
-    }
-}
 
 /// A sequencer's current role.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -133,43 +108,17 @@ pub enum Role {
     Broken,
 }
 
-/// The known state of the other sequencer.
-#[derive(Debug, Default)]
-struct Peer {
-    is_up: bool,
-    heard_at: LocalTime,
-    leading: bool,
-    /// The newest term that it mentioned.
-    term: u64,
-    /// The position after its last record.
-    next: Option<Position>,
-    is_tail_requested: bool,
-    /// The position from which it was last asked for records, and when.
-    records_asked: Option<(Position, LocalTime)>,
-    /// Whether it is sent each new piece.
-    is_following: bool,
-    /// A term, and its signed consent to become the standby in that term.
-    consent: Option<(u64, Signature)>,
-    /// When it was last asked to pair. A time in the future postpones the next request.
-    pair_asked_at: LocalTime,
-    hello_sent_at: LocalTime,
-    /// Whether it seals before its disk is synced.
-    is_unsynced: bool,
-}
-
 /// The state machine of a sequencer.
 #[derive(Debug)]
 pub struct Sequencer {
-    settings: Settings,
     role: Role,
-    now: LocalTime,
     chain: Chain,
     answers: AnswerCache,
-    instance: instance::Instance,
+    instance: Instance,
     /// The newest known state of the base layer.
     layer: LayerState,
-    freshness: freshness::Freshness,
-    upgrade: upgrade::UpgradeProgress,
+    freshness: Freshness,
+    upgrade: UpgradeProgress,
     /// The first unread entry of the base layer's log.
     cursor: Index,
     /// The first position that is not final.
@@ -187,7 +136,7 @@ pub struct Sequencer {
     /// Whether the last read did not reach the base layer's position.
     has_missed: bool,
     /// Old records, while the instance is behind the checkpoint.
-    history: Option<history::History>,
+    history: Option<History>,
     /// How many states of the base layer were installed since the start.
     installs: u64,
     /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
@@ -209,11 +158,11 @@ pub struct Sequencer {
     drainable_bytes: u64,
     /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
-    offers: offers::Offers,
-    held: held::HeldRequests,
-    large: large::LargeRequests,
-    handover: handover::Handover,
-    sealing: check::Sealing,
+    offers: Offers,
+    held: HeldRequests,
+    large: LargeRequests,
+    handover: Handover,
+    sealing: Sealing,
     /// It may seal only in terms after this one. `None` until it has read the base layer.
     closed_term: Option<u64>,
     /// The forced requests that the peer's records refer to: being fetched, and fetched.
@@ -221,8 +170,7 @@ pub struct Sequencer {
     fetched: BTreeMap<Index, Request>,
     /// When answers began to wait only for the standby's seal.
     unsealed_since: Option<LocalTime>,
-    /// The effects of the current input, in order. It is empty between inputs.
-    effects: Vec<Effect>,
+    cx: Context,
 }
 
 /// The progress of a request.
@@ -274,16 +222,13 @@ pub struct SequencerStatus {
 impl Sequencer {
     /// Handles one input. `now` is in milliseconds and never decreases.
     pub fn handle(&mut self, now: u64, input: Input, out: &mut Vec<Effect>) {
-        self.now = self.now.max(LocalTime(now));
+        self.cx.now = self.cx.now.max(LocalTime(now));
         match input {
             Input::Request { ticket, request } => self.on_request(ticket, request),
             Input::Persisted(number) => self.persisted = self.persisted.max(number),
             Input::Message(message) => self.on_message(message),
             Input::Link(is_up) => {
-                self.peer = Peer { is_up, heard_at: self.now, ..Peer::default() };
-                if !self.settings.synced {
-                    self.send(PeerMessage::Unsynced);
-                }
+                self.peer.on_link(is_up, &mut self.cx);
                 self.send_hello();
             }
             Input::PostAnswered { post, answer, proof } => self.on_answer(post, &answer, *proof),
@@ -311,7 +256,10 @@ impl Sequencer {
         self.answer_final();
         self.post_next();
         self.trim_answers();
-        out.append(&mut self.effects);
+        out.append(&mut self.cx.effects);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
     }
 
     /// Returns the progress of a request.
@@ -361,14 +309,6 @@ impl Sequencer {
         self.settled
     }
 
-    fn log(&mut self, message: impl Into<String>) {
-        self.effects.push(Effect::Log(message.into()));
-    }
-
-    fn send(&mut self, message: PeerMessage) {
-        self.effects.push(Effect::Send(message));
-    }
-
     /// Returns the position and fingerprint of an executed request.
     fn lookup(&self, id: &RequestId) -> Option<(Position, RequestId)> {
         let (position, fingerprint) = self.chain.keys.find(id, self.next_time())?;
@@ -380,31 +320,23 @@ impl Sequencer {
     }
 
     fn age_ms(&self) -> u64 {
-        self.ordered_at.front().map_or(0, |(_, since)| self.now.since(*since))
-    }
-
-    fn origin(&self) -> &str {
-        self.settings.policy.origin_text()
+        self.ordered_at.front().map_or(0, |(_, since)| self.cx.now.since(*since))
     }
 
     fn is_paired(&self) -> bool {
         self.layer.pair.is_some()
     }
 
-    fn sign(&self, seal: &Seal, kind: Word) -> Signature {
-        self.settings.key.sign(seal.text(kind, self.origin()).as_bytes())
-    }
-
     fn is_signed_by_peer(&self, text: &str, signature: &Signature) -> bool {
         let cache = &self.chain.executor.signatures().cache;
-        let peer = self.settings.sequencers.get(usize::from(self.settings.peer()));
+        let peer = self.cx.settings.sequencers.get(usize::from(self.cx.settings.peer()));
         peer.is_some_and(|peer| cache.check(&peer.key, text.as_bytes(), signature))
     }
 
     fn on_message(&mut self, message: PeerMessage) {
-        self.peer.heard_at = self.now;
+        self.peer.hear(&message, &self.cx);
         match message {
-            PeerMessage::Hello { term, leading, next } => self.on_hello(term, leading, next),
+            PeerMessage::Hello { .. } | PeerMessage::Consent { .. } | PeerMessage::Unsynced => {}
             PeerMessage::CatchUp { next, chain } => self.send_missing(next, &chain),
             PeerMessage::Diverged => self.on_diverged(),
             PeerMessage::Piece(piece) => self.on_piece(piece),
@@ -412,9 +344,7 @@ impl Sequencer {
             PeerMessage::Unconfirmed(seal) => self.on_unconfirmed(&seal),
             PeerMessage::Settled(proof) => self.on_settled(*proof),
             PeerMessage::Pair { term, next, chain } => self.consent_to_pair(term, next, chain),
-            PeerMessage::Consent { term, signature } => self.peer.consent = Some((term, signature)),
             PeerMessage::Offer(requests) => self.on_offer(requests),
-            PeerMessage::Unsynced => self.peer.is_unsynced = true,
             PeerMessage::Expect(entry) => self.on_expect(entry),
             PeerMessage::Yield { term, next } => self.consent_to_lead(term, next),
             PeerMessage::YieldConsent(signature) => self.handover.consent = Some(signature),
@@ -422,32 +352,23 @@ impl Sequencer {
     }
 
     fn send_hello(&mut self) {
-        self.peer.hello_sent_at = self.now;
         let leading = self.role == Role::Leading;
         let (term, next) = (self.layer.term, self.chain.tip().next);
-        self.send(PeerMessage::Hello { term, leading, next });
+        self.peer.greet(term, leading, next, &mut self.cx);
         if self.is_paired() && !self.may_seal() {
             // Pairing again begins a new term, in which the standby may seal.
             self.consent_to_pair(term, 0, Digest::ZERO);
         }
     }
 
-    fn is_peer_silent(&self) -> bool {
-        let is_busy = self.now < self.large.busy_until;
-        let timeout = if is_busy { BUSY_PEER_TIMEOUT_MS } else { PEER_TIMEOUT_MS };
-        !self.peer.is_up || self.now.since(self.peer.heard_at) > timeout
-    }
-
     /// A Byzantine or banned peer can claim any term, so the base layer must name it too.
     fn is_peer_leading(&self) -> bool {
-        self.peer.leading
-            && !self.is_peer_silent()
-            && self.layer.leader == Some(self.settings.peer())
+        self.peer.claims_to_lead(&self.cx) && self.layer.leader == Some(self.cx.settings.peer())
     }
 
     /// Sends a hello if one is due, and changes the role if the peer's state requires it.
     fn update_role(&mut self) {
-        if self.peer.is_up && self.now.since(self.peer.hello_sent_at) >= HELLO_INTERVAL_MS {
+        if self.peer.is_hello_due(&self.cx) {
             self.send_hello();
         }
         match self.role {
@@ -457,7 +378,7 @@ impl Sequencer {
             Role::Claiming if self.is_peer_leading() => self.follow(),
             // Only silence causes a takeover, not the age of records (rule `health-is-progress`).
             Role::Following if !self.is_peer_leading() => {
-                self.log("the leader is silent or has stepped down: taking over");
+                self.cx.log("the leader is silent or has stepped down: taking over");
                 self.role = Role::Claiming;
             }
             Role::Following if self.keeps_sealed_tail && !self.has_sealed_tail() => {
@@ -473,33 +394,33 @@ impl Sequencer {
     }
 
     fn look_for_leader(&mut self, since: LocalTime) {
-        let waited = self.now.since(since);
+        let waited = self.cx.now.since(since);
         if self.is_peer_leading() {
             return self.follow();
         }
         self.check_leader();
         // A leader needs every record that the peer sealed, so it fetches the peer's tail first.
-        let is_behind = self.peer.next.is_none_or(|next| next > self.chain.tip().next);
-        if self.peer.is_up && is_behind && waited < LEADER_TIMEOUT_MS {
-            if self.peer.next.is_some() && !self.peer.is_tail_requested {
-                self.peer.is_tail_requested = true;
+        let is_behind = self.peer.next().is_none_or(|next| next > self.chain.tip().next);
+        if self.peer.is_up() && is_behind && waited < LEADER_TIMEOUT_MS {
+            if self.peer.should_request_tail() {
                 self.request_records();
             }
             return;
         }
-        let was_leader = self.layer.leader == Some(self.settings.me);
-        let resumes = was_leader && (self.peer.is_up || waited >= LEADER_TIMEOUT_MS / 2);
-        if resumes || waited >= LEADER_TIMEOUT_MS * (u64::from(self.settings.me) + 1) {
+        let was_leader = self.layer.leader == Some(self.cx.settings.me);
+        let resumes = was_leader && (self.peer.is_up() || waited >= LEADER_TIMEOUT_MS / 2);
+        if resumes || waited >= LEADER_TIMEOUT_MS * (u64::from(self.cx.settings.me) + 1) {
             self.role = Role::Claiming;
         }
     }
 
     /// Asks the base layer who leads, if the peer claims to.
     fn check_leader(&mut self) {
-        let is_later = self.peer.term > self.layer.term;
+        let is_later = self.peer.term() > self.layer.term;
         let pause_ms = if is_later { HELLO_INTERVAL_MS } else { PEER_TIMEOUT_MS };
-        let is_due = self.posts.is_empty() && self.now.since(self.freshness.answered_at) > pause_ms;
-        if is_due && self.peer.leading && !self.is_peer_silent() {
+        let is_due =
+            self.posts.is_empty() && self.cx.now.since(self.freshness.answered_at) > pause_ms;
+        if is_due && self.peer.claims_to_lead(&self.cx) {
             self.post_step(Step::Tick, Vec::new());
         }
     }
@@ -507,23 +428,31 @@ impl Sequencer {
     /// Stops leading, or trying to lead.
     fn step_down(&mut self) {
         if self.role != Role::Broken {
-            self.role = Role::Looking(self.now.0);
+            self.role = Role::Looking(self.cx.now.0);
         }
         self.pending.clear();
         self.sealing.cancel();
         self.unsealed_since = None;
-        self.peer.is_following = false;
+        self.peer.set_following(false);
         let tickets = std::mem::take(&mut self.tickets).into_values().flatten();
         for ticket in tickets.chain(self.large.take_tickets()) {
-            self.effects.push(Effect::Answer(ticket, Err(not_leading())));
+            self.cx.effects.push(Effect::Answer(ticket, Err(not_leading())));
         }
     }
 
     fn read_base(&mut self) {
         if self.reading_since.is_none() {
-            self.reading_since = Some(self.now);
-            self.effects.push(Effect::ReadBase(self.cursor));
+            self.reading_since = Some(self.cx.now);
+            self.cx.effects.push(Effect::ReadBase(self.cursor));
         }
+    }
+
+    /// Checks the invariants of every part.
+    ///
+    /// # Panics
+    /// If one is broken.
+    pub fn check_invariants(&self) {
+        self.peer.check_invariants(&self.cx);
     }
 }
 

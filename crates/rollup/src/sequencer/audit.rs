@@ -4,7 +4,7 @@
 //! and each proof of a batch, and compares the recovered order and outcomes with the proven ones.
 //! No quorum certifies the snapshot's state, so only the requests after it can show a fault in it.
 
-use super::{Checkpoint, Role, Sequencer, Settings, WalRecord};
+use super::{Role, Sequencer, checkpoint::Checkpoint, context::Settings, storage::WalRecord};
 use crate::{
     execute::Executor,
     message::{BaseAnswer, signers},
@@ -112,8 +112,8 @@ impl Audit {
         seal: &Seal,
         signatures: &[(u8, Signature)],
     ) -> Result<(), AuditDefect> {
-        let text = seal.text(Word::Seal, self.sequencer.origin());
-        let valid = signers(&self.sequencer.settings.sequencers, &text, signatures);
+        let text = seal.text(Word::Seal, self.sequencer.cx.origin());
+        let valid = signers(&self.sequencer.cx.settings.sequencers, &text, signatures);
         if valid.is_empty() || valid.len() < signatures.len() {
             return Err(AuditDefect::Seal(seal.next));
         }
@@ -123,7 +123,7 @@ impl Audit {
 
     fn verify_proof(&mut self, proof: &BatchProof) -> Result<BaseAnswer, AuditDefect> {
         let defect = |reason: String| AuditDefect::Proof(proof.facts.index.0, reason);
-        let verified = proof.verify(&self.sequencer.settings.policy, &Strict);
+        let verified = proof.verify(&self.sequencer.cx.settings.policy, &Strict);
         verified.map_err(|error| defect(error.to_string()))?;
         self.summary.batches += 1;
         BaseAnswer::parse(&proof.answer).ok_or_else(|| defect("it names no state".to_owned()))

@@ -16,7 +16,7 @@
 //! that gets no seal continues alone. The standby sends a seal only once the seal and its records
 //! are on disk (rule `durable-seals`).
 
-use super::{Role, Sequencer, WalRecord};
+use super::{Role, Sequencer, storage::WalRecord};
 use crate::{
     answers::SealedRecords,
     chain::ExecutedRecord,
@@ -47,7 +47,7 @@ pub(super) struct Sealing {
 }
 
 impl Sealing {
-    fn has_room(&self) -> bool {
+    pub(super) fn has_room(&self) -> bool {
         let leaves: usize = self.waiting.iter().map(|(sealed, _)| sealed.leaves.len()).sum();
         self.waiting.len() + self.signed.len() < WAITING_MAX
             && leaves as u64 <= 2 * Thresholds::MAX.tail_records
@@ -75,7 +75,7 @@ impl Sequencer {
         if let Some(reason) = self.seal_defect(&sealed.seal) {
             self.log_refusal(&sealed.seal, reason);
         } else if self.sealing.has_room() {
-            self.sealing.waiting.push_back((sealed, self.now));
+            self.sealing.waiting.push_back((sealed, self.cx.now));
         }
     }
 
@@ -86,7 +86,7 @@ impl Sequencer {
         {
             match self.verdict(&sealed.seal, since) {
                 Verdict::Seal => self.seal(sealed),
-                Verdict::Unconfirmed => self.send(PeerMessage::Unconfirmed(sealed.seal)),
+                Verdict::Unconfirmed => self.cx.send(PeerMessage::Unconfirmed(sealed.seal)),
                 Verdict::Refuse(reason) => self.log_refusal(&sealed.seal, reason),
                 Verdict::Ignore => {}
                 Verdict::Wait => return self.sealing.waiting.push_front((sealed, since)),
@@ -101,14 +101,14 @@ impl Sequencer {
         {
             self.sealing.signed.pop_front();
             if self.role == Role::Following && seal.epoch == self.layer.term {
-                self.send(PeerMessage::Ack { seal, signature });
+                self.cx.send(PeerMessage::Ack { seal, signature });
             }
         }
     }
 
-    fn seal(&mut self, mut sealed: SealedRecords) {
-        let (seal, signature) = (sealed.seal, self.sign(&sealed.seal, Word::Seal));
-        sealed.signatures.push((self.settings.me, signature));
+    pub(super) fn seal(&mut self, mut sealed: SealedRecords) {
+        let (seal, signature) = (sealed.seal, self.cx.sign(&sealed.seal, Word::Seal));
+        sealed.signatures.push((self.cx.settings.me, signature));
         self.sealing.checked = self.sealing.checked.max(seal.next());
         let sealed = Arc::new(sealed);
         self.answers.seal(&sealed);
@@ -128,8 +128,9 @@ impl Sequencer {
             // Wait until the base layer has been asked about that term.
             return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
         }
-        let is_standby =
-            self.may_seal() && self.is_paired() && self.layer.leader == Some(self.settings.peer());
+        let is_standby = self.may_seal()
+            && self.is_paired()
+            && self.layer.leader == Some(self.cx.settings.peer());
         if !is_standby || seal.epoch < self.layer.term || self.instance.lacks_version() {
             return Verdict::Ignore;
         }
@@ -167,7 +168,7 @@ impl Sequencer {
     fn seal_defect(&self, seal: &Seal) -> Option<&'static str> {
         let (first, next) = (seal.first(), seal.next());
         let [clock, end, hold] = [seal.clock, seal.end, seal.hold].map(LayerTime);
-        if seal.synced && !self.settings.synced {
+        if seal.synced && !self.cx.settings.synced {
             return Some("it says `synced`, but this sequencer defers its syncs");
         }
         if !self.is_piece(first, next) {
@@ -251,6 +252,6 @@ impl Sequencer {
     }
 
     fn log_refusal(&mut self, seal: &Seal, reason: &str) {
-        self.log(format!("the records before position {} are not sealed: {reason}", seal.next));
+        self.cx.log(format!("the records before position {} are not sealed: {reason}", seal.next));
     }
 }

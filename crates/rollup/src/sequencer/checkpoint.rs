@@ -172,7 +172,7 @@ impl Sequencer {
     /// Continues from the replicas' map before the entry `cursor`. Records that continue it stay.
     pub(super) fn install(&mut self, state: State, cursor: Index) {
         let waiting = layered::waiting_requests(&state).into_iter().map(|(entry, _)| entry);
-        let installed = layered::split(state, KeyWindow::of(&self.settings.policy));
+        let installed = layered::split(state, KeyWindow::of(&self.cx.settings.policy));
         let point = installed.point;
         installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
         let is_repaired = self.instance.repair.on_fetched(point.next);
@@ -188,7 +188,7 @@ impl Sequencer {
         if point.next <= self.settled || self.chain.has(point.next, &point.chain) {
             return self.settle_through(point.next);
         }
-        self.log(format!("installed the replicas' state at position {}", point.next));
+        self.cx.log(format!("installed the replicas' state at position {}", point.next));
         if self.role == Role::Leading {
             self.step_down();
         }
@@ -198,7 +198,7 @@ impl Sequencer {
         self.instance.restore();
         self.chain.taken = TakenRequests::before(cursor, waiting);
         self.fetched.clear();
-        self.effects.push(Effect::Installed(Box::new(self.checkpoint())));
+        self.cx.effects.push(Effect::Installed(Box::new(self.checkpoint())));
         self.settle_through(point.next);
     }
 }

@@ -1,6 +1,6 @@
 //! The standby executes the records that the leader ordered.
 
-use super::{Role, Sequencer, WalRecord, not_leading};
+use super::{Role, Sequencer, not_leading, storage::WalRecord};
 use crate::{
     answers::SealedRecords,
     layer::Step,
@@ -16,9 +16,6 @@ use quorate_proof::{
 };
 use quorate_types::Digest;
 
-/// The shortest time after which a piece that does not fit repeats a request for the same records.
-const CATCH_UP_INTERVAL_MS: u64 = 100;
-
 impl Sequencer {
     /// Becomes the peer's standby.
     pub(super) fn follow(&mut self) {
@@ -33,38 +30,32 @@ impl Sequencer {
             return;
         }
         let tip = self.chain.tip();
-        self.peer.records_asked = Some((tip.next, self.now));
-        self.send(PeerMessage::CatchUp { next: tip.next, chain: tip.chain });
-    }
-
-    pub(super) fn on_hello(&mut self, term: u64, leading: bool, next: Position) {
-        (self.peer.leading, self.peer.next) = (leading, Some(next));
-        self.peer.term = term;
+        self.peer.ask_records(tip, &mut self.cx);
     }
 
     /// Sends the peer the records that it lacks. A leader also sends it all later records.
     pub(super) fn send_missing(&mut self, next: Position, chain: &Digest) {
         let leads = self.role == Role::Leading;
         if !self.chain.has(next, chain) {
-            self.peer.is_following = false;
-            self.send(PeerMessage::Diverged);
+            self.peer.set_following(false);
+            self.cx.send(PeerMessage::Diverged);
             return;
         }
-        self.peer.is_following = leads;
+        self.peer.set_following(leads);
         let pending = || self.pending.iter().filter(|_| leads);
         let first_pending = pending().find(|it| !it.piece.records.is_empty());
         let uncut = self.chain.tip().next - if leads { self.uncut } else { 0 };
         let until = first_pending.map_or(uncut, |it| it.piece.first);
         let mut from = next;
         while from < until {
-            let next = self.chain.piece_end(from, until, &self.settings.thresholds);
+            let next = self.chain.piece_end(from, until, &self.cx.settings.thresholds);
             let Some((piece, _)) = self.sign_piece(from, next) else { break };
             from = next;
-            self.effects.push(Effect::Send(piece.message()));
+            self.cx.effects.push(Effect::Send(piece.message()));
         }
         // Send even the pieces that the standby has, so that it seals them in this term.
         let resent = pending().flat_map(|it| [Some(it.piece.clone()), it.order_only_piece()]);
-        self.effects.extend(resent.flatten().map(|piece| Effect::Send(piece.message())));
+        self.cx.effects.extend(resent.flatten().map(|piece| Effect::Send(piece.message())));
     }
 
     /// Handles the leader's report that its records differ from the standby's.
@@ -73,7 +64,7 @@ impl Sequencer {
             return;
         }
         if !std::mem::replace(&mut self.has_diverged, true) {
-            self.role = Role::Looking(self.now.0);
+            self.role = Role::Looking(self.cx.now.0);
             self.read_base();
             return;
         }
@@ -115,13 +106,13 @@ impl Sequencer {
         self.ordered_at.retain(|(position, _)| *position <= next);
         // Other records will take these positions, so the waiting clients must retry.
         for ticket in self.tickets.split_off(&next).into_values().flatten() {
-            self.effects.push(Effect::Answer(ticket, Err(not_leading())));
+            self.cx.effects.push(Effect::Answer(ticket, Err(not_leading())));
         }
         self.discard_pieces();
         if undone.is_empty() {
             return;
         }
-        self.log(format!("{} requests are ordered again", undone.len()));
+        self.cx.log(format!("{} requests are ordered again", undone.len()));
         self.offers.push_undone(next, undone);
     }
 
@@ -151,12 +142,10 @@ impl Sequencer {
         }
         let Some(mut leaves) = self.known_outcomes(&piece) else {
             if let Some(evidence) = self.find_evidence(&piece) {
-                self.effects.push(Effect::Convict(Box::new(evidence)));
+                self.cx.effects.push(Effect::Convict(Box::new(evidence)));
             }
             // The leader answers with all its pieces, so one request per piece would multiply them.
-            let is_asked = self.peer.records_asked.is_some_and(|(next, at)| {
-                next == tip.next && self.now.since(at) < CATCH_UP_INTERVAL_MS
-            });
+            let is_asked = self.peer.was_just_asked(tip, &self.cx);
             if self.role == Role::Following && !is_asked {
                 self.request_records();
             }
@@ -170,10 +159,10 @@ impl Sequencer {
         if !self.can_verify(&mut piece, &new) {
             return;
         }
-        self.peer.term = self.peer.term.max(seal.epoch);
+        self.peer.note_term(seal.epoch);
         leaves.extend(self.execute_piece(&piece, new));
         if !self.chain.has(seal.next(), &seal.chain) || merkle_root(&leaves) != seal.outcomes {
-            self.log("the peer's outcomes differ from those computed here: not sealing them");
+            self.cx.log("the peer's outcomes differ from those computed here: not sealing them");
             self.roll_back(tip.next);
             return;
         }
@@ -186,17 +175,17 @@ impl Sequencer {
             let sealed = SealedRecords {
                 seal,
                 leaves,
-                signatures: vec![(self.settings.peer(), piece.signature)],
+                signatures: vec![(self.cx.settings.peer(), piece.signature)],
             };
             self.queue_seal(sealed);
         }
     }
 
     /// Whether the new records of a piece, and the resulting tail, are within a leader's limits.
-    fn has_room(&mut self, piece: &Piece, known: usize) -> bool {
+    pub(super) fn has_room(&mut self, piece: &Piece, known: usize) -> bool {
         let sizes = || piece.records.iter().skip(known).map(|record| record.len());
         if sizes().any(|size| size > RECORD_BYTES_MAX) {
-            self.log("the other sequencer sent a record that is too long");
+            self.cx.log("the other sequencer sent a record that is too long");
             return false;
         }
         let Thresholds { tail_records, tail_bytes, .. } = Thresholds::MAX;
@@ -213,7 +202,7 @@ impl Sequencer {
 
     /// Returns evidence if the leader sealed another order for the same positions in this term.
     fn find_evidence(&self, piece: &Piece) -> Option<Evidence> {
-        let (seal, sequencer) = (piece.seal, self.settings.peer());
+        let (seal, sequencer) = (piece.seal, self.cx.settings.peer());
         let before = self.seals.iter().find(|sealed| {
             let Seal { epoch: term, next, chain, .. } = sealed.seal;
             (term, next) == (seal.epoch, seal.next) && chain != seal.chain
@@ -272,15 +261,15 @@ impl Sequencer {
         if self.role != Role::Following || term < self.layer.term || self.instance.lacks_version() {
             return;
         }
-        let (step, sequencer) = (Step::Pair(self.settings.me), self.settings.peer());
+        let (step, sequencer) = (Step::Pair(self.cx.settings.me), self.cx.settings.peer());
         let signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
-        let signature = self.settings.key.sign(signed.text(self.origin()).as_bytes());
-        self.send(PeerMessage::Consent { term, signature });
+        let signature = self.cx.settings.key.sign(signed.text(self.cx.origin()).as_bytes());
+        self.cx.send(PeerMessage::Consent { term, signature });
     }
 
     /// Handles the peer's proof that a batch is final.
     pub(super) fn on_settled(&mut self, proof: BatchProof) {
-        if proof.verify(&self.settings.policy, &Strict).is_ok()
+        if proof.verify(&self.cx.settings.policy, &Strict).is_ok()
             && let Some(answer) = BaseAnswer::parse(&proof.answer)
         {
             self.adopt_state(&answer, None, Some(proof.facts.index));

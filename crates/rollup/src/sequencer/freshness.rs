@@ -53,13 +53,13 @@ impl Sequencer {
 
     /// How long the base layer may have advanced unnoticed.
     pub(super) fn staleness_ms(&self) -> u64 {
-        self.now.since(self.freshness.ceiling.1)
+        self.cx.now.since(self.freshness.ceiling.1)
     }
 
     /// An estimate of the agreed time.
     pub(super) fn agreed_time(&self) -> UnixMillis {
         let (time, at) = self.freshness.agreed;
-        UnixMillis(time.0.saturating_add(self.now.since(at)))
+        UnixMillis(time.0.saturating_add(self.cx.now.since(at)))
     }
 
     /// Adopts the state in an answer of the base layer, unless it is older than the known one.
@@ -81,14 +81,14 @@ impl Sequencer {
         // An answer does not name the pair that ended, so assume these two. If a seal is from an
         // earlier pair, the base layer skips it, and the sequencer then drops it.
         let ended_pair =
-            Some(Pair { sequencers: [self.settings.me, self.settings.peer()], since: 0 });
+            Some(Pair { sequencers: [self.cx.settings.me, self.cx.settings.peer()], since: 0 });
         let layer = LayerState { ended_pair, ..answer.layer.clone() };
         let term = std::mem::replace(&mut self.layer, layer).term;
         let (waiting, log_size) = (&self.layer.waiting, self.freshness.log_size);
         self.fetched
             .retain(|entry, _| entry.0 >= log_size || waiting.iter().any(|it| it.entry == *entry));
-        if self.role == Role::Leading && self.layer.leader != Some(self.settings.me) {
-            self.log("another sequencer leads now");
+        if self.role == Role::Leading && self.layer.leader != Some(self.cx.settings.me) {
+            self.cx.log("another sequencer leads now");
             self.step_down();
             self.read_base();
         } else if self.role == Role::Leading && self.layer.term != term {
@@ -98,15 +98,16 @@ impl Sequencer {
     }
 
     fn update_freshness(&mut self, layer: &LayerState, asked_at: Option<LocalTime>) {
-        let is_prompt = asked_at.is_some_and(|asked_at| self.now - asked_at < SLOW_MS);
+        let is_prompt = asked_at.is_some_and(|asked_at| self.cx.now - asked_at < SLOW_MS);
         if is_prompt && layer.agreed_time >= self.layer.agreed_time
             || layer.agreed_time > self.agreed_time()
         {
-            self.freshness.agreed = (layer.agreed_time, self.now);
+            self.freshness.agreed = (layer.agreed_time, self.cx.now);
         }
         let Some(asked_at) = asked_at else { return };
         let freshness = &mut self.freshness;
-        (freshness.asked_at, freshness.answered_at) = (freshness.asked_at.max(asked_at), self.now);
+        (freshness.asked_at, freshness.answered_at) =
+            (freshness.asked_at.max(asked_at), self.cx.now);
         freshness.is_stale = !is_prompt;
         if asked_at >= freshness.ceiling.1 {
             freshness.ceiling = (layer.clock, asked_at);
@@ -118,9 +119,9 @@ impl Sequencer {
         let interval = if self.role == Role::Following { STANDBY_POLL_MS } else { LEADER_POLL_MS };
         let freshness = &mut self.freshness;
         let known_at = freshness.ceiling.1.max(freshness.polled_at);
-        if !freshness.is_polling && self.now - known_at >= interval {
-            (freshness.polled_at, freshness.is_polling) = (self.now, true);
-            self.effects.push(Effect::ReadLogSize);
+        if !freshness.is_polling && self.cx.now - known_at >= interval {
+            (freshness.polled_at, freshness.is_polling) = (self.cx.now, true);
+            self.cx.effects.push(Effect::ReadLogSize);
         }
     }
 

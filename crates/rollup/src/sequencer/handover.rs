@@ -44,19 +44,20 @@ impl Sequencer {
     /// Asks the standby to lead, or posts the step once it has agreed.
     pub(super) fn yield_if_down(&mut self) {
         let consent = self.handover.consent.take();
-        let is_down = self.down_ms() >= DOWN_MS || self.instance.unconfirmed.is_suspect(self.now);
+        let is_down =
+            self.down_ms() >= DOWN_MS || self.instance.unconfirmed.is_suspect(self.cx.now);
         if !is_down || !self.may_swap_roles() || !self.posts.is_empty() {
             return;
         }
-        let standby = self.settings.peer();
-        let text = self.yield_text(self.settings.me, standby);
+        let standby = self.cx.settings.peer();
+        let text = self.yield_text(self.cx.settings.me, standby);
         if let Some(signature) = consent.filter(|it| self.is_signed_by_peer(&text, it)) {
-            self.log("the instance is down: yielding to the standby");
+            self.cx.log("the instance is down: yielding to the standby");
             self.handover.signed_in = Some(self.layer.term);
             self.post_step(Step::Yield(standby), vec![(standby, signature)]);
-        } else if self.now.since(self.handover.asked_at) >= ASK_INTERVAL_MS {
-            self.handover.asked_at = self.now;
-            self.send(PeerMessage::Yield { term: self.layer.term, next: self.settled });
+        } else if self.cx.now.since(self.handover.asked_at) >= ASK_INTERVAL_MS {
+            self.handover.asked_at = self.cx.now;
+            self.cx.send(PeerMessage::Yield { term: self.layer.term, next: self.settled });
         }
     }
 
@@ -67,8 +68,8 @@ impl Sequencer {
             && self.is_established()
             && self.may_swap_roles()
         {
-            let text = self.yield_text(self.settings.peer(), self.settings.me);
-            self.send(PeerMessage::YieldConsent(self.settings.key.sign(text.as_bytes())));
+            let text = self.yield_text(self.cx.settings.peer(), self.cx.settings.me);
+            self.cx.send(PeerMessage::YieldConsent(self.cx.settings.key.sign(text.as_bytes())));
         }
     }
 
@@ -76,7 +77,7 @@ impl Sequencer {
     pub(super) fn on_yield_answered(&mut self, is_accepted: bool) {
         self.handover.signed_in = None;
         if is_accepted {
-            self.handover.allowed_at = self.now + YIELD_INTERVAL_MS;
+            self.handover.allowed_at = self.cx.now + YIELD_INTERVAL_MS;
             self.send_hello();
         }
     }
@@ -86,12 +87,12 @@ impl Sequencer {
         is_idle
             && self.is_paired()
             && self.layer.version() > 1
-            && self.now >= self.handover.allowed_at
+            && self.cx.now >= self.handover.allowed_at
     }
 
     fn yield_text(&self, sequencer: u8, standby: u8) -> String {
         let (tip, step, term) = (self.chain.tip(), Step::Yield(standby), self.layer.term);
         let (next, chain, signatures) = (tip.next.0, tip.chain, Vec::new());
-        SignedStep { step, sequencer, term, next, chain, signatures }.text(self.origin())
+        SignedStep { step, sequencer, term, next, chain, signatures }.text(self.cx.origin())
     }
 }

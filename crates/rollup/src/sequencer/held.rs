@@ -20,7 +20,7 @@ impl Sequencer {
     pub(super) fn on_request(&mut self, ticket: Ticket, request: Request) {
         let must_wait = self.must_hold() && self.held.len() < HELD_MAX;
         if must_wait && self.lookup(&RequestId::of(&request)).is_none() {
-            self.held.push_back((ticket, request, self.now));
+            self.held.push_back((ticket, request, self.cx.now));
         } else {
             self.submit(Source::Client(ticket), request);
         }
@@ -29,7 +29,7 @@ impl Sequencer {
     /// Submits the requests that find room, or that must be refused now.
     pub(super) fn release_held(&mut self) {
         while let Some(&(.., since)) = self.held.front()
-            && (!self.must_hold() || self.now.since(since) >= HOLD_MS)
+            && (!self.must_hold() || self.cx.now.since(since) >= HOLD_MS)
             && let Some((ticket, request, _)) = self.held.pop_front()
         {
             self.submit(Source::Client(ticket), request);

@@ -53,20 +53,20 @@ impl Sequencer {
         if !std::mem::replace(&mut history.is_reading, true) {
             history.chain.drop_before(tip);
             self.instance.replay.forget_before(tip.next);
-            self.effects.push(Effect::ReadHistory(history.cursor));
+            self.cx.effects.push(Effect::ReadHistory(history.cursor));
         }
         false
     }
 
     fn begin_history(&mut self) {
-        let keys = KeyTable::starting_at(KeyWindow::of(&self.settings.policy), 0);
+        let keys = KeyTable::starting_at(KeyWindow::of(&self.cx.settings.policy), 0);
         let (executor, rules) = (self.chain.executor.for_same_program(), self.chain.rules);
         let mut chain = Chain::new(executor, rules, ChainPoint::START, State::new(), keys);
         chain.upgrade = self.chain.upgrade;
         self.history = Some(History { chain, cursor: Index(1), is_reading: false });
         if rules.checkpoint_positions.is_some() {
-            self.reading_since.get_or_insert(self.now);
-            self.effects.push(Effect::ReadState(self.chain.start.next));
+            self.reading_since.get_or_insert(self.cx.now);
+            self.cx.effects.push(Effect::ReadState(self.chain.start.next));
         }
     }
 

@@ -167,12 +167,12 @@ impl Sequencer {
         if matches!(source, Source::Client(_)) && !self.instance.has_room() {
             return self.refuse(source, request, busy());
         }
-        self.instance.waiting.push_back((source, request, self.now));
+        self.instance.waiting.push_back((source, request, self.cx.now));
     }
 
     fn refuse(&mut self, source: Source, request: Request, refusal: Refusal) {
         match source {
-            Source::Client(ticket) => self.effects.push(Effect::Answer(ticket, Err(refusal))),
+            Source::Client(ticket) => self.cx.effects.push(Effect::Answer(ticket, Err(refusal))),
             Source::Offer(expiry) => self.offers.push(request, expiry),
             Source::Forced(entry) => _ = self.forced.remove(&entry),
         }
@@ -183,14 +183,14 @@ impl Sequencer {
         if !self.chain.executor.is_program() {
             return;
         }
-        let (leads, now) = (self.role == Role::Leading, self.now);
+        let (leads, now) = (self.role == Role::Leading, self.cx.now);
         while let Some(&(.., since)) = self.instance.waiting.front()
             && (!leads || now - since > WAIT_TIMEOUT_MS)
             && let Some((source, request, _)) = self.instance.waiting.pop_front()
         {
             self.refuse(source, request, if leads { busy() } else { not_leading() });
         }
-        self.instance.replay.ask_acceptance(now, &mut self.effects);
+        self.instance.replay.ask_acceptance(now, &mut self.cx.effects);
         self.order_deployment();
         self.drive_repair();
         while self.instance.job.is_none()
@@ -221,9 +221,9 @@ impl Sequencer {
             return true;
         }
         if self.instance.problem.is_some() {
-            return self.now >= self.instance.start_after.0 && self.restart_instance();
+            return self.cx.now >= self.instance.start_after.0 && self.restart_instance();
         }
-        if !self.instance.replay.is_ready(self.now) {
+        if !self.instance.replay.is_ready(self.cx.now) {
             return false;
         }
         if next >= self.settled {
@@ -235,7 +235,7 @@ impl Sequencer {
         }
         // The quorum has yet to decide whether the instance or the claim is wrong.
         let is_undecided = self.instance.mismatches.range(self.settled..).next().is_some();
-        let yields = self.is_paired() && self.instance.unconfirmed.pauses(self.now);
+        let yields = self.is_paired() && self.instance.unconfirmed.pauses(self.cx.now);
         if is_undecided || yields || self.instance.repair.is_running() {
             return false;
         }
@@ -253,27 +253,27 @@ impl Sequencer {
 
     pub(super) fn start_job(&mut self, job: Job, effect: InstanceJob) {
         self.instance.job = Some(job);
-        self.effects.push(Effect::Instance(effect));
+        self.cx.effects.push(Effect::Instance(effect));
     }
 
     /// Whether the instance runs, and has executed all final records.
-    pub(super) fn is_in_step(&self) -> bool {
+    fn is_in_step(&self) -> bool {
         let Instance { executed, problem, replay, repair, .. } = &self.instance;
         problem.is_none()
             && !repair.is_running()
-            && replay.is_ready(self.now)
+            && replay.is_ready(self.cx.now)
             && executed.is_some_and(|next| next >= self.settled)
     }
 
     /// Whether the instance is in step, and has run for as long as another must be down. Both start
     /// together at first and at each switch, and the slower one is not down then.
     pub(super) fn is_established(&self) -> bool {
-        self.is_in_step() && self.now.since(self.instance.started_at) >= DOWN_MS
+        self.is_in_step() && self.cx.now.since(self.instance.started_at) >= DOWN_MS
     }
 
     /// How long the instance has not been in step. A Rust service always is.
     pub(super) fn down_ms(&self) -> u64 {
-        self.instance.in_step_at.map_or(0, |at| self.now.since(at))
+        self.instance.in_step_at.map_or(0, |at| self.cx.now.since(at))
     }
 
     /// Whether the sequencer must not lead. One that lacks a version first gets time to yield.
@@ -288,12 +288,16 @@ impl Sequencer {
             request.is_some_and(|it| self.chain.executor.deployed_version(it).is_some())
         };
         self.chain.executor.is_program().then(|| InstanceStatus {
-            is_in_step: self.is_in_step() && !self.instance.unconfirmed.is_suspect(self.now),
+            is_in_step: self.is_in_step() && !self.instance.unconfirmed.is_suspect(self.cx.now),
             unconfirmed: self.instance.unconfirmed.total(),
             is_down: self.down_ms() >= DOWN_MS,
             next: self.instance.executed.map(|next| next.0),
             version: self.instance.version,
-            problem: self.instance.problem.clone().or(self.instance.unconfirmed.problem(self.now)),
+            problem: self
+                .instance
+                .problem
+                .clone()
+                .or(self.instance.unconfirmed.problem(self.cx.now)),
             is_deployment_pending: !self.instance.deployments.is_empty()
                 || self.layer.waiting.iter().any(|forced| is_deployment(forced.entry))
                 || self.chain.deployments.keys().any(|next| *next > self.instance.kept),
@@ -337,12 +341,12 @@ impl Sequencer {
             None => 0,
         };
         (instance.executed, instance.kept, instance.job) = (Some(next), next, None);
-        (instance.version, instance.start_after) = (version, (self.now + pause, pause));
+        (instance.version, instance.start_after) = (version, (self.cx.now + pause, pause));
         instance.mismatches.clear();
         if problem.is_none() {
-            instance.replay.begin(self.now);
+            instance.replay.begin(self.cx.now);
         }
-        (instance.problem, instance.started_at) = (problem, self.now);
+        (instance.problem, instance.started_at) = (problem, self.cx.now);
     }
 
     /// Handles the instance's answer, or its failure to answer.
@@ -368,7 +372,8 @@ impl Sequencer {
             }
             (Some(Job::Ahead(_, Source::Client(ticket), _)), None) => {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
-                self.effects
+                self.cx
+                    .effects
                     .push(Effect::Answer(ticket, Err(Refusal::new(502, "copies-silent", detail))));
             }
             // A forced request stays in `forced`, which leaves it to the replicas.
@@ -391,7 +396,7 @@ impl Sequencer {
             } else if has_claim && !self.answers.is_unconfirmed(position) {
                 self.instance.replay.note_difference(position);
                 let (method, path) = (&request.method, &request.path);
-                self.log(format!("position {position} differs: {method} {path:.120}"));
+                self.cx.log(format!("position {position} differs: {method} {path:.120}"));
             }
         } else if self.answers.get(position).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
@@ -415,7 +420,7 @@ impl Sequencer {
             return Some(false);
         }
         if self.is_unexecuted(positions.end - 1) {
-            let is_late = self.now.since(since) > CONFIRM_TIMEOUT_MS || self.down_ms() > DOWN_MS;
+            let is_late = self.cx.now.since(since) > CONFIRM_TIMEOUT_MS || self.down_ms() > DOWN_MS;
             return is_late.then_some(false);
         }
         let has_mismatch = self.instance.mismatches.range(positions.clone()).next().is_some();
@@ -431,7 +436,7 @@ impl Sequencer {
                 if !self.answers.is_unconfirmed(position) {
                     self.instance.unconfirmed.end_run();
                 } else if self.role == Role::Leading {
-                    self.instance.unconfirmed.add(self.now);
+                    self.instance.unconfirmed.add(self.cx.now);
                 }
             }
         }
@@ -450,9 +455,9 @@ impl Sequencer {
             !mismatches.contains(position) && self.answers.is_unconfirmed(*position)
         };
         let Some(position) = positions.find(differs) else { return };
-        self.log(format!("the instance's answer at position {position} is not the quorum's"));
-        if self.now >= self.instance.restore_after {
-            self.instance.restore_after = self.now + RESTORE_INTERVAL_MS;
+        self.cx.log(format!("the instance's answer at position {position} is not the quorum's"));
+        if self.cx.now >= self.instance.restore_after {
+            self.instance.restore_after = self.cx.now + RESTORE_INTERVAL_MS;
             self.instance.executed = None;
         } else {
             // The last restore did not help.

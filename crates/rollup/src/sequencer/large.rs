@@ -22,8 +22,6 @@ const REQUESTS_MAX: usize = 12;
 const BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 /// How long a client waits for its request to get a position.
 const TIMEOUT_MS: u64 = 60_000;
-/// How long a large request may keep both sequencers busy.
-const BUSY_MS: u64 = 5_000;
 
 const TIMED_OUT: &str = "the large request is not ordered yet, but may still take effect; try \
     again with the same Idempotency-Key";
@@ -32,8 +30,6 @@ const TIMED_OUT: &str = "the large request is not ordered yet, but may still tak
 #[derive(Debug, Default)]
 pub(super) struct LargeRequests {
     waiting: BTreeMap<Ticket, LargeRequest>,
-    /// Until then the peer may be slow to answer, because it hashes and stores a large body.
-    pub(super) busy_until: LocalTime,
 }
 
 #[derive(Debug)]
@@ -46,10 +42,6 @@ struct LargeRequest {
 }
 
 impl LargeRequests {
-    pub(super) fn expect_work(&mut self, now: LocalTime) {
-        self.busy_until = now + BUSY_MS;
-    }
-
     /// Removes the client that sent this very request, if it waits.
     pub(super) fn take_ticket(&mut self, request: &Request) -> Option<Ticket> {
         let id = RequestId::of(request);
@@ -71,23 +63,23 @@ impl Sequencer {
         if waiting.len() >= REQUESTS_MAX
             || waiting.values().map(|it| it.bytes).sum::<usize>() + bytes > BYTES_MAX
         {
-            return self.effects.push(Effect::Answer(
+            return self.cx.effects.push(Effect::Answer(
                 ticket,
                 Err(behind("too many large requests are on their way to the replicas")),
             ));
         }
         let (id, fingerprint) =
             (RequestId::of(&request), self.chain.executor.fingerprint(&request));
-        let large = LargeRequest { id, fingerprint, salt: request.salt, bytes, since: self.now };
+        let large = LargeRequest { id, fingerprint, salt: request.salt, bytes, since: self.cx.now };
         self.large.waiting.insert(ticket, large);
-        self.effects.push(Effect::Force(ticket, request));
+        self.cx.effects.push(Effect::Force(ticket, request));
     }
 
     pub(super) fn on_forced(&mut self, ticket: Ticket, result: Result<(), Refusal>) {
         match result {
             // The next answer of the base layer shows the request in the queue.
             Ok(()) => self.freshness.is_stale = true,
-            Err(refusal) => self.effects.extend(
+            Err(refusal) => self.cx.effects.extend(
                 self.large.waiting.remove(&ticket).map(|_| Effect::Answer(ticket, Err(refusal))),
             ),
         }
@@ -96,7 +88,7 @@ impl Sequencer {
     /// Begins to fetch a forced request that the leader is about to order.
     pub(super) fn on_expect(&mut self, entry: Index) {
         if self.role == Role::Following && !self.chain.has_forced(entry) {
-            self.large.expect_work(self.now);
+            self.peer.expect_work(&self.cx);
             self.fetch_for_peer(entry);
         }
     }
@@ -109,7 +101,7 @@ impl Sequencer {
             return self.answer_retry(ticket, position);
         }
         let reason = format!("only the replicas have its response, at {PREFIX}answer/{id}");
-        self.effects.push(Effect::Answer(ticket, Err(answered_before(&reason))));
+        self.cx.effects.push(Effect::Answer(ticket, Err(answered_before(&reason))));
     }
 
     /// Answers the clients whose requests another attempt has executed, or that waited too long.
@@ -123,13 +115,13 @@ impl Sequencer {
                     self.answer_large_retry(ticket, position, large.id);
                     continue;
                 }
-                _ if self.now.since(large.since) > TIMEOUT_MS => behind(TIMED_OUT),
+                _ if self.cx.now.since(large.since) > TIMEOUT_MS => behind(TIMED_OUT),
                 _ => {
                     self.large.waiting.insert(ticket, large);
                     continue;
                 }
             };
-            self.effects.push(Effect::Answer(ticket, Err(refusal)));
+            self.cx.effects.push(Effect::Answer(ticket, Err(refusal)));
         }
     }
 }

@@ -86,7 +86,7 @@ impl Sequencer {
             let offers: Vec<_> = offers.map(|(request, _)| request).collect();
             let parts =
                 offers.chunks(OFFERS_PER_MESSAGE).map(|part| PeerMessage::Offer(part.to_vec()));
-            self.effects.extend(parts.map(Effect::Send));
+            self.cx.effects.extend(parts.map(Effect::Send));
         }
     }
 

@@ -2,12 +2,15 @@
 //! has stored the record (rule `durable-before-answer`).
 
 use super::{
-    Difference, Role, Sequencer,
+    Role, Sequencer,
     instance::{Source, busy},
-    not_leading, unconfirmed,
+    not_leading,
+    replay::Difference,
+    storage::WalRecord,
+    unconfirmed,
 };
 use crate::{
-    answers::{self, CachedAnswer, SealedRecords},
+    answers::{CachedAnswer, SealedRecords},
     chain::Execution,
     execute::{KEY_REUSED, TOO_MANY_SIGNED},
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
@@ -96,7 +99,7 @@ impl Sequencer {
                 None => return true,
             },
         };
-        self.effects.push(Effect::Answer(ticket, Err(refusal)));
+        self.cx.effects.push(Effect::Answer(ticket, Err(refusal)));
         false
     }
 
@@ -151,7 +154,7 @@ impl Sequencer {
     }
 
     pub(super) fn is_tail_full(&self) -> bool {
-        let Thresholds { tail_records, tail_bytes, .. } = self.settings.thresholds;
+        let Thresholds { tail_records, tail_bytes, .. } = self.cx.settings.thresholds;
         self.chain.tip().next.since(self.settled) >= tail_records
             || self.chain.bytes_from(self.settled) >= tail_bytes.min(self.drainable_bytes)
     }
@@ -210,7 +213,7 @@ impl Sequencer {
     pub(super) fn track(&mut self, execution: Execution, instance_response: Option<Response>) {
         let Execution { outcome, id, salt, response } = execution;
         let (position, time) = (Position(outcome.place), outcome.time);
-        self.ordered_at.push_back((position + 1, self.now));
+        self.ordered_at.push_back((position + 1, self.cx.now));
         if let Some(response) = response.or(instance_response) {
             let (leaf, chain) = (outcome.leaf(), self.chain.tip().chain);
             let answer = CachedAnswer { id, time, salt, leaf, chain, response, sealed: None };
@@ -226,13 +229,13 @@ impl Sequencer {
             None if self.is_unexecuted(position) => Err(busy()),
             None => return self.tickets.entry(position).or_default().push(ticket),
         };
-        self.effects.push(Effect::Answer(ticket, answer));
+        self.cx.effects.push(Effect::Answer(ticket, answer));
     }
 
     /// Orders a forced request that was fetched, or keeps it for the peer's records.
     pub(super) fn on_fetched(&mut self, entry: Index, request: Option<Request>) {
         if request.as_ref().is_some_and(|it| it.body.len() > INLINE_BYTES_MAX) {
-            self.large.expect_work(self.now);
+            self.peer.expect_work(&self.cx);
         }
         if self.fetching.remove(&entry) && self.role != Role::Leading {
             return self.store_fetched(entry, request);
@@ -254,7 +257,7 @@ impl Sequencer {
         while self.uncut > 0 && self.pending.len() < PENDING_PIECES_MAX && !self.is_storing() {
             let tip = self.chain.tip().next;
             let first = tip - self.uncut;
-            let next = self.chain.piece_end(first, tip, &self.settings.thresholds);
+            let next = self.chain.piece_end(first, tip, &self.cx.settings.thresholds);
             self.uncut = tip - next;
             self.send_piece(first, next);
         }
@@ -270,19 +273,19 @@ impl Sequencer {
         self.discard_pieces();
         let (mut next, answered) = (self.settled, self.chain.tip().next - self.uncut);
         while next < answered {
-            next = self.chain.piece_end(next, answered, &self.settings.thresholds);
+            next = self.chain.piece_end(next, answered, &self.cx.settings.thresholds);
             self.send_piece(next, next);
         }
     }
 
     fn send_piece(&mut self, first: Position, next: Position) {
         let Some((piece, leaves)) = self.sign_piece(first, next) else { return };
-        self.persist_as(&super::WalRecord::Created(Box::new(piece.clone())), true);
+        self.persist_as(&WalRecord::Created(Box::new(piece.clone())), true);
         self.sealing.checked = self.sealing.checked.max(next);
-        if self.peer.is_following {
-            self.send(piece.message());
+        if self.peer.is_following() {
+            self.cx.send(piece.message());
         }
-        let signatures = vec![(self.settings.me, piece.signature)];
+        let signatures = vec![(self.cx.settings.me, piece.signature)];
         let sealed = SealedRecords { seal: piece.seal, leaves, signatures };
         self.pending.push_back(PendingPiece { sealed, piece, written: self.written });
     }
@@ -310,11 +313,11 @@ impl Sequencer {
             clock: clock.0,
             end: end.0,
             hold: hold.0,
-            synced: self.settings.synced && !(self.peer.is_unsynced && self.is_paired()),
+            synced: self.cx.settings.synced && !(self.peer.is_unsynced() && self.is_paired()),
         };
         let signature = match self.role {
-            Role::Leading => self.sign(&seal, Word::Seal),
-            _ => self.settings.key.sign(self.tail_text(&seal).as_bytes()),
+            Role::Leading => self.cx.sign(&seal, Word::Seal),
+            _ => self.cx.settings.key.sign(self.tail_text(&seal).as_bytes()),
         };
         let records = range().map(|record| record.bytes.clone()).collect();
         let forced = range().filter_map(|record| record.forced.clone()).collect();
@@ -323,13 +326,13 @@ impl Sequencer {
 
     /// Adds the standby's signature to its piece.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
-        if !self.is_signed_by_peer(&seal.text(Word::Seal, self.origin()), &signature) {
+        if !self.is_signed_by_peer(&seal.text(Word::Seal, self.cx.origin()), &signature) {
             return;
         }
         if let Some(pending) = self.pending.iter_mut().find(|it| it.sealed.seal == *seal)
             && pending.sealed.signatures.len() == 1
         {
-            pending.sealed.signatures.push((self.settings.peer(), signature));
+            pending.sealed.signatures.push((self.cx.settings.peer(), signature));
         }
     }
 
@@ -341,12 +344,12 @@ impl Sequencer {
         }
         let is_match = |pending: &&mut PendingPiece| pending.sealed.seal == *seal;
         let order_only = Seal { first: seal.next, outcomes: merkle_root(&[]), ..*seal };
-        let signature = self.sign(&order_only, Word::Seal);
+        let signature = self.cx.sign(&order_only, Word::Seal);
         let Some(pending) = self.pending.iter_mut().find(is_match) else { return };
-        let signatures = vec![(self.settings.me, signature)];
+        let signatures = vec![(self.cx.settings.me, signature)];
         pending.sealed = SealedRecords { seal: order_only, leaves: Vec::new(), signatures };
         let message = pending.order_only_piece().map(PeerMessage::Piece);
-        self.effects.extend(message.map(Effect::Send));
+        self.cx.effects.extend(message.map(Effect::Send));
     }
 
     /// Answers the clients of the pieces that are stored and fully signed.
@@ -358,14 +361,14 @@ impl Sequencer {
             let Some(pending) = self.pending.pop_front() else { break };
             let sealed = Arc::new(pending.sealed);
             self.answers.seal(&sealed);
-            self.persist(&super::WalRecord::Seal(sealed.seal, sealed.signatures.clone()));
-            let promise = self.sign(&sealed.seal, Word::Promise);
+            self.persist(&WalRecord::Seal(sealed.seal, sealed.signatures.clone()));
+            let promise = self.cx.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
             for (position, path) in (sealed.seal.first..).map(Position).zip(paths) {
                 for ticket in self.tickets.remove(&position).unwrap_or_default() {
                     let answer = self.build_answer(position, &sealed, promise, path.clone());
                     let answer = answer.map(Box::new).ok_or_else(not_leading);
-                    self.effects.push(Effect::Answer(ticket, answer));
+                    self.cx.effects.push(Effect::Answer(ticket, answer));
                 }
             }
             self.seals.push_back(sealed);
@@ -373,13 +376,13 @@ impl Sequencer {
         }
         let waits = self.pending.front().is_some_and(|it| it.written <= self.persisted);
         if waits && self.is_paired() {
-            self.unsealed_since.get_or_insert(self.now);
+            self.unsealed_since.get_or_insert(self.cx.now);
         } else if self.pending.is_empty() {
             self.unsealed_since = None;
         }
     }
 
-    fn is_ready(&self, pending: &PendingPiece) -> bool {
+    pub(super) fn is_ready(&self, pending: &PendingPiece) -> bool {
         let (end, next) = (LayerTime(pending.sealed.seal.end), pending.sealed.seal.next());
         // A seal by the leader alone is accepted only after the notice period.
         let earliest = self.layer.clock.max(self.layer.notice_end);
@@ -403,7 +406,8 @@ impl Sequencer {
                     .map(Box::new)
                     .ok_or_else(|| answered_before("this sequencer no longer has its answer")),
             };
-            self.effects
+            self.cx
+                .effects
                 .extend(tickets.into_iter().map(|ticket| Effect::Answer(ticket, answer.clone())));
         }
     }
@@ -421,22 +425,23 @@ impl Sequencer {
             clock: self.layer.clock.min(deadline).0,
             end: deadline.0,
             hold: deadline.0,
-            synced: self.settings.synced,
+            synced: self.cx.settings.synced,
         };
         let sealed = SealedRecords { seal, leaves: vec![leaf], signatures: Vec::new() };
-        self.build_answer(position, &sealed, self.sign(&seal, Word::Promise), Vec::new())
+        self.build_answer(position, &sealed, self.cx.sign(&seal, Word::Promise), Vec::new())
     }
 
     /// Rebuilds an earlier answer, with this sequencer's promise.
     fn soft_answer(&self, position: Position) -> Option<SoftAnswer> {
         let sealed = self.answers.get(position)?.sealed.clone()?;
         // A leader seals before it syncs. So its seal in an inherited piece shows no second disk.
-        let is_inherited = sealed.signatures.first().is_some_and(|(it, _)| *it != self.settings.me);
+        let is_inherited =
+            sealed.signatures.first().is_some_and(|(it, _)| *it != self.cx.settings.me);
         if is_inherited && position >= self.settled {
             return None;
         }
-        let promise = self.sign(&sealed.seal, Word::Promise);
-        let path = answers::path(&sealed.leaves, position.since(sealed.seal.first()));
+        let promise = self.cx.sign(&sealed.seal, Word::Promise);
+        let path = crate::answers::path(&sealed.leaves, position.since(sealed.seal.first()));
         self.build_answer(position, &sealed, promise, path)
     }
 
@@ -449,10 +454,11 @@ impl Sequencer {
     ) -> Option<SoftAnswer> {
         let answer = self.answers.get(position)?;
         let name = |sequencer: u8| {
-            let sequencer = self.settings.sequencers.get(usize::from(sequencer));
+            let sequencer = self.cx.settings.sequencers.get(usize::from(sequencer));
             sequencer.map(|sequencer| sequencer.name.clone()).unwrap_or_default()
         };
-        let second = sealed.signatures.iter().find(|(sequencer, _)| *sequencer != self.settings.me);
+        let second =
+            sealed.signatures.iter().find(|(sequencer, _)| *sequencer != self.cx.settings.me);
         let receipt = SoftReceipt {
             id: answer.id.to_string(),
             place: position.0,
@@ -460,7 +466,7 @@ impl Sequencer {
             salt: answer.salt,
             path,
             seal: sealed.seal,
-            promise: (name(self.settings.me), promise),
+            promise: (name(self.cx.settings.me), promise),
             second: second.map(|(sequencer, signature)| (name(*sequencer), *signature)),
         };
         Some(SoftAnswer { id: answer.id, response: answer.response.clone(), receipt })

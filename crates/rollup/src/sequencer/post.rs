@@ -29,9 +29,6 @@ const POST_TIMEOUT_MS: u64 = 1_500;
 /// The pause after a post that changed nothing.
 const PAUSE_MS: u64 = 100;
 
-/// How long the leader waits before it asks again to pair with a refused or dropped standby.
-const PAIR_RETRY_MS: u64 = 10_000;
-
 /// How long answers wait for the seal of a standby that is not silent.
 const SEAL_TIMEOUT_MS: u64 = 2_000;
 
@@ -77,7 +74,7 @@ fn pace_ms(records: u64) -> u64 {
 impl Sequencer {
     /// Sends the next post, if there is one.
     pub(super) fn post_next(&mut self) {
-        if self.now < self.post_after || self.role == Role::Broken {
+        if self.cx.now < self.post_after || self.role == Role::Broken {
             return;
         }
         if !self.posts.is_empty() {
@@ -97,7 +94,7 @@ impl Sequencer {
         }
         match self.role {
             Role::Claiming => {
-                let is_free = self.layer.leader.is_none_or(|leader| leader == self.settings.me);
+                let is_free = self.layer.leader.is_none_or(|leader| leader == self.cx.settings.me);
                 let may_lead = is_free || self.layer.clock >= self.layer.lease_end;
                 let step = if may_lead { Step::Lead } else { Step::Tick };
                 self.post_step(step, Vec::new());
@@ -126,10 +123,14 @@ impl Sequencer {
         };
         let (since, first, next) = (*since, *first, *next);
         let needs_step = match self.is_paired() {
-            true => self.is_peer_silent() || self.is_seal_overdue() || self.peer.consent.is_some(),
-            false => self.peer.is_following,
+            true => {
+                self.peer.is_silent(&self.cx)
+                    || self.is_seal_overdue()
+                    || self.peer.consent().is_some()
+            }
+            false => self.peer.is_following(),
         };
-        let is_due = self.now.since(since) >= pace_ms(next - first) || self.has_full_batch(next);
+        let is_due = self.cx.now.since(since) >= pace_ms(next - first) || self.has_full_batch(next);
         if is_due
             && !needs_step
             && self.role == Role::Leading
@@ -141,19 +142,19 @@ impl Sequencer {
     }
 
     fn has_full_batch(&self, first: Position) -> bool {
-        self.chain.bytes_from(first) >= self.settings.thresholds.batch_bytes
+        self.chain.bytes_from(first) >= self.cx.settings.thresholds.batch_bytes
     }
 
     fn is_seal_overdue(&self) -> bool {
-        self.unsealed_since.is_some_and(|since| self.now.since(since) > SEAL_TIMEOUT_MS)
+        self.unsealed_since.is_some_and(|since| self.cx.now.since(since) > SEAL_TIMEOUT_MS)
     }
 
     fn post_as_standby(&mut self) {
         self.poll_log_size();
-        let is_quiet = self.now.since(self.freshness.answered_at) > POST_TIMEOUT_MS;
+        let is_quiet = self.cx.now.since(self.freshness.answered_at) > POST_TIMEOUT_MS;
         let is_late = is_quiet && self.age_ms() > POST_TIMEOUT_MS;
-        if is_late || self.freshness.is_stale || self.peer.term > self.layer.term {
-            self.post_after = self.now + PAUSE_MS;
+        if is_late || self.freshness.is_stale || self.peer.term() > self.layer.term {
+            self.post_after = self.cx.now + PAUSE_MS;
             self.post_step(Step::Tick, Vec::new());
         }
     }
@@ -175,7 +176,7 @@ impl Sequencer {
         // Each slot advances the layer clock only a little, so a waiting leader posts ticks.
         let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
-        if self.freshness.is_stale || self.now.since(self.freshness.answered_at) >= pause {
+        if self.freshness.is_stale || self.cx.now.since(self.freshness.answered_at) >= pause {
             self.post_step(Step::Tick, Vec::new());
         } else {
             self.poll_log_size();
@@ -184,32 +185,27 @@ impl Sequencer {
 
     fn post_tail_or_pairing(&mut self) {
         let term = self.layer.term;
-        if self.is_paired() && self.is_peer_silent() {
-            self.log("the standby is silent: continuing alone");
+        if self.is_paired() && self.peer.is_silent(&self.cx) {
+            self.cx.log("the standby is silent: continuing alone");
             return self.post_step(Step::Drop, Vec::new());
         }
         if self.is_paired() && self.is_seal_overdue() {
-            self.log("the standby does not seal: continuing alone");
-            self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
+            self.cx.log("the standby does not seal: continuing alone");
+            self.peer.postpone_pairing(&self.cx);
             return self.post_step(Step::Drop, Vec::new());
         }
         if self.is_paired() {
             self.post_batch();
             self.yield_if_down();
         }
-        let may_pair =
-            self.peer.is_following && !self.is_peer_silent() && self.peer.pair_asked_at <= self.now;
+        let may_pair = self.peer.may_pair(&self.cx);
         if self.posts.is_empty() && may_pair && (self.is_paired() || self.is_tail_fresh()) {
-            if let Some((_, signature)) =
-                self.peer.consent.take().filter(|(signed, _)| *signed == term)
-            {
-                let other = self.settings.peer();
+            if let Some(signature) = self.peer.take_consent(term) {
+                let other = self.cx.settings.peer();
                 return self.post_step(Step::Pair(other), vec![(other, signature)]);
             }
-            if !self.is_paired() && self.now.since(self.peer.pair_asked_at) > PAUSE_MS {
-                self.peer.pair_asked_at = self.now;
-                let (next, chain) = (0, Digest::ZERO);
-                self.send(PeerMessage::Pair { term, next, chain });
+            if !self.is_paired() {
+                self.peer.ask_to_pair(term, &mut self.cx);
             }
         }
         if !self.is_paired() {
@@ -280,7 +276,7 @@ impl Sequencer {
     /// Returns the end of the longest batch from `first` that is within the limits.
     fn batch_end(&self, first: Position) -> Position {
         let records = self.chain.records_from(first).take(BATCH_RECORDS_MAX);
-        let bytes_max = self.settings.thresholds.batch_bytes;
+        let bytes_max = self.cx.settings.thresholds.batch_bytes;
         let fits = |next: &Position| self.chain.bytes_between(first, *next) <= bytes_max;
         // One late record would make the base layer skip those before it too.
         let timely = records.take_while(|record| record.deadline >= self.layer.clock);
@@ -288,7 +284,7 @@ impl Sequencer {
     }
 
     pub(super) fn post_step(&mut self, step: Step, mut signatures: Vec<(u8, Signature)>) {
-        let sequencer = self.settings.me;
+        let sequencer = self.cx.settings.me;
         let (next, chain) = match (step, self.chain.point(self.settled)) {
             (Step::Lead | Step::Upgrade(_) | Step::Yield(_), Some(point)) => {
                 (point.next.0, point.chain)
@@ -298,16 +294,16 @@ impl Sequencer {
         };
         let term = self.layer.term;
         let mut signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
-        let text = signed.text(self.origin());
-        signatures.push((sequencer, self.settings.key.sign(text.as_bytes())));
+        let text = signed.text(self.cx.origin());
+        signatures.push((sequencer, self.cx.settings.key.sign(text.as_bytes())));
         signed.signatures = signatures;
         self.post(PostKind::Step(step), "step", encode_exactly(&signed));
     }
 
     fn post(&mut self, kind: PostKind, path: &'static str, body: Bytes) {
         self.post_count += 1;
-        self.posts.push_back(Post { number: self.post_count, since: self.now, kind });
-        self.effects.push(Effect::Post { post: self.post_count, path, body });
+        self.posts.push_back(Post { number: self.post_count, since: self.cx.now, kind });
+        self.cx.effects.push(Effect::Post { post: self.post_count, path, body });
     }
 
     /// Handles the base layer's answer to a post.
@@ -315,7 +311,7 @@ impl Sequencer {
         let index = self.posts.iter().position(|post| post.number == number);
         let Some(post) = index.and_then(|index| self.posts.remove(index)) else { return };
         self.adopt_state(answer, Some(post.since), Some(proof.facts.index));
-        if self.now - post.since > SEAL_TIMEOUT_MS {
+        if self.cx.now - post.since > SEAL_TIMEOUT_MS {
             // The standby may have waited for the base layer, too.
             self.unsealed_since = None;
         }
@@ -326,15 +322,15 @@ impl Sequencer {
         }
         match (post.kind, answer.skipped) {
             (PostKind::Batch { first, next, .. }, None) => {
-                self.note_speed(self.chain.bytes_between(first, next), self.now - post.since);
+                self.note_speed(self.chain.bytes_between(first, next), self.cx.now - post.since);
                 if self.has_full_batch(next) {
-                    self.post_after = self.now;
+                    self.post_after = self.cx.now;
                 } else if next - first >= LARGE_BATCH_RECORDS {
                     self.post_after = post.since + pace_ms(next - first);
                 } else if self.chain.tip().next > next {
                     self.post_after = post.since + SMALL_PACE_MS;
                 }
-                self.send(PeerMessage::Settled(Box::new(proof.clone())));
+                self.cx.send(PeerMessage::Settled(Box::new(proof.clone())));
                 self.settle_or_read(answer, proof);
             }
             (PostKind::Batch { next, term, .. }, Some(skip)) => {
@@ -347,10 +343,10 @@ impl Sequencer {
             (PostKind::Step(step), skipped) => {
                 if matches!(step, Step::Pair(_)) && skipped == Some(SkipReason::Ended) {
                     // The peer may be banned, so ask it again only after a long pause.
-                    self.peer.pair_asked_at = self.now + PAIR_RETRY_MS;
+                    self.peer.postpone_pairing(&self.cx);
                 }
                 if skipped.is_some() {
-                    self.post_after = self.now + PAUSE_MS;
+                    self.post_after = self.cx.now + PAUSE_MS;
                 }
             }
         }
@@ -365,7 +361,7 @@ impl Sequencer {
     }
 
     fn begin_leading(&mut self) {
-        let is_chosen = self.layer.leader == Some(self.settings.me) && self.may_seal();
+        let is_chosen = self.layer.leader == Some(self.cx.settings.me) && self.may_seal();
         if self.role != Role::Claiming || !is_chosen {
             return;
         }
@@ -375,15 +371,15 @@ impl Sequencer {
         }
         if let Some((position, defect)) = self.tail_defect() {
             // Only a Byzantine peer orders such records, and this sequencer sealed none of them.
-            self.log(format!("the records from position {position} are dropped: {defect}"));
+            self.cx.log(format!("the records from position {position} are dropped: {defect}"));
             return self.roll_back(position);
         }
         self.role = Role::Leading;
-        self.peer.leading = false;
+        self.peer.forget_claim();
         self.instance.unconfirmed.end_run();
         self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
-        self.log(format!("leading in term {}", self.layer.term));
+        self.cx.log(format!("leading in term {}", self.layer.term));
         self.send_hello();
         self.reseal();
     }
@@ -406,7 +402,7 @@ impl Sequencer {
     }
 
     fn on_batch_skipped(&mut self, term: u64, next: Position, skip: SkipReason) {
-        self.post_after = self.now + PAUSE_MS;
+        self.post_after = self.cx.now + PAUSE_MS;
         match skip {
             SkipReason::Early => {}
             // The seal's term or pair has ended. The leader seals the tail again in each term.
@@ -415,7 +411,7 @@ impl Sequencer {
             }
             SkipReason::Known | SkipReason::Conflict | SkipReason::Late => self.read_base(),
             SkipReason::Malformed | SkipReason::Unsigned => {
-                self.log(format!("the base layer skipped a batch: {skip}"));
+                self.cx.log(format!("the base layer skipped a batch: {skip}"));
                 self.read_base();
             }
         }
@@ -433,9 +429,9 @@ impl Sequencer {
         }
         for entry in waiting {
             if self.forced.insert(entry) {
-                self.effects.push(Effect::FetchForced(entry));
-                if self.peer.is_following {
-                    self.send(PeerMessage::Expect(entry));
+                self.cx.effects.push(Effect::FetchForced(entry));
+                if self.peer.is_following() {
+                    self.cx.send(PeerMessage::Expect(entry));
                 }
             }
         }

@@ -48,7 +48,7 @@ impl Sequencer {
         let position = self.instance.kept;
         let has_checkpoints = self.chain.rules.checkpoint_positions.is_some();
         if has_checkpoints && position > self.instance.repair.position {
-            self.log(format!("the files that were kept at position {position} may be wrong"));
+            self.cx.log(format!("the files that were kept at position {position} may be wrong"));
             self.instance.repair = Repair { stage: Stage::Due, position };
         }
     }
@@ -62,8 +62,8 @@ impl Sequencer {
         match repair.stage {
             Stage::Due if self.role == Role::Leading && has_tail => {}
             Stage::Due => {
-                (repair.stage, self.reading_since) = (Stage::Reading, Some(self.now));
-                self.effects.push(Effect::ReadState(repair.position));
+                (repair.stage, self.reading_since) = (Stage::Reading, Some(self.cx.now));
+                self.cx.effects.push(Effect::ReadState(repair.position));
             }
             Stage::Reading => repair.stage = Stage::Waiting,
             Stage::Idle | Stage::Waiting => {}

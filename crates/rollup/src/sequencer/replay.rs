@@ -158,7 +158,7 @@ impl Sequencer {
             replay.retries.resume();
             replay.unaccepted.remove(&entry);
             replay.accepted.insert(entry);
-            return self.log(format!("operators accept a difference in entry {entry}"));
+            return self.cx.log(format!("operators accept a difference in entry {entry}"));
         }
         if !is_accepted {
             self.suspect_files();
@@ -173,15 +173,15 @@ impl Sequencer {
         }
         match replay.fatal_difference() {
             Some(difference) => {
-                replay.ask_after = self.now + ASK_INTERVAL_MS;
+                replay.ask_after = self.cx.now + ASK_INTERVAL_MS;
                 if !was_stopped {
-                    self.log(difference.reason());
+                    self.cx.log(difference.reason());
                 }
             }
             None => {
                 replay.unaccepted.clear();
                 self.instance.restore();
-                self.log(format!(
+                self.cx.log(format!(
                     "the instance differs from the quorum at position {position}: restarting it"
                 ));
             }

@@ -1,6 +1,6 @@
 //! Marks records as final. The quorum's order overrides the sequencer's own.
 
-use super::{Role, Sequencer, WalRecord};
+use super::{Role, Sequencer, storage::WalRecord};
 use crate::{
     chain::ExecutedRecord,
     execute::Placement,
@@ -59,7 +59,7 @@ impl Sequencer {
         let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
         if leaves.len() != count || merkle_root(&leaves) != outcomes {
             let positions = format!("positions {first} to {}", next.saturating_sub(1));
-            self.log(format!(
+            self.cx.log(format!(
                 "the outcomes at {positions} differ from the quorum's: this sequencer stops \
                  answering"
             ));
@@ -84,7 +84,7 @@ impl Sequencer {
             self.ordered_at.pop_front();
         }
         self.advance_checkpoint();
-        self.effects.push(Effect::Final(settled));
+        self.cx.effects.push(Effect::Final(settled));
     }
 
     /// Adopts one page of a read. `next` is the first entry after it.
@@ -134,7 +134,8 @@ impl Sequencer {
         }
         match self.role {
             Role::Looking(_) => {
-                (self.role, self.peer.is_tail_requested) = (Role::Looking(self.now.0), false)
+                self.role = Role::Looking(self.cx.now.0);
+                self.peer.forget_tail_request();
             }
             Role::Following => self.request_records(),
             _ => {}
@@ -165,7 +166,7 @@ impl Sequencer {
                 continue;
             }
             let Some(before) = self.chain.point(position) else {
-                self.log(format!("the log has a gap before position {position}"));
+                self.cx.log(format!("the log has a gap before position {position}"));
                 self.has_gap = true;
                 return false;
             };

@@ -28,13 +28,13 @@ impl Sequencer {
     /// The text that a non-leader signs when it hands over records. It differs from a seal's text,
     /// because the records may belong to an abandoned order.
     pub(super) fn tail_text(&self, seal: &Seal) -> String {
-        format!("quorate-tail/1\n{}", seal.text(Word::Seal, self.origin()))
+        format!("quorate-tail/1\n{}", seal.text(Word::Seal, self.cx.origin()))
     }
 
     /// Whether a piece has the kind of peer signature that this sequencer's role requires.
     pub(super) fn is_signed(&self, piece: &Piece) -> bool {
         let is_valid = |text: String| self.is_signed_by_peer(&text, &piece.signature);
-        is_valid(piece.seal.text(Word::Seal, self.origin()))
+        is_valid(piece.seal.text(Word::Seal, self.cx.origin()))
             || self.role != Role::Following && is_valid(self.tail_text(&piece.seal))
     }
 
@@ -75,7 +75,7 @@ impl Sequencer {
     pub(super) fn fetch_for_peer(&mut self, entry: Index) {
         let is_wanted = !self.fetched.contains_key(&entry) && self.fetching.len() < FETCHED_MAX;
         if is_wanted && self.fetching.insert(entry) {
-            self.effects.push(Effect::FetchForced(entry));
+            self.cx.effects.push(Effect::FetchForced(entry));
         }
     }
 

@@ -1,8 +1,18 @@
 //! The records of a sequencer's write-ahead log, and recovery from them.
 
 use super::{
-    Checkpoint, Peer, Role, Sequencer, Settings, check::Sealing, freshness::Freshness,
-    handover::Handover, instance::Instance, large::LargeRequests, offers::Offers, replay::Replay,
+    Role, Sequencer,
+    check::Sealing,
+    checkpoint::Checkpoint,
+    context::{Context, Settings},
+    freshness::Freshness,
+    handover::Handover,
+    instance::Instance,
+    large::LargeRequests,
+    offers::Offers,
+    peer::Peer,
+    post::DRAINABLE_BYTES_FIRST,
+    replay::Replay,
     upgrade::UpgradeProgress,
 };
 use crate::{
@@ -19,7 +29,6 @@ use crate::{
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
-
 use quorate_types::{Index, Request, Signature};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -77,9 +86,7 @@ impl Sequencer {
         let mut sequencer = Self {
             answers: AnswerCache::new(settings.thresholds, batches),
             instance: Instance::new(Replay::new(settings.start_timeout)),
-            settings,
             role: Role::Looking(0),
-            now: LocalTime(0),
             chain,
             layer: LayerState::default(),
             freshness: Freshness::default(),
@@ -105,7 +112,7 @@ impl Sequencer {
             persisted: 0,
             posts: VecDeque::new(),
             post_count: 0,
-            drainable_bytes: super::post::DRAINABLE_BYTES_FIRST,
+            drainable_bytes: DRAINABLE_BYTES_FIRST,
             post_after: LocalTime(0),
             forced: BTreeSet::new(),
             offers: Offers::default(),
@@ -115,7 +122,7 @@ impl Sequencer {
             fetching: BTreeSet::new(),
             fetched: BTreeMap::new(),
             unsealed_since: None,
-            effects: Vec::new(),
+            cx: Context { settings, now: LocalTime(0), effects: Vec::new() },
         };
         for record in wal {
             sequencer.recover(record);
@@ -130,15 +137,15 @@ impl Sequencer {
 
     /// Starts the sequencer by reading the base layer (rule `base-decides-after-restart`).
     pub fn start(&mut self, now: u64, out: &mut Vec<Effect>) {
-        self.now = LocalTime(now);
+        self.cx.now = LocalTime(now);
         self.read_base();
-        out.append(&mut self.effects);
+        out.append(&mut self.cx.effects);
     }
 
     /// Applies a stored record, and discards its effects.
     pub(super) fn recover(&mut self, record: WalRecord) {
         self.apply_stored(record);
-        self.effects.clear();
+        self.cx.effects.clear();
         self.trim_answers();
     }
 
@@ -238,7 +245,7 @@ impl Sequencer {
     pub(super) fn persist_as(&mut self, record: &WalRecord, urgent: bool) {
         self.written += 1;
         let (number, position) = (self.written, self.chain.tip().next);
-        self.effects.push(Effect::Persist {
+        self.cx.effects.push(Effect::Persist {
             number,
             position,
             urgent,

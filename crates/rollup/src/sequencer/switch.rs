@@ -71,7 +71,7 @@ impl Sequencer {
 
     /// Moves the chain's checkpoint forward if it can, and saves it.
     pub(super) fn advance_checkpoint(&mut self) {
-        let (thresholds, start) = (self.settings.thresholds, self.chain.start.next);
+        let (thresholds, start) = (self.cx.settings.thresholds, self.chain.start.next);
         let needed = self.instance.executed.unwrap_or(self.instance.kept);
         let has_advanced = match self.chain.rules.checkpoint_positions {
             _ if !self.chain.executor.is_program() => self.chain.settle(self.settled, &thresholds),
@@ -86,7 +86,7 @@ impl Sequencer {
         };
         if has_advanced {
             self.instance.replay.forget_before(needed.min(self.chain.start.next));
-            self.effects.push(Effect::Checkpoint(Box::new(self.checkpoint())));
+            self.cx.effects.push(Effect::Checkpoint(Box::new(self.checkpoint())));
         }
     }
 

@@ -4,7 +4,7 @@
 //! for the notice period, and posts the step. Replicas of an older build cannot decode the step.
 //! The leader then continues under their version, and tries again when it next becomes the leader.
 
-use super::{Role, Sequencer, WalRecord};
+use super::{Role, Sequencer, storage::WalRecord};
 use crate::{
     layer::{LayerState, SkipReason, Step, Upgrade},
     units::Position,
@@ -43,7 +43,7 @@ impl Sequencer {
             SkipReason::Malformed => {
                 self.upgrade = UpgradeProgress::Unsupported;
                 let version = self.chain.rules.version();
-                self.log(format!(
+                self.cx.log(format!(
                     "the replicas do not know version {version} of layer 2: upgrade them, then \
                      restart this sequencer"
                 ));
@@ -67,7 +67,7 @@ impl Sequencer {
         self.switch_version(upgrade);
         self.persist(&WalRecord::Upgraded(upgrade));
         let Upgrade { version, since } = upgrade;
-        self.log(format!("version {version} of layer 2 applies from position {since}"));
+        self.cx.log(format!("version {version} of layer 2 applies from position {since}"));
         if self.role == Role::Following && self.chain.tip() != tip {
             self.request_records();
         }
