@@ -8,11 +8,11 @@
 //! |---|---|
 //! | `context` | the settings, the time and the effects |
 //! | `peer` | what is known about the other sequencer |
+//! | `reader` | the known state of the base layer, and its age |
 //! | `audit` | checking the stored data against the policy |
 //! | `check` | the standby's checks and seals |
 //! | `checkpoint` | a final state, and its stored forms |
 //! | `follow` | the standby: executing the leader's records |
-//! | `freshness` | the age of the known base layer state |
 //! | `handover` | a leader without a program yields to its standby |
 //! | `held` | requests that wait for room in the tail |
 //! | `history` | old records for an instance that replays from the start |
@@ -35,7 +35,6 @@ mod check;
 mod checkpoint;
 mod context;
 mod follow;
-mod freshness;
 mod handover;
 mod held;
 mod history;
@@ -45,6 +44,7 @@ mod offers;
 mod order;
 mod peer;
 mod post;
+mod reader;
 mod repair;
 mod replay;
 mod settle;
@@ -65,14 +65,13 @@ use crate::{
     accusation::QuorumOutcome,
     answers::{AnswerCache, SealedRecords},
     chain::Chain,
-    layer::{LayerState, Step},
+    layer::Step,
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
     units::{LocalTime, Position},
 };
 use check::Sealing;
 use context::Context;
-use freshness::Freshness;
 use handover::Handover;
 use held::HeldRequests;
 use history::History;
@@ -84,6 +83,7 @@ use peer::{HELLO_INTERVAL_MS, PEER_TIMEOUT_MS, Peer};
 use post::Post;
 use quorate_proof::{SignatureCheck as _, receipt::FinalReceipt};
 use quorate_types::{Digest, Index, Refusal, Request, Signature};
+use reader::Reader;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
@@ -115,30 +115,17 @@ pub struct Sequencer {
     chain: Chain,
     answers: AnswerCache,
     instance: Instance,
-    /// The newest known state of the base layer.
-    layer: LayerState,
-    freshness: Freshness,
     upgrade: UpgradeProgress,
-    /// The first unread entry of the base layer's log.
-    cursor: Index,
     /// The first position that is not final.
     settled: Position,
     peer: Peer,
     /// The number of executed records that are not in a piece yet.
     uncut: u64,
     pending: VecDeque<PendingPiece>,
-    /// When the current read of the base layer's log began.
-    reading_since: Option<LocalTime>,
     /// Whether the leader has reported diverging records, and the log was read since.
     has_diverged: bool,
-    /// Whether the current read does not continue the chain.
-    has_gap: bool,
-    /// Whether the last read did not reach the base layer's position.
-    has_missed: bool,
     /// Old records, while the instance is behind the checkpoint.
     history: Option<History>,
-    /// How many states of the base layer were installed since the start.
-    installs: u64,
     /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
     keeps_sealed_tail: bool,
     /// The clients that wait for the answer at each position.
@@ -171,6 +158,7 @@ pub struct Sequencer {
     /// When answers began to wait only for the standby's seal.
     unsealed_since: Option<LocalTime>,
     cx: Context,
+    base: Reader,
 }
 
 /// The progress of a request.
@@ -234,7 +222,7 @@ impl Sequencer {
             Input::PostAnswered { post, answer, proof } => self.on_answer(post, &answer, *proof),
             Input::Fetched(entry, request) => self.on_fetched(entry, request),
             Input::Forced(ticket, result) => self.on_forced(ticket, result),
-            Input::LogSize(size) => self.on_log_size(size),
+            Input::LogSize(size) => self.base.on_log_size(size, self.role == Role::Following),
             Input::BaseRead(derived, answer) => self.on_base_read(derived, &answer),
             Input::ReadBegan(answer) => self.adopt_version(&answer.layer),
             Input::Derived(derived, next) => self.on_derived(derived, next),
@@ -283,25 +271,25 @@ impl Sequencer {
         SequencerStatus {
             // A leader takes no request before the upgrade.
             role: if self.is_upgrading() { Role::Claiming } else { self.role },
-            term: self.layer.term,
-            leader: self.layer.leader,
-            paired: self.is_paired(),
+            term: self.base.layer().term,
+            leader: self.base.layer().leader,
+            paired: self.base.is_paired(),
             soft: self.chain.tip().next.0,
             settled: self.settled.0,
             unposted_bytes: self.chain.bytes_from(self.settled),
             age_ms: self.age_ms(),
-            version: self.layer.version(),
+            version: self.base.layer().version(),
             difference: self.instance.replay.fatal_difference(),
             checkpoint: self.chain.start.next.0,
             records_kept: self.chain.record_count(),
-            installs: self.installs,
+            installs: self.base.installs(),
             instance: self.instance_status(),
         }
     }
 
     /// The first unread entry of the base layer's log.
     pub fn cursor(&self) -> Index {
-        self.cursor
+        self.base.cursor()
     }
 
     /// The first position that is not final.
@@ -321,10 +309,6 @@ impl Sequencer {
 
     fn age_ms(&self) -> u64 {
         self.ordered_at.front().map_or(0, |(_, since)| self.cx.now.since(*since))
-    }
-
-    fn is_paired(&self) -> bool {
-        self.layer.pair.is_some()
     }
 
     fn is_signed_by_peer(&self, text: &str, signature: &Signature) -> bool {
@@ -353,9 +337,9 @@ impl Sequencer {
 
     fn send_hello(&mut self) {
         let leading = self.role == Role::Leading;
-        let (term, next) = (self.layer.term, self.chain.tip().next);
+        let (term, next) = (self.base.layer().term, self.chain.tip().next);
         self.peer.greet(term, leading, next, &mut self.cx);
-        if self.is_paired() && !self.may_seal() {
+        if self.base.is_paired() && !self.may_seal() {
             // Pairing again begins a new term, in which the standby may seal.
             self.consent_to_pair(term, 0, Digest::ZERO);
         }
@@ -363,7 +347,8 @@ impl Sequencer {
 
     /// A Byzantine or banned peer can claim any term, so the base layer must name it too.
     fn is_peer_leading(&self) -> bool {
-        self.peer.claims_to_lead(&self.cx) && self.layer.leader == Some(self.cx.settings.peer())
+        self.peer.claims_to_lead(&self.cx)
+            && self.base.layer().leader == Some(self.cx.settings.peer())
     }
 
     /// Sends a hello if one is due, and changes the role if the peer's state requires it.
@@ -372,7 +357,7 @@ impl Sequencer {
             self.send_hello();
         }
         match self.role {
-            Role::Looking(since) if self.reading_since.is_none() => {
+            Role::Looking(since) if !self.base.is_reading() => {
                 self.look_for_leader(LocalTime(since))
             }
             Role::Claiming if self.is_peer_leading() => self.follow(),
@@ -407,7 +392,7 @@ impl Sequencer {
             }
             return;
         }
-        let was_leader = self.layer.leader == Some(self.cx.settings.me);
+        let was_leader = self.base.layer().leader == Some(self.cx.settings.me);
         let resumes = was_leader && (self.peer.is_up() || waited >= LEADER_TIMEOUT_MS / 2);
         if resumes || waited >= LEADER_TIMEOUT_MS * (u64::from(self.cx.settings.me) + 1) {
             self.role = Role::Claiming;
@@ -416,10 +401,9 @@ impl Sequencer {
 
     /// Asks the base layer who leads, if the peer claims to.
     fn check_leader(&mut self) {
-        let is_later = self.peer.term() > self.layer.term;
+        let is_later = self.peer.term() > self.base.layer().term;
         let pause_ms = if is_later { HELLO_INTERVAL_MS } else { PEER_TIMEOUT_MS };
-        let is_due =
-            self.posts.is_empty() && self.cx.now.since(self.freshness.answered_at) > pause_ms;
+        let is_due = self.posts.is_empty() && self.cx.now.since(self.base.answered_at()) > pause_ms;
         if is_due && self.peer.claims_to_lead(&self.cx) {
             self.post_step(Step::Tick, Vec::new());
         }
@@ -440,19 +424,13 @@ impl Sequencer {
         }
     }
 
-    fn read_base(&mut self) {
-        if self.reading_since.is_none() {
-            self.reading_since = Some(self.cx.now);
-            self.cx.effects.push(Effect::ReadBase(self.cursor));
-        }
-    }
-
     /// Checks the invariants of every part.
     ///
     /// # Panics
     /// If one is broken.
     pub fn check_invariants(&self) {
         self.peer.check_invariants(&self.cx);
+        self.base.check_invariants(&self.cx);
     }
 }
 

@@ -100,7 +100,7 @@ impl Sequencer {
             && written <= self.persisted
         {
             self.sealing.signed.pop_front();
-            if self.role == Role::Following && seal.epoch == self.layer.term {
+            if self.role == Role::Following && seal.epoch == self.base.layer().term {
                 self.cx.send(PeerMessage::Ack { seal, signature });
             }
         }
@@ -124,27 +124,27 @@ impl Sequencer {
     }
 
     fn verdict(&mut self, seal: &Seal, since: LocalTime) -> Verdict {
-        if seal.epoch > self.layer.term {
+        if seal.epoch > self.base.layer().term {
             // Wait until the base layer has been asked about that term.
-            return if self.freshness.asked_at > since { Verdict::Ignore } else { Verdict::Wait };
+            return if self.base.asked_at() > since { Verdict::Ignore } else { Verdict::Wait };
         }
         let is_standby = self.may_seal()
-            && self.is_paired()
-            && self.layer.leader == Some(self.cx.settings.peer());
-        if !is_standby || seal.epoch < self.layer.term || self.instance.lacks_version() {
+            && self.base.is_paired()
+            && self.base.layer().leader == Some(self.cx.settings.peer());
+        if !is_standby || seal.epoch < self.base.layer().term || self.instance.lacks_version() {
             return Verdict::Ignore;
         }
-        let (next, chain) = (Position(self.layer.next), self.layer.chain);
+        let (next, chain) = (Position(self.base.layer().next), self.base.layer().chain);
         if next > self.settled && !self.chain.has(next, &chain) {
-            self.read_base();
+            self.base.read(&mut self.cx);
             return Verdict::Wait;
         }
         let first = self.settled.max(next);
         match self.records_defect(first, seal) {
-            Some(reason) if self.freshness.asked_at > since => return Verdict::Refuse(reason),
+            Some(reason) if self.base.asked_at() > since => return Verdict::Refuse(reason),
             Some(_) => {
                 // The known state may be outdated, so refresh it before refusing.
-                self.freshness.is_stale = true;
+                self.base.mark_stale();
                 return Verdict::Wait;
             }
             None => {}
@@ -196,7 +196,7 @@ impl Sequencer {
         let start = self.chain.start.next;
         let earliest = start.max(first.saturating_sub(Thresholds::MAX.tail_records));
         let is_before = |record: &ExecutedRecord| {
-            start > Position(0) && (self.layer.clock..record.deadline).contains(&hold)
+            start > Position(0) && (self.base.layer().clock..record.deadline).contains(&hold)
         };
         // Both tails usually begin at the same record, which saves the search.
         let usual = Some(self.settled).filter(|settled| (earliest..=first).contains(settled));
@@ -209,7 +209,7 @@ impl Sequencer {
     /// Returns what is wrong with a seal's records, in a tail that begins at `first`.
     fn records_defect(&self, first: Position, seal: &Seal) -> Option<&'static str> {
         let next = seal.next();
-        let (from, clock) = (first.max(self.sealing.checked), self.clock());
+        let (from, clock) = (first.max(self.sealing.checked), self.base.clock(&self.cx));
         // Outcomes yield receipts, so the tail's deadline matters even for checked records.
         if next <= first || from >= next && seal.first() == next {
             return None;
@@ -217,7 +217,7 @@ impl Sequencer {
         if let Some((_, defect)) = self.switch_defect(first, next) {
             return Some(defect);
         }
-        if clock + NOTICE_MS > self.layer.clock + FORCED_MS {
+        if clock + NOTICE_MS > self.base.layer().clock + FORCED_MS {
             return Some("an unknown forced request may be due");
         }
         if self.chain.record(first).is_some_and(|record| record.deadline < clock + POST_MS) {
@@ -230,7 +230,9 @@ impl Sequencer {
                 Some("a deadline is too far away")
             } else if record.deadline > self.first_due(record.after.next - 1) {
                 Some("a forced request is due before a deadline")
-            } else if record.after.time.0.saturating_add(FINALITY_MS) < self.agreed_time().0 {
+            } else if record.after.time.0.saturating_add(FINALITY_MS)
+                < self.base.agreed_time(&self.cx).0
+            {
                 Some("the time of a record lags by a finality window")
             } else {
                 None
@@ -243,8 +245,9 @@ impl Sequencer {
         let mut before = self.seals.iter().rev().filter(|sealed| sealed.seal.next() <= next);
         next <= first
             || self.is_piece(first, next)
-            || before
-                .any(|sealed| self.is_piece(sealed.seal.next(), next) && self.is_postable(sealed))
+            || before.any(|sealed| {
+                self.is_piece(sealed.seal.next(), next) && self.base.is_postable(sealed)
+            })
     }
 
     fn is_piece(&self, first: Position, next: Position) -> bool {

@@ -166,7 +166,16 @@ impl Sequencer {
         let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade);
         let signed = self.chain.keys.signed.within(0..point.next.0);
         let taken = self.chain.taken.clone();
-        Checkpoint { point, state, keys, cursor: self.cursor, batches, upgrade, signed, taken }
+        Checkpoint {
+            point,
+            state,
+            keys,
+            cursor: self.base.cursor(),
+            batches,
+            upgrade,
+            signed,
+            taken,
+        }
     }
 
     /// Continues from the replicas' map before the entry `cursor`. Records that continue it stay.
@@ -183,8 +192,7 @@ impl Sequencer {
             // If the checkpoint has passed even this state, the next replay asks for a later one.
             self.history = None;
         }
-        (self.installs, self.has_gap) = (self.installs + 1, false);
-        self.cursor = self.cursor.max(cursor);
+        self.base.note_install(cursor);
         if point.next <= self.settled || self.chain.has(point.next, &point.chain) {
             return self.settle_through(point.next);
         }

@@ -25,7 +25,7 @@ impl Sequencer {
     }
 
     pub(super) fn request_records(&mut self) {
-        if self.reading_since.is_some() || !self.fetching.is_empty() {
+        if self.base.is_reading() || !self.fetching.is_empty() {
             // It sends the request once the base layer has answered.
             return;
         }
@@ -65,7 +65,7 @@ impl Sequencer {
         }
         if !std::mem::replace(&mut self.has_diverged, true) {
             self.role = Role::Looking(self.cx.now.0);
-            self.read_base();
+            self.base.read(&mut self.cx);
             return;
         }
         self.keeps_sealed_tail = self.has_sealed_tail();
@@ -82,7 +82,8 @@ impl Sequencer {
     /// while the pair's seals are valid.
     pub(super) fn has_sealed_tail(&self) -> bool {
         let mut seals = self.seals.iter().filter(|sealed| sealed.seal.next() > self.settled);
-        let has_pair = self.is_paired() || self.layer.clock < self.layer.notice_end;
+        let has_pair =
+            self.base.is_paired() || self.base.layer().clock < self.base.layer().notice_end;
         let has_signed = has_pair && self.sealing.checked > self.settled;
         !self.is_void() && (has_signed || seals.any(|sealed| sealed.signatures.len() > 1))
     }
@@ -94,7 +95,7 @@ impl Sequencer {
         }
         let Some(undone) = self.chain.rewind(next) else { return };
         // Only a later term may fill these positions again, or one term would have two orders.
-        self.closed_term = self.closed_term.map(|_| self.layer.term);
+        self.closed_term = self.closed_term.map(|_| self.base.layer().term);
         if self.role == Role::Leading {
             self.role = Role::Claiming;
         }
@@ -128,7 +129,7 @@ impl Sequencer {
     pub(super) fn on_piece(&mut self, mut piece: Piece) {
         let (seal, tip) = (piece.seal, self.chain.tip());
         let accepts = match self.role {
-            Role::Following => seal.epoch >= self.layer.term,
+            Role::Following => seal.epoch >= self.base.layer().term,
             // A starting sequencer takes the peer's tail before it leads.
             Role::Looking(_) => true,
             _ => false,
@@ -195,7 +196,7 @@ impl Sequencer {
             && bytes <= tail_bytes + RECORD_BYTES_MAX as u64;
         if !has_room {
             // More records may be final than this sequencer knows.
-            self.read_base();
+            self.base.read(&mut self.cx);
         }
         has_room
     }
@@ -258,7 +259,10 @@ impl Sequencer {
 
     /// Signs the step that makes this sequencer the standby.
     pub(super) fn consent_to_pair(&mut self, term: u64, next: u64, chain: Digest) {
-        if self.role != Role::Following || term < self.layer.term || self.instance.lacks_version() {
+        if self.role != Role::Following
+            || term < self.base.layer().term
+            || self.instance.lacks_version()
+        {
             return;
         }
         let (step, sequencer) = (Step::Pair(self.cx.settings.me), self.cx.settings.peer());

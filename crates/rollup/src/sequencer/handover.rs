@@ -53,16 +53,16 @@ impl Sequencer {
         let text = self.yield_text(self.cx.settings.me, standby);
         if let Some(signature) = consent.filter(|it| self.is_signed_by_peer(&text, it)) {
             self.cx.log("the instance is down: yielding to the standby");
-            self.handover.signed_in = Some(self.layer.term);
+            self.handover.signed_in = Some(self.base.layer().term);
             self.post_step(Step::Yield(standby), vec![(standby, signature)]);
         } else if self.cx.now.since(self.handover.asked_at) >= ASK_INTERVAL_MS {
             self.handover.asked_at = self.cx.now;
-            self.cx.send(PeerMessage::Yield { term: self.layer.term, next: self.settled });
+            self.cx.send(PeerMessage::Yield { term: self.base.layer().term, next: self.settled });
         }
     }
 
     pub(super) fn consent_to_lead(&mut self, term: u64, next: Position) {
-        let is_current = (term, next) == (self.layer.term, self.settled);
+        let is_current = (term, next) == (self.base.layer().term, self.settled);
         if self.role == Role::Following
             && is_current
             && self.is_established()
@@ -85,13 +85,13 @@ impl Sequencer {
     fn may_swap_roles(&self) -> bool {
         let is_idle = self.chain.tip().next == self.settled && !self.instance.is_ahead();
         is_idle
-            && self.is_paired()
-            && self.layer.version() > 1
+            && self.base.is_paired()
+            && self.base.layer().version() > 1
             && self.cx.now >= self.handover.allowed_at
     }
 
     fn yield_text(&self, sequencer: u8, standby: u8) -> String {
-        let (tip, step, term) = (self.chain.tip(), Step::Yield(standby), self.layer.term);
+        let (tip, step, term) = (self.chain.tip(), Step::Yield(standby), self.base.layer().term);
         let (next, chain, signatures) = (tip.next.0, tip.chain, Vec::new());
         SignedStep { step, sequencer, term, next, chain, signatures }.text(self.cx.origin())
     }

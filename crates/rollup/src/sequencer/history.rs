@@ -65,8 +65,7 @@ impl Sequencer {
         chain.upgrade = self.chain.upgrade;
         self.history = Some(History { chain, cursor: Index(1), is_reading: false });
         if rules.checkpoint_positions.is_some() {
-            self.reading_since.get_or_insert(self.cx.now);
-            self.cx.effects.push(Effect::ReadState(self.chain.start.next));
+            self.base.read_state(self.chain.start.next, &mut self.cx);
         }
     }
 

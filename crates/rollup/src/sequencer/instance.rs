@@ -235,7 +235,7 @@ impl Sequencer {
         }
         // The quorum has yet to decide whether the instance or the claim is wrong.
         let is_undecided = self.instance.mismatches.range(self.settled..).next().is_some();
-        let yields = self.is_paired() && self.instance.unconfirmed.pauses(self.cx.now);
+        let yields = self.base.is_paired() && self.instance.unconfirmed.pauses(self.cx.now);
         if is_undecided || yields || self.instance.repair.is_running() {
             return false;
         }
@@ -299,7 +299,7 @@ impl Sequencer {
                 .clone()
                 .or(self.instance.unconfirmed.problem(self.cx.now)),
             is_deployment_pending: !self.instance.deployments.is_empty()
-                || self.layer.waiting.iter().any(|forced| is_deployment(forced.entry))
+                || self.base.layer().waiting.iter().any(|forced| is_deployment(forced.entry))
                 || self.chain.deployments.keys().any(|next| *next > self.instance.kept),
         })
     }

@@ -78,7 +78,7 @@ impl Sequencer {
     pub(super) fn on_forced(&mut self, ticket: Ticket, result: Result<(), Refusal>) {
         match result {
             // The next answer of the base layer shows the request in the queue.
-            Ok(()) => self.freshness.is_stale = true,
+            Ok(()) => self.base.mark_stale(),
             Err(refusal) => self.cx.effects.extend(
                 self.large.waiting.remove(&ticket).map(|_| Effect::Answer(ticket, Err(refusal))),
             ),

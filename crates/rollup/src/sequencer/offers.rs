@@ -61,8 +61,10 @@ impl Offers {
 
 impl Sequencer {
     pub(super) fn on_offer(&mut self, requests: Vec<Request>) {
-        let expiry =
-            Expiry { clock: self.layer.clock + FINALITY_MS, position: self.chain.tip().next };
+        let expiry = Expiry {
+            clock: self.base.layer().clock + FINALITY_MS,
+            position: self.chain.tip().next,
+        };
         for request in requests.into_iter().filter(fits_in_record) {
             self.offers.push(request, expiry);
         }
@@ -70,7 +72,7 @@ impl Sequencer {
 
     /// Orders the queued offers, or sends them to the leader.
     pub(super) fn drain_offers(&mut self) {
-        if self.offers.queue.is_empty() || self.reading_since.is_some() {
+        if self.offers.queue.is_empty() || self.base.is_reading() {
             return;
         }
         while self.role == Role::Leading
@@ -105,7 +107,7 @@ impl Sequencer {
     fn is_expired(&self, request: &Request, Expiry { clock, position }: Expiry) -> bool {
         match valid_through_s(request) {
             Some(valid_s) => valid_s < self.next_time().seconds(),
-            None => clock < self.layer.clock || !self.chain.keys.remembers(position.0),
+            None => clock < self.base.layer().clock || !self.chain.keys.remembers(position.0),
         }
     }
 }

@@ -105,7 +105,7 @@ impl Sequencer {
 
     pub(super) fn admits_forced(&mut self, entry: Index) -> bool {
         // The previous leader may have ordered it.
-        let waits = self.layer.waiting.iter().any(|forced| forced.entry == entry);
+        let waits = self.base.layer().waiting.iter().any(|forced| forced.entry == entry);
         if !waits || self.chain.has_forced(entry) {
             return false;
         }
@@ -129,11 +129,11 @@ impl Sequencer {
 
     /// Returns why the leader must not order now, or `None` (rule `bounded-tail`).
     pub(super) fn backpressure(&self) -> Option<String> {
-        let (clock, tip) = (self.clock(), self.chain.tip().next);
+        let (clock, tip) = (self.base.clock(&self.cx), self.chain.tip().next);
         if self.is_upgrading() {
             return Some("the sequencer is raising the version of layer 2".to_owned());
         }
-        if self.handover.is_signed_in(self.layer.term) {
+        if self.handover.is_signed_in(self.base.layer().term) {
             return Some("the sequencer is yielding to its standby".to_owned());
         }
         if self.answers.is_overfull() {
@@ -146,7 +146,7 @@ impl Sequencer {
         let (waiting, age) = (tip.since(self.settled), self.age_ms());
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
-        (self.is_tail_full() || !is_young || self.staleness_ms() >= STALENESS_MS_MAX).then(|| {
+        (self.is_tail_full() || !is_young || self.base.staleness_ms(&self.cx) >= STALENESS_MS_MAX).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
             )
@@ -166,7 +166,7 @@ impl Sequencer {
 
     /// Returns the earliest due time of the forced requests that still wait at `position`.
     pub(super) fn first_due(&self, position: Position) -> LayerTime {
-        let waiting = self.layer.waiting.iter();
+        let waiting = self.base.layer().waiting.iter();
         let untaken =
             waiting.filter(|forced| !self.chain.has_forced_before(forced.entry, position));
         untaken.map(|forced| forced.due).min().unwrap_or(LayerTime::MAX)
@@ -174,7 +174,7 @@ impl Sequencer {
 
     /// The time of the next record.
     pub(super) fn next_time(&self) -> UnixMillis {
-        self.agreed_time().max(self.chain.tip().time)
+        self.base.agreed_time(&self.cx).max(self.chain.tip().time)
     }
 
     /// Gives a request the next position, and executes it unless the instance gave a `result`.
@@ -196,9 +196,10 @@ impl Sequencer {
         };
         let (response, claim) = result.unzip();
         // A forced request that the leader does not know yet must not overtake a promise.
-        let unknown_due = self.layer.clock.saturating_add(FORCED_MS);
+        let unknown_due = self.base.layer().clock.saturating_add(FORCED_MS);
         let due = self.first_due(self.chain.tip().next);
-        let deadline = self.clock().saturating_add(FINALITY_MS).min(unknown_due).min(due);
+        let deadline =
+            self.base.clock(&self.cx).saturating_add(FINALITY_MS).min(unknown_due).min(due);
         let record = Record { request: payload, time, deadline };
         let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
         let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
@@ -302,10 +303,12 @@ impl Sequencer {
         let hold = self.chain.record(self.settled.min(first))?.deadline;
         let end = range().map(|record| record.deadline).min().unwrap_or(hold);
         // The estimate is an upper bound, and a receipt must leave time to post its record.
-        let clock =
-            self.clock().clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS));
+        let clock = self
+            .base
+            .clock(&self.cx)
+            .clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS));
         let seal = Seal {
-            epoch: self.layer.term,
+            epoch: self.base.layer().term,
             first: first.0,
             next: next.0,
             chain: after.chain,
@@ -313,7 +316,7 @@ impl Sequencer {
             clock: clock.0,
             end: end.0,
             hold: hold.0,
-            synced: self.cx.settings.synced && !(self.peer.is_unsynced() && self.is_paired()),
+            synced: self.cx.settings.synced && !(self.peer.is_unsynced() && self.base.is_paired()),
         };
         let signature = match self.role {
             Role::Leading => self.cx.sign(&seal, Word::Seal),
@@ -375,7 +378,7 @@ impl Sequencer {
             self.unsealed_since = None;
         }
         let waits = self.pending.front().is_some_and(|it| it.written <= self.persisted);
-        if waits && self.is_paired() {
+        if waits && self.base.is_paired() {
             self.unsealed_since.get_or_insert(self.cx.now);
         } else if self.pending.is_empty() {
             self.unsealed_since = None;
@@ -385,9 +388,9 @@ impl Sequencer {
     pub(super) fn is_ready(&self, pending: &PendingPiece) -> bool {
         let (end, next) = (LayerTime(pending.sealed.seal.end), pending.sealed.seal.next());
         // A seal by the leader alone is accepted only after the notice period.
-        let earliest = self.layer.clock.max(self.layer.notice_end);
+        let earliest = self.base.layer().clock.max(self.base.layer().notice_end);
         let in_time = end.min(self.tail_deadline()) >= earliest || next <= self.settled;
-        let is_signed = !self.is_paired() || pending.sealed.signatures.len() > 1;
+        let is_signed = !self.base.is_paired() || pending.sealed.signatures.len() > 1;
         pending.written <= self.persisted && in_time && is_signed
     }
 
@@ -415,14 +418,15 @@ impl Sequencer {
     /// Promises a final answer that no seal covers. A checkpoint may have dropped its record.
     fn final_answer(&self, position: Position) -> Option<SoftAnswer> {
         let CachedAnswer { leaf, chain, .. } = *self.answers.get(position)?;
-        let deadline = self.chain.record(position).map_or(self.layer.clock, |it| it.deadline);
+        let deadline =
+            self.chain.record(position).map_or(self.base.layer().clock, |it| it.deadline);
         let seal = Seal {
-            epoch: self.layer.term,
+            epoch: self.base.layer().term,
             first: position.0,
             next: (position + 1).0,
             chain,
             outcomes: leaf,
-            clock: self.layer.clock.min(deadline).0,
+            clock: self.base.layer().clock.min(deadline).0,
             end: deadline.0,
             hold: deadline.0,
             synced: self.cx.settings.synced,

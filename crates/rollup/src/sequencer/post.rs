@@ -82,20 +82,22 @@ impl Sequencer {
         }
         // Post what the pair sealed once the leader is late, or the pair has ended. The peer cannot
         // prevent this, either by silence or by making this sequencer read the base layer.
-        if self.role != Role::Leading && (!self.is_paired() || self.age_ms() > POST_TIMEOUT_MS) {
+        if self.role != Role::Leading && (!self.base.is_paired() || self.age_ms() > POST_TIMEOUT_MS)
+        {
             self.post_batch();
         }
         if self.role == Role::Leading && self.instance.repair.is_running() {
             // A repair's read lasts as long as the download of the files.
             self.yield_if_down();
         }
-        if !self.posts.is_empty() || self.reading_since.is_some() {
+        if !self.posts.is_empty() || self.base.is_reading() {
             return;
         }
         match self.role {
             Role::Claiming => {
-                let is_free = self.layer.leader.is_none_or(|leader| leader == self.cx.settings.me);
-                let may_lead = is_free || self.layer.clock >= self.layer.lease_end;
+                let is_free =
+                    self.base.layer().leader.is_none_or(|leader| leader == self.cx.settings.me);
+                let may_lead = is_free || self.base.layer().clock >= self.base.layer().lease_end;
                 let step = if may_lead { Step::Lead } else { Step::Tick };
                 self.post_step(step, Vec::new());
             }
@@ -103,9 +105,9 @@ impl Sequencer {
             Role::Following => self.post_as_standby(),
             // With no leader, only the log shows that a version has replaced the missing one.
             Role::Looking(_) if self.instance.lacks_version() => {
-                self.poll_log_size();
-                if self.freshness.is_stale {
-                    self.read_base();
+                self.base.poll_log_size(false, &mut self.cx);
+                if self.base.is_stale() {
+                    self.base.read(&mut self.cx);
                 }
             }
             Role::Looking(_) | Role::Broken => {}
@@ -122,7 +124,7 @@ impl Sequencer {
             return;
         };
         let (since, first, next) = (*since, *first, *next);
-        let needs_step = match self.is_paired() {
+        let needs_step = match self.base.is_paired() {
             true => {
                 self.peer.is_silent(&self.cx)
                     || self.is_seal_overdue()
@@ -134,8 +136,8 @@ impl Sequencer {
         if is_due
             && !needs_step
             && self.role == Role::Leading
-            && self.reading_since.is_none()
-            && (first..=next).contains(&self.settled.max(Position(self.layer.next)))
+            && !self.base.is_reading()
+            && (first..=next).contains(&self.settled.max(Position(self.base.layer().next)))
         {
             self.post_batch_from(next);
         }
@@ -150,10 +152,10 @@ impl Sequencer {
     }
 
     fn post_as_standby(&mut self) {
-        self.poll_log_size();
-        let is_quiet = self.cx.now.since(self.freshness.answered_at) > POST_TIMEOUT_MS;
+        self.base.poll_log_size(true, &mut self.cx);
+        let is_quiet = self.cx.now.since(self.base.answered_at()) > POST_TIMEOUT_MS;
         let is_late = is_quiet && self.age_ms() > POST_TIMEOUT_MS;
-        if is_late || self.freshness.is_stale || self.peer.term() > self.layer.term {
+        if is_late || self.base.is_stale() || self.peer.term() > self.base.layer().term {
             self.post_after = self.cx.now + PAUSE_MS;
             self.post_step(Step::Tick, Vec::new());
         }
@@ -162,7 +164,7 @@ impl Sequencer {
     fn post_as_leader(&mut self) {
         if self.is_void() {
             // Reading the base layer drops the void tail, so that it does not block posts forever.
-            return self.read_base();
+            return self.base.read(&mut self.cx);
         }
         let has_tail = self.chain.tip().next > self.settled;
         if has_tail || !self.is_upgrading() {
@@ -174,41 +176,41 @@ impl Sequencer {
             return;
         }
         // Each slot advances the layer clock only a little, so a waiting leader posts ticks.
-        let waits = has_tail || self.is_upgrading() || !self.layer.waiting.is_empty();
+        let waits = has_tail || self.is_upgrading() || !self.base.layer().waiting.is_empty();
         let pause = if waits { SLOT_MS_MAX } else { IDLE_MS_MAX };
-        if self.freshness.is_stale || self.cx.now.since(self.freshness.answered_at) >= pause {
+        if self.base.is_stale() || self.cx.now.since(self.base.answered_at()) >= pause {
             self.post_step(Step::Tick, Vec::new());
         } else {
-            self.poll_log_size();
+            self.base.poll_log_size(false, &mut self.cx);
         }
     }
 
     fn post_tail_or_pairing(&mut self) {
-        let term = self.layer.term;
-        if self.is_paired() && self.peer.is_silent(&self.cx) {
+        let term = self.base.layer().term;
+        if self.base.is_paired() && self.peer.is_silent(&self.cx) {
             self.cx.log("the standby is silent: continuing alone");
             return self.post_step(Step::Drop, Vec::new());
         }
-        if self.is_paired() && self.is_seal_overdue() {
+        if self.base.is_paired() && self.is_seal_overdue() {
             self.cx.log("the standby does not seal: continuing alone");
             self.peer.postpone_pairing(&self.cx);
             return self.post_step(Step::Drop, Vec::new());
         }
-        if self.is_paired() {
+        if self.base.is_paired() {
             self.post_batch();
             self.yield_if_down();
         }
         let may_pair = self.peer.may_pair(&self.cx);
-        if self.posts.is_empty() && may_pair && (self.is_paired() || self.is_tail_fresh()) {
+        if self.posts.is_empty() && may_pair && (self.base.is_paired() || self.is_tail_fresh()) {
             if let Some(signature) = self.peer.take_consent(term) {
                 let other = self.cx.settings.peer();
                 return self.post_step(Step::Pair(other), vec![(other, signature)]);
             }
-            if !self.is_paired() {
+            if !self.base.is_paired() {
                 self.peer.ask_to_pair(term, &mut self.cx);
             }
         }
-        if !self.is_paired() {
+        if !self.base.is_paired() {
             self.post_batch();
         }
     }
@@ -217,19 +219,10 @@ impl Sequencer {
     /// leader posts an older tail alone before it pairs.
     fn is_tail_fresh(&self) -> bool {
         self.chain.record(self.settled).is_none_or(|first| {
-            first.deadline >= self.clock() + SEAL_TIMEOUT_MS + NOTICE_MS + LEASE_MS
-                && first.after.time.0.saturating_add(FINALITY_MS / 2) >= self.agreed_time().0
+            first.deadline >= self.base.clock(&self.cx) + SEAL_TIMEOUT_MS + NOTICE_MS + LEASE_MS
+                && first.after.time.0.saturating_add(FINALITY_MS / 2)
+                    >= self.base.agreed_time(&self.cx).0
         })
-    }
-
-    /// Whether the base layer would accept a batch with this seal now.
-    pub(super) fn is_postable(&self, sealed: &SealedRecords) -> bool {
-        let check = |signers: &[u8]| self.layer.check_seal(&sealed.seal, signers).is_ok();
-        match sealed.signatures[..] {
-            [(one, _)] => check(&[one]),
-            [(one, _), (other, _)] => check(&[one, other]),
-            _ => false,
-        }
     }
 
     fn post_batch(&mut self) {
@@ -237,8 +230,8 @@ impl Sequencer {
             return;
         }
         // The base layer may have more records than this sequencer has read.
-        let first = self.settled.max(Position(self.layer.next));
-        if first == self.settled || self.chain.has(first, &self.layer.chain) {
+        let first = self.settled.max(Position(self.base.layer().next));
+        if first == self.settled || self.chain.has(first, &self.base.layer().chain) {
             self.post_batch_from(first);
         }
     }
@@ -246,8 +239,9 @@ impl Sequencer {
     fn post_batch_from(&mut self, first: Position) {
         let Some(before) = self.chain.point(first) else { return };
         let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next();
-        let postable =
-            || self.seals.iter().filter(|sealed| end(sealed) > first && self.is_postable(sealed));
+        let postable = || {
+            self.seals.iter().filter(|sealed| end(sealed) > first && self.base.is_postable(sealed))
+        };
         // During a notice period no seal is postable, and every input comes this far.
         let Some(shortest) = postable().min_by_key(end) else { return };
         let batch_end = self.batch_end(first);
@@ -261,7 +255,7 @@ impl Sequencer {
             // Older builds sealed a whole tail at once. The replicas would always refuse that.
             return;
         }
-        let latest = self.layer.agreed_time.0.saturating_add(AHEAD_MS_MAX);
+        let latest = self.base.layer().agreed_time.0.saturating_add(AHEAD_MS_MAX);
         if self.chain.point(seal.next()).is_some_and(|point| point.time.0 > latest) {
             // The replicas might skip records that are too far ahead, so wait for the agreed time.
             return;
@@ -279,7 +273,7 @@ impl Sequencer {
         let bytes_max = self.cx.settings.thresholds.batch_bytes;
         let fits = |next: &Position| self.chain.bytes_between(first, *next) <= bytes_max;
         // One late record would make the base layer skip those before it too.
-        let timely = records.take_while(|record| record.deadline >= self.layer.clock);
+        let timely = records.take_while(|record| record.deadline >= self.base.layer().clock);
         timely.map(|record| record.after.next).take_while(fits).last().unwrap_or(first)
     }
 
@@ -289,10 +283,10 @@ impl Sequencer {
             (Step::Lead | Step::Upgrade(_) | Step::Yield(_), Some(point)) => {
                 (point.next.0, point.chain)
             }
-            (Step::Tick, _) => (self.freshness.log_size.saturating_sub(1), Digest::ZERO),
+            (Step::Tick, _) => (self.base.log_size().saturating_sub(1), Digest::ZERO),
             _ => (0, Digest::ZERO),
         };
-        let term = self.layer.term;
+        let term = self.base.layer().term;
         let mut signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
         let text = signed.text(self.cx.origin());
         signatures.push((sequencer, self.cx.settings.key.sign(text.as_bytes())));
@@ -318,7 +312,7 @@ impl Sequencer {
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
         if Position(reached) > self.settled {
             // The peer posted, or the replicas executed forced requests themselves.
-            self.read_base();
+            self.base.read(&mut self.cx);
         }
         match (post.kind, answer.skipped) {
             (PostKind::Batch { first, next, .. }, None) => {
@@ -339,7 +333,9 @@ impl Sequencer {
             (PostKind::Step(Step::Upgrade(_)), Some(skip)) => self.on_upgrade_skipped(skip),
             (PostKind::Step(Step::Yield(_)), skipped) => self.on_yield_answered(skipped.is_none()),
             (PostKind::Step(Step::Lead), None) => self.begin_leading(),
-            (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => self.read_base(),
+            (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => {
+                self.base.read(&mut self.cx)
+            }
             (PostKind::Step(step), skipped) => {
                 if matches!(step, Step::Pair(_)) && skipped == Some(SkipReason::Ended) {
                     // The peer may be banned, so ask it again only after a long pause.
@@ -361,13 +357,13 @@ impl Sequencer {
     }
 
     fn begin_leading(&mut self) {
-        let is_chosen = self.layer.leader == Some(self.cx.settings.me) && self.may_seal();
+        let is_chosen = self.base.layer().leader == Some(self.cx.settings.me) && self.may_seal();
         if self.role != Role::Claiming || !is_chosen {
             return;
         }
-        if Position(self.layer.next) > self.settled {
+        if Position(self.base.layer().next) > self.settled {
             // A forced request that was executed meanwhile would look like a defect of the tail.
-            return self.read_base();
+            return self.base.read(&mut self.cx);
         }
         if let Some((position, defect)) = self.tail_defect() {
             // Only a Byzantine peer orders such records, and this sequencer sealed none of them.
@@ -379,17 +375,17 @@ impl Sequencer {
         self.instance.unconfirmed.end_run();
         self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
-        self.cx.log(format!("leading in term {}", self.layer.term));
+        self.cx.log(format!("leading in term {}", self.base.layer().term));
         self.send_hello();
         self.reseal();
     }
 
     /// Returns a record in the tail that no batch may hold, and the reason.
     fn tail_defect(&self) -> Option<(Position, &'static str)> {
-        let waits = |entry| self.layer.waiting.iter().any(|forced| forced.entry == entry);
+        let waits = |entry| self.base.layer().waiting.iter().any(|forced| forced.entry == entry);
         let not_waiting = self
             .find_in_tail(|record| record.forced.as_ref().is_some_and(|(entry, _)| !waits(*entry)));
-        let latest = self.layer.clock.saturating_add(FORCED_MS);
+        let latest = self.base.layer().clock.saturating_add(FORCED_MS);
         let too_far = self.find_in_tail(|record| {
             record.after.next > self.sealing.checked && record.deadline > latest
         });
@@ -409,10 +405,12 @@ impl Sequencer {
             SkipReason::Ended => {
                 self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next()) != (term, next))
             }
-            SkipReason::Known | SkipReason::Conflict | SkipReason::Late => self.read_base(),
+            SkipReason::Known | SkipReason::Conflict | SkipReason::Late => {
+                self.base.read(&mut self.cx)
+            }
             SkipReason::Malformed | SkipReason::Unsigned => {
                 self.cx.log(format!("the base layer skipped a batch: {skip}"));
-                self.read_base();
+                self.base.read(&mut self.cx);
             }
         }
     }
@@ -422,7 +420,8 @@ impl Sequencer {
         if self.role != Role::Leading {
             return;
         }
-        let waiting: Vec<_> = self.layer.waiting.iter().map(|waiting| waiting.entry).collect();
+        let waiting: Vec<_> =
+            self.base.layer().waiting.iter().map(|waiting| waiting.entry).collect();
         self.forced.retain(|entry| waiting.contains(entry));
         if self.backpressure().is_some() {
             return;

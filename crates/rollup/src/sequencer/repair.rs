@@ -5,7 +5,7 @@
 //! once per checkpoint. It takes no new request while the sequencer looks for them.
 
 use super::{Role, Sequencer};
-use crate::{port::Effect, units::Position};
+use crate::units::Position;
 
 /// The progress of a repair.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Sequencer {
     }
 
     pub(super) fn drive_repair(&mut self) {
-        if self.reading_since.is_some() {
+        if self.base.is_reading() {
             return;
         }
         let has_tail = self.chain.tip().next > self.settled || self.instance.is_ahead();
@@ -62,8 +62,8 @@ impl Sequencer {
         match repair.stage {
             Stage::Due if self.role == Role::Leading && has_tail => {}
             Stage::Due => {
-                (repair.stage, self.reading_since) = (Stage::Reading, Some(self.cx.now));
-                self.cx.effects.push(Effect::ReadState(repair.position));
+                repair.stage = Stage::Reading;
+                self.base.read_state(repair.position, &mut self.cx);
             }
             Stage::Reading => repair.stage = Stage::Waiting,
             Stage::Idle | Stage::Waiting => {}

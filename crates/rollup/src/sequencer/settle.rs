@@ -8,7 +8,7 @@ use crate::{
     message::BaseAnswer,
     port::{DerivedRecords, Effect},
     record::{chain_digest, merkle_root},
-    units::{Position, SealRange as _},
+    units::{LocalTime, Position, SealRange as _},
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
 use quorate_types::{Digest, Index};
@@ -22,9 +22,9 @@ impl Sequencer {
         }
         let first = Position(answer.first);
         if first > self.settled || !self.chain.has(next, &chain) {
-            return self.read_base();
+            return self.base.read(&mut self.cx);
         }
-        self.cursor = self.cursor.max(proof.facts.index.next());
+        self.base.advance(proof.facts.index.next());
         self.settle(first, answer.count, answer.outcomes, proof);
     }
 
@@ -67,7 +67,7 @@ impl Sequencer {
             self.role = Role::Broken;
             return;
         }
-        self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.cursor));
+        self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.base.cursor()));
         let entry = proof.facts.index;
         self.answers.settle(first, facts.into_iter(), proof);
         self.answers.mark_unconfirmed(unconfirmed.into_iter().map(Position));
@@ -90,8 +90,8 @@ impl Sequencer {
     /// Adopts one page of a read. `next` is the first entry after it.
     pub(super) fn on_derived(&mut self, derived: Vec<DerivedRecords>, next: Index) {
         let tip = self.chain.tip();
-        if !self.has_gap && derived.into_iter().all(|derived| self.adopt_entry(derived)) {
-            self.cursor = self.cursor.max(next);
+        if !self.base.has_gap() && derived.into_iter().all(|derived| self.adopt_entry(derived)) {
+            self.base.advance(next);
         }
         if self.role == Role::Leading && self.chain.tip() != tip {
             self.discard_pieces();
@@ -101,34 +101,28 @@ impl Sequencer {
     /// Ends a read of the base layer's log, and rolls back the records that are void.
     pub(super) fn on_base_read(&mut self, derived: Vec<DerivedRecords>, answer: &BaseAnswer) {
         self.adopt_version(&answer.layer);
-        self.on_derived(derived, self.cursor);
-        let asked_at = self.reading_since.take();
-        if std::mem::take(&mut self.has_gap) {
-            // The records that the cursor stood for are lost, such as with a damaged checkpoint.
-            self.cursor = Index(1);
-            return self.read_base();
+        self.on_derived(derived, self.base.cursor());
+        let asked_at = self.base.end_read();
+        if self.base.restart_after_gap(&mut self.cx) {
+            return;
         }
         if self.role == Role::Broken {
             return;
         }
-        self.adopt_state(answer, asked_at, self.cursor.0.checked_sub(1).map(Index));
+        self.adopt_state(answer, asked_at, self.base.cursor().0.checked_sub(1).map(Index));
         // Before this start, it may have sealed records in this term that its disk lost.
-        self.closed_term.get_or_insert(self.layer.term);
+        self.closed_term.get_or_insert(self.base.layer().term);
         let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
         match self.chain.point(next) {
             Some(point) if point.chain == chain => self.settle_through(next),
             _ if next <= self.settled => {}
             _ => {
-                // If a second read ends there too, the missing records are before the cursor.
-                if std::mem::replace(&mut self.has_missed, true) {
-                    self.cursor = Index(1);
-                }
-                return self.read_base();
+                return self.base.read_again(&mut self.cx);
             }
         }
-        self.has_missed = false;
+        self.base.note_reached();
         // A Byzantine peer's record may have a later deadline than those that follow it.
-        let clock = self.layer.clock;
+        let clock = self.base.layer().clock;
         if let Some(position) = self.find_in_tail(|record| record.deadline < clock) {
             self.roll_back(position);
         }
@@ -144,7 +138,7 @@ impl Sequencer {
 
     /// Whether the deadline of the oldest record in the tail has passed.
     pub(super) fn is_void(&self) -> bool {
-        self.tail_deadline() < self.layer.clock
+        self.tail_deadline() < self.base.layer().clock
     }
 
     /// Returns the position of the first record in the tail that matches.
@@ -167,7 +161,7 @@ impl Sequencer {
             }
             let Some(before) = self.chain.point(position) else {
                 self.cx.log(format!("the log has a gap before position {position}"));
-                self.has_gap = true;
+                self.base.note_gap();
                 return false;
             };
             if self.chain.has(position + 1, &chain_digest(&before.chain, &bytes)) {
@@ -189,7 +183,7 @@ impl Sequencer {
                 self.trim_answers();
             }
         }
-        self.cursor = self.cursor.max(entry.next());
+        self.base.advance(entry.next());
         match proof {
             Some(proof) if count > 0 => match BatchAnswer::parse(&proof.answer) {
                 Some(answer) => self.settle(first, count, answer.outcomes, proof),
@@ -202,6 +196,30 @@ impl Sequencer {
             _ => self.settle_through(first + count),
         }
         self.role != Role::Broken
+    }
+
+    /// Adopts the state in an answer of the base layer, unless it is older than the known one.
+    /// `asked_at` is `None` for an answer that the peer forwarded.
+    pub(super) fn adopt_state(
+        &mut self,
+        answer: &BaseAnswer,
+        asked_at: Option<LocalTime>,
+        entry: Option<Index>,
+    ) {
+        self.base.date_answer(answer, asked_at, entry, &self.cx);
+        self.adopt_version(&answer.layer);
+        let Some(term) = self.base.adopt(answer, &self.cx) else { return };
+        let (waiting, log_size) = (&self.base.layer().waiting, self.base.log_size());
+        self.fetched
+            .retain(|entry, _| entry.0 >= log_size || waiting.iter().any(|it| it.entry == *entry));
+        if self.role == Role::Leading && self.base.layer().leader != Some(self.cx.settings.me) {
+            self.cx.log("another sequencer leads now");
+            self.step_down();
+            self.base.read(&mut self.cx);
+        } else if self.role == Role::Leading && self.base.layer().term != term {
+            // The standby seals only in the newest term.
+            self.reseal();
+        }
     }
 }
 

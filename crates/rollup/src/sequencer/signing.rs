@@ -22,7 +22,7 @@ const FETCHED_MAX: usize = 256;
 impl Sequencer {
     /// Whether the sequencer may seal in the newest term that it knows.
     pub(super) fn may_seal(&self) -> bool {
-        self.closed_term.is_some_and(|closed| closed < self.layer.term)
+        self.closed_term.is_some_and(|closed| closed < self.base.layer().term)
     }
 
     /// The text that a non-leader signs when it hands over records. It differs from a seal's text,
@@ -42,11 +42,11 @@ impl Sequencer {
     /// their forced requests to the piece. If that is unknown, it asks the base layer, and then
     /// requests the records again.
     pub(super) fn can_verify(&mut self, piece: &mut Piece, new: &[Option<ClaimedRecord>]) -> bool {
-        let latest = self.agreed_time().0.saturating_add(AHEAD_MS_MAX / 2);
+        let latest = self.base.agreed_time(&self.cx).0.saturating_add(AHEAD_MS_MAX / 2);
         let mut referenced = Vec::new();
         for (record, _) in new.iter().flatten() {
             if record.time.0 > latest {
-                self.read_base();
+                self.base.read(&mut self.cx);
                 return false;
             }
             let RecordRequest::Forced(entry) = record.request else { continue };
@@ -81,7 +81,7 @@ impl Sequencer {
 
     /// Stores a forced request that the peer's records refer to. `None` if it is not waiting.
     pub(super) fn store_fetched(&mut self, entry: Index, request: Option<Request>) {
-        let Some(request) = request else { return self.read_base() };
+        let Some(request) = request else { return self.base.read(&mut self.cx) };
         self.fetched.insert(entry, request);
         if self.fetched.len() > FETCHED_MAX {
             self.fetched.pop_first();

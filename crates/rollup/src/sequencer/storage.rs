@@ -5,13 +5,13 @@ use super::{
     check::Sealing,
     checkpoint::Checkpoint,
     context::{Context, Settings},
-    freshness::Freshness,
     handover::Handover,
     instance::Instance,
     large::LargeRequests,
     offers::Offers,
     peer::Peer,
     post::DRAINABLE_BYTES_FIRST,
+    reader::Reader,
     replay::Replay,
     upgrade::UpgradeProgress,
 };
@@ -20,7 +20,7 @@ use crate::{
     chain::{Chain, ChainPoint},
     execute::Executor,
     keys::{KeyTable, KeyWindow},
-    layer::{LayerState, Upgrade},
+    layer::Upgrade,
     port::{Effect, Piece},
     record::{encode_exactly, fold_digest},
     rules::LayerRules,
@@ -84,23 +84,17 @@ impl Sequencer {
         let mut chain = Chain::new(executor, LayerRules::of(&settings.policy), point, state, keys);
         (chain.upgrade, chain.taken) = (upgrade, taken);
         let mut sequencer = Self {
+            base: Reader::new(cursor),
             answers: AnswerCache::new(settings.thresholds, batches),
             instance: Instance::new(Replay::new(settings.start_timeout)),
             role: Role::Looking(0),
             chain,
-            layer: LayerState::default(),
-            freshness: Freshness::default(),
             upgrade: UpgradeProgress::default(),
-            cursor,
             settled: point.next,
             peer: Peer::default(),
             uncut: 0,
             pending: VecDeque::new(),
-            reading_since: None,
             has_diverged: false,
-            has_gap: false,
-            has_missed: false,
-            installs: 0,
             history: None,
             large: LargeRequests::default(),
             handover: Handover::default(),
@@ -138,7 +132,7 @@ impl Sequencer {
     /// Starts the sequencer by reading the base layer (rule `base-decides-after-restart`).
     pub fn start(&mut self, now: u64, out: &mut Vec<Effect>) {
         self.cx.now = LocalTime(now);
-        self.read_base();
+        self.base.read(&mut self.cx);
         out.append(&mut self.cx.effects);
     }
 
@@ -160,7 +154,7 @@ impl Sequencer {
             WalRecord::Seal(seal, signatures) => self.recover_seal(seal, signatures),
             WalRecord::Upgraded(upgrade) => self.switch_version(upgrade),
             WalRecord::Settled(proof, cursor) => {
-                self.cursor = self.cursor.max(cursor);
+                self.base.advance(cursor);
                 if let Some(answer) = BatchAnswer::parse(&proof.answer) {
                     let BatchAnswer { first, count, outcomes, .. } = answer;
                     self.settle(Position(first), count, outcomes, *proof);

@@ -31,7 +31,7 @@ impl Sequencer {
     /// Orders the oldest forced request if it is a deployment. That needs no instance, so a version
     /// that does not start can be replaced.
     pub(super) fn order_deployment(&mut self) {
-        let (leads, waiting) = (self.role == Role::Leading, &self.layer.waiting);
+        let (leads, waiting) = (self.role == Role::Leading, &self.base.layer().waiting);
         self.instance
             .deployments
             .retain(|entry, _| leads && waiting.iter().any(|it| it.entry == *entry));
@@ -63,7 +63,7 @@ impl Sequencer {
         }
         self.chain.deployment_at(switch)?;
         let deployment = Record::forced_entry(&self.chain.record(switch - 1)?.bytes);
-        let mut waiting = self.layer.waiting.iter().map(|forced| forced.entry);
+        let mut waiting = self.base.layer().waiting.iter().map(|forced| forced.entry);
         let oldest = waiting.find(|entry| !self.chain.has_forced_before(*entry, switch - 1));
         (oldest != deployment)
             .then_some((switch - 1, "a deployment overtakes an older forced request"))

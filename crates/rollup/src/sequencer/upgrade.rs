@@ -24,15 +24,17 @@ pub(super) enum UpgradeProgress {
 impl Sequencer {
     /// Whether the sequencer leads and has yet to raise the version.
     pub(super) fn is_upgrading(&self) -> bool {
-        let is_old = self.layer.version() < self.chain.rules.version();
+        let is_old = self.base.layer().version() < self.chain.rules.version();
         self.role == Role::Leading && is_old && self.upgrade != UpgradeProgress::Unsupported
     }
 
     /// Returns the next step once the tail is posted, or `None` during the notice period.
     pub(super) fn upgrade_step(&self) -> Option<Step> {
         match self.upgrade {
-            UpgradeProgress::Early if self.is_paired() => Some(Step::Drop),
-            UpgradeProgress::Early if self.layer.clock < self.layer.notice_end => None,
+            UpgradeProgress::Early if self.base.is_paired() => Some(Step::Drop),
+            UpgradeProgress::Early if self.base.layer().clock < self.base.layer().notice_end => {
+                None
+            }
             _ => Some(Step::Upgrade(self.chain.rules.version())),
         }
     }
@@ -48,7 +50,7 @@ impl Sequencer {
                      restart this sequencer"
                 ));
             }
-            _ => self.read_base(),
+            _ => self.base.read(&mut self.cx),
         }
     }
 
