@@ -9,6 +9,8 @@
 //! | `context` | the settings, the time and the effects |
 //! | `peer` | what is known about the other sequencer |
 //! | `reader` | the known state of the base layer, and its age |
+//! | `tail` | the records, their answers and their seals |
+//! | `defects` | records that no batch may hold |
 //! | `audit` | checking the stored data against the policy |
 //! | `check` | the standby's checks and seals |
 //! | `checkpoint` | a final state, and its stored forms |
@@ -34,6 +36,7 @@ mod audit;
 mod check;
 mod checkpoint;
 mod context;
+mod defects;
 mod follow;
 mod handover;
 mod held;
@@ -51,6 +54,7 @@ mod settle;
 mod signing;
 mod storage;
 mod switch;
+mod tail;
 mod unconfirmed;
 mod upgrade;
 
@@ -63,8 +67,6 @@ pub use storage::WalRecord;
 
 use crate::{
     accusation::QuorumOutcome,
-    answers::{AnswerCache, SealedRecords},
-    chain::Chain,
     layer::Step,
     port::{Effect, Input, PeerMessage, Ticket},
     record::RequestId,
@@ -81,13 +83,11 @@ use offers::Offers;
 use order::PendingPiece;
 use peer::{HELLO_INTERVAL_MS, PEER_TIMEOUT_MS, Peer};
 use post::Post;
-use quorate_proof::{SignatureCheck as _, receipt::FinalReceipt};
-use quorate_types::{Digest, Index, Refusal, Request, Signature};
+use quorate_proof::receipt::FinalReceipt;
+use quorate_types::{Digest, Index, Refusal, Request};
 use reader::Reader;
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use tail::Tail;
 use upgrade::UpgradeProgress;
 
 /// How long a starting sequencer waits for a leader, multiplied by its index plus one.
@@ -112,31 +112,16 @@ pub enum Role {
 #[derive(Debug)]
 pub struct Sequencer {
     role: Role,
-    chain: Chain,
-    answers: AnswerCache,
     instance: Instance,
     upgrade: UpgradeProgress,
-    /// The first position that is not final.
-    settled: Position,
     peer: Peer,
     /// The number of executed records that are not in a piece yet.
     uncut: u64,
     pending: VecDeque<PendingPiece>,
-    /// Whether the leader has reported diverging records, and the log was read since.
-    has_diverged: bool,
     /// Old records, while the instance is behind the checkpoint.
     history: Option<History>,
-    /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
-    keeps_sealed_tail: bool,
     /// The clients that wait for the answer at each position.
     tickets: BTreeMap<Position, Vec<Ticket>>,
-    /// The seals that cover records in the tail, oldest first.
-    seals: VecDeque<Arc<SealedRecords>>,
-    /// For each record in the tail, oldest first: the position after it, and when it was ordered.
-    ordered_at: VecDeque<(Position, LocalTime)>,
-    /// The number of writes that were requested, and the number that are on disk.
-    written: u64,
-    persisted: u64,
     /// The posts in flight, oldest first.
     posts: VecDeque<Post>,
     post_count: u64,
@@ -150,8 +135,6 @@ pub struct Sequencer {
     large: LargeRequests,
     handover: Handover,
     sealing: Sealing,
-    /// It may seal only in terms after this one. `None` until it has read the base layer.
-    closed_term: Option<u64>,
     /// The forced requests that the peer's records refer to: being fetched, and fetched.
     fetching: BTreeSet<Index>,
     fetched: BTreeMap<Index, Request>,
@@ -159,6 +142,7 @@ pub struct Sequencer {
     unsealed_since: Option<LocalTime>,
     cx: Context,
     base: Reader,
+    tail: Tail,
 }
 
 /// The progress of a request.
@@ -213,7 +197,7 @@ impl Sequencer {
         self.cx.now = self.cx.now.max(LocalTime(now));
         match input {
             Input::Request { ticket, request } => self.on_request(ticket, request),
-            Input::Persisted(number) => self.persisted = self.persisted.max(number),
+            Input::Persisted(number) => self.tail.on_persisted(number),
             Input::Message(message) => self.on_message(message),
             Input::Link(is_up) => {
                 self.peer.on_link(is_up, &mut self.cx);
@@ -252,18 +236,20 @@ impl Sequencer {
 
     /// Returns the progress of a request.
     pub fn request_status(&self, id: &RequestId) -> RequestStatus {
-        let Some((position, _)) = self.lookup(id) else { return RequestStatus::Unknown };
-        match self.answers.final_receipt(position) {
-            _ if self.answers.is_unconfirmed(position) => RequestStatus::Unconfirmed,
+        let Some((position, _)) = self.tail.lookup(id, &self.base, &self.cx) else {
+            return RequestStatus::Unknown;
+        };
+        match self.tail.answers().final_receipt(position) {
+            _ if self.tail.answers().is_unconfirmed(position) => RequestStatus::Unconfirmed,
             Some(receipt) => RequestStatus::Final(Box::new(receipt)),
-            None if position < self.settled => RequestStatus::Unknown,
+            None if position < self.tail.settled() => RequestStatus::Unknown,
             None => RequestStatus::Pending(position.0),
         }
     }
 
     /// Returns the quorum's outcome at a position, if it is cached.
     pub fn quorum_outcome(&self, position: u64) -> Option<QuorumOutcome> {
-        self.answers.quorum_outcome(Position(position))
+        self.tail.answers().quorum_outcome(Position(position))
     }
 
     /// Returns the status.
@@ -274,14 +260,14 @@ impl Sequencer {
             term: self.base.layer().term,
             leader: self.base.layer().leader,
             paired: self.base.is_paired(),
-            soft: self.chain.tip().next.0,
-            settled: self.settled.0,
-            unposted_bytes: self.chain.bytes_from(self.settled),
-            age_ms: self.age_ms(),
+            soft: self.tail.next().0,
+            settled: self.tail.settled().0,
+            unposted_bytes: self.tail.chain().bytes_from(self.tail.settled()),
+            age_ms: self.tail.age_ms(&self.cx),
             version: self.base.layer().version(),
             difference: self.instance.replay.fatal_difference(),
-            checkpoint: self.chain.start.next.0,
-            records_kept: self.chain.record_count(),
+            checkpoint: self.tail.chain().start.next.0,
+            records_kept: self.tail.chain().record_count(),
             installs: self.base.installs(),
             instance: self.instance_status(),
         }
@@ -294,27 +280,11 @@ impl Sequencer {
 
     /// The first position that is not final.
     pub fn settled(&self) -> Position {
-        self.settled
-    }
-
-    /// Returns the position and fingerprint of an executed request.
-    fn lookup(&self, id: &RequestId) -> Option<(Position, RequestId)> {
-        let (position, fingerprint) = self.chain.keys.find(id, self.next_time())?;
-        Some((Position(position), fingerprint))
+        self.tail.settled()
     }
 
     fn trim_answers(&mut self) {
-        self.answers.trim(self.tickets.keys().next().copied().unwrap_or(Position::MAX));
-    }
-
-    fn age_ms(&self) -> u64 {
-        self.ordered_at.front().map_or(0, |(_, since)| self.cx.now.since(*since))
-    }
-
-    fn is_signed_by_peer(&self, text: &str, signature: &Signature) -> bool {
-        let cache = &self.chain.executor.signatures().cache;
-        let peer = self.cx.settings.sequencers.get(usize::from(self.cx.settings.peer()));
-        peer.is_some_and(|peer| cache.check(&peer.key, text.as_bytes(), signature))
+        self.tail.trim_answers(self.tickets.keys().next().copied().unwrap_or(Position::MAX));
     }
 
     fn on_message(&mut self, message: PeerMessage) {
@@ -337,9 +307,9 @@ impl Sequencer {
 
     fn send_hello(&mut self) {
         let leading = self.role == Role::Leading;
-        let (term, next) = (self.base.layer().term, self.chain.tip().next);
+        let (term, next) = (self.base.layer().term, self.tail.next());
         self.peer.greet(term, leading, next, &mut self.cx);
-        if self.base.is_paired() && !self.may_seal() {
+        if self.base.is_paired() && !self.tail.may_seal(&self.base) {
             // Pairing again begins a new term, in which the standby may seal.
             self.consent_to_pair(term, 0, Digest::ZERO);
         }
@@ -366,10 +336,7 @@ impl Sequencer {
                 self.cx.log("the leader is silent or has stepped down: taking over");
                 self.role = Role::Claiming;
             }
-            Role::Following if self.keeps_sealed_tail && !self.has_sealed_tail() => {
-                self.keeps_sealed_tail = false;
-                self.request_records();
-            }
+            Role::Following if self.tail.release_kept(&self.base) => self.request_records(),
             Role::Leading => self.check_leader(),
             _ => {}
         }
@@ -385,7 +352,7 @@ impl Sequencer {
         }
         self.check_leader();
         // A leader needs every record that the peer sealed, so it fetches the peer's tail first.
-        let is_behind = self.peer.next().is_none_or(|next| next > self.chain.tip().next);
+        let is_behind = self.peer.next().is_none_or(|next| next > self.tail.next());
         if self.peer.is_up() && is_behind && waited < LEADER_TIMEOUT_MS {
             if self.peer.should_request_tail() {
                 self.request_records();
@@ -431,6 +398,7 @@ impl Sequencer {
     pub fn check_invariants(&self) {
         self.peer.check_invariants(&self.cx);
         self.base.check_invariants(&self.cx);
+        self.tail.check_invariants();
     }
 }
 

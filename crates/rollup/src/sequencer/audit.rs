@@ -79,7 +79,7 @@ pub fn audit(
         }
     }
     wal.into_iter().try_for_each(|record| audit.check_record(record))?;
-    Ok(AuditSummary { next: audit.sequencer.chain.tip().next, ..audit.summary })
+    Ok(AuditSummary { next: audit.sequencer.tail.chain().tip().next, ..audit.summary })
 }
 
 struct Audit {
@@ -131,7 +131,7 @@ impl Audit {
 
     /// Compares the chain with a proven state, unless the snapshot has replaced those records.
     fn compare_order(&mut self, answer: &BaseAnswer) -> Result<(), AuditDefect> {
-        let (chain, next) = (&self.sequencer.chain, Position(answer.layer.next));
+        let (chain, next) = (self.sequencer.tail.chain(), Position(answer.layer.next));
         if next >= chain.start.next && !chain.has(next, &answer.layer.chain) {
             return Err(AuditDefect::Order(next.0));
         }

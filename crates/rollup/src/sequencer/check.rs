@@ -16,7 +16,7 @@
 //! that gets no seal continues alone. The standby sends a seal only once the seal and its records
 //! are on disk (rule `durable-seals`).
 
-use super::{Role, Sequencer, storage::WalRecord};
+use super::{Role, Sequencer, defects::switch_defect};
 use crate::{
     answers::SealedRecords,
     chain::ExecutedRecord,
@@ -27,7 +27,7 @@ use crate::{
 };
 use quorate_proof::receipt::{Seal, Word};
 use quorate_types::Signature;
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 /// The most seals that wait to be checked or written.
 const WAITING_MAX: usize = 8_192;
@@ -42,8 +42,6 @@ pub(super) struct Sealing {
     waiting: VecDeque<(SealedRecords, LocalTime)>,
     /// The standby's signatures, each with the number of the write that it waits for.
     signed: VecDeque<(u64, Seal, Signature)>,
-    /// The position after the records that this sequencer has checked or ordered.
-    pub(super) checked: Position,
 }
 
 impl Sealing {
@@ -97,7 +95,7 @@ impl Sequencer {
     /// Sends the seals that are on disk.
     pub(super) fn acknowledge(&mut self) {
         while let Some(&(written, seal, signature)) = self.sealing.signed.front()
-            && written <= self.persisted
+            && written <= self.tail.persisted()
         {
             self.sealing.signed.pop_front();
             if self.role == Role::Following && seal.epoch == self.base.layer().term {
@@ -109,18 +107,8 @@ impl Sequencer {
     pub(super) fn seal(&mut self, mut sealed: SealedRecords) {
         let (seal, signature) = (sealed.seal, self.cx.sign(&sealed.seal, Word::Seal));
         sealed.signatures.push((self.cx.settings.me, signature));
-        self.sealing.checked = self.sealing.checked.max(seal.next());
-        let sealed = Arc::new(sealed);
-        self.answers.seal(&sealed);
-        let mut later = self.seals.iter().rev().take_while(|kept| kept.seal.next >= seal.next);
-        let is_kept =
-            later.any(|kept| (kept.seal.epoch, kept.seal.next) == (seal.epoch, seal.next));
-        // A leader that repeats its pieces must not fill the disk.
-        if !is_kept && seal.next() > self.settled {
-            self.persist_as(&WalRecord::Seal(seal, sealed.signatures.clone()), true);
-            self.seals.push_back(sealed);
-        }
-        self.sealing.signed.push_back((self.written, seal, signature));
+        self.tail.add_standby_seal(sealed, &mut self.cx);
+        self.sealing.signed.push_back((self.tail.written(), seal, signature));
     }
 
     fn verdict(&mut self, seal: &Seal, since: LocalTime) -> Verdict {
@@ -128,18 +116,18 @@ impl Sequencer {
             // Wait until the base layer has been asked about that term.
             return if self.base.asked_at() > since { Verdict::Ignore } else { Verdict::Wait };
         }
-        let is_standby = self.may_seal()
+        let is_standby = self.tail.may_seal(&self.base)
             && self.base.is_paired()
             && self.base.layer().leader == Some(self.cx.settings.peer());
         if !is_standby || seal.epoch < self.base.layer().term || self.instance.lacks_version() {
             return Verdict::Ignore;
         }
         let (next, chain) = (Position(self.base.layer().next), self.base.layer().chain);
-        if next > self.settled && !self.chain.has(next, &chain) {
+        if next > self.tail.settled() && !self.tail.chain().has(next, &chain) {
             self.base.read(&mut self.cx);
             return Verdict::Wait;
         }
-        let first = self.settled.max(next);
+        let first = self.tail.settled().max(next);
         match self.records_defect(first, seal) {
             Some(reason) if self.base.asked_at() > since => return Verdict::Refuse(reason),
             Some(_) => {
@@ -150,7 +138,7 @@ impl Sequencer {
             None => {}
         }
         let postable_bytes = self.drainable_bytes + RECORD_BYTES_MAX as u64;
-        let is_too_long = self.chain.bytes_between(first, seal.next()) > postable_bytes;
+        let is_too_long = self.tail.chain().bytes_between(first, seal.next()) > postable_bytes;
         match self.confirms(seal.first()..seal.next(), since) {
             None => Verdict::Wait,
             Some(true) if self.can_post(first, seal.next()) => match is_too_long {
@@ -174,10 +162,11 @@ impl Sequencer {
         if !self.is_piece(first, next) {
             return Some("it covers more than a piece");
         }
-        if first == next || next <= self.settled {
+        if first == next || next <= self.tail.settled() {
             return None;
         }
-        let deadlines = self.chain.records_between(first, next).map(|record| record.deadline);
+        let deadlines =
+            self.tail.chain().records_between(first, next).map(|record| record.deadline);
         if deadlines.min() != Some(end) {
             Some("its `end` is not the deadline of its records")
         } else if !(end.saturating_sub(FORCED_MS)..=end.saturating_sub(NOTICE_MS)).contains(&clock)
@@ -193,42 +182,43 @@ impl Sequencer {
     /// Checks a seal's `hold`. The leader's tail may begin a little before or after the standby's,
     /// even before the checkpoint.
     fn is_hold_valid(&self, hold: LayerTime, first: Position) -> bool {
-        let start = self.chain.start.next;
+        let start = self.tail.chain().start.next;
         let earliest = start.max(first.saturating_sub(Thresholds::MAX.tail_records));
         let is_before = |record: &ExecutedRecord| {
             start > Position(0) && (self.base.layer().clock..record.deadline).contains(&hold)
         };
         // Both tails usually begin at the same record, which saves the search.
-        let usual = Some(self.settled).filter(|settled| (earliest..=first).contains(settled));
+        let usual =
+            Some(self.tail.settled()).filter(|settled| (earliest..=first).contains(settled));
         let positions = usual.into_iter().chain(earliest.until(first + 1).rev());
-        let mut records = positions.filter_map(|position| self.chain.record(position));
+        let mut records = positions.filter_map(|position| self.tail.chain().record(position));
         records.any(|record| record.deadline == hold)
-            || self.chain.record(start).is_some_and(is_before)
+            || self.tail.chain().record(start).is_some_and(is_before)
     }
 
     /// Returns what is wrong with a seal's records, in a tail that begins at `first`.
     fn records_defect(&self, first: Position, seal: &Seal) -> Option<&'static str> {
         let next = seal.next();
-        let (from, clock) = (first.max(self.sealing.checked), self.base.clock(&self.cx));
+        let (from, clock) = (first.max(self.tail.checked()), self.base.clock(&self.cx));
         // Outcomes yield receipts, so the tail's deadline matters even for checked records.
         if next <= first || from >= next && seal.first() == next {
             return None;
         }
-        if let Some((_, defect)) = self.switch_defect(first, next) {
+        if let Some((_, defect)) = switch_defect(first, next, &self.tail, &self.base) {
             return Some(defect);
         }
         if clock + NOTICE_MS > self.base.layer().clock + FORCED_MS {
             return Some("an unknown forced request may be due");
         }
-        if self.chain.record(first).is_some_and(|record| record.deadline < clock + POST_MS) {
+        if self.tail.chain().record(first).is_some_and(|record| record.deadline < clock + POST_MS) {
             return Some("the deadline of the tail is too close");
         }
-        self.chain.records_between(from, next).find_map(|record| {
+        self.tail.chain().records_between(from, next).find_map(|record| {
             if record.deadline < clock + NOTICE_MS {
                 Some("a deadline is less than a notice period away")
             } else if record.deadline > clock + FORCED_MS + LEASE_MS {
                 Some("a deadline is too far away")
-            } else if record.deadline > self.first_due(record.after.next - 1) {
+            } else if record.deadline > self.tail.first_due(record.after.next - 1, &self.base) {
                 Some("a forced request is due before a deadline")
             } else if record.after.time.0.saturating_add(FINALITY_MS)
                 < self.base.agreed_time(&self.cx).0
@@ -242,7 +232,7 @@ impl Sequencer {
 
     /// Whether at most one piece lies between `next` and the records that can already be posted.
     fn can_post(&self, first: Position, next: Position) -> bool {
-        let mut before = self.seals.iter().rev().filter(|sealed| sealed.seal.next() <= next);
+        let mut before = self.tail.seals().iter().rev().filter(|sealed| sealed.seal.next() <= next);
         next <= first
             || self.is_piece(first, next)
             || before.any(|sealed| {
@@ -251,7 +241,7 @@ impl Sequencer {
     }
 
     fn is_piece(&self, first: Position, next: Position) -> bool {
-        Thresholds::MAX.is_piece(next - first, self.chain.bytes_between(first, next))
+        Thresholds::MAX.is_piece(next - first, self.tail.chain().bytes_between(first, next))
     }
 
     fn log_refusal(&mut self, seal: &Seal, reason: &str) {

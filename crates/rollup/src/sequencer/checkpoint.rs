@@ -1,18 +1,11 @@
-//! A sequencer's checkpoint: a final state, its stored forms, and the installation of a later one.
+//! A sequencer's checkpoint: a final state, and its stored forms.
 //!
 //! A checkpoint is stored as a snapshot of the ledger: a manifest, and the service's map in chunks.
 //! Earlier builds wrote one file instead: a format line, the payload's hash, and the payload. In
 //! format 1 the payload is [`Format1`]. Format 2 appends [`Format2Extra`].
 
-use super::{Role, Sequencer};
 use crate::{
-    answers::FinalBatch,
-    chain::ChainPoint,
-    keys::{KeyWindow, SignedKey},
-    layer::Upgrade,
-    layered,
-    port::Effect,
-    taken::TakenRequests,
+    answers::FinalBatch, chain::ChainPoint, keys::SignedKey, layer::Upgrade, taken::TakenRequests,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -153,61 +146,6 @@ impl Checkpoint {
             signed,
             taken: TakenRequests::default(),
         }
-    }
-}
-
-impl Sequencer {
-    /// Returns the checkpoint from which a restart would recover.
-    pub fn checkpoint(&self) -> Checkpoint {
-        let (point, state) = (self.chain.start, self.chain.start_state.clone());
-        let keys = &self.chain.keys;
-        let blocks = keys.first_block()..point.next.0.div_ceil(keys.window.block_size());
-        let keys = (keys.first_block(), blocks.map(|number| keys.block(number)).collect());
-        let (batches, upgrade) = (self.answers.to_save(point.next), self.chain.upgrade);
-        let signed = self.chain.keys.signed.within(0..point.next.0);
-        let taken = self.chain.taken.clone();
-        Checkpoint {
-            point,
-            state,
-            keys,
-            cursor: self.base.cursor(),
-            batches,
-            upgrade,
-            signed,
-            taken,
-        }
-    }
-
-    /// Continues from the replicas' map before the entry `cursor`. Records that continue it stay.
-    pub(super) fn install(&mut self, state: State, cursor: Index) {
-        let waiting = layered::waiting_requests(&state).into_iter().map(|(entry, _)| entry);
-        let installed = layered::split(state, KeyWindow::of(&self.cx.settings.policy));
-        let point = installed.point;
-        installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
-        let is_repaired = self.instance.repair.on_fetched(point.next);
-        if is_repaired || self.instance.executed.is_none_or(|next| next < point.next) {
-            // A program's files came with the state.
-            self.instance.restore();
-            self.instance.replay.skip_differences();
-            // If the checkpoint has passed even this state, the next replay asks for a later one.
-            self.history = None;
-        }
-        self.base.note_install(cursor);
-        if point.next <= self.settled || self.chain.has(point.next, &point.chain) {
-            return self.settle_through(point.next);
-        }
-        self.cx.log(format!("installed the replicas' state at position {}", point.next));
-        if self.role == Role::Leading {
-            self.step_down();
-        }
-        // The state's keys show which of these requests were executed. The rest is ordered again.
-        self.roll_back(self.settled);
-        self.chain.jump_to(point, installed.service, installed.keys);
-        self.instance.restore();
-        self.chain.taken = TakenRequests::before(cursor, waiting);
-        self.fetched.clear();
-        self.cx.effects.push(Effect::Installed(Box::new(self.checkpoint())));
-        self.settle_through(point.next);
     }
 }
 

@@ -8,7 +8,7 @@
 //!
 //! The standby then sees that the leader has stepped down, and begins to lead as after a restart.
 
-use super::{Role, Sequencer, instance::DOWN_MS};
+use super::{Role, Sequencer, instance::DOWN_MS, signing::is_signed_by_peer};
 use crate::{
     layer::Step,
     message::SignedStep,
@@ -51,18 +51,23 @@ impl Sequencer {
         }
         let standby = self.cx.settings.peer();
         let text = self.yield_text(self.cx.settings.me, standby);
-        if let Some(signature) = consent.filter(|it| self.is_signed_by_peer(&text, it)) {
+        if let Some(signature) =
+            consent.filter(|it| is_signed_by_peer(&text, it, &self.tail, &self.cx))
+        {
             self.cx.log("the instance is down: yielding to the standby");
             self.handover.signed_in = Some(self.base.layer().term);
             self.post_step(Step::Yield(standby), vec![(standby, signature)]);
         } else if self.cx.now.since(self.handover.asked_at) >= ASK_INTERVAL_MS {
             self.handover.asked_at = self.cx.now;
-            self.cx.send(PeerMessage::Yield { term: self.base.layer().term, next: self.settled });
+            self.cx.send(PeerMessage::Yield {
+                term: self.base.layer().term,
+                next: self.tail.settled(),
+            });
         }
     }
 
     pub(super) fn consent_to_lead(&mut self, term: u64, next: Position) {
-        let is_current = (term, next) == (self.base.layer().term, self.settled);
+        let is_current = (term, next) == (self.base.layer().term, self.tail.settled());
         if self.role == Role::Following
             && is_current
             && self.is_established()
@@ -83,7 +88,7 @@ impl Sequencer {
     }
 
     fn may_swap_roles(&self) -> bool {
-        let is_idle = self.chain.tip().next == self.settled && !self.instance.is_ahead();
+        let is_idle = self.tail.next() == self.tail.settled() && !self.instance.is_ahead();
         is_idle
             && self.base.is_paired()
             && self.base.layer().version() > 1
@@ -91,7 +96,8 @@ impl Sequencer {
     }
 
     fn yield_text(&self, sequencer: u8, standby: u8) -> String {
-        let (tip, step, term) = (self.chain.tip(), Step::Yield(standby), self.base.layer().term);
+        let (tip, step, term) =
+            (self.tail.chain().tip(), Step::Yield(standby), self.base.layer().term);
         let (next, chain, signatures) = (tip.next.0, tip.chain, Vec::new());
         SignedStep { step, sequencer, term, next, chain, signatures }.text(self.cx.origin())
     }

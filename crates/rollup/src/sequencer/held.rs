@@ -19,7 +19,7 @@ impl Sequencer {
     /// Submits a client's request, or holds it. A retry needs no room.
     pub(super) fn on_request(&mut self, ticket: Ticket, request: Request) {
         let must_wait = self.must_hold() && self.held.len() < HELD_MAX;
-        if must_wait && self.lookup(&RequestId::of(&request)).is_none() {
+        if must_wait && self.tail.lookup(&RequestId::of(&request), &self.base, &self.cx).is_none() {
             self.held.push_back((ticket, request, self.cx.now));
         } else {
             self.submit(Source::Client(ticket), request);

@@ -4,7 +4,7 @@
 //! the old ones. It derives them from the replicas' log again, one page at a time, in a second
 //! chain. A program with checkpoints also asks for the replicas' files, which end the replay.
 
-use super::{Sequencer, settle::latest_time};
+use super::{Sequencer, tail::latest_time};
 use crate::{
     chain::{Chain, ChainPoint},
     keys::{KeyTable, KeyWindow},
@@ -27,18 +27,18 @@ pub(super) struct History {
 impl Sequencer {
     /// The chain that holds the instance's next record.
     pub(super) fn instance_chain(&self) -> &Chain {
-        self.history.as_ref().map_or(&self.chain, |history| &history.chain)
+        self.history.as_ref().map_or(self.tail.chain(), |history| &history.chain)
     }
 
     /// Returns whether the record at `next` is available, if it exists. Otherwise reads on.
     pub(super) fn prepare_history(&mut self, next: Position) -> bool {
-        let start = self.chain.start.next;
+        let start = self.tail.chain().start.next;
         if next >= start {
             let deployment = self.history.take().and_then(|it| it.chain.deployment_at(next));
-            self.chain.deployments.extend(deployment.map(|version| (next, version)));
+            self.tail.note_deployment(next, deployment);
             return true;
         }
-        if self.closed_term.is_none() {
+        if self.tail.closed_term().is_none() {
             // The layer's version is not known yet.
             return false;
         }
@@ -60,12 +60,13 @@ impl Sequencer {
 
     fn begin_history(&mut self) {
         let keys = KeyTable::starting_at(KeyWindow::of(&self.cx.settings.policy), 0);
-        let (executor, rules) = (self.chain.executor.for_same_program(), self.chain.rules);
+        let (executor, rules) =
+            (self.tail.chain().executor.for_same_program(), self.tail.chain().rules);
         let mut chain = Chain::new(executor, rules, ChainPoint::START, State::new(), keys);
-        chain.upgrade = self.chain.upgrade;
+        chain.upgrade = self.tail.chain().upgrade;
         self.history = Some(History { chain, cursor: Index(1), is_reading: false });
         if rules.checkpoint_positions.is_some() {
-            self.base.read_state(self.chain.start.next, &mut self.cx);
+            self.base.read_state(self.tail.chain().start.next, &mut self.cx);
         }
     }
 
@@ -85,9 +86,9 @@ impl Sequencer {
             self.instance.replay.note_batch(first, entry);
             match BaseAnswer::parse(&proof.answer) {
                 Some(answer) => self
-                    .answers
+                    .tail
                     .mark_unconfirmed(answer.unconfirmed.into_iter().flatten().map(Position)),
-                None => self.answers.mark_unconfirmed(first.until(first + count)),
+                None => self.tail.mark_unconfirmed(first.until(first + count)),
             }
         }
         self.history = Some(History { cursor: next, is_reading: false, ..history });

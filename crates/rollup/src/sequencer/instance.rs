@@ -180,7 +180,7 @@ impl Sequencer {
 
     /// Gives the instance its next job if it is idle.
     pub(super) fn drive_instance(&mut self) {
-        if !self.chain.executor.is_program() {
+        if !self.tail.chain().executor.is_program() {
             return;
         }
         let (leads, now) = (self.role == Role::Leading, self.cx.now);
@@ -207,7 +207,7 @@ impl Sequencer {
     fn step_instance(&mut self) -> bool {
         let Some(next) = self.instance.executed else { return self.restart_instance() };
         // The kept files continue the base layer's chain, so this chain must have reached them.
-        if self.instance.kept > self.settled || !self.prepare_history(next) {
+        if self.instance.kept > self.tail.settled() || !self.prepare_history(next) {
             return false;
         }
         if next > self.instance.kept && self.instance_chain().switch_after(next - 1) == Some(next) {
@@ -226,15 +226,15 @@ impl Sequencer {
         if !self.instance.replay.is_ready(self.cx.now) {
             return false;
         }
-        if next >= self.settled {
-            self.instance.replay.note_progress(self.settled);
+        if next >= self.tail.settled() {
+            self.instance.replay.note_progress(self.tail.settled());
         }
         if let Some(call) = call {
             self.start_job(Job::Replay(call.clone()), InstanceJob::Call { call, is_ahead: false });
             return false;
         }
         // The quorum has yet to decide whether the instance or the claim is wrong.
-        let is_undecided = self.instance.mismatches.range(self.settled..).next().is_some();
+        let is_undecided = self.instance.mismatches.range(self.tail.settled()..).next().is_some();
         let yields = self.base.is_paired() && self.instance.unconfirmed.pauses(self.cx.now);
         if is_undecided || yields || self.instance.repair.is_running() {
             return false;
@@ -262,7 +262,7 @@ impl Sequencer {
         problem.is_none()
             && !repair.is_running()
             && replay.is_ready(self.cx.now)
-            && executed.is_some_and(|next| next >= self.settled)
+            && executed.is_some_and(|next| next >= self.tail.settled())
     }
 
     /// Whether the instance is in step, and has run for as long as another must be down. Both start
@@ -285,9 +285,9 @@ impl Sequencer {
     pub(super) fn instance_status(&self) -> Option<InstanceStatus> {
         let is_deployment = |entry| {
             let request = self.fetched.get(&entry);
-            request.is_some_and(|it| self.chain.executor.deployed_version(it).is_some())
+            request.is_some_and(|it| self.tail.chain().executor.deployed_version(it).is_some())
         };
-        self.chain.executor.is_program().then(|| InstanceStatus {
+        self.tail.chain().executor.is_program().then(|| InstanceStatus {
             is_in_step: self.is_in_step() && !self.instance.unconfirmed.is_suspect(self.cx.now),
             unconfirmed: self.instance.unconfirmed.total(),
             is_down: self.down_ms() >= DOWN_MS,
@@ -300,7 +300,7 @@ impl Sequencer {
                 .or(self.instance.unconfirmed.problem(self.cx.now)),
             is_deployment_pending: !self.instance.deployments.is_empty()
                 || self.base.layer().waiting.iter().any(|forced| is_deployment(forced.entry))
-                || self.chain.deployments.keys().any(|next| *next > self.instance.kept),
+                || self.tail.chain().deployments.keys().any(|next| *next > self.instance.kept),
         })
     }
 
@@ -309,12 +309,15 @@ impl Sequencer {
         if !self.admit(source, &request) {
             return;
         }
-        let at = Placement { position: self.chain.tip().next.0, time: self.next_time() };
-        if !self.chain.admits(at.time, &request) {
+        let at = Placement {
+            position: self.tail.next().0,
+            time: self.tail.next_time(&self.base, &self.cx),
+        };
+        if !self.tail.chain().admits(at.time, &request) {
             return self.order(source, request, at.time, None);
         }
-        let call = self.chain.executor.call(at, request);
-        let job = Job::Ahead(call.clone(), source, self.chain.tip());
+        let call = self.tail.chain().executor.call(at, request);
+        let job = Job::Ahead(call.clone(), source, self.tail.chain().tip());
         self.start_job(job, InstanceJob::Call { call, is_ahead: true });
     }
 
@@ -363,12 +366,12 @@ impl Sequencer {
                 let request = Request::clone(&call.request);
                 let is_trusted =
                     self.role == Role::Leading && !self.instance.replay.has_difference();
-                if !is_trusted || executed.is_none() || tip != self.chain.tip() {
+                if !is_trusted || executed.is_none() || tip != self.tail.chain().tip() {
                     return self.refuse(source, request, not_leading());
                 }
-                let result = self.chain.executor.finish_call(&request, answer);
+                let result = self.tail.chain().executor.finish_call(&request, answer);
                 self.order(source, request, call.time, Some(result));
-                self.instance.executed = Some(self.chain.tip().next);
+                self.instance.executed = Some(self.tail.next());
             }
             (Some(Job::Ahead(_, Source::Client(ticket), _)), None) => {
                 let detail = "the sequencer's instance gave no answer; nothing was ordered";
@@ -384,30 +387,30 @@ impl Sequencer {
     fn compare(&mut self, call: &Call, answer: Response) {
         let (position, time, request) = (Position(call.index.0), call.time, &call.request);
         let at = Placement { position: position.0, time };
-        let (response, exchange) = self.chain.executor.finish_call(request, answer);
+        let (response, exchange) = self.tail.chain().executor.finish_call(request, answer);
         let leaf = at.outcome(exchange).leaf();
         let Some(record) = self.instance_chain().record(position) else { return };
         let (claimed, chain) = (record.leaf, record.after.chain);
         if claimed != leaf {
             // An overdue request that the replicas executed themselves has no claim.
             let has_claim = claimed != at.outcome(Digest::ZERO).leaf();
-            if position >= self.settled {
+            if position >= self.tail.settled() {
                 self.instance.mismatches.insert(position);
-            } else if has_claim && !self.answers.is_unconfirmed(position) {
+            } else if has_claim && !self.tail.answers().is_unconfirmed(position) {
                 self.instance.replay.note_difference(position);
                 let (method, path) = (&request.method, &request.path);
                 self.cx.log(format!("position {position} differs: {method} {path:.120}"));
             }
-        } else if self.answers.get(position).is_none() {
+        } else if self.tail.answers().get(position).is_none() {
             let (id, salt) = (RequestId::of(request), request.salt);
             let answer = CachedAnswer { id, time, salt, leaf, chain, response, sealed: None };
-            self.answers.insert(position, answer);
+            self.tail.cache_answer(position, answer);
         }
     }
 
     /// Whether the instance has yet to execute a position.
     pub(super) fn is_unexecuted(&self, position: Position) -> bool {
-        self.chain.executor.is_program()
+        self.tail.chain().executor.is_program()
             && self.instance.executed.is_none_or(|next| next <= position)
     }
 
@@ -424,16 +427,16 @@ impl Sequencer {
             return is_late.then_some(false);
         }
         let has_mismatch = self.instance.mismatches.range(positions.clone()).next().is_some();
-        let mut settled = positions.start.until(positions.end.min(self.settled));
-        Some(!has_mismatch && !settled.any(|position| self.answers.is_unconfirmed(position)))
+        let mut settled = positions.start.until(positions.end.min(self.tail.settled()));
+        Some(!has_mismatch && !settled.any(|position| self.tail.answers().is_unconfirmed(position)))
     }
 
     /// Compares the instance's verdicts on the claims in a final batch with the quorum's.
     pub(super) fn check_instance(&mut self, positions: Range<Position>, entry: Index) {
-        if self.chain.executor.is_program() {
+        if self.tail.chain().executor.is_program() {
             self.instance.replay.note_batch(positions.start, entry);
             for position in positions.start.until(positions.end) {
-                if !self.answers.is_unconfirmed(position) {
+                if !self.tail.answers().is_unconfirmed(position) {
                     self.instance.unconfirmed.end_run();
                 } else if self.role == Role::Leading {
                     self.instance.unconfirmed.add(self.cx.now);
@@ -445,14 +448,14 @@ impl Sequencer {
         let mismatches = std::mem::replace(&mut self.instance.mismatches, later);
         let confirmed = mismatches
             .range(positions.clone())
-            .filter(|position| !self.answers.is_unconfirmed(**position));
+            .filter(|position| !self.tail.answers().is_unconfirmed(**position));
         confirmed.for_each(|position| self.instance.replay.note_difference(*position));
         let mut positions =
             positions.start.max(self.instance.kept).until(positions.end.min(executed));
         // The instance matched the claim but the quorum did not. The request may be
         // nondeterministic.
         let differs = |position: &Position| {
-            !mismatches.contains(position) && self.answers.is_unconfirmed(*position)
+            !mismatches.contains(position) && self.tail.answers().is_unconfirmed(*position)
         };
         let Some(position) = positions.find(differs) else { return };
         self.cx.log(format!("the instance's answer at position {position} is not the quorum's"));

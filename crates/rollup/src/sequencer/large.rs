@@ -69,7 +69,7 @@ impl Sequencer {
             ));
         }
         let (id, fingerprint) =
-            (RequestId::of(&request), self.chain.executor.fingerprint(&request));
+            (RequestId::of(&request), self.tail.chain().executor.fingerprint(&request));
         let large = LargeRequest { id, fingerprint, salt: request.salt, bytes, since: self.cx.now };
         self.large.waiting.insert(ticket, large);
         self.cx.effects.push(Effect::Force(ticket, request));
@@ -87,7 +87,7 @@ impl Sequencer {
 
     /// Begins to fetch a forced request that the leader is about to order.
     pub(super) fn on_expect(&mut self, entry: Index) {
-        if self.role == Role::Following && !self.chain.has_forced(entry) {
+        if self.role == Role::Following && !self.tail.chain().has_forced(entry) {
             self.peer.expect_work(&self.cx);
             self.fetch_for_peer(entry);
         }
@@ -96,8 +96,8 @@ impl Sequencer {
     /// Gives a retry the first answer. If the replicas executed the request themselves, or a
     /// restart dropped its answer, it names the response that they keep for every forced request.
     pub(super) fn answer_large_retry(&mut self, ticket: Ticket, position: Position, id: RequestId) {
-        let is_gone = position < self.settled && self.answers.get(position).is_none();
-        if !is_gone || self.answers.is_unconfirmed(position) {
+        let is_gone = position < self.tail.settled() && self.tail.answers().get(position).is_none();
+        if !is_gone || self.tail.answers().is_unconfirmed(position) {
             return self.answer_retry(ticket, position);
         }
         let reason = format!("only the replicas have its response, at {PREFIX}answer/{id}");
@@ -107,7 +107,7 @@ impl Sequencer {
     /// Answers the clients whose requests another attempt has executed, or that waited too long.
     pub(super) fn resolve_large(&mut self) {
         for (ticket, large) in std::mem::take(&mut self.large.waiting) {
-            let refusal = match self.lookup(&large.id) {
+            let refusal = match self.tail.lookup(&large.id, &self.base, &self.cx) {
                 Some((_, first)) if first != large.fingerprint => {
                     Refusal::new(422, "idempotency-key-reused", KEY_REUSED)
                 }

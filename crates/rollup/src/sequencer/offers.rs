@@ -61,10 +61,8 @@ impl Offers {
 
 impl Sequencer {
     pub(super) fn on_offer(&mut self, requests: Vec<Request>) {
-        let expiry = Expiry {
-            clock: self.base.layer().clock + FINALITY_MS,
-            position: self.chain.tip().next,
-        };
+        let expiry =
+            Expiry { clock: self.base.layer().clock + FINALITY_MS, position: self.tail.next() };
         for request in requests.into_iter().filter(fits_in_record) {
             self.offers.push(request, expiry);
         }
@@ -101,13 +99,15 @@ impl Sequencer {
             self.offers.push(request.clone(), expiry);
             return false;
         }
-        self.chain.admits(self.next_time(), request)
+        self.tail.chain().admits(self.tail.next_time(&self.base, &self.cx), request)
     }
 
     fn is_expired(&self, request: &Request, Expiry { clock, position }: Expiry) -> bool {
         match valid_through_s(request) {
-            Some(valid_s) => valid_s < self.next_time().seconds(),
-            None => clock < self.base.layer().clock || !self.chain.keys.remembers(position.0),
+            Some(valid_s) => valid_s < self.tail.next_time(&self.base, &self.cx).seconds(),
+            None => {
+                clock < self.base.layer().clock || !self.tail.chain().keys.remembers(position.0)
+            }
         }
     }
 }

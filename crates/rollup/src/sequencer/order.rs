@@ -6,12 +6,12 @@ use super::{
     instance::{Source, busy},
     not_leading,
     replay::Difference,
+    signing::{is_signed_by_peer, sign_piece},
     storage::WalRecord,
     unconfirmed,
 };
 use crate::{
     answers::{CachedAnswer, SealedRecords},
-    chain::Execution,
     execute::{KEY_REUSED, TOO_MANY_SIGNED},
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
@@ -64,11 +64,13 @@ impl Sequencer {
             Source::Client(ticket) if request.body.len() > INLINE_BYTES_MAX => {
                 self.force(ticket, request)
             }
-            Source::Forced(entry) if self.chain.executor.deployed_version(&request).is_some() => {
+            Source::Forced(entry)
+                if self.tail.chain().executor.deployed_version(&request).is_some() =>
+            {
                 self.instance.deployments.insert(entry, request);
             }
-            _ if self.chain.executor.is_program() => self.enqueue(source, request),
-            _ => self.order(source, request, self.next_time(), None),
+            _ if self.tail.chain().executor.is_program() => self.enqueue(source, request),
+            _ => self.order(source, request, self.tail.next_time(&self.base, &self.cx), None),
         }
     }
 
@@ -80,12 +82,12 @@ impl Sequencer {
             Source::Forced(entry) => return self.admits_forced(entry),
         };
         let difference = self.instance.replay.fatal_difference();
-        let refusal = match self.lookup(&RequestId::of(request)) {
+        let refusal = match self.tail.lookup(&RequestId::of(request), &self.base, &self.cx) {
             _ if self.role != Role::Leading => {
                 difference.map_or_else(not_leading, Difference::refusal)
             }
             Some((position, fingerprint))
-                if fingerprint == self.chain.executor.fingerprint(request) =>
+                if fingerprint == self.tail.chain().executor.fingerprint(request) =>
             {
                 match request.body.len() > INLINE_BYTES_MAX {
                     true => self.answer_large_retry(ticket, position, RequestId::of(request)),
@@ -106,7 +108,7 @@ impl Sequencer {
     pub(super) fn admits_forced(&mut self, entry: Index) -> bool {
         // The previous leader may have ordered it.
         let waits = self.base.layer().waiting.iter().any(|forced| forced.entry == entry);
-        if !waits || self.chain.has_forced(entry) {
+        if !waits || self.tail.chain().has_forced(entry) {
             return false;
         }
         let is_behind = self.backpressure().is_some();
@@ -122,30 +124,31 @@ impl Sequencer {
             let detail = format!("a sequencer takes bodies of up to {BODY_BYTES_MAX} bytes");
             return Some(Refusal::new(413, "body-too-large", detail));
         }
-        let is_full = request.signature.is_some() && self.chain.keys.is_full(self.next_time());
+        let is_full = request.signature.is_some()
+            && self.tail.chain().keys.is_full(self.tail.next_time(&self.base, &self.cx));
         let detail = if is_full { TOO_MANY_SIGNED.to_owned() } else { self.backpressure()? };
         Some(Refusal::new(503, "layer2-behind", detail).retry_after(1))
     }
 
     /// Returns why the leader must not order now, or `None` (rule `bounded-tail`).
     pub(super) fn backpressure(&self) -> Option<String> {
-        let (clock, tip) = (self.base.clock(&self.cx), self.chain.tip().next);
+        let (clock, tip) = (self.base.clock(&self.cx), self.tail.next());
         if self.is_upgrading() {
             return Some("the sequencer is raising the version of layer 2".to_owned());
         }
         if self.handover.is_signed_in(self.base.layer().term) {
             return Some("the sequencer is yielding to its standby".to_owned());
         }
-        if self.answers.is_overfull() {
+        if self.tail.answers().is_overfull() {
             return Some("too many large responses wait for their receipts".to_owned());
         }
         // The replicas would put an overdue forced request before the tail.
-        if self.first_due(tip) < clock.saturating_add(AGE_MS_MAX) {
+        if self.tail.first_due(tip, &self.base) < clock.saturating_add(AGE_MS_MAX) {
             return Some("the replicas are about to execute a forced request themselves".into());
         }
-        let (waiting, age) = (tip.since(self.settled), self.age_ms());
+        let (waiting, age) = (tip.since(self.tail.settled()), self.tail.age_ms(&self.cx));
         // A restart resets the age of the tail, but not its deadline.
-        let is_young = age < AGE_MS_MAX && self.tail_deadline() >= clock + NOTICE_MS;
+        let is_young = age < AGE_MS_MAX && self.tail.deadline() >= clock + NOTICE_MS;
         (self.is_tail_full() || !is_young || self.base.staleness_ms(&self.cx) >= STALENESS_MS_MAX).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
@@ -155,26 +158,9 @@ impl Sequencer {
 
     pub(super) fn is_tail_full(&self) -> bool {
         let Thresholds { tail_records, tail_bytes, .. } = self.cx.settings.thresholds;
-        self.chain.tip().next.since(self.settled) >= tail_records
-            || self.chain.bytes_from(self.settled) >= tail_bytes.min(self.drainable_bytes)
-    }
-
-    /// The deadline of the first record that is not final.
-    pub(super) fn tail_deadline(&self) -> LayerTime {
-        self.chain.record(self.settled).map_or(LayerTime::MAX, |record| record.deadline)
-    }
-
-    /// Returns the earliest due time of the forced requests that still wait at `position`.
-    pub(super) fn first_due(&self, position: Position) -> LayerTime {
-        let waiting = self.base.layer().waiting.iter();
-        let untaken =
-            waiting.filter(|forced| !self.chain.has_forced_before(forced.entry, position));
-        untaken.map(|forced| forced.due).min().unwrap_or(LayerTime::MAX)
-    }
-
-    /// The time of the next record.
-    pub(super) fn next_time(&self) -> UnixMillis {
-        self.base.agreed_time(&self.cx).max(self.chain.tip().time)
+        self.tail.next().since(self.tail.settled()) >= tail_records
+            || self.tail.chain().bytes_from(self.tail.settled())
+                >= tail_bytes.min(self.drainable_bytes)
     }
 
     /// Gives a request the next position, and executes it unless the instance gave a `result`.
@@ -197,35 +183,22 @@ impl Sequencer {
         let (response, claim) = result.unzip();
         // A forced request that the leader does not know yet must not overtake a promise.
         let unknown_due = self.base.layer().clock.saturating_add(FORCED_MS);
-        let due = self.first_due(self.chain.tip().next);
+        let due = self.tail.first_due(self.tail.next(), &self.base);
         let deadline =
             self.base.clock(&self.cx).saturating_add(FINALITY_MS).min(unknown_due).min(due);
         let record = Record { request: payload, time, deadline };
-        let (position, bytes) = (self.chain.tip().next, record.encode_with(claim));
-        let execution = self.chain.push_decoded(bytes, Some(&(record, claim)), forced);
-        self.track(execution, response);
+        let position = self.tail.next();
+        self.tail.append((record, claim), forced, response, &self.cx);
         self.uncut += 1;
         if let Some(ticket) = ticket {
             self.tickets.entry(position).or_default().push(ticket);
         }
     }
 
-    /// Notes the time of the record that was just appended, and caches its answer.
-    pub(super) fn track(&mut self, execution: Execution, instance_response: Option<Response>) {
-        let Execution { outcome, id, salt, response } = execution;
-        let (position, time) = (Position(outcome.place), outcome.time);
-        self.ordered_at.push_back((position + 1, self.cx.now));
-        if let Some(response) = response.or(instance_response) {
-            let (leaf, chain) = (outcome.leaf(), self.chain.tip().chain);
-            let answer = CachedAnswer { id, time, salt, leaf, chain, response, sealed: None };
-            self.answers.insert(position, answer);
-        }
-    }
-
     /// Gives a retry the first answer.
     pub(super) fn answer_retry(&mut self, ticket: Ticket, position: Position) {
         let answer = match self.soft_answer(position) {
-            _ if self.answers.is_unconfirmed(position) => Err(unconfirmed()),
+            _ if self.tail.answers().is_unconfirmed(position) => Err(unconfirmed()),
             Some(answer) => Ok(Box::new(answer)),
             None if self.is_unexecuted(position) => Err(busy()),
             None => return self.tickets.entry(position).or_default().push(ticket),
@@ -253,83 +226,56 @@ impl Sequencer {
             return;
         }
         // The peer may have posted records that are in no piece here.
-        self.uncut = self.uncut.min(self.chain.tip().next - self.settled);
+        self.uncut = self.uncut.min(self.tail.next() - self.tail.settled());
         // Records that arrive while the disk is busy share the next piece, sync and seal.
         while self.uncut > 0 && self.pending.len() < PENDING_PIECES_MAX && !self.is_storing() {
-            let tip = self.chain.tip().next;
+            let tip = self.tail.next();
             let first = tip - self.uncut;
-            let next = self.chain.piece_end(first, tip, &self.cx.settings.thresholds);
+            let next = self.tail.chain().piece_end(first, tip, &self.cx.settings.thresholds);
             self.uncut = tip - next;
             self.send_piece(first, next);
         }
     }
 
     fn is_storing(&self) -> bool {
-        self.pending.back().is_some_and(|it| it.written > self.persisted)
+        self.pending.back().is_some_and(|it| it.written > self.tail.persisted())
     }
 
     /// Seals the tail again in a new term. Answered records get one seal without outcomes per
     /// piece, so that every batch can be short (rule `seal-in-pieces`).
     pub(super) fn reseal(&mut self) {
         self.discard_pieces();
-        let (mut next, answered) = (self.settled, self.chain.tip().next - self.uncut);
+        let (mut next, answered) = (self.tail.settled(), self.tail.next() - self.uncut);
         while next < answered {
-            next = self.chain.piece_end(next, answered, &self.cx.settings.thresholds);
+            next = self.tail.chain().piece_end(next, answered, &self.cx.settings.thresholds);
             self.send_piece(next, next);
         }
     }
 
     fn send_piece(&mut self, first: Position, next: Position) {
-        let Some((piece, leaves)) = self.sign_piece(first, next) else { return };
-        self.persist_as(&WalRecord::Created(Box::new(piece.clone())), true);
-        self.sealing.checked = self.sealing.checked.max(next);
+        let Some((piece, leaves)) =
+            sign_piece(first, next, true, &self.peer, &self.tail, &self.base, &self.cx)
+        else {
+            return;
+        };
+        self.tail.persist_as(&WalRecord::Created(Box::new(piece.clone())), true, &mut self.cx);
+        self.tail.note_checked(next);
         if self.peer.is_following() {
             self.cx.send(piece.message());
         }
         let signatures = vec![(self.cx.settings.me, piece.signature)];
         let sealed = SealedRecords { seal: piece.seal, leaves, signatures };
-        self.pending.push_back(PendingPiece { sealed, piece, written: self.written });
-    }
-
-    /// Signs the records in `first..next` as a piece, and returns it with their outcomes.
-    pub(super) fn sign_piece(
-        &self,
-        first: Position,
-        next: Position,
-    ) -> Option<(Piece, Vec<Digest>)> {
-        let (before, after) = (self.chain.point(first)?, self.chain.point(next)?);
-        let range = || self.chain.records_between(first, next);
-        let leaves: Vec<_> = range().map(|record| record.leaf).collect();
-        let hold = self.chain.record(self.settled.min(first))?.deadline;
-        let end = range().map(|record| record.deadline).min().unwrap_or(hold);
-        // The estimate is an upper bound, and a receipt must leave time to post its record.
-        let clock = self
-            .base
-            .clock(&self.cx)
-            .clamp(end.saturating_sub(FORCED_MS), end.saturating_sub(NOTICE_MS));
-        let seal = Seal {
-            epoch: self.base.layer().term,
-            first: first.0,
-            next: next.0,
-            chain: after.chain,
-            outcomes: merkle_root(&leaves),
-            clock: clock.0,
-            end: end.0,
-            hold: hold.0,
-            synced: self.cx.settings.synced && !(self.peer.is_unsynced() && self.base.is_paired()),
-        };
-        let signature = match self.role {
-            Role::Leading => self.cx.sign(&seal, Word::Seal),
-            _ => self.cx.settings.key.sign(self.tail_text(&seal).as_bytes()),
-        };
-        let records = range().map(|record| record.bytes.clone()).collect();
-        let forced = range().filter_map(|record| record.forced.clone()).collect();
-        Some((Piece { before: before.chain, first, records, forced, seal, signature }, leaves))
+        self.pending.push_back(PendingPiece { sealed, piece, written: self.tail.written() });
     }
 
     /// Adds the standby's signature to its piece.
     pub(super) fn on_ack(&mut self, seal: &Seal, signature: Signature) {
-        if !self.is_signed_by_peer(&seal.text(Word::Seal, self.cx.origin()), &signature) {
+        if !is_signed_by_peer(
+            &seal.text(Word::Seal, self.cx.origin()),
+            &signature,
+            &self.tail,
+            &self.cx,
+        ) {
             return;
         }
         if let Some(pending) = self.pending.iter_mut().find(|it| it.sealed.seal == *seal)
@@ -363,8 +309,7 @@ impl Sequencer {
         while self.pending.front().is_some_and(|it| self.is_ready(it)) {
             let Some(pending) = self.pending.pop_front() else { break };
             let sealed = Arc::new(pending.sealed);
-            self.answers.seal(&sealed);
-            self.persist(&WalRecord::Seal(sealed.seal, sealed.signatures.clone()));
+            self.tail.add_leader_seal(sealed.clone(), &mut self.cx);
             let promise = self.cx.sign(&sealed.seal, Word::Promise);
             let paths = Frontier::new().append(&sealed.leaves);
             for (position, path) in (sealed.seal.first..).map(Position).zip(paths) {
@@ -374,10 +319,9 @@ impl Sequencer {
                     self.cx.effects.push(Effect::Answer(ticket, answer));
                 }
             }
-            self.seals.push_back(sealed);
             self.unsealed_since = None;
         }
-        let waits = self.pending.front().is_some_and(|it| it.written <= self.persisted);
+        let waits = self.pending.front().is_some_and(|it| it.written <= self.tail.persisted());
         if waits && self.base.is_paired() {
             self.unsealed_since.get_or_insert(self.cx.now);
         } else if self.pending.is_empty() {
@@ -389,19 +333,19 @@ impl Sequencer {
         let (end, next) = (LayerTime(pending.sealed.seal.end), pending.sealed.seal.next());
         // A seal by the leader alone is accepted only after the notice period.
         let earliest = self.base.layer().clock.max(self.base.layer().notice_end);
-        let in_time = end.min(self.tail_deadline()) >= earliest || next <= self.settled;
+        let in_time = end.min(self.tail.deadline()) >= earliest || next <= self.tail.settled();
         let is_signed = !self.base.is_paired() || pending.sealed.signatures.len() > 1;
-        pending.written <= self.persisted && in_time && is_signed
+        pending.written <= self.tail.persisted() && in_time && is_signed
     }
 
     /// Answers the clients that still wait at a final position, which needs no second seal.
     pub(super) fn answer_final(&mut self) {
         while self.role == Role::Leading
             && let Some(entry) =
-                self.tickets.first_entry().filter(|entry| *entry.key() < self.settled)
+                self.tickets.first_entry().filter(|entry| *entry.key() < self.tail.settled())
         {
             let (position, tickets) = entry.remove_entry();
-            let answer = match self.answers.is_unconfirmed(position) {
+            let answer = match self.tail.answers().is_unconfirmed(position) {
                 true => Err(unconfirmed()),
                 false => self
                     .soft_answer(position)
@@ -417,9 +361,9 @@ impl Sequencer {
 
     /// Promises a final answer that no seal covers. A checkpoint may have dropped its record.
     fn final_answer(&self, position: Position) -> Option<SoftAnswer> {
-        let CachedAnswer { leaf, chain, .. } = *self.answers.get(position)?;
+        let CachedAnswer { leaf, chain, .. } = *self.tail.answers().get(position)?;
         let deadline =
-            self.chain.record(position).map_or(self.base.layer().clock, |it| it.deadline);
+            self.tail.chain().record(position).map_or(self.base.layer().clock, |it| it.deadline);
         let seal = Seal {
             epoch: self.base.layer().term,
             first: position.0,
@@ -437,11 +381,11 @@ impl Sequencer {
 
     /// Rebuilds an earlier answer, with this sequencer's promise.
     fn soft_answer(&self, position: Position) -> Option<SoftAnswer> {
-        let sealed = self.answers.get(position)?.sealed.clone()?;
+        let sealed = self.tail.answers().get(position)?.sealed.clone()?;
         // A leader seals before it syncs. So its seal in an inherited piece shows no second disk.
         let is_inherited =
             sealed.signatures.first().is_some_and(|(it, _)| *it != self.cx.settings.me);
-        if is_inherited && position >= self.settled {
+        if is_inherited && position >= self.tail.settled() {
             return None;
         }
         let promise = self.cx.sign(&sealed.seal, Word::Promise);
@@ -456,7 +400,7 @@ impl Sequencer {
         promise: Signature,
         path: Vec<Digest>,
     ) -> Option<SoftAnswer> {
-        let answer = self.answers.get(position)?;
+        let answer = self.tail.answers().get(position)?;
         let name = |sequencer: u8| {
             let sequencer = self.cx.settings.sequencers.get(usize::from(sequencer));
             sequencer.map(|sequencer| sequencer.name.clone()).unwrap_or_default()

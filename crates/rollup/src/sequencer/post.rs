@@ -3,12 +3,10 @@
 //! One step, or up to two batches, are in flight at a time. Their bytes are sent again until the
 //! base layer answers (rule `base-errors-delay-posts`), and the answers arrive in order.
 
-use super::{Role, Sequencer, upgrade::UpgradeProgress};
+use super::{Role, Sequencer, defects::tail_defect, upgrade::UpgradeProgress};
 use crate::{
     answers::SealedRecords,
-    layer::{
-        AHEAD_MS_MAX, FINALITY_MS, FORCED_MS, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, SkipReason, Step,
-    },
+    layer::{AHEAD_MS_MAX, FINALITY_MS, LEASE_MS, NOTICE_MS, SLOT_MS_MAX, SkipReason, Step},
     message::{BATCH_RECORDS_MAX, BaseAnswer, Batch, SignedStep},
     port::{Effect, PeerMessage},
     record::encode_exactly,
@@ -82,7 +80,8 @@ impl Sequencer {
         }
         // Post what the pair sealed once the leader is late, or the pair has ended. The peer cannot
         // prevent this, either by silence or by making this sequencer read the base layer.
-        if self.role != Role::Leading && (!self.base.is_paired() || self.age_ms() > POST_TIMEOUT_MS)
+        if self.role != Role::Leading
+            && (!self.base.is_paired() || self.tail.age_ms(&self.cx) > POST_TIMEOUT_MS)
         {
             self.post_batch();
         }
@@ -137,14 +136,14 @@ impl Sequencer {
             && !needs_step
             && self.role == Role::Leading
             && !self.base.is_reading()
-            && (first..=next).contains(&self.settled.max(Position(self.base.layer().next)))
+            && (first..=next).contains(&self.tail.settled().max(Position(self.base.layer().next)))
         {
             self.post_batch_from(next);
         }
     }
 
     fn has_full_batch(&self, first: Position) -> bool {
-        self.chain.bytes_from(first) >= self.cx.settings.thresholds.batch_bytes
+        self.tail.chain().bytes_from(first) >= self.cx.settings.thresholds.batch_bytes
     }
 
     fn is_seal_overdue(&self) -> bool {
@@ -154,7 +153,7 @@ impl Sequencer {
     fn post_as_standby(&mut self) {
         self.base.poll_log_size(true, &mut self.cx);
         let is_quiet = self.cx.now.since(self.base.answered_at()) > POST_TIMEOUT_MS;
-        let is_late = is_quiet && self.age_ms() > POST_TIMEOUT_MS;
+        let is_late = is_quiet && self.tail.age_ms(&self.cx) > POST_TIMEOUT_MS;
         if is_late || self.base.is_stale() || self.peer.term() > self.base.layer().term {
             self.post_after = self.cx.now + PAUSE_MS;
             self.post_step(Step::Tick, Vec::new());
@@ -162,11 +161,11 @@ impl Sequencer {
     }
 
     fn post_as_leader(&mut self) {
-        if self.is_void() {
+        if self.tail.is_void(&self.base) {
             // Reading the base layer drops the void tail, so that it does not block posts forever.
             return self.base.read(&mut self.cx);
         }
-        let has_tail = self.chain.tip().next > self.settled;
+        let has_tail = self.tail.next() > self.tail.settled();
         if has_tail || !self.is_upgrading() {
             self.post_tail_or_pairing();
         } else if let Some(step) = self.upgrade_step() {
@@ -218,7 +217,7 @@ impl Sequencer {
     /// Whether a new standby would seal the tail, with time left to drop one that does not. The
     /// leader posts an older tail alone before it pairs.
     fn is_tail_fresh(&self) -> bool {
-        self.chain.record(self.settled).is_none_or(|first| {
+        self.tail.chain().record(self.tail.settled()).is_none_or(|first| {
             first.deadline >= self.base.clock(&self.cx) + SEAL_TIMEOUT_MS + NOTICE_MS + LEASE_MS
                 && first.after.time.0.saturating_add(FINALITY_MS / 2)
                     >= self.base.agreed_time(&self.cx).0
@@ -226,21 +225,24 @@ impl Sequencer {
     }
 
     fn post_batch(&mut self) {
-        if self.seals.is_empty() {
+        if self.tail.seals().is_empty() {
             return;
         }
         // The base layer may have more records than this sequencer has read.
-        let first = self.settled.max(Position(self.base.layer().next));
-        if first == self.settled || self.chain.has(first, &self.base.layer().chain) {
+        let first = self.tail.settled().max(Position(self.base.layer().next));
+        if first == self.tail.settled() || self.tail.chain().has(first, &self.base.layer().chain) {
             self.post_batch_from(first);
         }
     }
 
     fn post_batch_from(&mut self, first: Position) {
-        let Some(before) = self.chain.point(first) else { return };
+        let Some(before) = self.tail.chain().point(first) else { return };
         let end = |sealed: &&Arc<SealedRecords>| sealed.seal.next();
         let postable = || {
-            self.seals.iter().filter(|sealed| end(sealed) > first && self.base.is_postable(sealed))
+            self.tail
+                .seals()
+                .iter()
+                .filter(|sealed| end(sealed) > first && self.base.is_postable(sealed))
         };
         // During a notice period no seal is postable, and every input comes this far.
         let Some(shortest) = postable().min_by_key(end) else { return };
@@ -250,17 +252,17 @@ impl Sequencer {
         let sealed = longest.unwrap_or(shortest);
         let (seal, signatures) = (sealed.seal, sealed.signatures.clone());
         let count = usize::try_from(seal.next() - first).unwrap_or(usize::MAX);
-        let bytes = self.chain.bytes_between(first, seal.next());
+        let bytes = self.tail.chain().bytes_between(first, seal.next());
         if count > BATCH_RECORDS_MAX || bytes > RECORD_BYTES_MAX as u64 {
             // Older builds sealed a whole tail at once. The replicas would always refuse that.
             return;
         }
         let latest = self.base.layer().agreed_time.0.saturating_add(AHEAD_MS_MAX);
-        if self.chain.point(seal.next()).is_some_and(|point| point.time.0 > latest) {
+        if self.tail.chain().point(seal.next()).is_some_and(|point| point.time.0 > latest) {
             // The replicas might skip records that are too far ahead, so wait for the agreed time.
             return;
         }
-        let records = self.chain.records_between(first, seal.next());
+        let records = self.tail.chain().records_between(first, seal.next());
         let records = records.map(|record| record.bytes.clone()).collect();
         let batch = Batch { first: first.0, before: before.chain, seal, signatures, records };
         let kind = PostKind::Batch { first, next: seal.next(), term: seal.epoch };
@@ -269,9 +271,9 @@ impl Sequencer {
 
     /// Returns the end of the longest batch from `first` that is within the limits.
     fn batch_end(&self, first: Position) -> Position {
-        let records = self.chain.records_from(first).take(BATCH_RECORDS_MAX);
+        let records = self.tail.chain().records_from(first).take(BATCH_RECORDS_MAX);
         let bytes_max = self.cx.settings.thresholds.batch_bytes;
-        let fits = |next: &Position| self.chain.bytes_between(first, *next) <= bytes_max;
+        let fits = |next: &Position| self.tail.chain().bytes_between(first, *next) <= bytes_max;
         // One late record would make the base layer skip those before it too.
         let timely = records.take_while(|record| record.deadline >= self.base.layer().clock);
         timely.map(|record| record.after.next).take_while(fits).last().unwrap_or(first)
@@ -279,7 +281,7 @@ impl Sequencer {
 
     pub(super) fn post_step(&mut self, step: Step, mut signatures: Vec<(u8, Signature)>) {
         let sequencer = self.cx.settings.me;
-        let (next, chain) = match (step, self.chain.point(self.settled)) {
+        let (next, chain) = match (step, self.tail.chain().point(self.tail.settled())) {
             (Step::Lead | Step::Upgrade(_) | Step::Yield(_), Some(point)) => {
                 (point.next.0, point.chain)
             }
@@ -310,18 +312,21 @@ impl Sequencer {
             self.unsealed_since = None;
         }
         let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
-        if Position(reached) > self.settled {
+        if Position(reached) > self.tail.settled() {
             // The peer posted, or the replicas executed forced requests themselves.
             self.base.read(&mut self.cx);
         }
         match (post.kind, answer.skipped) {
             (PostKind::Batch { first, next, .. }, None) => {
-                self.note_speed(self.chain.bytes_between(first, next), self.cx.now - post.since);
+                self.note_speed(
+                    self.tail.chain().bytes_between(first, next),
+                    self.cx.now - post.since,
+                );
                 if self.has_full_batch(next) {
                     self.post_after = self.cx.now;
                 } else if next - first >= LARGE_BATCH_RECORDS {
                     self.post_after = post.since + pace_ms(next - first);
-                } else if self.chain.tip().next > next {
+                } else if self.tail.next() > next {
                     self.post_after = post.since + SMALL_PACE_MS;
                 }
                 self.cx.send(PeerMessage::Settled(Box::new(proof.clone())));
@@ -357,15 +362,16 @@ impl Sequencer {
     }
 
     fn begin_leading(&mut self) {
-        let is_chosen = self.base.layer().leader == Some(self.cx.settings.me) && self.may_seal();
+        let is_chosen =
+            self.base.layer().leader == Some(self.cx.settings.me) && self.tail.may_seal(&self.base);
         if self.role != Role::Claiming || !is_chosen {
             return;
         }
-        if Position(self.base.layer().next) > self.settled {
+        if Position(self.base.layer().next) > self.tail.settled() {
             // A forced request that was executed meanwhile would look like a defect of the tail.
             return self.base.read(&mut self.cx);
         }
-        if let Some((position, defect)) = self.tail_defect() {
+        if let Some((position, defect)) = tail_defect(&self.tail, &self.base) {
             // Only a Byzantine peer orders such records, and this sequencer sealed none of them.
             self.cx.log(format!("the records from position {position} are dropped: {defect}"));
             return self.roll_back(position);
@@ -380,31 +386,12 @@ impl Sequencer {
         self.reseal();
     }
 
-    /// Returns a record in the tail that no batch may hold, and the reason.
-    fn tail_defect(&self) -> Option<(Position, &'static str)> {
-        let waits = |entry| self.base.layer().waiting.iter().any(|forced| forced.entry == entry);
-        let not_waiting = self
-            .find_in_tail(|record| record.forced.as_ref().is_some_and(|(entry, _)| !waits(*entry)));
-        let latest = self.base.layer().clock.saturating_add(FORCED_MS);
-        let too_far = self.find_in_tail(|record| {
-            record.after.next > self.sealing.checked && record.deadline > latest
-        });
-        let defects = [
-            not_waiting.map(|position| (position, "a forced request no longer waits")),
-            too_far.map(|position| (position, "a deadline is too far away")),
-            self.switch_defect(self.settled, self.chain.tip().next),
-        ];
-        defects.into_iter().flatten().min()
-    }
-
     fn on_batch_skipped(&mut self, term: u64, next: Position, skip: SkipReason) {
         self.post_after = self.cx.now + PAUSE_MS;
         match skip {
             SkipReason::Early => {}
             // The seal's term or pair has ended. The leader seals the tail again in each term.
-            SkipReason::Ended => {
-                self.seals.retain(|sealed| (sealed.seal.epoch, sealed.seal.next()) != (term, next))
-            }
+            SkipReason::Ended => self.tail.drop_seal(term, next),
             SkipReason::Known | SkipReason::Conflict | SkipReason::Late => {
                 self.base.read(&mut self.cx)
             }

@@ -46,7 +46,7 @@ impl Sequencer {
     /// Begins a repair, unless the chain has no checkpoints or these files were replaced before.
     pub(super) fn suspect_files(&mut self) {
         let position = self.instance.kept;
-        let has_checkpoints = self.chain.rules.checkpoint_positions.is_some();
+        let has_checkpoints = self.tail.chain().rules.checkpoint_positions.is_some();
         if has_checkpoints && position > self.instance.repair.position {
             self.cx.log(format!("the files that were kept at position {position} may be wrong"));
             self.instance.repair = Repair { stage: Stage::Due, position };
@@ -57,7 +57,7 @@ impl Sequencer {
         if self.base.is_reading() {
             return;
         }
-        let has_tail = self.chain.tip().next > self.settled || self.instance.is_ahead();
+        let has_tail = self.tail.next() > self.tail.settled() || self.instance.is_ahead();
         let repair = &mut self.instance.repair;
         match repair.stage {
             Stage::Due if self.role == Role::Leading && has_tail => {}

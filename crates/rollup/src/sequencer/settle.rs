@@ -2,26 +2,27 @@
 
 use super::{Role, Sequencer, storage::WalRecord};
 use crate::{
-    chain::ExecutedRecord,
-    execute::Placement,
-    layer::AHEAD_MS_MAX,
+    keys::KeyWindow,
+    layered,
     message::BaseAnswer,
     port::{DerivedRecords, Effect},
-    record::{chain_digest, merkle_root},
-    units::{LocalTime, Position, SealRange as _},
+    record::chain_digest,
+    taken::TakenRequests,
+    units::{LocalTime, Position},
 };
 use quorate_proof::receipt::{BatchAnswer, BatchProof};
+use quorate_service::State;
 use quorate_types::{Digest, Index};
 
 impl Sequencer {
     /// Settles an executed batch, or reads the log if the batch does not continue the chain.
     pub(super) fn settle_or_read(&mut self, answer: &BaseAnswer, proof: BatchProof) {
         let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
-        if next <= self.settled {
+        if next <= self.tail.settled() {
             return;
         }
         let first = Position(answer.first);
-        if first > self.settled || !self.chain.has(next, &chain) {
+        if first > self.tail.settled() || !self.tail.chain().has(next, &chain) {
             return self.base.read(&mut self.cx);
         }
         self.base.advance(proof.facts.index.next());
@@ -37,63 +38,38 @@ impl Sequencer {
         proof: BatchProof,
     ) {
         let next = first.saturating_add(count);
-        if next <= self.settled || next > self.chain.tip().next {
+        if next <= self.tail.settled() || next > self.tail.next() {
             return;
         }
-        if first < self.chain.start.next {
+        if first < self.tail.chain().start.next {
             // The checkpoint is inside this batch, so its first outcomes are gone. They were
             // compared with the quorum's before the checkpoint was written.
             return self.settle_through(next);
         }
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let answer = BaseAnswer::parse(&proof.answer);
-        let unconfirmed = answer.and_then(|answer| answer.unconfirmed).unwrap_or_default();
-        let leaf = |position, record: &ExecutedRecord| match unconfirmed.binary_search(&position) {
-            Ok(_) => Placement { position, time: record.after.time }.outcome(Digest::ZERO).leaf(),
-            Err(_) => record.leaf,
-        };
-        let records = self.chain.records_from(first).take(count);
-        let facts: Vec<_> = records
-            .map(|record| (leaf(record.after.next.0 - 1, record), record.after.time, record.salt))
-            .collect();
-        let leaves: Vec<_> = facts.iter().map(|(leaf, ..)| *leaf).collect();
-        if leaves.len() != count || merkle_root(&leaves) != outcomes {
-            let positions = format!("positions {first} to {}", next.saturating_sub(1));
-            self.cx.log(format!(
-                "the outcomes at {positions} differ from the quorum's: this sequencer stops \
-                 answering"
-            ));
+        let entry = proof.facts.index;
+        if !self.tail.accept_batch(first..next, outcomes, proof, &self.base, &mut self.cx) {
             self.step_down();
             self.role = Role::Broken;
             return;
         }
-        self.persist(&WalRecord::Settled(Box::new(proof.clone()), self.base.cursor()));
-        let entry = proof.facts.index;
-        self.answers.settle(first, facts.into_iter(), proof);
-        self.answers.mark_unconfirmed(unconfirmed.into_iter().map(Position));
         self.check_instance(first..next, entry);
         self.settle_through(next);
     }
 
     /// Marks all records before `next` as final.
-    pub(super) fn settle_through(&mut self, next: Position) {
-        self.settled = self.settled.max(next);
-        let settled = self.settled;
-        self.seals.retain(|sealed| sealed.seal.next() > settled);
-        while self.ordered_at.front().is_some_and(|(position, _)| *position <= settled) {
-            self.ordered_at.pop_front();
-        }
+    fn settle_through(&mut self, next: Position) {
+        self.tail.mark_final(next);
         self.advance_checkpoint();
-        self.cx.effects.push(Effect::Final(settled));
+        self.cx.effects.push(Effect::Final(self.tail.settled()));
     }
 
     /// Adopts one page of a read. `next` is the first entry after it.
     pub(super) fn on_derived(&mut self, derived: Vec<DerivedRecords>, next: Index) {
-        let tip = self.chain.tip();
+        let tip = self.tail.chain().tip();
         if !self.base.has_gap() && derived.into_iter().all(|derived| self.adopt_entry(derived)) {
             self.base.advance(next);
         }
-        if self.role == Role::Leading && self.chain.tip() != tip {
+        if self.role == Role::Leading && self.tail.chain().tip() != tip {
             self.discard_pieces();
         }
     }
@@ -110,12 +86,11 @@ impl Sequencer {
             return;
         }
         self.adopt_state(answer, asked_at, self.base.cursor().0.checked_sub(1).map(Index));
-        // Before this start, it may have sealed records in this term that its disk lost.
-        self.closed_term.get_or_insert(self.base.layer().term);
+        self.tail.close_first_term(&self.base);
         let (next, chain) = (Position(answer.layer.next), answer.layer.chain);
-        match self.chain.point(next) {
+        match self.tail.chain().point(next) {
             Some(point) if point.chain == chain => self.settle_through(next),
-            _ if next <= self.settled => {}
+            _ if next <= self.tail.settled() => {}
             _ => {
                 return self.base.read_again(&mut self.cx);
             }
@@ -123,7 +98,7 @@ impl Sequencer {
         self.base.note_reached();
         // A Byzantine peer's record may have a later deadline than those that follow it.
         let clock = self.base.layer().clock;
-        if let Some(position) = self.find_in_tail(|record| record.deadline < clock) {
+        if let Some(position) = self.tail.find(|record| record.deadline < clock) {
             self.roll_back(position);
         }
         match self.role {
@@ -136,50 +111,24 @@ impl Sequencer {
         }
     }
 
-    /// Whether the deadline of the oldest record in the tail has passed.
-    pub(super) fn is_void(&self) -> bool {
-        self.tail_deadline() < self.base.layer().clock
-    }
-
-    /// Returns the position of the first record in the tail that matches.
-    pub(super) fn find_in_tail(
-        &self,
-        matches: impl Fn(&ExecutedRecord) -> bool,
-    ) -> Option<Position> {
-        let record = self.chain.records_from(self.settled).find(|record| matches(record))?;
-        Some(record.after.next - 1)
-    }
-
     /// Adopts the records of one entry. Returns whether to continue with the next entry.
     fn adopt_entry(&mut self, derived: DerivedRecords) -> bool {
         let DerivedRecords { entry, records, first, proof } = derived;
         let count = records.len() as u64;
-        let latest = latest_time(proof.as_ref());
         for (position, (bytes, forced)) in (first.0..).map(Position).zip(records) {
-            if position < self.chain.start.next {
+            if position < self.tail.chain().start.next {
                 continue;
             }
-            let Some(before) = self.chain.point(position) else {
+            let Some(before) = self.tail.chain().point(position) else {
                 self.cx.log(format!("the log has a gap before position {position}"));
                 self.base.note_gap();
                 return false;
             };
-            if self.chain.has(position + 1, &chain_digest(&before.chain, &bytes)) {
+            if self.tail.chain().has(position + 1, &chain_digest(&before.chain, &bytes)) {
                 continue;
             }
             self.roll_back(position);
-            let record = self.chain.executor.decode(&bytes);
-            if record.is_some_and(|(record, _)| record.time.0 > latest) {
-                self.persist(&WalRecord::Skipped(before, bytes.clone()));
-                self.chain.push_skipped(bytes);
-                continue;
-            }
-            let forced = forced.filter(|(entry, _)| !self.chain.has_forced(*entry));
-            self.persist(&WalRecord::Base(before, bytes.clone(), forced.clone()));
-            let execution = self.chain.push(bytes, forced);
-            // An overdue request is in no batch, so a response to it would get no final receipt.
-            if proof.is_some() {
-                self.track(execution, None);
+            if self.tail.append_final(before, bytes, forced, proof.as_ref(), &mut self.cx) {
                 self.trim_answers();
             }
         }
@@ -188,8 +137,8 @@ impl Sequencer {
             Some(proof) if count > 0 => match BatchAnswer::parse(&proof.answer) {
                 Some(answer) => self.settle(first, count, answer.outcomes, proof),
                 None => {
-                    self.persist(&WalRecord::Disputed(first, first + count));
-                    self.answers.mark_unconfirmed(first.until(first + count));
+                    self.tail.persist(&WalRecord::Disputed(first, first + count), &mut self.cx);
+                    self.tail.mark_unconfirmed(first.until(first + count));
                     self.settle_through(first + count);
                 }
             },
@@ -221,9 +170,40 @@ impl Sequencer {
             self.reseal();
         }
     }
-}
 
-/// Returns the latest time that a record may have in the batch with this proof.
-pub(super) fn latest_time(proof: Option<&BatchProof>) -> u64 {
-    proof.map_or(u64::MAX, |proof| proof.facts.time.0.saturating_add(AHEAD_MS_MAX))
+    /// Continues from the replicas' map before the entry `cursor`. Records that continue it stay.
+    pub(super) fn install(&mut self, state: State, cursor: Index) {
+        let waiting = layered::waiting_requests(&state).into_iter().map(|(entry, _)| entry);
+        let installed = layered::split(state, KeyWindow::of(&self.cx.settings.policy));
+        let point = installed.point;
+        installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
+        let is_repaired = self.instance.repair.on_fetched(point.next);
+        if is_repaired || self.instance.executed.is_none_or(|next| next < point.next) {
+            // A program's files came with the state.
+            self.instance.restore();
+            self.instance.replay.skip_differences();
+            // If the checkpoint has passed even this state, the next replay asks for a later one.
+            self.history = None;
+        }
+        self.base.note_install(cursor);
+        if point.next <= self.tail.settled() || self.tail.chain().has(point.next, &point.chain) {
+            return self.settle_through(point.next);
+        }
+        self.cx.log(format!("installed the replicas' state at position {}", point.next));
+        if self.role == Role::Leading {
+            self.step_down();
+        }
+        // The state's keys show which of these requests were executed. The rest is ordered again.
+        self.roll_back(self.tail.settled());
+        self.tail.jump_to(
+            point,
+            installed.service,
+            installed.keys,
+            TakenRequests::before(cursor, waiting),
+        );
+        self.instance.restore();
+        self.fetched.clear();
+        self.cx.effects.push(Effect::Installed(Box::new(self.tail.checkpoint(&self.base))));
+        self.settle_through(point.next);
+    }
 }

@@ -24,7 +24,7 @@ pub(super) enum UpgradeProgress {
 impl Sequencer {
     /// Whether the sequencer leads and has yet to raise the version.
     pub(super) fn is_upgrading(&self) -> bool {
-        let is_old = self.base.layer().version() < self.chain.rules.version();
+        let is_old = self.base.layer().version() < self.tail.chain().rules.version();
         self.role == Role::Leading && is_old && self.upgrade != UpgradeProgress::Unsupported
     }
 
@@ -35,7 +35,7 @@ impl Sequencer {
             UpgradeProgress::Early if self.base.layer().clock < self.base.layer().notice_end => {
                 None
             }
-            _ => Some(Step::Upgrade(self.chain.rules.version())),
+            _ => Some(Step::Upgrade(self.tail.chain().rules.version())),
         }
     }
 
@@ -44,7 +44,7 @@ impl Sequencer {
             SkipReason::Early => self.upgrade = UpgradeProgress::Early,
             SkipReason::Malformed => {
                 self.upgrade = UpgradeProgress::Unsupported;
-                let version = self.chain.rules.version();
+                let version = self.tail.chain().rules.version();
                 self.cx.log(format!(
                     "the replicas do not know version {version} of layer 2: upgrade them, then \
                      restart this sequencer"
@@ -62,22 +62,22 @@ impl Sequencer {
     }
 
     pub(super) fn adopt_upgrade(&mut self, upgrade: Upgrade) {
-        if self.chain.upgrade == Some(upgrade) {
+        if self.tail.chain().upgrade == Some(upgrade) {
             return;
         }
-        let tip = self.chain.tip();
+        let tip = self.tail.chain().tip();
         self.switch_version(upgrade);
-        self.persist(&WalRecord::Upgraded(upgrade));
+        self.tail.persist(&WalRecord::Upgraded(upgrade), &mut self.cx);
         let Upgrade { version, since } = upgrade;
         self.cx.log(format!("version {version} of layer 2 applies from position {since}"));
-        if self.role == Role::Following && self.chain.tip() != tip {
+        if self.role == Role::Following && self.tail.chain().tip() != tip {
             self.request_records();
         }
     }
 
     /// Applies an upgrade, and rolls back the records that were executed under the wrong version.
     pub(super) fn switch_version(&mut self, upgrade: Upgrade) {
-        self.roll_back(Position(upgrade.since).max(self.settled));
-        self.chain.upgrade = Some(upgrade);
+        self.roll_back(Position(upgrade.since).max(self.tail.settled()));
+        self.tail.set_upgrade(upgrade);
     }
 }
