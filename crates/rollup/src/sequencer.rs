@@ -17,19 +17,14 @@
 //! | `follow` | the standby: executing the leader's records |
 //! | `handover` | a leader without a program yields to its standby |
 //! | `held` | requests that wait for room in the tail |
-//! | `history` | old records for an instance that replays from the start |
 //! | `instance` | the instance of a program |
 //! | `large` | requests that are too large for a record |
 //! | `offers` | requests that must be ordered again |
 //! | `order` | the leader: ordering, pieces, soft answers |
 //! | `post` | posting to the base layer, and handling its answers |
-//! | `repair` | kept files that differ from the replicas' |
-//! | `replay` | an instance that replays the records differently |
 //! | `settle` | marking records as final or void |
 //! | `signing` | the checks that keep an honest sequencer from being convicted |
 //! | `storage` | the write-ahead log's records, and recovery from them |
-//! | `switch` | checkpoints and new versions of a program |
-//! | `unconfirmed` | a leader whose answers the replicas do not confirm |
 //! | `upgrade` | raising the layer's version |
 
 mod audit;
@@ -40,7 +35,6 @@ mod defects;
 mod follow;
 mod handover;
 mod held;
-mod history;
 mod instance;
 mod large;
 mod offers;
@@ -48,27 +42,22 @@ mod order;
 mod peer;
 mod post;
 mod reader;
-mod repair;
-mod replay;
 mod settle;
 mod signing;
 mod storage;
-mod switch;
 mod tail;
-mod unconfirmed;
 mod upgrade;
 
 pub use audit::{AuditDefect, AuditSummary, audit};
 pub use checkpoint::Checkpoint;
 pub use context::Settings;
-pub use instance::InstanceStatus;
-pub use replay::Difference;
+pub use instance::{InstanceStatus, replay::Difference};
 pub use storage::WalRecord;
 
 use crate::{
     accusation::QuorumOutcome,
     layer::Step,
-    port::{Effect, Input, PeerMessage, Ticket},
+    port::{Effect, Input, InstanceEvent, PeerMessage, Ticket},
     record::RequestId,
     units::{LocalTime, Position},
 };
@@ -76,8 +65,7 @@ use check::Sealing;
 use context::Context;
 use handover::Handover;
 use held::HeldRequests;
-use history::History;
-use instance::Instance;
+use instance::{AheadAnswer, Instance, busy};
 use large::LargeRequests;
 use offers::Offers;
 use order::PendingPiece;
@@ -118,8 +106,6 @@ pub struct Sequencer {
     /// The number of executed records that are not in a piece yet.
     uncut: u64,
     pending: VecDeque<PendingPiece>,
-    /// Old records, while the instance is behind the checkpoint.
-    history: Option<History>,
     /// The clients that wait for the answer at each position.
     tickets: BTreeMap<Position, Vec<Ticket>>,
     /// The posts in flight, oldest first.
@@ -143,6 +129,8 @@ pub struct Sequencer {
     cx: Context,
     base: Reader,
     tail: Tail,
+    /// The decided deployments that have no position yet, by their log entries.
+    deployments: BTreeMap<Index, Request>,
 }
 
 /// The progress of a request.
@@ -211,9 +199,13 @@ impl Sequencer {
             Input::ReadBegan(answer) => self.adopt_version(&answer.layer),
             Input::Derived(derived, next) => self.on_derived(derived, next),
             Input::Install(state, next) => self.install(state, next),
-            Input::History(derived, next) => self.on_history(derived, next),
+            Input::History(derived, next) => {
+                self.instance.on_history(derived, next, &mut self.tail)
+            }
             Input::Instance(event) => self.on_instance(event),
-            Input::Acceptance(entry, is_accepted) => self.on_acceptance(entry, is_accepted),
+            Input::Acceptance(entry, is_accepted) => {
+                self.instance.on_acceptance(entry, is_accepted, &self.tail, &mut self.cx)
+            }
             Input::Timer => {}
         }
         self.update_role();
@@ -265,11 +257,11 @@ impl Sequencer {
             unposted_bytes: self.tail.chain().bytes_from(self.tail.settled()),
             age_ms: self.tail.age_ms(&self.cx),
             version: self.base.layer().version(),
-            difference: self.instance.replay.fatal_difference(),
+            difference: self.instance.fatal_difference(),
             checkpoint: self.tail.chain().start.next.0,
             records_kept: self.tail.chain().record_count(),
             installs: self.base.installs(),
-            instance: self.instance_status(),
+            instance: self.instance.status(self.knows_deployment(), &self.tail, &self.cx),
         }
     }
 
@@ -340,7 +332,8 @@ impl Sequencer {
             Role::Leading => self.check_leader(),
             _ => {}
         }
-        if self.is_stopped() && matches!(self.role, Role::Claiming | Role::Leading) {
+        if self.instance.is_stopped(&self.cx) && matches!(self.role, Role::Claiming | Role::Leading)
+        {
             self.step_down();
         }
     }
@@ -399,6 +392,53 @@ impl Sequencer {
         self.peer.check_invariants(&self.cx);
         self.base.check_invariants(&self.cx);
         self.tail.check_invariants();
+        self.instance.check_invariants(&self.tail);
+    }
+
+    /// Whether a decided deployment waits for its position.
+    fn knows_deployment(&self) -> bool {
+        let is_deployment = |entry| {
+            let request = self.fetched.get(&entry);
+            request.is_some_and(|it| self.tail.chain().executor.deployed_version(it).is_some())
+        };
+        !self.deployments.is_empty()
+            || self.base.layer().waiting.iter().any(|forced| is_deployment(forced.entry))
+    }
+
+    /// Gives the instance its next job if it is idle.
+    fn drive_instance(&mut self) {
+        if !self.tail.chain().executor.is_program() {
+            return;
+        }
+        let leads = self.role == Role::Leading;
+        while let Some((source, request)) = self.instance.take_refused(leads, &self.cx) {
+            self.refuse(source, request, if leads { busy() } else { not_leading() });
+        }
+        self.instance.ask_acceptance(&mut self.cx);
+        self.order_deployment();
+        self.instance.check_files(leads, &self.tail, &mut self.base, &mut self.cx);
+        while let Some((source, request)) =
+            self.instance.advance(&mut self.tail, &mut self.base, &mut self.cx)
+        {
+            self.call_ahead(source, request);
+        }
+        self.instance.advance_checkpoint(&mut self.tail, &self.base, &mut self.cx);
+        self.instance.note_time(&self.tail, &self.cx);
+    }
+
+    fn on_instance(&mut self, event: InstanceEvent) {
+        let Some(AheadAnswer { source, call, response }) =
+            self.instance.on_event(event, &mut self.tail, &mut self.cx)
+        else {
+            return;
+        };
+        let request = Request::clone(&call.request);
+        let Some(response) = response.filter(|_| self.role == Role::Leading) else {
+            return self.refuse(source, request, not_leading());
+        };
+        let result = self.tail.chain().executor.finish_call(&request, response);
+        self.order(source, request, call.time, Some(result));
+        self.instance.on_ordered(&self.tail);
     }
 }
 

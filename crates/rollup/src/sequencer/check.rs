@@ -139,7 +139,7 @@ impl Sequencer {
         }
         let postable_bytes = self.drainable_bytes + RECORD_BYTES_MAX as u64;
         let is_too_long = self.tail.chain().bytes_between(first, seal.next()) > postable_bytes;
-        match self.confirms(seal.first()..seal.next(), since) {
+        match self.instance.confirms(seal.first()..seal.next(), since, &self.tail, &self.cx) {
             None => Verdict::Wait,
             Some(true) if self.can_post(first, seal.next()) => match is_too_long {
                 true => Verdict::Wait,

@@ -8,7 +8,7 @@
 //!
 //! The standby then sees that the leader has stepped down, and begins to lead as after a restart.
 
-use super::{Role, Sequencer, instance::DOWN_MS, signing::is_signed_by_peer};
+use super::{Role, Sequencer, signing::is_signed_by_peer};
 use crate::{
     layer::Step,
     message::SignedStep,
@@ -44,8 +44,7 @@ impl Sequencer {
     /// Asks the standby to lead, or posts the step once it has agreed.
     pub(super) fn yield_if_down(&mut self) {
         let consent = self.handover.consent.take();
-        let is_down =
-            self.down_ms() >= DOWN_MS || self.instance.unconfirmed.is_suspect(self.cx.now);
+        let is_down = self.instance.should_yield(&self.cx);
         if !is_down || !self.may_swap_roles() || !self.posts.is_empty() {
             return;
         }
@@ -70,7 +69,7 @@ impl Sequencer {
         let is_current = (term, next) == (self.base.layer().term, self.tail.settled());
         if self.role == Role::Following
             && is_current
-            && self.is_established()
+            && self.instance.is_established(&self.tail, &self.cx)
             && self.may_swap_roles()
         {
             let text = self.yield_text(self.cx.settings.peer(), self.cx.settings.me);

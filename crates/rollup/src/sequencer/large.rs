@@ -111,7 +111,7 @@ impl Sequencer {
                 Some((_, first)) if first != large.fingerprint => {
                     Refusal::new(422, "idempotency-key-reused", KEY_REUSED)
                 }
-                Some((position, _)) if !self.is_unexecuted(position) => {
+                Some((position, _)) if !self.instance.is_unexecuted(position, &self.tail) => {
                     self.answer_large_retry(ticket, position, large.id);
                     continue;
                 }

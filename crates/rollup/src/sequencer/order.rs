@@ -3,16 +3,15 @@
 
 use super::{
     Role, Sequencer,
-    instance::{Source, busy},
+    instance::{Source, busy, replay::Difference},
     not_leading,
-    replay::Difference,
     signing::{is_signed_by_peer, sign_piece},
     storage::WalRecord,
     unconfirmed,
 };
 use crate::{
     answers::{CachedAnswer, SealedRecords},
-    execute::{KEY_REUSED, TOO_MANY_SIGNED},
+    execute::{KEY_REUSED, Placement, TOO_MANY_SIGNED},
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Record, RecordRequest, RequestId, merkle_root},
@@ -67,21 +66,23 @@ impl Sequencer {
             Source::Forced(entry)
                 if self.tail.chain().executor.deployed_version(&request).is_some() =>
             {
-                self.instance.deployments.insert(entry, request);
+                self.deployments.insert(entry, request);
             }
-            _ if self.tail.chain().executor.is_program() => self.enqueue(source, request),
+            _ if self.tail.chain().executor.is_program() => {
+                self.instance.enqueue(source, request, &mut self.cx)
+            }
             _ => self.order(source, request, self.tail.next_time(&self.base, &self.cx), None),
         }
     }
 
     /// Whether a request gets a position. If not, its client gets a refusal or the first answer.
-    pub(super) fn admit(&mut self, source: Source, request: &Request) -> bool {
+    fn admit(&mut self, source: Source, request: &Request) -> bool {
         let ticket = match source {
             Source::Client(ticket) => ticket,
             Source::Offer(expiry) => return self.admits_offer(request, expiry),
             Source::Forced(entry) => return self.admits_forced(entry),
         };
-        let difference = self.instance.replay.fatal_difference();
+        let difference = self.instance.fatal_difference();
         let refusal = match self.tail.lookup(&RequestId::of(request), &self.base, &self.cx) {
             _ if self.role != Role::Leading => {
                 difference.map_or_else(not_leading, Difference::refusal)
@@ -105,7 +106,7 @@ impl Sequencer {
         false
     }
 
-    pub(super) fn admits_forced(&mut self, entry: Index) -> bool {
+    fn admits_forced(&mut self, entry: Index) -> bool {
         // The previous leader may have ordered it.
         let waits = self.base.layer().waiting.iter().any(|forced| forced.entry == entry);
         if !waits || self.tail.chain().has_forced(entry) {
@@ -200,7 +201,7 @@ impl Sequencer {
         let answer = match self.soft_answer(position) {
             _ if self.tail.answers().is_unconfirmed(position) => Err(unconfirmed()),
             Some(answer) => Ok(Box::new(answer)),
-            None if self.is_unexecuted(position) => Err(busy()),
+            None if self.instance.is_unexecuted(position, &self.tail) => Err(busy()),
             None => return self.tickets.entry(position).or_default().push(ticket),
         };
         self.cx.effects.push(Effect::Answer(ticket, answer));
@@ -418,6 +419,54 @@ impl Sequencer {
             second: second.map(|(sequencer, signature)| (name(*sequencer), *signature)),
         };
         Some(SoftAnswer { id: answer.id, response: answer.response.clone(), receipt })
+    }
+
+    pub(super) fn refuse(&mut self, source: Source, request: Request, refusal: Refusal) {
+        match source {
+            Source::Client(ticket) => self.cx.effects.push(Effect::Answer(ticket, Err(refusal))),
+            Source::Offer(expiry) => self.offers.push(request, expiry),
+            Source::Forced(entry) => _ = self.forced.remove(&entry),
+        }
+    }
+
+    pub(super) fn call_ahead(&mut self, source: Source, request: Request) {
+        // The same request may have been ordered while this one waited.
+        if !self.admit(source, &request) {
+            return;
+        }
+        let at = Placement {
+            position: self.tail.next().0,
+            time: self.tail.next_time(&self.base, &self.cx),
+        };
+        if !self.tail.chain().admits(at.time, &request) {
+            return self.order(source, request, at.time, None);
+        }
+        self.instance.start_ahead(source, request, at, &self.tail, &mut self.cx);
+    }
+
+    /// Orders the oldest forced request if it is a deployment. That needs no instance, so a version
+    /// that does not start can be replaced.
+    pub(super) fn order_deployment(&mut self) {
+        let (leads, waiting) = (self.role == Role::Leading, &self.base.layer().waiting);
+        self.deployments.retain(|entry, _| leads && waiting.iter().any(|it| it.entry == *entry));
+        if self.deployments.is_empty()
+            || self.instance.is_ahead()
+            || self.tail.chain().switch_after(self.tail.settled()).is_some()
+        {
+            return;
+        }
+        let oldest =
+            waiting.iter().map(|it| it.entry).find(|entry| !self.tail.chain().has_forced(*entry));
+        if let Some((entry, request)) = oldest.and_then(|it| self.deployments.remove_entry(&it))
+            && self.admits_forced(entry)
+        {
+            self.order(
+                Source::Forced(entry),
+                request,
+                self.tail.next_time(&self.base, &self.cx),
+                None,
+            );
+        }
     }
 }
 

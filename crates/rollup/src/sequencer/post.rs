@@ -85,7 +85,7 @@ impl Sequencer {
         {
             self.post_batch();
         }
-        if self.role == Role::Leading && self.instance.repair.is_running() {
+        if self.role == Role::Leading && self.instance.is_repairing() {
             // A repair's read lasts as long as the download of the files.
             self.yield_if_down();
         }
@@ -378,7 +378,7 @@ impl Sequencer {
         }
         self.role = Role::Leading;
         self.peer.forget_claim();
-        self.instance.unconfirmed.end_run();
+        self.instance.on_leading();
         self.upgrade = UpgradeProgress::Untried;
         self.forced.clear();
         self.cx.log(format!("leading in term {}", self.base.layer().term));

@@ -52,14 +52,20 @@ impl Sequencer {
             self.role = Role::Broken;
             return;
         }
-        self.check_instance(first..next, entry);
+        self.instance.on_final(
+            first..next,
+            entry,
+            self.role == Role::Leading,
+            &self.tail,
+            &mut self.cx,
+        );
         self.settle_through(next);
     }
 
     /// Marks all records before `next` as final.
     fn settle_through(&mut self, next: Position) {
         self.tail.mark_final(next);
-        self.advance_checkpoint();
+        self.instance.advance_checkpoint(&mut self.tail, &self.base, &mut self.cx);
         self.cx.effects.push(Effect::Final(self.tail.settled()));
     }
 
@@ -177,14 +183,7 @@ impl Sequencer {
         let installed = layered::split(state, KeyWindow::of(&self.cx.settings.policy));
         let point = installed.point;
         installed.upgrade.into_iter().for_each(|upgrade| self.adopt_upgrade(upgrade));
-        let is_repaired = self.instance.repair.on_fetched(point.next);
-        if is_repaired || self.instance.executed.is_none_or(|next| next < point.next) {
-            // A program's files came with the state.
-            self.instance.restore();
-            self.instance.replay.skip_differences();
-            // If the checkpoint has passed even this state, the next replay asks for a later one.
-            self.history = None;
-        }
+        self.instance.on_install(point);
         self.base.note_install(cursor);
         if point.next <= self.tail.settled() || self.tail.chain().has(point.next, &point.chain) {
             return self.settle_through(point.next);

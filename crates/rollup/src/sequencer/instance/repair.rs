@@ -4,8 +4,10 @@
 //! an instance that keeps differing from the quorum gets the files that f + 1 replicas announce,
 //! once per checkpoint. It takes no new request while the sequencer looks for them.
 
-use super::{Role, Sequencer};
-use crate::units::Position;
+use crate::{
+    sequencer::{context::Context, reader::Reader, tail::Tail},
+    units::Position,
+};
 
 /// The progress of a repair.
 #[derive(Debug, Default)]
@@ -34,38 +36,33 @@ impl Repair {
 
     /// Records that the replicas' files at a position have arrived. Returns whether they end a
     /// repair.
-    pub(super) fn on_fetched(&mut self, position: Position) -> bool {
+    pub(crate) fn on_fetched(&mut self, position: Position) -> bool {
         if position < self.position {
             return false;
         }
         std::mem::replace(self, Self { stage: Stage::Idle, position }).stage != Stage::Idle
     }
-}
 
-impl Sequencer {
     /// Begins a repair, unless the chain has no checkpoints or these files were replaced before.
-    pub(super) fn suspect_files(&mut self) {
-        let position = self.instance.kept;
-        let has_checkpoints = self.tail.chain().rules.checkpoint_positions.is_some();
-        if has_checkpoints && position > self.instance.repair.position {
-            self.cx.log(format!("the files that were kept at position {position} may be wrong"));
-            self.instance.repair = Repair { stage: Stage::Due, position };
+    pub(super) fn suspect(&mut self, position: Position, tail: &Tail, cx: &mut Context) {
+        let has_checkpoints = tail.chain().rules.checkpoint_positions.is_some();
+        if has_checkpoints && position > self.position {
+            cx.log(format!("the files that were kept at position {position} may be wrong"));
+            *self = Self { stage: Stage::Due, position };
         }
     }
 
-    pub(super) fn drive_repair(&mut self) {
-        if self.base.is_reading() {
+    pub(super) fn drive(&mut self, must_post: bool, base: &mut Reader, cx: &mut Context) {
+        if base.is_reading() {
             return;
         }
-        let has_tail = self.tail.next() > self.tail.settled() || self.instance.is_ahead();
-        let repair = &mut self.instance.repair;
-        match repair.stage {
-            Stage::Due if self.role == Role::Leading && has_tail => {}
+        match self.stage {
+            Stage::Due if must_post => {}
             Stage::Due => {
-                repair.stage = Stage::Reading;
-                self.base.read_state(repair.position, &mut self.cx);
+                self.stage = Stage::Reading;
+                base.read_state(self.position, cx);
             }
-            Stage::Reading => repair.stage = Stage::Waiting,
+            Stage::Reading => self.stage = Stage::Waiting,
             Stage::Idle | Stage::Waiting => {}
         }
     }

@@ -5,9 +5,9 @@
 //! is ready. The last attempt continues if a quorum of operators has accepted a difference in that
 //! batch. Otherwise the sequencer does not lead, and keeps asking for such an acceptance.
 
-use super::Sequencer;
 use crate::{
     port::Effect,
+    sequencer::context::Context,
     units::{LocalTime, Position},
 };
 use quorate_replica::retries::Retries;
@@ -40,7 +40,7 @@ impl Difference {
         )
     }
 
-    pub(super) fn refusal(self) -> Refusal {
+    pub(crate) fn refusal(self) -> Refusal {
         Refusal::new(502, "replay-differs", self.reason())
     }
 }
@@ -66,7 +66,7 @@ pub(super) struct Replay {
 
 impl Replay {
     /// Creates the state before the first attempt. The last attempt waits for `wait_max`.
-    pub(super) fn new(wait_max: Duration) -> Self {
+    pub(crate) fn new(wait_max: Duration) -> Self {
         Self {
             batches: BTreeMap::new(),
             unaccepted: BTreeMap::new(),
@@ -111,12 +111,12 @@ impl Replay {
     }
 
     /// Whether the instance may be called.
-    pub(super) fn is_ready(&self, now: LocalTime) -> bool {
+    pub(crate) fn is_ready(&self, now: LocalTime) -> bool {
         !self.has_difference() && now >= self.call_after
     }
 
     /// Returns the difference once the last attempt has failed.
-    pub(super) fn fatal_difference(&self) -> Option<Difference> {
+    pub(crate) fn fatal_difference(&self) -> Option<Difference> {
         let first = self.unaccepted.first_key_value().filter(|_| self.retries.is_over());
         first.map(|(entry, position)| Difference { position: position.0, entry: *entry })
     }
@@ -139,51 +139,56 @@ impl Replay {
     }
 
     /// Asks whether the first difference is accepted, if a query is due.
-    pub(super) fn ask_acceptance(&mut self, now: LocalTime, out: &mut Vec<Effect>) {
+    pub(crate) fn ask_acceptance(&mut self, now: LocalTime, out: &mut Vec<Effect>) {
         if let Some(entry) = self.unaccepted.keys().next().filter(|_| now >= self.ask_after) {
             self.ask_after = LocalTime::MAX;
             out.push(Effect::ReadAcceptance(*entry));
         }
     }
-}
 
-impl Sequencer {
-    /// Handles the answer to whether operators accept a difference in an entry.
-    pub(super) fn on_acceptance(&mut self, entry: Index, is_accepted: bool) {
-        let replay = &mut self.instance.replay;
-        replay.ask_after = LocalTime(0);
-        let Some(&position) = replay.unaccepted.get(&entry) else { return };
+    pub(super) fn differs_in(&self, entry: Index) -> bool {
+        self.unaccepted.contains_key(&entry)
+    }
+
+    /// Handles the answer to whether operators accept a difference in an entry. Returns whether
+    /// the instance must restart.
+    pub(crate) fn on_acceptance(
+        &mut self,
+        entry: Index,
+        is_accepted: bool,
+        cx: &mut Context,
+    ) -> bool {
+        self.ask_after = LocalTime(0);
+        let Some(&position) = self.unaccepted.get(&entry) else { return false };
         // A shorter wait may be the cause, and then more may differ than was accepted.
-        if is_accepted && replay.had_longest_wait {
-            replay.retries.resume();
-            replay.unaccepted.remove(&entry);
-            replay.accepted.insert(entry);
-            return self.cx.log(format!("operators accept a difference in entry {entry}"));
+        if is_accepted && self.had_longest_wait {
+            self.retries.resume();
+            self.unaccepted.remove(&entry);
+            self.accepted.insert(entry);
+            cx.log(format!("operators accept a difference in entry {entry}"));
+            return false;
         }
-        if !is_accepted {
-            self.suspect_files();
-        }
-        let replay = &mut self.instance.replay;
-        let was_stopped = replay.fatal_difference().is_some();
-        replay.failed_at = position;
+        let was_stopped = self.fatal_difference().is_some();
+        self.failed_at = position;
         if is_accepted {
-            replay.retries.skip_to_last();
+            self.retries.skip_to_last();
         } else {
-            replay.retries.fail();
+            self.retries.fail();
         }
-        match replay.fatal_difference() {
+        match self.fatal_difference() {
             Some(difference) => {
-                replay.ask_after = self.cx.now + ASK_INTERVAL_MS;
+                self.ask_after = cx.now + ASK_INTERVAL_MS;
                 if !was_stopped {
-                    self.cx.log(difference.reason());
+                    cx.log(difference.reason());
                 }
+                false
             }
             None => {
-                replay.unaccepted.clear();
-                self.instance.restore();
-                self.cx.log(format!(
+                self.unaccepted.clear();
+                cx.log(format!(
                     "the instance differs from the quorum at position {position}: restarting it"
                 ));
+                true
             }
         }
     }
