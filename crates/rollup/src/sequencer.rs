@@ -11,6 +11,8 @@
 //! | `reader` | the known state of the base layer, and its age |
 //! | `tail` | the records, their answers and their seals |
 //! | `defects` | records that no batch may hold |
+//! | `poster` | batches and steps in flight to the base layer |
+//! | `fetcher` | forced requests that the peer's records refer to |
 //! | `audit` | checking the stored data against the policy |
 //! | `check` | the standby's checks and seals |
 //! | `checkpoint` | a final state, and its stored forms |
@@ -32,6 +34,7 @@ mod check;
 mod checkpoint;
 mod context;
 mod defects;
+mod fetcher;
 mod follow;
 mod handover;
 mod held;
@@ -41,6 +44,7 @@ mod offers;
 mod order;
 mod peer;
 mod post;
+mod poster;
 mod reader;
 mod settle;
 mod signing;
@@ -63,6 +67,7 @@ use crate::{
 };
 use check::Sealing;
 use context::Context;
+use fetcher::Fetcher;
 use handover::Handover;
 use held::HeldRequests;
 use instance::{AheadAnswer, Instance, busy};
@@ -70,7 +75,7 @@ use large::LargeRequests;
 use offers::Offers;
 use order::PendingPiece;
 use peer::{HELLO_INTERVAL_MS, PEER_TIMEOUT_MS, Peer};
-use post::Post;
+use poster::Poster;
 use quorate_proof::receipt::FinalReceipt;
 use quorate_types::{Digest, Index, Refusal, Request};
 use reader::Reader;
@@ -108,12 +113,6 @@ pub struct Sequencer {
     pending: VecDeque<PendingPiece>,
     /// The clients that wait for the answer at each position.
     tickets: BTreeMap<Position, Vec<Ticket>>,
-    /// The posts in flight, oldest first.
-    posts: VecDeque<Post>,
-    post_count: u64,
-    post_after: LocalTime,
-    /// The size of a tail that the replicas can execute in time, judging by the last large batch.
-    drainable_bytes: u64,
     /// The forced requests that the leader is fetching, or has in its tail.
     forced: BTreeSet<Index>,
     offers: Offers,
@@ -121,9 +120,6 @@ pub struct Sequencer {
     large: LargeRequests,
     handover: Handover,
     sealing: Sealing,
-    /// The forced requests that the peer's records refer to: being fetched, and fetched.
-    fetching: BTreeSet<Index>,
-    fetched: BTreeMap<Index, Request>,
     /// When answers began to wait only for the standby's seal.
     unsealed_since: Option<LocalTime>,
     cx: Context,
@@ -131,6 +127,8 @@ pub struct Sequencer {
     tail: Tail,
     /// The decided deployments that have no position yet, by their log entries.
     deployments: BTreeMap<Index, Request>,
+    poster: Poster,
+    fetcher: Fetcher,
 }
 
 /// The progress of a request.
@@ -290,10 +288,21 @@ impl Sequencer {
             PeerMessage::Unconfirmed(seal) => self.on_unconfirmed(&seal),
             PeerMessage::Settled(proof) => self.on_settled(*proof),
             PeerMessage::Pair { term, next, chain } => self.consent_to_pair(term, next, chain),
-            PeerMessage::Offer(requests) => self.on_offer(requests),
+            PeerMessage::Offer(requests) => self.offers.on_offer(requests, &self.tail, &self.base),
             PeerMessage::Expect(entry) => self.on_expect(entry),
-            PeerMessage::Yield { term, next } => self.consent_to_lead(term, next),
-            PeerMessage::YieldConsent(signature) => self.handover.consent = Some(signature),
+            PeerMessage::Yield { term, next } => {
+                if self.role == Role::Following {
+                    self.handover.consent_to_lead(
+                        term,
+                        next,
+                        &self.instance,
+                        &self.tail,
+                        &self.base,
+                        &mut self.cx,
+                    );
+                }
+            }
+            PeerMessage::YieldConsent(signature) => self.handover.on_consent(signature),
         }
     }
 
@@ -363,9 +372,9 @@ impl Sequencer {
     fn check_leader(&mut self) {
         let is_later = self.peer.term() > self.base.layer().term;
         let pause_ms = if is_later { HELLO_INTERVAL_MS } else { PEER_TIMEOUT_MS };
-        let is_due = self.posts.is_empty() && self.cx.now.since(self.base.answered_at()) > pause_ms;
+        let is_due = self.poster.is_idle() && self.cx.now.since(self.base.answered_at()) > pause_ms;
         if is_due && self.peer.claims_to_lead(&self.cx) {
-            self.post_step(Step::Tick, Vec::new());
+            self.poster.post_step(Step::Tick, Vec::new(), &self.tail, &self.base, &mut self.cx);
         }
     }
 
@@ -393,12 +402,14 @@ impl Sequencer {
         self.base.check_invariants(&self.cx);
         self.tail.check_invariants();
         self.instance.check_invariants(&self.tail);
+        self.poster.check_invariants();
+        self.fetcher.check_invariants();
     }
 
     /// Whether a decided deployment waits for its position.
     fn knows_deployment(&self) -> bool {
         let is_deployment = |entry| {
-            let request = self.fetched.get(&entry);
+            let request = self.fetcher.fetched().get(&entry);
             request.is_some_and(|it| self.tail.chain().executor.deployed_version(it).is_some())
         };
         !self.deployments.is_empty()

@@ -137,7 +137,7 @@ impl Sequencer {
             }
             None => {}
         }
-        let postable_bytes = self.drainable_bytes + RECORD_BYTES_MAX as u64;
+        let postable_bytes = self.poster.drainable_bytes() + RECORD_BYTES_MAX as u64;
         let is_too_long = self.tail.chain().bytes_between(first, seal.next()) > postable_bytes;
         match self.instance.confirms(seal.first()..seal.next(), since, &self.tail, &self.cx) {
             None => Verdict::Wait,

@@ -19,7 +19,7 @@ use crate::{
     units::{Position, SealRange as _},
 };
 use quorate_proof::{Strict, receipt::BatchProof};
-use quorate_types::Digest;
+use quorate_types::{Digest, Index, Request};
 
 impl Sequencer {
     /// Becomes the peer's standby.
@@ -30,7 +30,7 @@ impl Sequencer {
     }
 
     pub(super) fn request_records(&mut self) {
-        if self.base.is_reading() || !self.fetching.is_empty() {
+        if self.base.is_reading() || self.fetcher.is_fetching() {
             // It sends the request once the base layer has answered.
             return;
         }
@@ -150,7 +150,7 @@ impl Sequencer {
             return;
         }
         let new = self.tail.decode_piece(&piece, known);
-        if !self.can_verify(&mut piece, &new) {
+        if !self.fetcher.can_verify(&mut piece, &new, &self.tail, &mut self.base, &mut self.cx) {
             return;
         }
         self.peer.note_term(seal.epoch);
@@ -201,6 +201,15 @@ impl Sequencer {
         {
             self.adopt_state(&answer, None, Some(proof.facts.index));
             self.settle_or_read(&answer, proof);
+        }
+    }
+
+    /// Stores a forced request that the peer's records refer to. `None` if it is not waiting.
+    pub(super) fn store_fetched(&mut self, entry: Index, request: Option<Request>) {
+        let Some(request) = request else { return self.base.read(&mut self.cx) };
+        self.fetcher.store(entry, request);
+        if matches!(self.role, Role::Following | Role::Looking(_)) {
+            self.request_records();
         }
     }
 }

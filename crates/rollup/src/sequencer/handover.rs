@@ -8,7 +8,10 @@
 //!
 //! The standby then sees that the leader has stepped down, and begins to lead as after a restart.
 
-use super::{Role, Sequencer, signing::is_signed_by_peer};
+use super::{
+    context::Context, instance::Instance, poster::Poster, reader::Reader,
+    signing::is_signed_by_peer, tail::Tail,
+};
 use crate::{
     layer::Step,
     message::SignedStep,
@@ -26,7 +29,7 @@ const ASK_INTERVAL_MS: u64 = 100;
 #[derive(Debug, Default)]
 pub(super) struct Handover {
     /// The standby's signature, which is not verified yet.
-    pub(super) consent: Option<Signature>,
+    consent: Option<Signature>,
     /// The term in which this sequencer has signed a step that may still be accepted.
     signed_in: Option<u64>,
     asked_at: LocalTime,
@@ -38,66 +41,78 @@ impl Handover {
     pub(super) fn is_signed_in(&self, term: u64) -> bool {
         self.signed_in == Some(term)
     }
-}
 
-impl Sequencer {
+    fn may_swap_roles(
+        &self,
+        instance: &Instance,
+        tail: &Tail,
+        base: &Reader,
+        cx: &Context,
+    ) -> bool {
+        let is_idle = tail.next() == tail.settled() && !instance.is_ahead();
+        is_idle && base.is_paired() && base.layer().version() > 1 && cx.now >= self.allowed_at
+    }
+
     /// Asks the standby to lead, or posts the step once it has agreed.
-    pub(super) fn yield_if_down(&mut self) {
-        let consent = self.handover.consent.take();
-        let is_down = self.instance.should_yield(&self.cx);
-        if !is_down || !self.may_swap_roles() || !self.posts.is_empty() {
+    pub(super) fn yield_if_down(
+        &mut self,
+        poster: &mut Poster,
+        instance: &Instance,
+        tail: &Tail,
+        base: &Reader,
+        cx: &mut Context,
+    ) {
+        let consent = self.consent.take();
+        let is_down = instance.should_yield(cx);
+        if !is_down || !self.may_swap_roles(instance, tail, base, cx) || !poster.is_idle() {
             return;
         }
-        let standby = self.cx.settings.peer();
-        let text = self.yield_text(self.cx.settings.me, standby);
-        if let Some(signature) =
-            consent.filter(|it| is_signed_by_peer(&text, it, &self.tail, &self.cx))
-        {
-            self.cx.log("the instance is down: yielding to the standby");
-            self.handover.signed_in = Some(self.base.layer().term);
-            self.post_step(Step::Yield(standby), vec![(standby, signature)]);
-        } else if self.cx.now.since(self.handover.asked_at) >= ASK_INTERVAL_MS {
-            self.handover.asked_at = self.cx.now;
-            self.cx.send(PeerMessage::Yield {
-                term: self.base.layer().term,
-                next: self.tail.settled(),
-            });
+        let standby = cx.settings.peer();
+        let text = yield_text(cx.settings.me, standby, tail, base, cx);
+        if let Some(signature) = consent.filter(|it| is_signed_by_peer(&text, it, tail, cx)) {
+            cx.log("the instance is down: yielding to the standby");
+            self.signed_in = Some(base.layer().term);
+            poster.post_step(Step::Yield(standby), vec![(standby, signature)], tail, base, cx);
+        } else if cx.now.since(self.asked_at) >= ASK_INTERVAL_MS {
+            self.asked_at = cx.now;
+            cx.send(PeerMessage::Yield { term: base.layer().term, next: tail.settled() });
         }
     }
 
-    pub(super) fn consent_to_lead(&mut self, term: u64, next: Position) {
-        let is_current = (term, next) == (self.base.layer().term, self.tail.settled());
-        if self.role == Role::Following
-            && is_current
-            && self.instance.is_established(&self.tail, &self.cx)
-            && self.may_swap_roles()
+    pub(super) fn consent_to_lead(
+        &self,
+        term: u64,
+        next: Position,
+        instance: &Instance,
+        tail: &Tail,
+        base: &Reader,
+        cx: &mut Context,
+    ) {
+        let is_current = (term, next) == (base.layer().term, tail.settled());
+        if is_current
+            && instance.is_established(tail, cx)
+            && self.may_swap_roles(instance, tail, base, cx)
         {
-            let text = self.yield_text(self.cx.settings.peer(), self.cx.settings.me);
-            self.cx.send(PeerMessage::YieldConsent(self.cx.settings.key.sign(text.as_bytes())));
+            let text = yield_text(cx.settings.peer(), cx.settings.me, tail, base, cx);
+            cx.send(PeerMessage::YieldConsent(cx.settings.key.sign(text.as_bytes())));
         }
+    }
+
+    pub(super) fn on_consent(&mut self, signature: Signature) {
+        self.consent = Some(signature);
     }
 
     /// Handles the base layer's answer. A step that was skipped can never be accepted.
-    pub(super) fn on_yield_answered(&mut self, is_accepted: bool) {
-        self.handover.signed_in = None;
+    pub(super) fn on_answer(&mut self, is_accepted: bool, cx: &Context) {
+        self.signed_in = None;
         if is_accepted {
-            self.handover.allowed_at = self.cx.now + YIELD_INTERVAL_MS;
-            self.send_hello();
+            self.allowed_at = cx.now + YIELD_INTERVAL_MS;
         }
     }
+}
 
-    fn may_swap_roles(&self) -> bool {
-        let is_idle = self.tail.next() == self.tail.settled() && !self.instance.is_ahead();
-        is_idle
-            && self.base.is_paired()
-            && self.base.layer().version() > 1
-            && self.cx.now >= self.handover.allowed_at
-    }
-
-    fn yield_text(&self, sequencer: u8, standby: u8) -> String {
-        let (tip, step, term) =
-            (self.tail.chain().tip(), Step::Yield(standby), self.base.layer().term);
-        let (next, chain, signatures) = (tip.next.0, tip.chain, Vec::new());
-        SignedStep { step, sequencer, term, next, chain, signatures }.text(self.cx.origin())
-    }
+fn yield_text(sequencer: u8, standby: u8, tail: &Tail, base: &Reader, cx: &Context) -> String {
+    let (tip, step, term) = (tail.chain().tip(), Step::Yield(standby), base.layer().term);
+    let (next, chain, signatures) = (tip.next.0, tip.chain, Vec::new());
+    SignedStep { step, sequencer, term, next, chain, signatures }.text(cx.origin())
 }

@@ -37,6 +37,6 @@ impl Sequencer {
     }
 
     fn must_hold(&self) -> bool {
-        self.role == Role::Leading && self.is_tail_full()
+        self.role == Role::Leading && self.poster.is_tail_full(&self.tail, &self.cx)
     }
 }

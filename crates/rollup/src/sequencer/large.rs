@@ -89,7 +89,7 @@ impl Sequencer {
     pub(super) fn on_expect(&mut self, entry: Index) {
         if self.role == Role::Following && !self.tail.chain().has_forced(entry) {
             self.peer.expect_work(&self.cx);
-            self.fetch_for_peer(entry);
+            self.fetcher.fetch(entry, &mut self.cx);
         }
     }
 

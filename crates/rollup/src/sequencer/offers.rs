@@ -4,7 +4,7 @@
 //! signed offer expires with its signature. An unsigned one expires one finality window after its
 //! deadline, or as soon as its key may have been forgotten.
 
-use super::{Role, Sequencer, instance::Source};
+use super::{context::Context, reader::Reader, tail::Tail};
 use crate::{
     execute::valid_through_s,
     layer::FINALITY_MS,
@@ -52,67 +52,48 @@ impl Offers {
         }
     }
 
-    fn pop(&mut self) -> Option<(Request, Expiry)> {
+    pub(super) fn pop(&mut self) -> Option<(Request, Expiry)> {
         let (request, expiry) = self.queue.pop_front()?;
         self.bytes -= request.bytes() as u64;
         Some((request, expiry))
     }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn on_offer(&mut self, requests: Vec<Request>, tail: &Tail, base: &Reader) {
+        let expiry = Expiry { clock: base.layer().clock + FINALITY_MS, position: tail.next() };
+        for request in requests.into_iter().filter(fits_in_record) {
+            self.push(request, expiry);
+        }
+    }
+
+    /// Sends the offers that have not expired to the leader.
+    pub(super) fn send(&mut self, tail: &Tail, base: &Reader, cx: &mut Context) {
+        let offers = std::mem::take(self).queue.into_iter();
+        let offers =
+            offers.filter(|(request, expiry)| !is_expired(request, *expiry, tail, base, cx));
+        let offers: Vec<_> = offers.map(|(request, _)| request).collect();
+        let parts = offers.chunks(OFFERS_PER_MESSAGE).map(|part| PeerMessage::Offer(part.to_vec()));
+        cx.effects.extend(parts.map(Effect::Send));
+    }
 }
 
-impl Sequencer {
-    pub(super) fn on_offer(&mut self, requests: Vec<Request>) {
-        let expiry =
-            Expiry { clock: self.base.layer().clock + FINALITY_MS, position: self.tail.next() };
-        for request in requests.into_iter().filter(fits_in_record) {
-            self.offers.push(request, expiry);
-        }
-    }
-
-    /// Orders the queued offers, or sends them to the leader.
-    pub(super) fn drain_offers(&mut self) {
-        if self.offers.queue.is_empty() || self.base.is_reading() {
-            return;
-        }
-        while self.role == Role::Leading
-            && self.instance.has_room()
-            && self.backpressure().is_none()
-            && let Some((request, expiry)) = self.offers.pop()
-        {
-            self.submit(Source::Offer(expiry), request);
-        }
-        if self.role == Role::Following {
-            let offers = std::mem::take(&mut self.offers).queue.into_iter();
-            let offers = offers.filter(|(request, expiry)| !self.is_expired(request, *expiry));
-            let offers: Vec<_> = offers.map(|(request, _)| request).collect();
-            let parts =
-                offers.chunks(OFFERS_PER_MESSAGE).map(|part| PeerMessage::Offer(part.to_vec()));
-            self.cx.effects.extend(parts.map(Effect::Send));
-        }
-    }
-
-    /// Whether an offer gets a position now. One that only has to wait returns to the queue.
-    pub(super) fn admits_offer(&mut self, request: &Request, expiry: Expiry) -> bool {
-        if !fits_in_record(request) || self.is_expired(request, expiry) {
-            return false;
-        }
-        if self.backpressure().is_some() {
-            self.offers.push(request.clone(), expiry);
-            return false;
-        }
-        self.tail.chain().admits(self.tail.next_time(&self.base, &self.cx), request)
-    }
-
-    fn is_expired(&self, request: &Request, Expiry { clock, position }: Expiry) -> bool {
-        match valid_through_s(request) {
-            Some(valid_s) => valid_s < self.tail.next_time(&self.base, &self.cx).seconds(),
-            None => {
-                clock < self.base.layer().clock || !self.tail.chain().keys.remembers(position.0)
-            }
-        }
+pub(super) fn is_expired(
+    request: &Request,
+    Expiry { clock, position }: Expiry,
+    tail: &Tail,
+    base: &Reader,
+    cx: &Context,
+) -> bool {
+    match valid_through_s(request) {
+        Some(valid_s) => valid_s < tail.next_time(base, cx).seconds(),
+        None => clock < base.layer().clock || !tail.chain().keys.remembers(position.0),
     }
 }
 
 /// Whether a leader of any build could have put a request of this size into a record.
-fn fits_in_record(request: &Request) -> bool {
+pub(super) fn fits_in_record(request: &Request) -> bool {
     request.body.len() <= 4 << 20 && request.to_wire().len() + OVERHEAD_BYTES <= RECORD_BYTES_MAX
 }

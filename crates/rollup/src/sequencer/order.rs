@@ -5,6 +5,7 @@ use super::{
     Role, Sequencer,
     instance::{Source, busy, replay::Difference},
     not_leading,
+    offers::{Expiry, fits_in_record, is_expired},
     signing::{is_signed_by_peer, sign_piece},
     storage::WalRecord,
     unconfirmed,
@@ -15,7 +16,7 @@ use crate::{
     layer::{FINALITY_MS, FORCED_MS, NOTICE_MS},
     port::{Effect, PeerMessage, Piece, SoftAnswer, Ticket},
     record::{Record, RecordRequest, RequestId, merkle_root},
-    thresholds::{BODY_BYTES_MAX, INLINE_BYTES_MAX, Thresholds},
+    thresholds::{BODY_BYTES_MAX, INLINE_BYTES_MAX},
     units::{LayerTime, Position, SealRange as _},
 };
 use quorate_proof::{
@@ -150,18 +151,11 @@ impl Sequencer {
         let (waiting, age) = (tip.since(self.tail.settled()), self.tail.age_ms(&self.cx));
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && self.tail.deadline() >= clock + NOTICE_MS;
-        (self.is_tail_full() || !is_young || self.base.staleness_ms(&self.cx) >= STALENESS_MS_MAX).then(|| {
+        (self.poster.is_tail_full(&self.tail, &self.cx) || !is_young || self.base.staleness_ms(&self.cx) >= STALENESS_MS_MAX).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
             )
         })
-    }
-
-    pub(super) fn is_tail_full(&self) -> bool {
-        let Thresholds { tail_records, tail_bytes, .. } = self.cx.settings.thresholds;
-        self.tail.next().since(self.tail.settled()) >= tail_records
-            || self.tail.chain().bytes_from(self.tail.settled())
-                >= tail_bytes.min(self.drainable_bytes)
     }
 
     /// Gives a request the next position, and executes it unless the instance gave a `result`.
@@ -212,7 +206,7 @@ impl Sequencer {
         if request.as_ref().is_some_and(|it| it.body.len() > INLINE_BYTES_MAX) {
             self.peer.expect_work(&self.cx);
         }
-        if self.fetching.remove(&entry) && self.role != Role::Leading {
+        if self.fetcher.end_fetch(entry) && self.role != Role::Leading {
             return self.store_fetched(entry, request);
         }
         match request.filter(|_| self.role == Role::Leading) {
@@ -467,6 +461,36 @@ impl Sequencer {
                 None,
             );
         }
+    }
+
+    /// Orders the queued offers, or sends them to the leader.
+    pub(super) fn drain_offers(&mut self) {
+        if self.offers.is_empty() || self.base.is_reading() {
+            return;
+        }
+        while self.role == Role::Leading
+            && self.instance.has_room()
+            && self.backpressure().is_none()
+            && let Some((request, expiry)) = self.offers.pop()
+        {
+            self.submit(Source::Offer(expiry), request);
+        }
+        if self.role == Role::Following {
+            self.offers.send(&self.tail, &self.base, &mut self.cx);
+        }
+    }
+
+    /// Whether an offer gets a position now. One that only has to wait returns to the queue.
+    fn admits_offer(&mut self, request: &Request, expiry: Expiry) -> bool {
+        if !fits_in_record(request) || is_expired(request, expiry, &self.tail, &self.base, &self.cx)
+        {
+            return false;
+        }
+        if self.backpressure().is_some() {
+            self.offers.push(request.clone(), expiry);
+            return false;
+        }
+        self.tail.chain().admits(self.tail.next_time(&self.base, &self.cx), request)
     }
 }
 

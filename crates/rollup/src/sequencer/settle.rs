@@ -164,9 +164,7 @@ impl Sequencer {
         self.base.date_answer(answer, asked_at, entry, &self.cx);
         self.adopt_version(&answer.layer);
         let Some(term) = self.base.adopt(answer, &self.cx) else { return };
-        let (waiting, log_size) = (&self.base.layer().waiting, self.base.log_size());
-        self.fetched
-            .retain(|entry, _| entry.0 >= log_size || waiting.iter().any(|it| it.entry == *entry));
+        self.fetcher.keep_waiting(&self.base);
         if self.role == Role::Leading && self.base.layer().leader != Some(self.cx.settings.me) {
             self.cx.log("another sequencer leads now");
             self.step_down();
@@ -201,7 +199,7 @@ impl Sequencer {
             TakenRequests::before(cursor, waiting),
         );
         self.instance.restore();
-        self.fetched.clear();
+        self.fetcher.clear();
         self.cx.effects.push(Effect::Installed(Box::new(self.tail.checkpoint(&self.base))));
         self.settle_through(point.next);
     }

@@ -6,78 +6,19 @@
 //!    forced request is waiting, and whether a record's time is too far ahead. A sequencer gets
 //!    both from the base layer, never from its peer.
 
-use super::{Role, Sequencer, context::Context, peer::Peer, reader::Reader, tail::Tail};
+use super::{context::Context, peer::Peer, reader::Reader, tail::Tail};
 use crate::{
-    layer::{AHEAD_MS_MAX, FORCED_MS, NOTICE_MS},
+    layer::{FORCED_MS, NOTICE_MS},
     message::Evidence,
-    port::{Effect, Piece},
-    record::{ClaimedRecord, RecordRequest, merkle_root},
-    thresholds::INLINE_BYTES_MAX,
+    port::Piece,
+    record::merkle_root,
     units::Position,
 };
 use quorate_proof::{
     SignatureCheck as _,
     receipt::{Seal, Word},
 };
-use quorate_types::{Digest, Index, Request, Signature};
-
-/// The most forced requests that are fetched, or kept, for the peer's records.
-const FETCHED_MAX: usize = 256;
-
-impl Sequencer {
-    /// Whether the replicas will execute a piece's new records as this sequencer would. If so, adds
-    /// their forced requests to the piece. If that is unknown, it asks the base layer, and then
-    /// requests the records again.
-    pub(super) fn can_verify(&mut self, piece: &mut Piece, new: &[Option<ClaimedRecord>]) -> bool {
-        let latest = self.base.agreed_time(&self.cx).0.saturating_add(AHEAD_MS_MAX / 2);
-        let mut referenced = Vec::new();
-        for (record, _) in new.iter().flatten() {
-            if record.time.0 > latest {
-                self.base.read(&mut self.cx);
-                return false;
-            }
-            let RecordRequest::Forced(entry) = record.request else { continue };
-            if referenced.len() >= FETCHED_MAX
-                || referenced.contains(&entry)
-                || self.tail.chain().has_forced(entry)
-            {
-                return false;
-            }
-            referenced.push(entry);
-        }
-        referenced.iter().for_each(|entry| self.fetch_for_peer(*entry));
-        let size = |entry| self.fetched.get(entry).map(Request::bytes);
-        let Some(sizes) = referenced.iter().map(size).collect::<Option<Vec<_>>>() else {
-            return false;
-        };
-        // A leader ends a piece there, so that it fits into one record of the write-ahead log.
-        if sizes.iter().rev().skip(1).sum::<usize>() > INLINE_BYTES_MAX {
-            return false;
-        }
-        piece.forced = referenced.iter().filter_map(|it| self.fetched.remove_entry(it)).collect();
-        true
-    }
-
-    /// Fetches a forced request that the peer's records refer to, unless it is known.
-    pub(super) fn fetch_for_peer(&mut self, entry: Index) {
-        let is_wanted = !self.fetched.contains_key(&entry) && self.fetching.len() < FETCHED_MAX;
-        if is_wanted && self.fetching.insert(entry) {
-            self.cx.effects.push(Effect::FetchForced(entry));
-        }
-    }
-
-    /// Stores a forced request that the peer's records refer to. `None` if it is not waiting.
-    pub(super) fn store_fetched(&mut self, entry: Index, request: Option<Request>) {
-        let Some(request) = request else { return self.base.read(&mut self.cx) };
-        self.fetched.insert(entry, request);
-        if self.fetched.len() > FETCHED_MAX {
-            self.fetched.pop_first();
-        }
-        if matches!(self.role, Role::Following | Role::Looking(_)) {
-            self.request_records();
-        }
-    }
-}
+use quorate_types::{Digest, Signature};
 
 pub(super) fn is_signed_by_peer(
     text: &str,
