@@ -4,7 +4,7 @@
 //! and each proof of a batch, and compares the recovered order and outcomes with the proven ones.
 //! No quorum certifies the snapshot's state, so only the requests after it can show a fault in it.
 
-use super::{Role, Sequencer, checkpoint::Checkpoint, context::Settings, storage::WalRecord};
+use super::{Sequencer, checkpoint::Checkpoint, context::Settings, role::Role, storage::WalRecord};
 use crate::{
     execute::Executor,
     message::{BaseAnswer, signers},
@@ -101,7 +101,7 @@ impl Audit {
             _ => {}
         }
         self.sequencer.recover(record);
-        match proven.filter(|_| self.sequencer.role == Role::Broken) {
+        match proven.filter(|_| self.sequencer.role.kind() == Role::Broken) {
             Some(next) => Err(AuditDefect::Outcomes(next)),
             None => Ok(()),
         }

@@ -1,18 +1,17 @@
-//! The standby executes the records that the leader ordered.
+//! Passes records between the two sequencers, and executes those of the peer.
 
 use super::{
-    Role, Sequencer,
+    Sequencer,
     context::Context,
-    not_leading,
     reader::Reader,
+    role::{Role, RoleState},
     signing::{find_evidence, is_signed, sign_piece},
     storage::WalRecord,
     tail::Tail,
 };
 use crate::{
     answers::SealedRecords,
-    layer::Step,
-    message::{BaseAnswer, SignedStep},
+    message::BaseAnswer,
     port::{Effect, PeerMessage, Piece},
     record::merkle_root,
     thresholds::{RECORD_BYTES_MAX, Thresholds},
@@ -22,13 +21,6 @@ use quorate_proof::{Strict, receipt::BatchProof};
 use quorate_types::{Digest, Index, Request};
 
 impl Sequencer {
-    /// Becomes the peer's standby.
-    pub(super) fn follow(&mut self) {
-        self.step_down();
-        self.role = Role::Following;
-        self.request_records();
-    }
-
     pub(super) fn request_records(&mut self) {
         if self.base.is_reading() || self.fetcher.is_fetching() {
             // It sends the request once the base layer has answered.
@@ -40,17 +32,14 @@ impl Sequencer {
 
     /// Sends the peer the records that it lacks. A leader also sends it all later records.
     pub(super) fn send_missing(&mut self, next: Position, chain: &Digest) {
-        let leads = self.role == Role::Leading;
+        let leads = self.role.leads();
         if !self.tail.chain().has(next, chain) {
             self.peer.set_following(false);
             self.cx.send(PeerMessage::Diverged);
             return;
         }
         self.peer.set_following(leads);
-        let pending = || self.pending.iter().filter(|_| leads);
-        let first_pending = pending().find(|it| !it.piece.records.is_empty());
-        let uncut = self.tail.next() - if leads { self.uncut } else { 0 };
-        let until = first_pending.map_or(uncut, |it| it.piece.first);
+        let until = self.role.leader().map_or(self.tail.next(), |it| it.first_unsealed(&self.tail));
         let mut from = next;
         while from < until {
             let next = self.tail.chain().piece_end(from, until, &self.cx.settings.thresholds);
@@ -63,17 +52,16 @@ impl Sequencer {
             self.cx.effects.push(Effect::Send(piece.message()));
         }
         // Send even the pieces that the standby has, so that it seals them in this term.
-        let resent = pending().flat_map(|it| [Some(it.piece.clone()), it.order_only_piece()]);
-        self.cx.effects.extend(resent.flatten().map(|piece| Effect::Send(piece.message())));
+        self.as_leader(|leader, parts| leader.pieces().resend(parts));
     }
 
     /// Handles the leader's report that its records differ from the standby's.
     pub(super) fn on_diverged(&mut self) {
-        if self.role != Role::Following {
+        if !self.role.follows() {
             return;
         }
         if self.tail.note_divergence() {
-            self.role = Role::Looking(self.cx.now.0);
+            self.role = RoleState::Looking(self.cx.now);
             self.base.read(&mut self.cx);
             return;
         }
@@ -84,38 +72,10 @@ impl Sequencer {
         self.request_records();
     }
 
-    /// Removes the records at `next` and later, and queues their requests to be ordered again.
-    pub(super) fn roll_back(&mut self, next: Position) {
-        let Some(undone) = self.tail.rewind(next, &self.base) else { return };
-        if self.role == Role::Leading {
-            self.role = Role::Claiming;
-        }
-        self.instance.roll_back(next);
-        self.sealing.cancel();
-        // Other records will take these positions, so the waiting clients must retry.
-        for ticket in self.tickets.split_off(&next).into_values().flatten() {
-            self.cx.effects.push(Effect::Answer(ticket, Err(not_leading())));
-        }
-        self.discard_pieces();
-        if undone.is_empty() {
-            return;
-        }
-        self.cx.log(format!("{} requests are ordered again", undone.len()));
-        self.offers.push_undone(next, undone);
-    }
-
-    /// Discards the pending pieces, so that records without all signatures go into new ones.
-    pub(super) fn discard_pieces(&mut self) {
-        self.pending.clear();
-        let sealed = self.tail.seals().iter().map(|sealed| sealed.seal.next()).max();
-        let sealed = sealed.unwrap_or_default().max(self.tail.settled());
-        self.uncut = self.tail.next().since(sealed);
-    }
-
     /// Checks and executes a piece from the peer.
     pub(super) fn on_piece(&mut self, mut piece: Piece) {
         let (seal, tip) = (piece.seal, self.tail.chain().tip());
-        let accepts = match self.role {
+        let accepts = match self.role.kind() {
             Role::Following => seal.epoch >= self.base.layer().term,
             // A starting sequencer takes the peer's tail before it leads.
             Role::Looking(_) => true,
@@ -124,7 +84,7 @@ impl Sequencer {
         let count = piece.records.len() as u64;
         let is_complete =
             seal.first() == piece.first && seal.first.checked_add(count) == Some(seal.next);
-        let is_standby = self.role == Role::Following;
+        let is_standby = self.role.follows();
         let is_saved =
             seal.first() < self.tail.chain().start.next && seal.next() <= self.tail.settled();
         if !accepts
@@ -170,28 +130,14 @@ impl Sequencer {
                 &mut self.cx,
             );
         }
-        if self.role == Role::Following {
+        if self.role.follows() {
             let sealed = SealedRecords {
                 seal,
                 leaves,
                 signatures: vec![(self.cx.settings.peer(), piece.signature)],
             };
-            self.queue_seal(sealed);
+            self.as_standby(|standby, parts| standby.queue_seal(sealed, parts));
         }
-    }
-
-    /// Signs the step that makes this sequencer the standby.
-    pub(super) fn consent_to_pair(&mut self, term: u64, next: u64, chain: Digest) {
-        if self.role != Role::Following
-            || term < self.base.layer().term
-            || self.instance.lacks_version()
-        {
-            return;
-        }
-        let (step, sequencer) = (Step::Pair(self.cx.settings.me), self.cx.settings.peer());
-        let signed = SignedStep { step, sequencer, term, next, chain, signatures: Vec::new() };
-        let signature = self.cx.settings.key.sign(signed.text(self.cx.origin()).as_bytes());
-        self.cx.send(PeerMessage::Consent { term, signature });
     }
 
     /// Handles the peer's proof that a batch is final.
@@ -208,8 +154,16 @@ impl Sequencer {
     pub(super) fn store_fetched(&mut self, entry: Index, request: Option<Request>) {
         let Some(request) = request else { return self.base.read(&mut self.cx) };
         self.fetcher.store(entry, request);
-        if matches!(self.role, Role::Following | Role::Looking(_)) {
+        if matches!(self.role.kind(), Role::Following | Role::Looking(_)) {
             self.request_records();
+        }
+    }
+
+    /// Begins to fetch a forced request that the leader is about to order.
+    pub(super) fn on_expect(&mut self, entry: Index) {
+        if self.role.follows() && !self.tail.chain().has_forced(entry) {
+            self.peer.expect_work(&self.cx);
+            self.fetcher.fetch(entry, &mut self.cx);
         }
     }
 }

@@ -3,8 +3,7 @@
 //! Clients can send faster than the replicas execute. Each final batch makes room again, so a short
 //! wait slows the clients down, where a refusal would make them fail or retry.
 
-use super::{Role, Sequencer, instance::Source};
-use crate::{port::Ticket, record::RequestId, units::LocalTime};
+use crate::{port::Ticket, units::LocalTime};
 use quorate_types::Request;
 use std::collections::VecDeque;
 
@@ -13,30 +12,23 @@ const HELD_MAX: usize = 4_096;
 const HOLD_MS: u64 = 2_000;
 
 /// The waiting requests, each with its arrival time, oldest first.
-pub(super) type HeldRequests = VecDeque<(Ticket, Request, LocalTime)>;
+#[derive(Debug, Default)]
+pub(super) struct HeldRequests {
+    queue: VecDeque<(Ticket, Request, LocalTime)>,
+}
 
-impl Sequencer {
-    /// Submits a client's request, or holds it. A retry needs no room.
-    pub(super) fn on_request(&mut self, ticket: Ticket, request: Request) {
-        let must_wait = self.must_hold() && self.held.len() < HELD_MAX;
-        if must_wait && self.tail.lookup(&RequestId::of(&request), &self.base, &self.cx).is_none() {
-            self.held.push_back((ticket, request, self.cx.now));
-        } else {
-            self.submit(Source::Client(ticket), request);
-        }
+impl HeldRequests {
+    pub(super) fn has_room(&self) -> bool {
+        self.queue.len() < HELD_MAX
     }
 
-    /// Submits the requests that find room, or that must be refused now.
-    pub(super) fn release_held(&mut self) {
-        while let Some(&(.., since)) = self.held.front()
-            && (!self.must_hold() || self.cx.now.since(since) >= HOLD_MS)
-            && let Some((ticket, request, _)) = self.held.pop_front()
-        {
-            self.submit(Source::Client(ticket), request);
-        }
+    pub(super) fn push(&mut self, ticket: Ticket, request: Request, now: LocalTime) {
+        self.queue.push_back((ticket, request, now));
     }
 
-    fn must_hold(&self) -> bool {
-        self.role == Role::Leading && self.poster.is_tail_full(&self.tail, &self.cx)
+    /// Removes the oldest request, unless it must wait and still may.
+    pub(super) fn pop(&mut self, must_wait: bool, now: LocalTime) -> Option<(Ticket, Request)> {
+        self.queue.front().filter(|(.., since)| !must_wait || now.since(*since) >= HOLD_MS)?;
+        self.queue.pop_front().map(|(ticket, request, _)| (ticket, request))
     }
 }

@@ -18,7 +18,7 @@ mod repair;
 pub(super) mod replay;
 mod unconfirmed;
 
-use super::{context::Context, offers::Expiry, reader::Reader, tail::Tail};
+use super::{context::Context, offers::Expiry, reader::Reader, refusals::busy, tail::Tail};
 use crate::{
     answers::CachedAnswer,
     chain::ChainPoint,
@@ -75,7 +75,7 @@ pub(super) struct AheadAnswer {
 
 /// The state of the program's instance.
 #[derive(Debug)]
-pub(super) struct Instance {
+pub(crate) struct Instance {
     /// The first position that it has not executed, or `None` if its state is unknown.
     executed: Option<Position>,
     /// The position from which it starts, with the files that it kept.
@@ -618,9 +618,4 @@ enum Job {
     Replay(Call),
     /// Executes a request before it gets the position after this point.
     Ahead(Call, Source, ChainPoint),
-}
-
-pub(super) fn busy() -> Refusal {
-    let detail = "the sequencer's instance of the service is busy, or is being restored";
-    Refusal::new(503, "layer2-behind", detail).retry_after(1)
 }

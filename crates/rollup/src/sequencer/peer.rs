@@ -25,7 +25,7 @@ const PAIR_INTERVAL_MS: u64 = 100;
 
 /// The known state of the other sequencer.
 #[derive(Debug, Default)]
-pub(super) struct Peer {
+pub(crate) struct Peer {
     is_up: bool,
     heard_at: LocalTime,
     leading: bool,

@@ -94,7 +94,13 @@ impl Poster {
             || tail.chain().bytes_from(tail.settled()) >= tail_bytes.min(self.drainable_bytes)
     }
 
-    fn post(&mut self, kind: PostKind, path: &'static str, body: Bytes, cx: &mut Context) {
+    pub(super) fn post(
+        &mut self,
+        kind: PostKind,
+        path: &'static str,
+        body: Bytes,
+        cx: &mut Context,
+    ) {
         self.post_count += 1;
         self.posts.push_back(Post { number: self.post_count, since: cx.now, kind });
         cx.effects.push(Effect::Post { post: self.post_count, path, body });

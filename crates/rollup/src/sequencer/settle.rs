@@ -1,11 +1,18 @@
-//! Marks records as final. The quorum's order overrides the sequencer's own.
+//! Handles the base layer's answers. The quorum's order overrides the sequencer's own.
 
-use super::{Role, Sequencer, storage::WalRecord};
+use super::{
+    Sequencer,
+    leader::{clients::SEAL_TIMEOUT_MS, upgrade::UpgradeProgress},
+    poster::PostKind,
+    role::{Role, RoleState},
+    storage::WalRecord,
+};
 use crate::{
     keys::KeyWindow,
+    layer::{LayerState, SkipReason, Step, Upgrade},
     layered,
     message::BaseAnswer,
-    port::{DerivedRecords, Effect},
+    port::{DerivedRecords, Effect, PeerMessage},
     record::chain_digest,
     taken::TakenRequests,
     units::{LocalTime, Position},
@@ -49,16 +56,10 @@ impl Sequencer {
         let entry = proof.facts.index;
         if !self.tail.accept_batch(first..next, outcomes, proof, &self.base, &mut self.cx) {
             self.step_down();
-            self.role = Role::Broken;
+            self.role = RoleState::Broken;
             return;
         }
-        self.instance.on_final(
-            first..next,
-            entry,
-            self.role == Role::Leading,
-            &self.tail,
-            &mut self.cx,
-        );
+        self.instance.on_final(first..next, entry, self.role.leads(), &self.tail, &mut self.cx);
         self.settle_through(next);
     }
 
@@ -75,8 +76,8 @@ impl Sequencer {
         if !self.base.has_gap() && derived.into_iter().all(|derived| self.adopt_entry(derived)) {
             self.base.advance(next);
         }
-        if self.role == Role::Leading && self.tail.chain().tip() != tip {
-            self.discard_pieces();
+        if self.role.leads() && self.tail.chain().tip() != tip {
+            self.as_leader(|leader, parts| leader.pieces().discard(parts));
         }
     }
 
@@ -88,7 +89,7 @@ impl Sequencer {
         if self.base.restart_after_gap(&mut self.cx) {
             return;
         }
-        if self.role == Role::Broken {
+        if self.role.kind() == Role::Broken {
             return;
         }
         self.adopt_state(answer, asked_at, self.base.cursor().0.checked_sub(1).map(Index));
@@ -107,9 +108,9 @@ impl Sequencer {
         if let Some(position) = self.tail.find(|record| record.deadline < clock) {
             self.roll_back(position);
         }
-        match self.role {
+        match self.role.kind() {
             Role::Looking(_) => {
-                self.role = Role::Looking(self.cx.now.0);
+                self.role = RoleState::Looking(self.cx.now);
                 self.peer.forget_tail_request();
             }
             Role::Following => self.request_records(),
@@ -150,7 +151,7 @@ impl Sequencer {
             },
             _ => self.settle_through(first + count),
         }
-        self.role != Role::Broken
+        self.role.kind() != Role::Broken
     }
 
     /// Adopts the state in an answer of the base layer, unless it is older than the known one.
@@ -165,13 +166,13 @@ impl Sequencer {
         self.adopt_version(&answer.layer);
         let Some(term) = self.base.adopt(answer, &self.cx) else { return };
         self.fetcher.keep_waiting(&self.base);
-        if self.role == Role::Leading && self.base.layer().leader != Some(self.cx.settings.me) {
+        if self.role.leads() && self.base.layer().leader != Some(self.cx.settings.me) {
             self.cx.log("another sequencer leads now");
             self.step_down();
             self.base.read(&mut self.cx);
-        } else if self.role == Role::Leading && self.base.layer().term != term {
+        } else if self.role.leads() && self.base.layer().term != term {
             // The standby seals only in the newest term.
-            self.reseal();
+            self.as_leader(|leader, parts| leader.pieces().reseal(parts));
         }
     }
 
@@ -187,7 +188,7 @@ impl Sequencer {
             return self.settle_through(point.next);
         }
         self.cx.log(format!("installed the replicas' state at position {}", point.next));
-        if self.role == Role::Leading {
+        if self.role.leads() {
             self.step_down();
         }
         // The state's keys show which of these requests were executed. The rest is ordered again.
@@ -202,5 +203,128 @@ impl Sequencer {
         self.fetcher.clear();
         self.cx.effects.push(Effect::Installed(Box::new(self.tail.checkpoint(&self.base))));
         self.settle_through(point.next);
+    }
+
+    /// Removes the records at `next` and later, and queues their requests to be ordered again.
+    pub(super) fn roll_back(&mut self, next: Position) {
+        let Some(undone) = self.tail.rewind(next, &self.base) else { return };
+        self.role.roll_back();
+        self.instance.roll_back(next);
+        if let Some(clients) = self.role.clients() {
+            clients.refuse_from(next, &mut self.cx);
+        }
+        if undone.is_empty() {
+            return;
+        }
+        self.cx.log(format!("{} requests are ordered again", undone.len()));
+        self.offers.push_undone(next, undone);
+    }
+
+    /// Handles the base layer's answer to a post.
+    pub(super) fn on_answer(&mut self, number: u64, answer: &BaseAnswer, proof: BatchProof) {
+        let Some(post) = self.poster.take(number) else { return };
+        self.adopt_state(answer, Some(post.since), Some(proof.facts.index));
+        if self.cx.now - post.since > SEAL_TIMEOUT_MS {
+            // The standby may have waited for the base layer, too.
+            if let Some(clients) = self.role.clients() {
+                clients.end_seal_wait();
+            }
+        }
+        let reached = if answer.count > 0 { answer.first } else { answer.layer.next };
+        if Position(reached) > self.tail.settled() {
+            // The peer posted, or the replicas executed forced requests themselves.
+            self.base.read(&mut self.cx);
+        }
+        match (post.kind, answer.skipped) {
+            (PostKind::Batch { first, next, .. }, None) => {
+                self.poster.pace(&post, first, next, &self.tail, &self.cx);
+                self.cx.send(PeerMessage::Settled(Box::new(proof.clone())));
+                self.settle_or_read(answer, proof);
+            }
+            (PostKind::Batch { next, term, .. }, Some(skip)) => {
+                self.on_batch_skipped(term, next, skip);
+            }
+            (PostKind::Step(Step::Upgrade(_)), Some(skip)) => self.on_upgrade_skipped(skip),
+            (PostKind::Step(Step::Yield(_)), skipped) => {
+                self.handover.on_answer(skipped.is_none(), &self.cx);
+                if skipped.is_none() {
+                    self.send_hello();
+                }
+            }
+            (PostKind::Step(Step::Lead), None) => self.begin_leading(),
+            (PostKind::Step(Step::Lead), Some(SkipReason::Conflict)) => {
+                self.base.read(&mut self.cx)
+            }
+            (PostKind::Step(step), skipped) => {
+                if matches!(step, Step::Pair(_)) && skipped == Some(SkipReason::Ended) {
+                    // The peer may be banned, so ask it again only after a long pause.
+                    self.peer.postpone_pairing(&self.cx);
+                }
+                if skipped.is_some() {
+                    self.poster.pause(&self.cx);
+                }
+            }
+        }
+        self.as_leader(|leader, parts| leader.fetch_forced(parts));
+    }
+
+    fn on_batch_skipped(&mut self, term: u64, next: Position, skip: SkipReason) {
+        self.poster.pause(&self.cx);
+        match skip {
+            SkipReason::Early => {}
+            // The seal's term or pair has ended. The leader seals the tail again in each term.
+            SkipReason::Ended => self.tail.drop_seal(term, next),
+            SkipReason::Known | SkipReason::Conflict | SkipReason::Late => {
+                self.base.read(&mut self.cx)
+            }
+            SkipReason::Malformed | SkipReason::Unsigned => {
+                self.cx.log(format!("the base layer skipped a batch: {skip}"));
+                self.base.read(&mut self.cx);
+            }
+        }
+    }
+
+    fn on_upgrade_skipped(&mut self, skip: SkipReason) {
+        match skip {
+            SkipReason::Early => {
+                self.as_leader(|leader, _| leader.note_upgrade(UpgradeProgress::Early))
+            }
+            SkipReason::Malformed => {
+                self.as_leader(|leader, _| leader.note_upgrade(UpgradeProgress::Unsupported));
+                let version = self.tail.chain().rules.version();
+                self.cx.log(format!(
+                    "the replicas do not know version {version} of layer 2: upgrade them, then \
+                     restart this sequencer"
+                ));
+            }
+            _ => self.base.read(&mut self.cx),
+        }
+    }
+
+    /// Adopts the version in a state of the base layer, if it is new.
+    pub(super) fn adopt_version(&mut self, layer: &LayerState) {
+        if let Some(state) = layer.upgraded {
+            self.adopt_upgrade(state.upgrade);
+        }
+    }
+
+    fn adopt_upgrade(&mut self, upgrade: Upgrade) {
+        if self.tail.chain().upgrade == Some(upgrade) {
+            return;
+        }
+        let tip = self.tail.chain().tip();
+        self.switch_version(upgrade);
+        self.tail.persist(&WalRecord::Upgraded(upgrade), &mut self.cx);
+        let Upgrade { version, since } = upgrade;
+        self.cx.log(format!("version {version} of layer 2 applies from position {since}"));
+        if self.role.follows() && self.tail.chain().tip() != tip {
+            self.request_records();
+        }
+    }
+
+    /// Applies an upgrade, and rolls back the records that were executed under the wrong version.
+    pub(super) fn switch_version(&mut self, upgrade: Upgrade) {
+        self.roll_back(Position(upgrade.since).max(self.tail.settled()));
+        self.tail.set_upgrade(upgrade);
     }
 }

@@ -1,20 +1,19 @@
 //! The records of a sequencer's write-ahead log, and recovery from them.
 
 use super::{
-    Role, Sequencer,
-    check::Sealing,
+    Sequencer,
     checkpoint::Checkpoint,
     context::{Context, Settings},
     fetcher::Fetcher,
     handover::Handover,
+    held::HeldRequests,
     instance::Instance,
-    large::LargeRequests,
     offers::Offers,
     peer::Peer,
     poster::Poster,
     reader::Reader,
+    role::RoleState,
     tail::Tail,
-    upgrade::UpgradeProgress,
 };
 use crate::{
     chain::ChainPoint,
@@ -28,7 +27,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::receipt::{BatchAnswer, BatchProof, Seal};
 use quorate_types::{Index, Request, Signature};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// One record of the write-ahead log.
 #[expect(clippy::large_enum_variant, reason = "each is written at once")]
@@ -68,20 +66,11 @@ impl Sequencer {
             tail,
             base: Reader::new(cursor),
             instance: Instance::new(settings.start_timeout),
-            role: Role::Looking(0),
-            upgrade: UpgradeProgress::default(),
+            role: RoleState::Looking(LocalTime(0)),
             peer: Peer::default(),
-            uncut: 0,
-            pending: VecDeque::new(),
-            large: LargeRequests::default(),
             handover: Handover::default(),
-            tickets: BTreeMap::new(),
-            forced: BTreeSet::new(),
-            deployments: BTreeMap::new(),
             offers: Offers::default(),
-            held: VecDeque::new(),
-            sealing: Sealing::default(),
-            unsealed_since: None,
+            held: HeldRequests::default(),
             cx: Context { settings, now: LocalTime(0), effects: Vec::new() },
         };
         for record in wal {

@@ -111,7 +111,7 @@ impl Replay {
     }
 
     /// Whether the instance may be called.
-    pub(crate) fn is_ready(&self, now: LocalTime) -> bool {
+    pub(super) fn is_ready(&self, now: LocalTime) -> bool {
         !self.has_difference() && now >= self.call_after
     }
 
