@@ -10,7 +10,7 @@
 //! of seeds, `--plans` selects one source of plans, and `--threads` sets the number of threads. It
 //! prints one line per bug, and exits with 1 if it misses a bug.
 
-use quorate_sim::bugs::{Finding, PlanSource, SEEDS_MAX, search};
+use quorate_sim::search::bugs::{Finding, PlanSource, SEEDS_MAX, search};
 use quorate_types::bug::Bug;
 use std::{
     collections::BTreeMap,

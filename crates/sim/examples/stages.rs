@@ -8,7 +8,7 @@
 
 use quorate_proof::{Policy, Strict, parse_request, parse_response, verify};
 use quorate_service::State;
-use quorate_sim::{Signatures, run, scenario::Scenario};
+use quorate_sim::{Signatures, faults::scenario::Scenario, run};
 use quorate_types::{Asked, Batch, Index, Item, Request, Salt, UnixMillis, Wire};
 use std::{error::Error, hint::black_box, sync::Arc};
 

@@ -9,6 +9,7 @@
 //! one replica's thread. `aggregate` estimates the results for groups too large to run.
 
 mod aggregate;
+pub mod calibrate;
 mod groups;
 mod machine;
 mod machines;
@@ -20,7 +21,7 @@ pub use aggregate::{Estimate, estimate};
 pub use groups::Groups;
 pub use wan::{Wan, WanLink};
 
-use crate::{
+use crate::world::{
     network::{Bandwidth, Delay, Network},
     regions::Region,
 };

@@ -1,39 +1,84 @@
 //! The event loop: one queue in virtual time, and the machines, clients and checks that it drives.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `ordering_group` | the ordering group of the engine `ring`, with its faults and checks |
+//! | [`rng`] | the seeded random number generator |
+//! | [`machine_id`] | machines, and which replica runs on each |
+//! | [`keys`] | MACs or real signatures |
+//! | [`cluster`] | the policy, limits and configuration of the replicas |
+//! | `process` | one replica's process: pipeline, ledger and fsync barrier |
+//! | `recovery`, `halt` | what a process reads at start, and why it stops |
+//! | [`network`], [`regions`] | link settings: delay, bandwidth, loss, duplication, clogs |
+//! | `transport` | messages in flight: queues, ordering, cuts |
+//! | `machine` | a process with its disk and its cores |
+//! | [`cost`], `charge` | CPU costs: their table and their use |
+//! | `readers` | clients that read without ordering |
+//! | [`instance`], `instance_calls` | simulated service instances, and calls to them |
+//! | [`client`] | clients that retry at any gateway, and some that misbehave |
+//! | `answer`, `gateways` | how a gateway writes an answer, and how a client checks it |
+
+pub(crate) mod answer;
+pub(crate) mod charge;
+pub mod client;
+pub mod cluster;
+pub mod cost;
+pub(crate) mod gateways;
+pub(crate) mod halt;
+pub mod instance;
+pub(crate) mod instance_calls;
+pub mod keys;
+pub(crate) mod machine;
+pub mod machine_id;
+pub mod network;
+pub(crate) mod ordering_group;
+pub(crate) mod process;
+pub(crate) mod readers;
+pub(crate) mod recovery;
+pub mod regions;
+pub mod rng;
+pub(crate) mod transport;
 
 use crate::{
-    adversary::{Behaviour, Outgoing},
-    bounds, charge,
-    check::RunRecord,
-    client::{Client, Operation},
-    cluster::Cluster,
-    disks::DiskFaultState,
-    instance::InstanceHealth,
-    journal::{Intent, Journal},
-    machine::{Input, Machine},
-    machine_id::{MachineId, MachineLayout},
-    model::Tolerance,
-    ordering_group::OrderingGroup,
-    outcome::{Outcome, mix},
-    plan::{Fault, Plan},
-    process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName},
-    readers::Readers,
-    reference_log::ReferenceLog,
-    rng::Rng,
-    sites::witness::SiteWitness,
-    transport::{Hop, Stage, Transport},
-    violation::{Check, Failure, Violation},
-    watch::CrashWatch,
-    witness::{self, Witness},
+    checks::{
+        bounds,
+        check::RunRecord,
+        model::Tolerance,
+        reference_log::ReferenceLog,
+        violation::{Check, Failure, Violation},
+        witness::{self, Witness},
+    },
+    faults::{
+        adversary::{Behaviour, Outgoing},
+        disks::DiskFaultState,
+        plan::{Fault, Plan},
+        sites::witness::SiteWitness,
+        watch::CrashWatch,
+    },
+    reports::{
+        journal::{Intent, Journal},
+        outcome::{Outcome, mix},
+    },
 };
+use client::{Client, Operation};
+use cluster::Cluster;
+use instance::InstanceHealth;
+use machine::{Input, Machine};
+use machine_id::{MachineId, MachineLayout};
+use ordering_group::OrderingGroup;
+use process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName};
 use quorate_crypto::{Counter, Verifier};
 use quorate_protocol::{Accusation, To, wire::RingRequest};
 use quorate_replica::{Message, Ticket, message::Sync};
 use quorate_types::{Index, LogItem, ReplicaId, StableCertificate, Time};
+use readers::Readers;
+use rng::Rng;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
+use transport::{Hop, Stage, Transport};
 
 /// How long a fault is postponed while faults are not enabled yet.
 const FAULT_DELAY: Duration = Duration::from_millis(200);

@@ -101,7 +101,7 @@ impl Sites {
     /// Returns the number, if it suits the engine and the number of replicas.
     fn checked(&self, engine: EngineKind, replicas: Option<u16>) -> Result<Option<u16>, Failure> {
         if engine.has_sites() {
-            let size = quorate_sim::sites::size(0, replicas, self.sites);
+            let size = quorate_sim::faults::sites::size(0, replicas, self.sites);
             let message = "the sites must have equal sizes, with at least 4 replicas each";
             size.committee(engine).ok_or_else(|| Failure::usage("config-sites", message))?;
         } else if self.sites.is_some() {

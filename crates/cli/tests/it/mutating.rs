@@ -14,7 +14,7 @@ use gateway::{MUTATIONS, Mutation, ORDERS, Order};
 use quorate_client::{Call, Client, Options, RequestSigner, Url, read_policy};
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::SentRequest;
-use quorate_sim::rng::Rng;
+use quorate_sim::world::rng::Rng;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,

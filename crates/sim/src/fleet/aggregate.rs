@@ -8,7 +8,7 @@ use super::{
     FleetConfig,
     machine::{ENTRY_COST, FSYNC},
 };
-use crate::{
+use crate::world::{
     cost::{Costs, Operation, Work},
     network::transmission,
 };

@@ -1,7 +1,7 @@
 //! The clusters of a load run, their tenants, and the delay of their blocks.
 
 use super::{FleetConfig, machine::Machine};
-use crate::{
+use crate::world::{
     cluster::{Cluster, CommitteeSize, Tuning},
     keys::Signatures,
     process::PeerMessage,

@@ -1,7 +1,7 @@
 //! One replica of a load run: its thread, and what its work costs.
 
 use super::Incident;
-use crate::{
+use crate::world::{
     charge,
     cluster::Cluster,
     cost::{Costs, Cpu, Work},

@@ -7,12 +7,14 @@ use super::{
     wan::WanQueues,
 };
 use crate::{
-    answer::prove_certified,
-    charge,
-    describe::describe,
-    process::{self, Action, PeerMessage},
-    rng::Rng,
-    transport::{Hop, Stage, Transport},
+    reports::describe::describe,
+    world::{
+        answer::prove_certified,
+        charge,
+        process::{self, Action, PeerMessage},
+        rng::Rng,
+        transport::{Hop, Stage, Transport},
+    },
 };
 use quorate_crypto::ProvenRecord;
 use quorate_proof::{GroupId, ReadKind};
@@ -222,7 +224,7 @@ impl<'a> Fleet<'a> {
     fn read(&mut self, index: usize, path: &str) -> Ticket {
         self.sequence += 1;
         let (ticket, request) =
-            (Ticket(self.sequence), crate::readers::request(path, self.sequence));
+            (Ticket(self.sequence), crate::world::readers::request(path, self.sequence));
         let kind = if self.setting.engine.has_sites() {
             ReadKind::After(Index(0))
         } else {
@@ -256,7 +258,7 @@ impl<'a> Fleet<'a> {
     fn on_reply(&mut self, index: usize, ticket: Ticket, reply: &Reply) -> Result<(), String> {
         match (self.callers.remove(&ticket), reply) {
             (None, Reply::NotRead) => {
-                let request = crate::readers::request("/kv/ordered", ticket.0).into();
+                let request = crate::world::readers::request("/kv/ordered", ticket.0).into();
                 self.submit_input(index, Input::Submit { ticket, request });
             }
             (None, Reply::Certified(_) | Reply::Earlier(_) | Reply::Read(_)) => {

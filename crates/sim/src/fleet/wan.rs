@@ -1,6 +1,6 @@
 //! The links between the sites of a fleet.
 
-use crate::network::transmission;
+use crate::world::network::transmission;
 use quorate_types::Time;
 use std::{collections::BTreeMap, time::Duration};
 

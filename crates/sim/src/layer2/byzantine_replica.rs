@@ -1,7 +1,7 @@
 //! A replica that orders correctly, but drops, forges and strips what it sends to the sequencers.
 
 use super::{falsify, run::Run};
-use crate::rng::Rng;
+use crate::world::rng::Rng;
 use quorate_rollup::base::wire::{FromReplica, ProvenEntry};
 use quorate_types::{Refusal, ReplicaId, Request, Signature, StableCertificate};
 use std::sync::Arc;

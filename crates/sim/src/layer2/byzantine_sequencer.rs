@@ -11,7 +11,7 @@ use super::{
     run::{Event, Run},
     service::{CONSTANT_PATH, constant_response},
 };
-use crate::{outcome::Counts, rng::Rng};
+use crate::{reports::outcome::Counts, world::rng::Rng};
 use bytes::Bytes;
 use quorate_crypto::SecretKey;
 use quorate_proof::{

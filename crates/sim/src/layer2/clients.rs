@@ -6,7 +6,10 @@ use super::{
     replicas::Submitter,
     run::{Event, Run},
 };
-use crate::{answer, cluster::Cluster, violation::Check};
+use crate::{
+    checks::violation::Check,
+    world::{answer, cluster::Cluster},
+};
 use quorate_proof::{
     ReceivedResponse, Strict, content_digest,
     receipt::{verify_final, verify_soft},

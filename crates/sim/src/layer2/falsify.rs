@@ -1,6 +1,6 @@
 //! Random changes to numbers, digests and encodings.
 
-use crate::rng::Rng;
+use crate::world::rng::Rng;
 use quorate_proof::sha256;
 use quorate_types::{Digest, Wire};
 

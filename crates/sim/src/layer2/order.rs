@@ -6,7 +6,7 @@ use super::{
     replica_instance::{LoggedEntry, ReplicaInstance},
     service::HashChains,
 };
-use crate::violation::{Check, Violation};
+use crate::checks::violation::{Check, Violation};
 use quorate_proof::{ChainRules, Entry, Policy, receipt::layer_members};
 use quorate_replica::{deploy, replay::StatedBounds};
 use quorate_rollup::{

@@ -1,14 +1,14 @@
 //! Everything that a seed determines: the chain, its thresholds, the requests and the faults.
 
 use crate::{
-    cluster::Tuning,
-    cost::Costs,
-    keys::Signatures,
-    machine_id::MachineId,
-    network::Network,
-    plan::{Fault as BaseFault, Plan as BasePlan},
-    rng::Rng,
-    roles::Roles,
+    faults::{
+        plan::{Fault as BaseFault, Plan as BasePlan},
+        roles::Roles,
+    },
+    world::{
+        cluster::Tuning, cost::Costs, keys::Signatures, machine_id::MachineId, network::Network,
+        rng::Rng,
+    },
 };
 use quorate_protocol::EngineKind;
 use quorate_rollup::thresholds::Thresholds;

@@ -7,7 +7,7 @@
 //! records are lost may never expire. It *lapses* instead: its client sends the request again.
 
 use super::{order::Change, run::Run};
-use crate::violation::Check;
+use crate::checks::violation::Check;
 use quorate_proof::{Coverage, Frontier, receipt::Seal};
 use quorate_rollup::{
     execute::{Executor, Placement},

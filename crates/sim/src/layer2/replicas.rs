@@ -6,12 +6,11 @@ use super::{
     replica_instance::ReplicaInstance,
     run::{Event, Run},
 };
-use crate::{
-    answer,
+use crate::world::{
+    self, answer,
     machine::Input,
     machine_id::MachineId,
     process::{Action, Process},
-    world,
 };
 use quorate_replica::{Input as ReplicaInput, Reply, Ticket, checkpoints::ProgramSecret};
 use quorate_rollup::{

@@ -17,8 +17,10 @@ use super::{
     service::HashChains,
 };
 use crate::{
-    cluster::Cluster, keys::ClientSigner, outcome::Outcome, rng::Rng, swarm::catch_panic,
-    violation::Check, world::World,
+    checks::violation::Check,
+    reports::outcome::Outcome,
+    search::swarm::catch_panic,
+    world::{World, cluster::Cluster, keys::ClientSigner, rng::Rng},
 };
 use quorate_crypto::{Role as KeyRole, SecretKey};
 use quorate_proof::{

@@ -9,7 +9,7 @@ use super::{
     service::HashChains,
     store::{Job, Store, StoreError},
 };
-use crate::violation::Check;
+use crate::checks::violation::Check;
 use quorate_ledger::{MemoryDisk, Owner};
 use quorate_proof::{Coverage, receipt::layer_members, sha256};
 use quorate_replica::checkpoints::PackedState;

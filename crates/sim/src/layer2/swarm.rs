@@ -2,9 +2,9 @@
 
 use super::{Plan, run};
 use crate::{
-    outcome::{Outcome, mix},
-    swarm::{Reached, run_in_parallel},
-    violation::Failure,
+    checks::violation::Failure,
+    reports::outcome::{Outcome, mix},
+    search::swarm::{Reached, run_in_parallel},
 };
 use std::{collections::BTreeMap, num::NonZero, ops::ControlFlow};
 

@@ -3,15 +3,11 @@
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Check, Outcome, Plan,
-    client::Operation,
-    counters::CounterFault,
-    instance::InstanceFault,
-    journal::run_recorded,
-    machine_id::MachineId,
-    plan::Fault,
+    faults::{counters::CounterFault, plan::Fault, scenario::Scenario},
     record,
-    scenario::Scenario,
-    swarm::{Event, Mix, Options, swarm},
+    reports::journal::run_recorded,
+    search::swarm::{Event, Mix, Options, swarm},
+    world::{client::Operation, instance::InstanceFault, machine_id::MachineId},
 };
 use quorate_types::{ReplicaId, Time};
 use std::{ops::ControlFlow, time::Duration};

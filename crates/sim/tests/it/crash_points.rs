@@ -1,7 +1,7 @@
 //! Visits a sample of the crash points. `quorate sim crash-points` visits all of them.
 
 use quorate_protocol::EngineKind;
-use quorate_sim::crash_points::{CrashOptions, CrashReport, CrashScenario, crash_points};
+use quorate_sim::search::crash_points::{CrashOptions, CrashReport, CrashScenario, crash_points};
 use std::num::NonZero;
 
 /// Runs all scenarios, and prints the number of crashes at each site.

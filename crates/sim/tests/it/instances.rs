@@ -3,12 +3,14 @@
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Behaviour, Outcome,
-    instance::{InstanceFault, Instances},
-    model::{NoAgreement, Tolerance},
-    network::Network,
+    checks::model::{NoAgreement, Tolerance},
+    faults::scenario::Scenario,
     record,
-    scenario::Scenario,
-    swarm::{Event, Mix, Options, swarm},
+    search::swarm::{Event, Mix, Options, swarm},
+    world::{
+        instance::{InstanceFault, Instances},
+        network::Network,
+    },
 };
 use quorate_types::{ReplicaId, Response};
 use std::{ops::ControlFlow, time::Duration};

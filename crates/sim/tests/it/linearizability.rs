@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate_sim::{
     Check, Plan,
-    client::{Operation, RetryMode, Returned},
-    linearizability::{HiddenEffects, HistoryCounts, check},
+    checks::linearizability::{HiddenEffects, HistoryCounts, check},
     record,
+    world::client::{Operation, RetryMode, Returned},
 };
 use quorate_types::{Index, Request, Response, Salt, Time};
 

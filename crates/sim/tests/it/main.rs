@@ -15,12 +15,13 @@ mod sites;
 use quorate_ledger::memory_disk;
 use quorate_sim::{
     Behaviour, Outcome, Plan, Signatures,
-    cost::{Costs, Operation},
-    disks::DiskFault,
-    machine_id::MachineId,
-    network::Network,
-    plan::Fault,
+    faults::{disks::DiskFault, plan::Fault},
     record, run,
+    world::{
+        cost::{Costs, Operation},
+        machine_id::MachineId,
+        network::Network,
+    },
 };
 use quorate_types::{ReplicaId, Time};
 use std::time::Duration;

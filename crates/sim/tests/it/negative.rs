@@ -5,10 +5,12 @@ use quorate_protocol::Accusation;
 use quorate_replica::{Message, message::Cosign};
 use quorate_sim::{
     Behaviour, Outcome, Plan,
-    check::RunRecord,
-    cluster::Cluster,
+    checks::{
+        check::RunRecord,
+        witness::{Witness, check_accusation},
+    },
     record, run,
-    witness::{Witness, check_accusation},
+    world::cluster::Cluster,
 };
 use quorate_types::{Digest, Head, LogItem, ReplicaId, Signature, Slot, Time, UnixMillis};
 use std::sync::Arc;

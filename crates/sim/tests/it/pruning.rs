@@ -1,6 +1,6 @@
 //! Tests of log pruning while replicas crash, lose their disks or are Byzantine.
 
-use quorate_sim::{Outcome, Plan, run, scenario::Scenario};
+use quorate_sim::{Outcome, Plan, faults::scenario::Scenario, run};
 
 /// Asserts that the plans pass, and that replicas were sent entries without exchanges.
 fn assert_fetches_pruned_log(plans: impl Iterator<Item = (u64, Plan)>, min: u64) {

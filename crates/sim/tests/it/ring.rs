@@ -2,8 +2,8 @@
 
 use quorate_protocol::EngineKind;
 use quorate_sim::{
+    faults::scenario::Scenario,
     fleet::{FleetConfig, Incident, estimate},
-    scenario::Scenario,
     world::run,
 };
 use std::time::Duration;

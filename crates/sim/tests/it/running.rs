@@ -6,10 +6,12 @@ use quorate_replica::{Signatures, Snapshot};
 use quorate_service::State;
 use quorate_sim::{
     Check, Plan, Violation,
-    bounds::{self, Peaks},
-    check::{RunRecord, compare_states},
+    checks::{
+        bounds::{self, Peaks},
+        check::{RunRecord, compare_states},
+        reference_log::ReferenceLog,
+    },
     record,
-    reference_log::ReferenceLog,
 };
 use quorate_types::{
     Digest, Epoch, Head, Index, LogItem, QueueUsage, Slot, StableCertificate, StateRecord,

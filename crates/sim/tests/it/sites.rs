@@ -3,12 +3,11 @@
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Behaviour, Outcome, Plan,
+    faults::{plan::Fault, sites::stories},
     fleet::{FleetConfig, Incident, LoadReport, Wan},
-    machine_id::MachineId,
-    plan::Fault,
     run,
-    sites::stories,
-    swarm::Options,
+    search::swarm::Options,
+    world::machine_id::MachineId,
 };
 use quorate_types::Time;
 use std::{ops::Range, time::Duration};

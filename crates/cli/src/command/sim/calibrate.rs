@@ -1,7 +1,7 @@
 //! `quorate sim calibrate`: measures the cost of operations on this machine.
 
 use crate::{Console, Exit, Failure};
-use quorate_sim::calibrate::calibrate;
+use quorate_sim::fleet::calibrate::calibrate;
 use serde_json::json;
 use std::{collections::BTreeMap, time::Instant};
 

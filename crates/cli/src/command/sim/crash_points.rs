@@ -9,8 +9,8 @@ use crate::{Console, Exit, Failure};
 use clap::builder::PossibleValuesParser;
 use quorate_protocol::EngineKind;
 use quorate_sim::{
-    crash_points::{CrashOptions, CrashReport, CrashScenario, crash_points},
-    watch::CrashSite,
+    faults::watch::CrashSite,
+    search::crash_points::{CrashOptions, CrashReport, CrashScenario, crash_points},
 };
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, num::NonZero, time::Instant};

@@ -9,12 +9,14 @@ use clap::builder::{PossibleValue, PossibleValuesParser};
 use quorate_protocol::EngineKind;
 use quorate_sim::{
     Outcome, Plan,
-    diagram::{self, DiagramOptions},
-    journal::{Journal, NoteKind, run_recorded},
-    keys::Signatures,
-    minimise::{Minimised, RUNS_MAX, minimise},
-    scenario::Scenario,
-    violation,
+    checks::violation,
+    faults::scenario::Scenario,
+    reports::{
+        diagram::{self, DiagramOptions},
+        journal::{Journal, NoteKind, run_recorded},
+    },
+    search::minimise::{Minimised, RUNS_MAX, minimise},
+    world::keys::Signatures,
 };
 use quorate_types::Time;
 use serde_json::{Value, json};

@@ -10,7 +10,7 @@ use clap::builder::PossibleValuesParser;
 use indicatif::ProgressBar;
 use quorate_sim::{
     Behaviour,
-    swarm::{Event, FailedSeed, Mix, Options, Summary},
+    search::swarm::{Event, FailedSeed, Mix, Options, Summary},
 };
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
@@ -89,7 +89,7 @@ impl Swarm {
         options.threads = self.threads.unwrap_or(options.threads);
         let stop = interrupt_flag()?;
         let mut progress = Progress::new(console, self.seeds);
-        let summary = quorate_sim::swarm::swarm(&options, |event| {
+        let summary = quorate_sim::search::swarm::swarm(&options, |event| {
             progress.event(&event);
             match stop.load(Ordering::Relaxed) {
                 true => ControlFlow::Break(()),

@@ -1,0 +1,250 @@
+//! The traffic between clients and gateways, and the checks of each answer.
+
+use crate::{
+    checks::violation::Check,
+    world::{
+        Event, World, answer,
+        client::{Client, RetryMode, Returned},
+        machine::Input,
+        machine_id::MachineId,
+    },
+};
+use quorate_proof::ReceivedResponse;
+use quorate_replica::{Reply, Ticket};
+use quorate_types::{ReplicaId, Response};
+use std::time::Duration;
+
+/// How long a client waits before it tries another gateway.
+pub(crate) const RETRY_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// How long a client takes to notice that a gateway is down.
+const REFUSED_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How a Byzantine gateway replaced an answer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Tampering {
+    /// With an invented answer.
+    Forged,
+    /// With an earlier answer.
+    Replayed,
+}
+
+impl World {
+    /// Starts a client's next request.
+    pub(crate) fn call(&mut self, number: usize) {
+        self.clients[number].current = None;
+        let Some((operation, misbehaviour)) = self.clients[number].next(self.now) else { return };
+        if let Some(misbehaviour) = misbehaviour {
+            self.outcome.count_injected(misbehaviour.name());
+        }
+        self.reference_log.add_request(&operation);
+        self.history.push(operation);
+        let operation = self.history.len() - 1;
+        self.clients[number].current = Some(operation);
+        self.send(number, operation);
+    }
+
+    /// Retries an unanswered operation at another gateway, or gives it up.
+    pub(crate) fn retry(&mut self, number: usize, operation: usize) {
+        if self.history[operation].returned.is_some() {
+            return;
+        }
+        if self.history[operation].retry_mode == RetryMode::Once {
+            self.outcome.count_injected("client-leaves");
+            return self.call(number);
+        }
+        self.send(number, operation);
+    }
+
+    /// Tells a gateway that a client no longer waits.
+    pub(crate) fn abandon(&mut self, id: MachineId, ticket: Ticket) {
+        if self.tickets.remove(&ticket).is_none() {
+            return;
+        }
+        self.submit_input(id, Input::Abandon { ticket });
+    }
+
+    /// Sends an operation to a gateway.
+    fn send(&mut self, number: usize, operation: usize) {
+        self.attempts += 1;
+        let ticket = Ticket(self.attempts);
+        let replica = self.clients[number].gateway(self.plan.n);
+        let machines: Vec<MachineId> = self.layout.machines_of(replica).collect();
+        let gateway = self.rng.pick(&machines).copied().unwrap_or_default();
+        let (salt, is_reused) = self.clients[number].salt(!self.plan.checks_blame);
+        if is_reused {
+            self.outcome.count_injected("salt-reused");
+        }
+        let mut request = self.history[operation].request.clone();
+        request.salt = salt;
+        self.tickets.insert(ticket, (operation, gateway));
+        let is_up = self.machines[gateway.position()].process.is_some();
+        // With lanes, an answer takes more rounds of votes.
+        let factor = if self.plan.engine.has_lanes() { 2 } else { 1 };
+        let timeout = if is_up { RETRY_TIMEOUT.saturating_mul(factor) } else { REFUSED_TIMEOUT };
+        self.schedule(self.now.plus(timeout), Event::Retry { client: number, operation });
+        if self.history[operation].retry_mode == RetryMode::Abandoning {
+            let after = Duration::from_millis(self.rng.range(1, 1_400)).saturating_mul(factor);
+            self.schedule(self.now.plus(after), Event::Abandon { id: gateway, ticket });
+        }
+        if !is_up {
+            self.note_request(operation, gateway, false);
+        }
+        let request = Box::new(request);
+        self.submit_input(gateway, Input::Submit { ticket, request, operation });
+    }
+
+    /// Writes a gateway's answer, and passes it to the client.
+    pub(crate) fn reply(&mut self, id: MachineId, ticket: Ticket, reply: Reply) {
+        if let Reply::Read(proven) = reply {
+            return self.check_read(id, ticket, *proven);
+        }
+        let Some((operation, gateway)) = self.tickets.get(&ticket).copied() else { return };
+        if gateway != id {
+            return;
+        }
+        let (machine, replica) = (&self.machines[id.position()], self.replica_of(id));
+        let is_faulty = !self.is_correct(id);
+        let Some(process) = &machine.process else { return };
+        let written = match &reply {
+            Reply::Certified(certified) => Ok(answer::certified(&self.cluster, replica, certified)),
+            Reply::Earlier(index) => answer::earlier(&self.cluster, replica, process, *index),
+            Reply::Read(_) | Reply::NotRead => return,
+            Reply::Refused(refusal) => {
+                let describe = || format!("refused, {}: {}", refusal.code, refusal.detail);
+                self.note_answered(operation, id, describe, false);
+                return self.outcome.count_checked("refusals");
+            }
+        };
+        let mut received = match written {
+            Ok(received) => received,
+            Err(_) if is_faulty => return,
+            // The entry is unreadable, or a full disk made the replica skip the certificate.
+            Err(_) if self.disk_failed(id) => return self.outcome.count_checked("answers-unread"),
+            // Production keeps a signed request's answer for as long as its signature is
+            // remembered. A short run prunes sooner, so the client gives up.
+            Err(_) if self.cluster.tuning.kept.is_some() => {
+                let operation = &mut self.history[operation];
+                if operation.request.signature.is_some() {
+                    operation.retry_mode = RetryMode::Once;
+                }
+                return self.outcome.count_checked("answers-pruned");
+            }
+            Err(reason) => {
+                let reason = format!("{replica} cannot prove its answer: {reason}");
+                return self.fail(Check::Proofs.broken(reason));
+            }
+        };
+        let tampering = self.tamper(id, operation, &mut received);
+        self.check_answer(id, operation, received, tampering);
+    }
+
+    /// Checks an answer as its client does, and fails the run if the verdict is wrong.
+    fn check_answer(
+        &mut self,
+        id: MachineId,
+        operation: usize,
+        received: ReceivedResponse,
+        tampering: Option<Tampering>,
+    ) {
+        let (replica, is_faulty) = (self.replica_of(id), !self.is_correct(id));
+        let request = &self.history[operation].request;
+        let checked = answer::check(&self.cluster, &self.verifier, request, &received);
+        let accepted = matches!(&checked, Ok(verdict) if tampering.is_none() && verdict.fresh);
+        let describe = || match &checked {
+            Ok(verdict) => format!("{}, entry {}", received.status, verdict.facts.index),
+            Err(error) => error.to_string(),
+        };
+        self.note_answered(operation, id, describe, accepted);
+        match checked {
+            Ok(verdict)
+                if tampering == Some(Tampering::Forged)
+                    || (tampering.is_some() && verdict.fresh) =>
+            {
+                let reason = format!("an answer of {replica} verifies, but is {tampering:?}");
+                self.fail(Check::Proofs.broken(reason));
+            }
+            // It may answer an older, equal request, so the client rejects it
+            // (rule `no-forged-answer`).
+            Ok(_) if tampering.is_some() => {
+                self.outcome.count_checked("replayed-answers-not-fresh")
+            }
+            Ok(verdict) if !verdict.fresh => self.outcome.count_checked("verified-not-fresh"),
+            Ok(verdict) => {
+                self.outcome.count_checked("answers-verified");
+                let fields = received.fields.into_iter();
+                let covered = fields.filter(|(name, _)| !is_proof_header(name));
+                let (status, fields) = (received.status, covered.collect());
+                let response = Response { status, fields, body: received.body };
+                let (index, salt) = (verdict.facts.index, verdict.facts.salt);
+                self.accept_answer(operation, Returned { at: self.now, index, salt, response });
+            }
+            Err(_) if tampering == Some(Tampering::Forged) => {
+                self.outcome.count_checked("forged-answers-refused")
+            }
+            Err(_) if tampering.is_some() => self.outcome.count_checked("replayed-answers-refused"),
+            Err(_) if is_faulty => {}
+            Err(error) => {
+                let reason = format!("an answer of {replica} does not verify: {error}");
+                self.fail(Check::Proofs.broken(reason));
+            }
+        }
+    }
+
+    /// Lets a Byzantine gateway replace an answer.
+    fn tamper(
+        &mut self,
+        id: MachineId,
+        operation: usize,
+        received: &mut ReceivedResponse,
+    ) -> Option<Tampering> {
+        let forge_body = self.rng.permille(500);
+        let adversary = self.machines[id.position()].adversary.as_mut()?;
+        if adversary.forges_answer() {
+            answer::forge(received, forge_body);
+            return Some(Tampering::Forged);
+        }
+        let request = &self.history[operation].request;
+        let old = adversary.replays_answer(request, received)?;
+        // The old answer may equal the new one.
+        let tampering = (old != *received).then_some(Tampering::Replayed);
+        *received = old;
+        tampering
+    }
+
+    /// Records an accepted answer, and schedules the client's next request.
+    fn accept_answer(&mut self, operation: usize, answer: Returned) {
+        let number = self.history[operation].client;
+        if self.history[operation].returned.is_some() {
+            return;
+        }
+        self.history[operation].returned = Some(answer);
+        if self.clients[number].current == Some(operation) {
+            let pause = Duration::from_micros(self.rng.range(1, 200_000));
+            self.schedule(self.now.plus(pause), Event::Call { client: number });
+        }
+    }
+
+    /// Sends one last write to each gateway that must serve. Does so only once per run.
+    pub(crate) fn probe(&mut self) {
+        if self.probing {
+            return;
+        }
+        self.probing = true;
+        let gateways: Vec<ReplicaId> =
+            self.cluster.committee.replicas().filter(|&id| self.must_serve(id)).collect();
+        for gateway in gateways {
+            let number = self.clients.len();
+            let (cluster, rng) = (self.cluster.clone(), self.rng.fork());
+            self.clients.push(Client::probe(number, gateway, cluster, rng));
+            self.outcome.count_checked("probes");
+            self.call(number);
+        }
+    }
+}
+
+/// Returns whether the gateway adds this header to the service's. Such a header describes the
+/// entry, and differs between proofs.
+fn is_proof_header(name: &str) -> bool {
+    name == "content-digest" || name.starts_with("quorate-") && name != "quorate-covers"
+}

@@ -1,0 +1,70 @@
+//! The calls between replicas and their service instances.
+
+use crate::{
+    checks::violation::Check,
+    world::{Event, World, instance::LogLookup, machine::Input, machine_id::MachineId},
+};
+use quorate_replica::Comparison;
+use quorate_types::{Call, ReplicaId, Slot};
+
+impl World {
+    /// Passes a slot's calls to the machine's instance, and schedules its answers.
+    pub(crate) fn call_instance(&mut self, id: MachineId, slot: Slot, calls: &[Call]) {
+        let machine = &mut self.machines[id.position()];
+        let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) else {
+            return;
+        };
+        let (log, incarnation) = (process.log(), machine.incarnation);
+        let size = log.size();
+        let result = instance.call(&self.cluster, self.now, slot, calls, |index| {
+            match log.item(index).ok().flatten() {
+                Some(item) => LogLookup::Item(Box::new(item)),
+                None if index.0 >= size => LogLookup::PastEnd,
+                None => LogLookup::Unreadable,
+            }
+        });
+        for name in result.injected {
+            self.outcome.count_injected(name);
+        }
+        if result.restore_failed {
+            self.outcome.count_injected("copy-unfed");
+            self.instance_health.mark_unrestored(self.layout.replica_of(id));
+            self.reference_log.set_tolerance(self.instance_health.tolerance());
+        }
+        let input = Input::Answered { slot, answers: result.answers };
+        self.schedule(result.at, Event::Input { id, incarnation, input });
+    }
+
+    /// Tells the machine's instance whether it matched a slot's outcome.
+    pub(crate) fn on_agreed(&mut self, id: MachineId, slot: Slot, kept_up: &[bool]) {
+        if let Some(instance) = &mut self.machines[id.position()].instance {
+            instance.agreed(slot, kept_up);
+        }
+        self.outcome.count_checked("slots-agreed-on");
+    }
+
+    /// Checks a replica's judgement of an instance. While at most f instances are faulty, no
+    /// correct replica may find a correct instance silent or different.
+    pub(crate) fn on_heard(
+        &mut self,
+        id: MachineId,
+        slot: Slot,
+        owner: ReplicaId,
+        heard: Comparison,
+    ) {
+        self.outcome.count_checked(match heard {
+            Comparison::Agrees => "copies-that-agree",
+            Comparison::Silent => "copies-that-are-silent",
+            Comparison::Differs => "copies-that-differ",
+        });
+        let is_misjudged = heard != Comparison::Agrees
+            && self.is_correct(id)
+            && !self.instance_health.is_bad(owner)
+            && !self.instance_health.tolerance().no_agreement;
+        if is_misjudged {
+            let reason =
+                format!("{} rates {owner}'s instance as {heard:?} in slot {slot}", self.name(id));
+            self.fail(Check::Instances.broken(reason));
+        }
+    }
+}

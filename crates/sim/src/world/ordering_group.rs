@@ -1,0 +1,245 @@
+//! The ordering group of the engine `ring`, as one object with the production service and real
+//! proofs. Until the plan heals, it pauses, and loses, delays and repeats requests and answers.
+
+use crate::{
+    checks::violation::{Check, Violation},
+    faults::{adversary::Behaviour, plan::Plan},
+    world::{
+        Event, World, cluster::Cluster, machine::Input, machine_id::MachineId,
+        process::PeerMessage, rng::Rng,
+    },
+};
+use quorate_crypto::ProvenRecord;
+use quorate_proof::{
+    Coverage, Frontier, GroupId, checkpoint_text, cosignature_message, head_text, proof_text,
+    with_defaults,
+};
+use quorate_protocol::{
+    EngineKind,
+    wire::{Ballot, Body, Complaint, GroupRecord, Header, Phase, Prepared, RingRequest, Vote},
+};
+use quorate_replica::Message;
+use quorate_service::{Context, Service, State};
+use quorate_types::{
+    Cosignature, Digest, EntryFacts, Epoch, Head, Index, Proven, ReplicaId, Slot, Time,
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// Separates the ordering group's random stream from all others.
+const STREAM: u64 = 0x7269_6e67;
+
+pub(crate) struct OrderingGroup {
+    cluster: Arc<Cluster>,
+    service: Box<dyn Service>,
+    state: State,
+    log: Frontier,
+    rng: Rng,
+    paused_until: Time,
+    record: GroupRecord,
+    /// The leader of each term so far.
+    leaders: Vec<ReplicaId>,
+    /// The highest block that each member has cosigned.
+    executed: Vec<Slot>,
+    /// The last polls that came too late. A Byzantine member may post them again.
+    stale: Option<RingRequest>,
+}
+
+impl Plan {
+    /// Under `ring`, draws terms as in the paper, short ones, or those of production.
+    pub(crate) fn draw_term_length(&mut self) {
+        if self.engine == EngineKind::Ring {
+            self.tuning.term_blocks = Rng::new(self.seed ^ STREAM).pick(&[1, 4, 64]).copied();
+        }
+    }
+}
+
+impl OrderingGroup {
+    pub(crate) fn of(group: &Cluster, seed: u64) -> Option<Self> {
+        let cluster = group.ordering.clone()?;
+        let record = cluster.rings.first()?.2.first_record(group.domain.origin());
+        let mut log = Frontier::new();
+        log.push(Digest::ZERO);
+        Some(Self {
+            service: (cluster.service)(&cluster),
+            cluster,
+            state: State::new(),
+            log,
+            rng: Rng::new(seed.rotate_left(7) ^ STREAM),
+            paused_until: Time::default(),
+            leaders: vec![record.leader],
+            record,
+            executed: vec![Slot(0); group.committee.n()],
+            stale: None,
+        })
+    }
+
+    /// Draws when the copies of a request or an answer arrive.
+    fn arrivals(&mut self, now: Time, plan: &Plan) -> Vec<Time> {
+        let (rng, has_faults) = (&mut self.rng, now < plan.healed && !plan.faults.is_empty());
+        let [pauses, is_lost, is_late] = [4, 80, 80].map(|it| has_faults && rng.permille(it));
+        let mut after = |start: Time, ms| start.plus(Duration::from_millis(rng.range(2, ms)));
+        if pauses {
+            self.paused_until = after(now, 3_000).min(plan.healed);
+        }
+        let copies = [(!is_lost, 12), (is_late, 3_000)].into_iter().filter(|it| it.0);
+        copies.map(|it| after(now.max(self.paused_until), it.1)).collect()
+    }
+
+    fn execute(&mut self, now: Time, request: &RingRequest) -> Option<ProvenRecord> {
+        let Cluster { policy, keys, committee, domain, .. } = &*self.cluster;
+        let request = quorate_groups::request(GroupId::ROOT, request);
+        let (index, time) = (Index(self.log.size()), Cluster::clock(now, 0));
+        let mut cx = Context::new(time, index, Digest::ZERO, domain.authority(), &mut self.state);
+        let response = with_defaults(self.service.handle(&mut cx, &request), &Coverage::default());
+        let facts =
+            EntryFacts { index, epoch: Epoch(0), time, state: Digest::ZERO, salt: request.salt };
+        let mut proven =
+            ProvenRecord { request, answer: Proven { response, facts, proof: String::new() } };
+        let path = self.log.append(&[proven.entry(policy)?.leaf()]).pop()?;
+        let head = Head { size: self.log.size(), root: self.log.root() };
+        let text = head_text(policy.origin_text(), &head);
+        let message = cosignature_message(&text, time.seconds());
+        let cosign =
+            |replica| Cosignature { replica, signature: keys.cosigner(replica).cosign(&message) };
+        let cosignatures: Vec<_> =
+            committee.replicas().take(committee.quorum()).map(cosign).collect();
+        let log = (ReplicaId(0), keys.cosigner(ReplicaId(0)).log_sign(text.as_bytes()));
+        let checkpoint = checkpoint_text(policy, &head, time, Some(log), &cosignatures);
+        proven.answer.proof = proof_text(index, &path, &checkpoint);
+        Some(proven)
+    }
+
+    /// Checks what the rule `leader-cycle` promises.
+    fn check(&mut self, record: GroupRecord, group: &Cluster) -> Result<(), Violation> {
+        if record.term > self.record.term {
+            self.leaders.push(record.leader);
+        }
+        self.record = record;
+        let f = group.committee.f();
+        let last = self.leaders.rchunks_exact(2 * f + 1).next();
+        if let Some(last) = last.filter(|it| BTreeSet::from_iter(*it).len() <= f) {
+            let reason = format!("{f} members have led {} terms in a row", last.len());
+            return Err(Check::Blame.broken(reason));
+        }
+        Ok(())
+    }
+
+    /// Rule `ring-window`: ordering this block pushes another out of the record, and a majority
+    /// must have executed that one.
+    fn check_proposal(&self, slot: Slot, group: &Cluster) -> Result<(), Violation> {
+        let dropped = Slot(slot.0.saturating_sub(group.tuning.window));
+        match self.executed.iter().filter(|it| **it >= dropped).count() >= group.committee.quorum()
+        {
+            true => Ok(()),
+            false => {
+                Err(Check::Progress
+                    .broken(format!("block {dropped} may leave the record unexecuted")))
+            }
+        }
+    }
+
+    /// Returns what a Byzantine member posts on its own account.
+    fn abuse(&self, behaviour: Behaviour, me: ReplicaId, group: &Cluster) -> Option<RingRequest> {
+        let (GroupRecord { term, height, .. }, key) = (&self.record, group.keys.vote_signer(me));
+        let header = Header { view: *term, slot: height.next(), digest: Digest([0xee; 32]) };
+        let ballot = |phase| Ballot {
+            signer: me,
+            signature: Vote::sign(header, phase, me, &key, &group.domain, 0).signature,
+        };
+        match behaviour {
+            Behaviour::Usurp => {
+                Some(RingRequest::Complaint(Complaint::sign(*term, me, &key, &group.domain)))
+            }
+            Behaviour::InventPrepared | Behaviour::InventDecisions => {
+                let prepares = vec![ballot(Phase::Prepare); group.committee.quorum() - 1];
+                Some(RingRequest::Polls(vec![Prepared {
+                    header,
+                    proposal: ballot(Phase::PrePrepare),
+                    prepares,
+                }]))
+            }
+            Behaviour::Replay => self.stale.clone(),
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    /// Returns what a machine's replica does wrong at this time.
+    fn misbehaviours(&self, id: MachineId) -> Vec<Behaviour> {
+        let all = self.plan.roles.byzantine.get(&self.replica_of(id));
+        all.filter(|_| self.is_adversary_active()).into_iter().flatten().copied().collect()
+    }
+
+    /// Sends a member's request on its way, unless the member withholds it.
+    pub(crate) fn post(&mut self, id: MachineId, request: RingRequest) {
+        let withholds = self
+            .misbehaviours(id)
+            .iter()
+            .any(|it| matches!(it, Behaviour::Mute | Behaviour::Forget));
+        let Some(group) = &mut self.ordering_group else { return };
+        let arrivals = if withholds { Vec::new() } else { group.arrivals(self.now, &self.plan) };
+        if arrivals.is_empty() {
+            self.outcome.count_injected("post-lost");
+        }
+        let incarnation = self.machines[id.position()].incarnation;
+        for at in arrivals {
+            self.schedule(at, Event::Order { id, incarnation, request: request.clone() });
+        }
+    }
+
+    /// Executes a request that has reached the ordering group, and answers it.
+    pub(crate) fn order(&mut self, id: MachineId, incarnation: u64, request: &RingRequest) {
+        let Some(group) = &mut self.ordering_group else { return };
+        let proven = group.execute(self.now, request).map(Arc::new);
+        let record =
+            proven.as_ref().and_then(|it| GroupRecord::of(it, self.cluster.domain.origin()));
+        let Some((proven, record)) = proven.zip(record) else {
+            return self
+                .fail(Check::Running.broken(format!("the ordering group refuses {request:?}")));
+        };
+        if record == group.record && matches!(request, RingRequest::Polls(_)) {
+            group.stale = Some(request.clone());
+        }
+        if let Err(violation) = group.check(record, &self.cluster) {
+            return self.fail(violation);
+        }
+        let arrivals = group.arrivals(self.now, &self.plan);
+        if arrivals.is_empty() {
+            self.outcome.count_injected("record-lost");
+        }
+        for at in arrivals {
+            self.schedule(
+                at,
+                Event::Input { id, incarnation, input: Input::Record(proven.clone()) },
+            );
+        }
+    }
+
+    /// Notes a member's progress. Its periodic message also prompts a Byzantine member to post.
+    pub(crate) fn observe_for_order(&mut self, id: MachineId, message: &PeerMessage) {
+        let (sender, is_correct) = (self.replica_of(id).position(), self.is_correct(id));
+        match (&mut self.ordering_group, message) {
+            (Some(group), Message::Cosign(it)) => {
+                group.executed[sender] = group.executed[sender].max(it.slot)
+            }
+            (Some(group), Message::Engine(it)) if is_correct => {
+                if let Body::PrePrepare(block) = &it.body
+                    && let Err(violation) =
+                        group.check_proposal(block.vote.header.slot, &self.cluster)
+                {
+                    self.fail(violation);
+                }
+            }
+            (Some(_), Message::Progress(_)) => {
+                for behaviour in self.misbehaviours(id) {
+                    let group = self.ordering_group.as_ref();
+                    let request = group
+                        .and_then(|it| it.abuse(behaviour, self.replica_of(id), &self.cluster));
+                    request.into_iter().for_each(|it| self.post(id, it));
+                }
+            }
+            _ => {}
+        }
+    }
+}
