@@ -7,7 +7,6 @@
 
 mod bounds;
 mod counter;
-mod error;
 pub(crate) mod groups;
 mod instance;
 mod layer2;
@@ -19,8 +18,9 @@ mod replay_table;
 mod service;
 mod sites;
 
+pub use crate::error::ConfigError;
+pub use bounds::PORT_STEP;
 pub use counter::counter_lock_path;
-pub use error::ConfigError;
 pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
 pub use layer2::{LinkPeer, SequencerTable};
@@ -31,8 +31,9 @@ pub use sites::WAN_DELAY_MS_MAX;
 
 use crate::{
     answers::AnswerRules,
+    error::invalid,
+    kind::FileKind,
     member::{Member, MemberFile, parse_members},
-    sequencer::FileKind,
 };
 use bounds::{
     check_bounds, check_cometbft_ports, check_gateway, check_listen, check_name, check_range,
@@ -642,14 +643,6 @@ pub fn is_development_name(name: &str) -> bool {
 pub(crate) fn without_port(authority: &str) -> &str {
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
     if port.bytes().all(|byte| byte.is_ascii_digit()) { host } else { authority }
-}
-
-pub(crate) fn invalid(
-    field: impl Into<String>,
-    value: impl Into<String>,
-    reason: &'static str,
-) -> ConfigError {
-    ConfigError::Value { field: field.into(), value: value.into(), reason }
 }
 
 #[cfg(test)]

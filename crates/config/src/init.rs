@@ -18,6 +18,8 @@ mod sites;
 pub use groups::GroupPlan;
 pub use sites::SitePlan;
 
+pub use crate::config::PORT_STEP;
+
 use crate::{
     answers::AnswerRules,
     config::{
@@ -25,7 +27,7 @@ use crate::{
         SnapshotsTable,
     },
     data::DataFolder,
-    joint::JointSetupError,
+    joint_error::JointSetupError,
     member::MemberFile,
     secrets::{Secrets, save_common_secret},
 };
@@ -48,10 +50,6 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
 };
-
-/// The distance from a replica's gateway port to its operations port, and from there to its link
-/// port.
-pub const PORT_STEP: u16 = 100;
 
 /// The name of the policy file, in the cluster's folder and in each replica's.
 pub(crate) const POLICY_FILE: &str = "policy.txt";

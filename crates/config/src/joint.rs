@@ -22,6 +22,7 @@ mod public;
 mod public_sequencer;
 mod roster;
 
+pub use crate::joint_error::JointSetupError;
 pub use public::PublicMember;
 
 use crate::{
@@ -31,6 +32,7 @@ use crate::{
         begin_staging, check_absent, commit_staging, config_file, config_text, copy_program,
         groups::Division, write_new,
     },
+    member::MEMBER_FILE,
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
     settings::{SettingDifference, SharedSettings},
 };
@@ -45,9 +47,6 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-
-/// The public file in an organisation's folder.
-const MEMBER_FILE: &str = "member.toml";
 
 /// The file in `keys/` that records which cluster the keys serve.
 const CLUSTER_FILE: &str = "cluster.txt";
@@ -74,66 +73,6 @@ pub struct NewMember {
     pub address: Option<String>,
     /// Its folder.
     pub dir: PathBuf,
-}
-
-/// The reason why the member files do not form a cluster.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub enum JointSetupError {
-    /// A member file is unreadable or invalid.
-    #[error("the member file {}: {reason}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The problem with the file.
-        reason: String,
-    },
-    /// A member file's time is in the future.
-    #[error(
-        "the member file {} is dated {ahead_s} s in the future: check both machines' clocks",
-        path.display()
-    )]
-    Clock {
-        /// The file.
-        path: PathBuf,
-        /// How many seconds the file's time is ahead.
-        ahead_s: u64,
-    },
-    /// No member file matches the keys in this folder.
-    #[error(
-        "no member file matches the keys in {}: also list this folder's own {MEMBER_FILE}",
-        .0.display()
-    )]
-    NotListed(PathBuf),
-    /// The number of sequencers is neither 0 nor 2.
-    #[error(
-        "layer 2 needs exactly two sequencers, but the member files describe {}: {}",
-        .0.len(),
-        .0.join(", ")
-    )]
-    Sequencers(Vec<String>),
-    /// The keys already serve another cluster.
-    #[error("the keys in {} serve a cluster in which {difference}; {advice}", path.display())]
-    KeysInUse {
-        /// The folder of the keys.
-        path: PathBuf,
-        /// The first setting that differs.
-        difference: String,
-        /// The steps that the operator can take.
-        advice: String,
-    },
-}
-
-impl JointSetupError {
-    /// Returns the stable code for `quorate explain`.
-    pub fn code(&self) -> &'static str {
-        match self {
-            Self::File { .. } => "member-file",
-            Self::Clock { .. } => "member-clock",
-            Self::NotListed(_) => "member-not-listed",
-            Self::Sequencers(_) => "member-sequencers",
-            Self::KeysInUse { .. } => "member-used",
-        }
-    }
 }
 
 /// What a member's folder runs.

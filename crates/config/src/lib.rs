@@ -9,6 +9,8 @@
 //! Several organisations use [`new_member`], [`new_sequencer`] and [`join`] instead, so that no key
 //! leaves its owner.
 //!
+//! Reading a configuration never depends on creating a cluster.
+//!
 //! | module | job |
 //! |---|---|
 //! | `config` | defines the tables of `quorate.toml`, checks them, and derives the policy |
@@ -18,14 +20,19 @@
 //! | [`settings`] | lists the settings that must be equal on all replicas, and compares them |
 //! | [`mod@init`] | creates a cluster's files |
 //! | [`joint`] | creates one organisation's part of a cluster |
+//! | `kind` | tells a replica's file from a sequencer's |
+//! | `error`, `joint_error` | say why a configuration, or a set of member files, is invalid |
 //! | [`secrets`] | writes and reads the private files in `keys/` |
 //! | [`data`] | creates and opens a replica's data folder |
 
 pub mod answers;
 mod config;
 pub mod data;
+mod error;
 pub mod init;
 pub mod joint;
+mod joint_error;
+mod kind;
 pub mod member;
 pub mod secrets;
 mod sequencer;

@@ -1,10 +1,13 @@
 //! Defines and checks the entries of `[[members]]`.
 
-use crate::config::{ConfigError, invalid};
+use crate::error::{ConfigError, invalid};
 use quorate_crypto::PublicKeys;
 use quorate_types::{Committee, CommitteeError, Digest, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The public file in an organisation's folder.
+pub(crate) const MEMBER_FILE: &str = "member.toml";
 
 /// One table per replica. All but the addresses and URLs are fixed.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]

@@ -4,13 +4,12 @@
 //! writes the shorter `sequencer.toml` ([`SequencerFile`]). Both yield a [`SequencerConfig`].
 
 mod file;
-mod kind;
 
 pub use file::SequencerFile;
-pub(crate) use kind::FileKind;
 
 use crate::{
     config::{Config, ConfigError, ConfigFile, LinkPeer, folder_of, read_text},
+    kind::FileKind,
     secrets::SEAL_FILE,
     settings::SharedSettings,
 };

@@ -22,18 +22,36 @@ const NODE_LAYERS: [&str; 16] = [
     "codes",
 ];
 
+/// The modules of `config`, likewise.
+const CONFIG_LAYERS: [&str; 12] = [
+    "joint",
+    "init",
+    "joint_error",
+    "data",
+    "sequencer",
+    "secrets",
+    "settings",
+    "config",
+    "member",
+    "kind",
+    "error",
+    "answers",
+];
+
 /// A source file's module, and the paths in the same crate that it uses. All paths start at the
 /// crate's root.
 struct Module {
     file: String,
     path: Vec<String>,
     uses: Vec<Vec<String>>,
+    /// How many of them precede the file's tests.
+    production_uses: usize,
 }
 
 fn modules(crate_name: &str) -> Vec<Module> {
     let dir = format!("crates/{crate_name}/src/");
     let found: Vec<_> = files(".rs").iter().filter_map(|it| Module::parse(it, &dir)).collect();
-    assert!(found.iter().filter(|module| !module.uses.is_empty()).count() > 30);
+    assert!(found.iter().filter(|module| !module.uses.is_empty()).count() > 20);
     found
 }
 
@@ -46,8 +64,9 @@ impl Module {
         let code = lines.collect::<Vec<_>>().join("\n");
         let (production, tests) = code.split_once("mod tests {").unwrap_or((&code, ""));
         let mut uses = named_paths(production, &path);
+        let production_uses = if name.contains("tests") { 0 } else { uses.len() };
         uses.extend(named_paths(tests, &[&path[..], &["tests".to_owned()]].concat()));
-        Some(Self { file: source.path.clone(), path, uses })
+        Some(Self { file: source.path.clone(), path, uses, production_uses })
     }
 }
 
@@ -97,9 +116,9 @@ fn refused(modules: &[Module], allowed: impl Fn(&[String], &[String]) -> bool) -
 }
 
 /// A re-export of the crate's root is refused too, because it hides the item's layer.
-fn points_down(from: &[String], to: &[String]) -> bool {
+fn points_down(layers: &[&str], from: &[String], to: &[String]) -> bool {
     let layer = |path: &[String]| {
-        path.first().and_then(|name| NODE_LAYERS.iter().position(|layer| layer == name))
+        path.first().and_then(|name| layers.iter().position(|layer| layer == name))
     };
     layer(from).zip(layer(to)).is_some_and(|(from, to)| from <= to)
 }
@@ -107,8 +126,18 @@ fn points_down(from: &[String], to: &[String]) -> bool {
 #[test]
 fn a_module_of_node_uses_only_the_modules_below_it() {
     assert_none(
-        refused(&modules("node"), points_down),
+        refused(&modules("node"), |from, to| points_down(&NODE_LAYERS, from, to)),
         "imports against the order of node's modules",
+    );
+}
+
+#[test]
+fn reading_a_configuration_does_not_depend_on_creating_a_cluster() {
+    let mut modules = modules("config");
+    modules.iter_mut().for_each(|module| module.uses.truncate(module.production_uses));
+    assert_none(
+        refused(&modules, |from, to| points_down(&CONFIG_LAYERS, from, to)),
+        "imports against the order of config's modules",
     );
 }
 
@@ -134,7 +163,8 @@ fn a_forbidden_import_is_found_in_every_spelling() {
     };
     let text = "use crate::{\n    link::{self, A as B},\n    api::C,\n};\nuse super::super::run;\n\
                 // crate::api\nfn f() { crate::driver::g(super::H) }\nmod tests { use super::*; }";
-    let found = refused(&[module("storage/a.rs", text)], points_down);
+    let found =
+        refused(&[module("storage/a.rs", text)], |from, to| points_down(&NODE_LAYERS, from, to));
     assert_eq!(found, ["api::C", "driver::g", "run"].map(|to| format!("storage/a.rs: {to}")));
     let command = module("command/a/b.rs", "use super::{C, super::d::E};\nuse crate::files;");
     assert_eq!(refused(&[command], keeps_commands_apart), ["command/a/b.rs: command::d::E"]);

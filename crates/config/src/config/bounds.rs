@@ -1,11 +1,14 @@
 //! Checks the name, the listen addresses and the ranges of the numbers in `quorate.toml`.
 
 use super::{ConfigError, ConfigFile, ListenTable, START_WAIT_MS_MAX, invalid};
-use crate::init::PORT_STEP;
 use quorate_gateway::{GatewayConfig, limits::HEADER_LINES_MAX};
 use quorate_proof::ChainRules;
 use quorate_replica::bodies::BODY_BYTES_MAX;
 use std::ops::RangeInclusive;
+
+/// The distance from a replica's gateway port to its operations port, and from there to its link
+/// port.
+pub const PORT_STEP: u16 = 100;
 
 /// Checks that `name` is a lower-case host name with an optional port.
 pub(super) fn check_name(name: &str) -> Result<(), ConfigError> {

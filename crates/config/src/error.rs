@@ -170,6 +170,14 @@ pub enum ConfigError {
     },
 }
 
+pub(crate) fn invalid(
+    field: impl Into<String>,
+    value: impl Into<String>,
+    reason: &'static str,
+) -> ConfigError {
+    ConfigError::Value { field: field.into(), value: value.into(), reason }
+}
+
 fn engine_names() -> String {
     EngineKind::ALL.map(EngineKind::name).join(", ")
 }
