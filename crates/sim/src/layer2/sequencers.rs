@@ -221,6 +221,10 @@ impl Run {
             input,
             &mut effects,
         );
+        // With debug assertions, `Sequencer::handle` has already checked them.
+        if !cfg!(debug_assertions) {
+            process.node.sequencer().check_invariants();
+        }
         let status = process.node.sequencer().status();
         let before = std::mem::replace(&mut process.status, status.clone());
         if (before.role, before.term, before.paired) != (status.role, status.term, status.paired) {
