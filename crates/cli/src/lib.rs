@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`program`] | turns a program's arguments into an exit code |
 //! | `command` | defines the commands, one file each; no command imports another |
+//! | `help` | groups the commands by task |
 //! | `arguments`, `setup`, `wait` | parse the arguments that several commands take |
 //! | `runtime` | runs asynchronous code, and waits for signals |
 //! | `console`, `log` | write results and events, as text or JSON |
@@ -32,11 +33,12 @@ mod console;
 mod failure;
 mod files;
 mod groups;
+pub mod help;
 mod http;
 mod keys;
 mod log;
 mod operations;
-pub mod program;
+mod program;
 mod runtime;
 mod session;
 mod setup;

@@ -103,7 +103,7 @@ impl Program {
 
     /// Returns the clap definition. Its help lists this program's services.
     pub(crate) fn arguments(&self) -> clap::Command {
-        let arguments = Arguments::command();
+        let arguments = crate::help::grouped(Arguments::command());
         let first = self.services.first();
         if first == Services::default().first() {
             return arguments;

@@ -128,8 +128,10 @@ fn every_command_has_help_with_an_example() {
     let user = User::new();
     let help = user.run(&["--help"]).exits(0).stdout;
     let commands = help.split("Commands:").nth(1).unwrap().split("\n\n").next().unwrap();
-    let names: Vec<&str> =
-        commands.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let names: Vec<&str> = commands
+        .lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split_whitespace().next())
+        .collect();
     assert!(names.len() >= 10, "{names:?}");
     for name in names.into_iter().filter(|name| *name != "help") {
         let help = user.run(&[name, "--help"]).exits(0).stdout;

@@ -34,7 +34,7 @@ fn add_commands(names: &mut Names, user: &User, path: &[&str]) {
         names.extend(flag.map(|flag| full_name("flag", leading_name(flag))));
     }
     for line in after("\nCommands:\n").lines().take_while(|line| !line.is_empty()) {
-        let command = leading_name(line.strip_prefix("  ").unwrap());
+        let command = leading_name(line.strip_prefix("  ").unwrap_or_default());
         if !["", "help"].contains(&command) {
             names.insert(full_name("command", command));
             add_commands(names, user, &[path, &[command]].concat());
