@@ -141,14 +141,17 @@ fn files_that_documents_name_exist() {
 }
 
 #[test]
-fn the_readme_links_to_every_page() {
-    let readme = read("README.md");
-    let named: Vec<&str> = links(&readme).collect();
-    let missing = files(".md").into_iter().filter(|page| {
-        page.path != "README.md"
-            && !named.iter().any(|link| link.split('#').next() == Some(&page.path))
-    });
-    assert_none(missing.map(|page| page.path).collect(), "pages that the README does not link to");
+fn the_index_links_to_every_page() {
+    const INDEX: &str = "docs/README.md";
+    assert!(links(&read("README.md")).any(|link| link == INDEX));
+    let index = read(INDEX);
+    let named: Vec<String> = links(&index)
+        .filter_map(|link| link.split('#').next())
+        .map(|path| path.strip_prefix("../").map_or_else(|| format!("docs/{path}"), str::to_owned))
+        .collect();
+    let pages = files(".md").into_iter().map(|page| page.path);
+    let missing = pages.filter(|path| path != INDEX && !named.contains(path));
+    assert_none(missing.collect(), "pages that the index does not link to");
 }
 
 #[test]

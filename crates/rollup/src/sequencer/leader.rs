@@ -86,7 +86,8 @@ impl Leader {
         let (waiting, age) = (tip.since(parts.tail.settled()), parts.tail.age_ms(parts.cx));
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && parts.tail.deadline() >= clock + NOTICE_MS;
-        (parts.poster.is_tail_full(parts.tail, parts.cx) || !is_young || parts.base.staleness_ms(parts.cx) >= STALENESS_MS_MAX).then(|| {
+        let is_stale = parts.base.staleness_ms(parts.cx) >= STALENESS_MS_MAX;
+        (parts.poster.is_tail_full(parts.tail, parts.cx) || !is_young || is_stale).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
             )

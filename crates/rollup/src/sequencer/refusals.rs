@@ -2,7 +2,7 @@
 
 use quorate_types::Refusal;
 
-/// The refusal for a request that is [`RequestStatus::Unconfirmed`].
+/// The refusal for a request that is [`super::RequestStatus::Unconfirmed`].
 pub fn unconfirmed() -> Refusal {
     let detail = "the request was executed, and the service's instances gave different answers";
     Refusal::new(502, "copies-disagree", detail)

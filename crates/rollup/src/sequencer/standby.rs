@@ -27,7 +27,7 @@ pub(super) struct Standby {
 }
 
 impl Standby {
-    pub(super) fn has_room(&self) -> bool {
+    fn has_room(&self) -> bool {
         let leaves: usize = self.waiting.iter().map(|(sealed, _)| sealed.leaves.len()).sum();
         self.waiting.len() + self.signed.len() < WAITING_MAX
             && leaves as u64 <= 2 * Thresholds::MAX.tail_records
@@ -42,7 +42,7 @@ impl Standby {
         }
     }
 
-    pub(super) fn seal(&mut self, mut sealed: SealedRecords, parts: &mut Parts<'_>) {
+    fn seal(&mut self, mut sealed: SealedRecords, parts: &mut Parts<'_>) {
         let (seal, signature) = (sealed.seal, parts.cx.sign(&sealed.seal, Word::Seal));
         sealed.signatures.push((parts.cx.settings.me, signature));
         parts.tail.add_standby_seal(sealed, parts.cx);

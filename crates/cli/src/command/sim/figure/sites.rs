@@ -1,4 +1,4 @@
-//! The runs behind figures 1, 2 and 5 to 8 of the paper on Steward.
+//! The runs behind figures 1 to 8 of the paper on Steward.
 //!
 //! Five sites of 16 replicas run against PBFT with 16 replicas in all. Both survive five faults.
 
