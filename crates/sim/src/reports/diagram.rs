@@ -56,7 +56,7 @@ const LINE_HEIGHT: f64 = 15.0;
 const LETTER_WIDTH: f64 = 5.9;
 
 /// The groups of messages, each with its legend, its colour and its kinds.
-const GROUPS: [(&str, &str, &[&str]); 10] = [
+const GROUPS: [(&str, &str, &[&str]); 11] = [
     ("client", "#111827", &["asks", "answers"]),
     ("forwarded request", "#64748b", &["Forward"]),
     ("proposal", "#2563eb", &["PrePrepare", "SiteProposal", "Payload", "Fetch", "Decided"]),
@@ -64,6 +64,7 @@ const GROUPS: [(&str, &str, &[&str]); 10] = [
     ("commit", "#15803d", &["Commit", "Collected", "SiteAccept", "GroupRecord"]),
     ("cosignature", "#b45309", &["Cosign", "ExecProof", "Stable"]),
     ("outcome", "#a3a30a", &["Report", "OutcomeReports", "AskAnswer", "Answer"]),
+    ("read", "#0f766e", &["AskReads", "ReadReply"]),
     ("view change", "#9333ea", VIEW_CHANGE),
     ("state transfer, rejoin", "#db2777", TRANSFER),
     ("status, other", "#94a3b8", CHATTER),
