@@ -35,10 +35,15 @@ const STARTING_WAIT: Duration = Duration::from_millis(10);
 /// A peer whose last reply is this many ids old is not waited for if another attempt may succeed.
 const SILENT_IDS: u64 = 32;
 
+/// The longest wait for the clients that were just answered. Without it, batches of one read and
+/// of all others would alternate, and each batch costs the same signatures.
+const GATHER_MAX: Duration = Duration::from_millis(5);
+
 /// A batch that has been sent.
 struct Flight {
     reads: Vec<ReadSubmission>,
     until: Time,
+    sent_at: Time,
     attempts: u32,
     id: u64,
     slot: Slot,
@@ -60,6 +65,8 @@ pub(super) struct Asker {
     /// The reads that are in no batch yet, each with its deadline.
     queue: VecDeque<(ReadSubmission, Time)>,
     flights: Vec<Flight>,
+    /// How many reads the next batch waits for, and until when.
+    gather: (usize, Time),
     /// The last id that was sent, and the last one to which each peer replied.
     id: u64,
     replied: BTreeMap<ReplicaId, u64>,
@@ -75,6 +82,7 @@ impl Asker {
             is_current,
             queue,
             flights,
+            gather: Default::default(),
             id: is_current.into(),
             replied,
             paused_until,
@@ -125,7 +133,12 @@ impl Asker {
         let starting = self.flights.iter().filter(|it| it.replies.has(&ReadReply::Starting));
         let deadlines =
             self.flights.iter().map(|it| it.until).chain(self.queue.front().map(|it| it.1));
-        deadlines.chain(starting.map(|it| it.retry_at)).filter(|it| *it > now).min()
+        let gathering = self.queue.front().map(|_| self.gather.1);
+        deadlines
+            .chain(gathering)
+            .chain(starting.map(|it| it.retry_at))
+            .filter(|it| *it > now)
+            .min()
     }
 
     /// Ends the batches that are decided. Returns the next one that it has sent to the peers.
@@ -141,7 +154,9 @@ impl Asker {
             match self.state(number, at.now, newest, quorum, facts) {
                 FlightState::Waiting => {}
                 FlightState::Proven => {
-                    let Flight { reads, replies, .. } = self.flights.remove(number);
+                    let Flight { reads, replies, sent_at, .. } = self.flights.remove(number);
+                    let until = at.now.plus(at.now.since(sent_at).min(GATHER_MAX));
+                    self.gather = (READS_MAX.min(reads.len() + self.queue.len()), until);
                     replies.prove(&reads, facts.log, out);
                 }
                 FlightState::Repeat => {
@@ -154,7 +169,7 @@ impl Asker {
         let is_paused = at.now < self.paused_until;
         let expired = self.queue.iter().take_while(|it| is_paused || it.1 <= at.now).count();
         out.extend(self.queue.drain(..expired).map(|it| not_read(&it.0)));
-        let reads = self.next_batch(facts)?;
+        let reads = self.next_batch(at.now, facts)?;
         // Other replicas are seldom past the newest proposal. A site that is cut off never gets it.
         let slot = if self.is_current { newest } else { facts.log.executed() };
         Some(self.send(at, reads, slot, (1, at.now.plus(timeout(&self.config))), out))
@@ -214,8 +229,9 @@ impl Asker {
     }
 
     /// Takes the reads that this replica has reached, if none is in flight or they fill a batch.
-    fn next_batch(&mut self, facts: Facts<'_>) -> Option<Vec<ReadSubmission>> {
-        let needed = if self.flights.is_empty() { 1 } else { READS_MAX };
+    fn next_batch(&mut self, now: Time, facts: Facts<'_>) -> Option<Vec<ReadSubmission>> {
+        let gathered = if now < self.gather.1 { self.gather.0 } else { 1 };
+        let needed = if self.flights.is_empty() { gathered } else { READS_MAX };
         if self.flights.len() == IN_FLIGHT_MAX || self.queue.len() < needed {
             return None;
         }
@@ -257,6 +273,7 @@ impl Asker {
         self.flights.push(Flight {
             reads,
             until,
+            sent_at: at.now,
             attempts,
             id,
             slot,

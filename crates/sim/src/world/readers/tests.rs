@@ -24,6 +24,8 @@ struct Network {
     cluster: Cluster,
     replicas: Vec<Replica<Engine>>,
     now: Time,
+    /// How long each input takes.
+    step: Duration,
     /// The replicas from this one on get no messages.
     first_cut: u16,
     replies: Vec<Reply>,
@@ -39,8 +41,8 @@ impl Network {
         let cluster = cluster(4, EngineKind::Pbft);
         let replica = |id| cluster.replica(id, &cluster.own_domain(), PublicKey([0; 32]));
         let replicas = cluster.committee.replicas().map(replica).collect();
-        let (now, replies, to_cut) = Default::default();
-        let mut network = Self { cluster, replicas, now, first_cut: 0, replies, to_cut };
+        let (now, step, replies, to_cut) = Default::default();
+        let mut network = Self { cluster, replicas, now, step, first_cut: 0, replies, to_cut };
         for id in 0..4 {
             let (records, lost, has_voted, log_size, snapshot, items, certificate) =
                 Default::default();
@@ -70,6 +72,7 @@ impl Network {
         let (mut inputs, domain) =
             (VecDeque::from([(ReplicaId(id), input)]), self.cluster.own_domain());
         while let Some((via, input)) = inputs.pop_front() {
+            self.now = self.now.plus(self.step);
             let (mut effects, clock) = (Vec::new(), Cluster::clock(self.now, 0));
             self.replicas[via.position()].handle(self.now, clock, input, &mut effects);
             for effect in effects {
@@ -100,14 +103,20 @@ impl Network {
         self.feed(1, Input::Timer(Timer::Read));
     }
 
-    /// Sends a read to replica 1, and waits for its reply.
-    fn read(&mut self, kind: ReadKind) -> Option<(ReadSubmission, Proven)> {
+    /// Sends replica 1 some copies of a read.
+    fn submit(&mut self, kind: ReadKind, copies: usize) -> ReadSubmission {
         let read = ReadSubmission {
             ticket: Ticket(0),
             kind,
             request: request("/kv/a", self.now.0).into(),
         };
-        self.feed(1, Input::Read(ReadInput::Submit(vec![read.clone()])));
+        self.feed(1, Input::Read(ReadInput::Submit(vec![read.clone(); copies])));
+        read
+    }
+
+    /// Sends a read to replica 1, and waits for its reply.
+    fn read(&mut self, kind: ReadKind) -> Option<(ReadSubmission, Proven)> {
+        let read = self.submit(kind, 1);
         while self.replies.is_empty() {
             self.wait(10);
         }
@@ -161,6 +170,21 @@ fn two_idle_replicas_that_are_cut_off_answer_after_with_their_clock_but_not_curr
     assert!(network.read(ReadKind::After(before.index.next())).is_none());
     let later = network.read(ReadKind::After(before.index)).unwrap().1.facts;
     assert!(later.index == before.index && later.time.0 >= before.time.0 + 60_000);
+}
+
+#[test]
+fn a_batch_waits_briefly_for_as_many_reads_as_the_last_one_had() {
+    let mut network = Network::start();
+    network.read(ReadKind::Current).unwrap();
+    network.step = Duration::from_millis(1);
+    let answered = [3, 1, 2, 1].map(|copies| {
+        network.submit(ReadKind::Current, copies);
+        network.replies.drain(..).count()
+    });
+    assert_eq!(answered, [3, 0, 3, 0]);
+    network.wait(5);
+    network.submit(ReadKind::Current, 1);
+    assert!(matches!(network.replies[..], [Reply::Read(_), Reply::Read(_)]));
 }
 
 #[test]
