@@ -56,13 +56,17 @@ struct Fixture {
 impl Fixture {
     /// Starts a cluster, which runs until the second value is dropped.
     fn start() -> Option<(Self, Dev)> {
+        Self::start_with(COUNTER, &[])
+    }
+
+    fn start_with(program: &str, options: &[&str]) -> Option<(Self, Dev)> {
         let (user, line) = (User::new(), run_line()?);
         fs::create_dir(user.home.path().join("app")).unwrap();
-        user.write("app/counter.py", COUNTER);
+        user.write("app/counter.py", program);
         user.write("app/form", "{}");
         let base = free_ports().to_string();
         let arguments = ["--dir", "cluster", "--port", &base, "--run", &line, "--files", "app"];
-        let dev = Dev::start(&user, &arguments);
+        let dev = Dev::start(&user, &[&arguments, options].concat());
         let ready = dev.event("ready");
         Some((Self { user, line, ready }, dev))
     }
@@ -172,6 +176,23 @@ fn a_version_that_does_not_start_is_reported_and_the_old_one_can_be_redeployed()
     fixture.deploy(&fixture.line).exits(0);
     assert_eq!(fixture.count(2).exits(0).stdout, "2");
     fixture.wait_for_count(2);
+}
+
+#[test]
+fn an_acceptance_outwaits_a_program_that_is_busy_for_longer_than_clients_wait() {
+    let slow = COUNTER.replace("text = read", "import time; time.sleep(13); text = read");
+    let Some((fixture, _dev)) = Fixture::start_with(&slow, &["--call-timeout", "60000"]) else {
+        return;
+    };
+    fixture.user.write("app/form", "{} again");
+    thread::scope(|scope| {
+        scope.spawn(|| fixture.count(1));
+        wait_for("the request to begin", || fixture.data(0).join("program/work/count").exists());
+        let config = "cluster/r0/quorate.toml";
+        let run = ["deploy", "--config", config, "--run", &fixture.line, "--files", "app"];
+        fixture.user.run(&run).exits(0);
+    });
+    assert_eq!(fixture.status(0).unwrap()["deployment"]["accepted"][0]["replica"], 0);
 }
 
 #[test]

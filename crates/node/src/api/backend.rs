@@ -51,6 +51,10 @@ use tracing::{info, warn};
 /// How often the replica checks which members are still missing at the first start.
 const FIRST_START_PERIOD: Duration = Duration::from_secs(1);
 
+/// How long an operator's acceptance may wait. It must outlast a program's restart at a checkpoint,
+/// which delays every request. A missing quorum ends the wait earlier.
+const OWN_REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
+
 /// A cloneable handle to the running replica.
 #[derive(Clone)]
 pub(crate) struct Node(pub(crate) Arc<NodeParts>);
@@ -267,7 +271,7 @@ impl Node {
         let mut salt = [0; 16];
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
-        let limit = self.config.file().limits.certify_timeout();
+        let limit = self.config.file().limits.certify_timeout().max(OWN_REQUEST_TIMEOUT);
         timeout(limit, self.submit(build(Salt(salt)))).await.ok().transpose()
     }
 

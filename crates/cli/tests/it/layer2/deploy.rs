@@ -36,11 +36,13 @@ fn deployments_under_load_change_no_receipt_even_if_the_leader_lacks_the_files()
         roll_out(members, &SEQUENCERS, &line, "second");
         let (leader, standby) = members.pair();
         roll_out(members, &[standby], &line, "third");
-        let status = members.status(leader);
-        assert_eq!(status["instance"]["code"], "deploy-missing", "{status}");
-        assert_eq!(members.status(standby)["role"], "leading");
+        wait_for("the former leader to name what it lacks, and the standby to lead", || {
+            members.status(leader)["instance"]["code"] == "deploy-missing"
+                && members.status(standby)["role"] == "leading"
+        });
         deploy(members, leader, &line).exits(0);
-        assert_eq!(members.pair(), (standby, leader));
+        // Either may lead now, because a leader that restarts slowly at a checkpoint yields.
+        members.pair();
     });
     check_versions(&members, &["", "second", "third"]);
 }
