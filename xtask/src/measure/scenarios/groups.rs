@@ -18,6 +18,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     about: "1, 2 and 4 groups of a Go program that waits, with controls",
     flags: &[
         Flag::new("waits", Kind::Text, "5,20", "the milliseconds that the program takes"),
+        Flag::new("agree", Kind::Text, "trace,namespaces", "the program's mechanisms, or `none`"),
         rounds("1"),
         seconds("10"),
     ],
@@ -49,11 +50,13 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     let columns =
         [THROUGHPUT, P50, Column::Ratio("this / 1 group"), Column::Median("CPU busy, %", 0)];
     let mut table = Table::new(&["service", "cluster"], &columns);
+    let agree = runner.options.list("agree").join(",");
     for _ in runner.rounds() {
         for wait in runner.options.list("waits") {
             let wait: u16 = wait.parse().map_err(|_| "--waits needs numbers")?;
             let (files, line) = (files.to_string_lossy(), format!("./shop {wait}ms"));
-            let options = ["--files", &files, "--run", &line, "--by", "path:/shops/{tenant}"];
+            let tenant = "path:/shops/{tenant}";
+            let options = ["--files", &files, "--run", &line, "--by", tenant, "--agree", &agree];
             measure(runner, &mut table, &format!("waits {wait} ms"), &options, &ROWS)?;
         }
         measure(runner, &mut table, "`kv`", &[], &KV_ROWS)?;
