@@ -40,6 +40,9 @@ pub(crate) struct OrderingGroup {
     leaders: Vec<ReplicaId>,
     /// The highest block that each member has cosigned.
     executed: Vec<Slot>,
+    /// The highest block for which a correct member has a certificate. The member may have crashed
+    /// before it sent its own cosignature.
+    certified: Slot,
     /// The last polls that came too late. A Byzantine member may post them again.
     stale: Option<RingRequest>,
 }
@@ -49,6 +52,10 @@ impl Plan {
     pub(crate) fn draw_term_length(&mut self) {
         if self.engine == EngineKind::Ring {
             self.tuning.term_blocks = Rng::new(self.seed ^ STREAM).pick(&[1, 4, 64]).copied();
+        }
+        if self.tuning.term_blocks == Some(1) {
+            // Up to every second block then waits until a faulty leader's term has timed out.
+            self.end = self.healed.plus(self.end.since(self.healed) * 3);
         }
     }
 }
@@ -69,6 +76,7 @@ impl OrderingGroup {
             leaders: vec![record.leader],
             record,
             executed: vec![Slot(0); group.committee.n()],
+            certified: Slot(0),
             stale: None,
         })
     }
@@ -128,8 +136,8 @@ impl OrderingGroup {
     /// must have executed that one.
     fn check_proposal(&self, slot: Slot, group: &Cluster) -> Result<(), Violation> {
         let dropped = Slot(slot.0.saturating_sub(group.tuning.window));
-        match self.executed.iter().filter(|it| **it >= dropped).count() >= group.committee.quorum()
-        {
+        let cosigners = self.executed.iter().filter(|it| **it >= dropped).count();
+        match cosigners >= group.committee.quorum() || self.certified >= dropped {
             true => Ok(()),
             false => {
                 Err(Check::Progress
@@ -224,7 +232,9 @@ impl World {
                 group.executed[sender] = group.executed[sender].max(it.slot)
             }
             (Some(group), Message::Engine(it)) if is_correct => {
-                if let Body::PrePrepare(block) = &it.body
+                if let Body::Status(status) = &it.body {
+                    group.certified = group.certified.max(status.stable);
+                } else if let Body::PrePrepare(block) = &it.body
                     && let Err(violation) =
                         group.check_proposal(block.vote.header.slot, &self.cluster)
                 {

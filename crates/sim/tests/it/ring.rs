@@ -4,6 +4,7 @@ use quorate_protocol::EngineKind;
 use quorate_sim::{
     faults::scenario::Scenario,
     fleet::{FleetConfig, Incident, estimate},
+    search::swarm::Options,
     world::run,
 };
 use std::time::Duration;
@@ -15,6 +16,14 @@ fn three_members_pass_the_scenarios_of_one_cluster() {
     for name in names.split(' ') {
         let plan = Scenario::named(name).unwrap().plan_with_engine(EngineKind::Ring, 1, Some(3));
         assert_eq!(run(plan).failures, [], "{name}");
+    }
+}
+
+#[test]
+fn a_group_gets_through_one_block_terms_and_a_crash_before_a_cosignature_leaves() {
+    for seed in [7_003_706, 7_008_798] {
+        let options = Options { engine: EngineKind::Ring, ..Options::new(seed, 1) };
+        assert_eq!(run(options.plan(seed)).failures, [], "{seed}");
     }
 }
 
