@@ -3,7 +3,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`program`] | turns a program's arguments into an exit code |
+//! | `program` | turns a program's arguments into an exit code |
 //! | `command` | defines the commands, one file each; no command imports another |
 //! | `help` | groups the commands by task |
 //! | `arguments`, `setup`, `wait` | parse the arguments that several commands take |
