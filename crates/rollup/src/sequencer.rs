@@ -163,6 +163,7 @@ impl Sequencer {
         self.instance.check_invariants(&self.tail);
         self.poster.check_invariants();
         self.fetcher.check_invariants();
+        self.held.check_invariants(self.role.leads());
     }
 
     fn on_message(&mut self, message: PeerMessage) {

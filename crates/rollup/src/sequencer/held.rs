@@ -2,6 +2,8 @@
 //!
 //! Clients can send faster than the replicas execute. Each final batch makes room again, so a short
 //! wait slows the clients down, where a refusal would make them fail or retry.
+//!
+//! Only a leader holds requests. A change of role must not drop them, because each needs an answer.
 
 use crate::{port::Ticket, units::LocalTime};
 use quorate_types::Request;
@@ -30,5 +32,10 @@ impl HeldRequests {
     pub(super) fn pop(&mut self, must_wait: bool, now: LocalTime) -> Option<(Ticket, Request)> {
         self.queue.front().filter(|(.., since)| !must_wait || now.since(*since) >= HOLD_MS)?;
         self.queue.pop_front().map(|(ticket, request, _)| (ticket, request))
+    }
+
+    pub(super) fn check_invariants(&self, leads: bool) {
+        assert!(leads || self.queue.is_empty(), "a former leader has refused what it held");
+        assert!(self.queue.len() <= HELD_MAX, "the queue is bounded");
     }
 }

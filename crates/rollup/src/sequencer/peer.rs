@@ -36,7 +36,7 @@ pub(crate) struct Peer {
     is_tail_requested: bool,
     /// The position from which it was last asked for records, and when.
     records_asked: Option<(Position, LocalTime)>,
-    /// Whether it is sent each new piece.
+    /// Whether it is sent each new piece. It outlasts a rollback, because the peer asks only once.
     is_following: bool,
     /// A term, and its signed consent to become the standby in that term.
     consent: Option<(u64, Signature)>,

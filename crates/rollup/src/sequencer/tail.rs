@@ -43,7 +43,8 @@ pub(crate) struct Tail {
     ordered_at: VecDeque<(Position, LocalTime)>,
     /// It may seal only in terms after this one. `None` until it has read the base layer.
     closed_term: Option<u64>,
-    /// Whether the leader has reported diverging records, and the log was read since.
+    /// Whether the leader has reported diverging records, and the log was read since. It outlasts
+    /// the standby's role, which ends for that read.
     has_diverged: bool,
     /// Whether it keeps sealed records that the leader lacks. It catches up once they are resolved.
     keeps_sealed_tail: bool,

@@ -146,6 +146,20 @@ fn a_request_waits_for_room_in_the_tail_and_is_refused_only_if_none_is_made() {
 }
 
 #[test]
+fn a_leader_that_steps_down_refuses_the_requests_that_wait_for_room() {
+    let thresholds = Thresholds { tail_records: 4, ..Thresholds::MAX };
+    let mut net = pair_on(84, TestBase::new(false), thresholds);
+    net.run_only(1, 5_000);
+    let tickets: Vec<_> = (0..5).map(|_| net.put(0)).collect();
+    net.run(1);
+    assert_eq!(net.sequencer(0).status().soft, 4, "s0 does not know that it was replaced");
+    assert!(net.requests[&tickets[4]].answer.is_none());
+    net.run(1_000);
+    let refusal = net.requests[&tickets[4]].answer.clone().unwrap().unwrap_err();
+    assert_eq!(refusal.code, "layer2-not-leading");
+}
+
+#[test]
 fn a_successor_keeps_the_records_after_a_forced_request_that_became_final_unnoticed() {
     let mut net = pair(85);
     net.force("/kv/forced");
