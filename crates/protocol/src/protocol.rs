@@ -203,7 +203,8 @@ pub enum Effect<P: Protocol> {
     },
     /// The engine no longer needs the records of slots below this one, nor the slotless records
     /// written so far. The replica decides when to drop them, and passes whatever it still has to
-    /// [`Input::Start`]. This comes at most once per half window.
+    /// [`Input::Start`]. This comes once per half window and after a state transfer, even if
+    /// nothing can be dropped, because the replica then syncs its log.
     Forget {
         /// The lowest slot still needed.
         below: Slot,

@@ -540,9 +540,10 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         if stable.certificate.is_none() && stable.slot > self.state.window.known().slot {
             return;
         }
-        self.state.window.raise_committed(stable.slot);
+        self.state.window.install(stable.slot);
         self.state.progress.on_state_transfer(self.state.now);
         self.raise_stable(stable);
+        restart::forget_if_due(&mut self.state, &self.voting);
         self.advance();
     }
 
@@ -559,11 +560,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         while state.slots.first_key_value().is_some_and(|(slot, _)| *slot < lowest) {
             state.slots.pop_first();
         }
-        if let Some(below) = state.window.forget() {
-            // The certificate goes first: it shows the first slot whose records are complete.
-            state.persist_stable();
-            restart::forget(state, &self.voting, below);
-        }
+        restart::forget_if_due(state, &self.voting);
         let waiting: Vec<Slot> = state.slots.range(stable.next()..).map(|(it, _)| *it).collect();
         for slot in waiting {
             self.judge(slot);

@@ -83,12 +83,17 @@ pub(super) fn renew<C: Command, V: Voting>(
     forget(state, voting, below);
 }
 
+/// Forgets the records below the window, which also syncs the log.
+pub(super) fn forget_if_due<C: Command, V: Voting>(state: &mut OrderingState<C, V>, voting: &V) {
+    if let Some(below) = state.window.forget() {
+        // The certificate goes first: it shows the first slot whose records are complete.
+        state.persist_stable();
+        forget(state, voting, below);
+    }
+}
+
 /// Forgets the records below a slot. That includes those without a slot, so it writes them again.
-pub(super) fn forget<C: Command, V: Voting>(
-    state: &mut OrderingState<C, V>,
-    voting: &V,
-    below: Slot,
-) {
+fn forget<C: Command, V: Voting>(state: &mut OrderingState<C, V>, voting: &V, below: Slot) {
     state.out.push(Effect::Forget { below });
     state.persist_stable();
     voting.records().into_iter().for_each(|record| state.persist(record));

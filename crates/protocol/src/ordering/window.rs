@@ -32,7 +32,10 @@ pub(crate) struct Window {
     next: Option<Stable>,
     opened_at: Slot,
     committed: Slot,
-    forgotten: Slot,
+    /// The value of `reached` when records were last forgotten.
+    forgot_at: u64,
+    /// Whether a state was installed since then.
+    has_installed: bool,
 }
 
 impl Window {
@@ -93,9 +96,13 @@ impl Window {
     /// newest certified one. A power loss takes at most one and a half windows from its holders,
     /// and a replica further behind needs a state transfer.
     pub(crate) fn lowest_kept(&self) -> Slot {
+        Slot(self.reached().saturating_sub(self.size).saturating_add(1))
+    }
+
+    /// The stable slot, but at most one window above the uncommitted slots that are kept.
+    fn reached(&self) -> u64 {
         let needed = Slot(self.known.slot.0.saturating_sub(self.size.saturating_mul(2)));
-        let open = self.committed.max(needed).0;
-        Slot(self.stable.slot.0.saturating_sub(self.size).min(open).saturating_add(1))
+        self.stable.slot.0.min(self.committed.max(needed).0.saturating_add(self.size))
     }
 
     /// Whether this replica may still vote for the slot: above `low`, up to `high`.
@@ -163,16 +170,22 @@ impl Window {
         self.committed = self.committed.max(slot);
     }
 
-    /// The slot below which records can be dropped, if it has moved by half a window since the last
-    /// call.
+    /// Notes a state transfer to this slot. With lanes, the log may have lacked committed slots.
+    pub(crate) fn install(&mut self, slot: Slot) {
+        self.raise_committed(slot);
+        self.has_installed = true;
+    }
+
+    /// The slot below which records can be dropped, once per half window. Forgetting syncs the log,
+    /// which bounds what a power loss takes. So it is also due when there is nothing to drop: at
+    /// the start of a chain, and after each state transfer.
     pub(crate) fn forget(&mut self) -> Option<Slot> {
-        let below = self.lowest_kept();
         let step = (self.size / 2).max(1);
-        if below.0 < self.forgotten.0.max(1).saturating_add(step) {
+        if !self.has_installed && self.reached() < self.forgot_at.saturating_add(step) {
             return None;
         }
-        self.forgotten = below;
-        Some(below)
+        (self.forgot_at, self.has_installed) = (self.reached(), false);
+        Some(self.lowest_kept())
     }
 }
 
@@ -252,7 +265,35 @@ mod tests {
             window.settle();
             forgotten.extend(window.forget().map(|below| (slot, below.0)));
         }
-        assert_eq!(forgotten, [(12, 5), (16, 9), (20, 13), (24, 17)]);
+        assert_eq!(forgotten, [(4, 1), (8, 1), (12, 5), (16, 9), (20, 13), (24, 17)]);
+    }
+
+    #[test]
+    fn no_vote_is_more_than_one_and_a_half_windows_above_the_synced_log() {
+        for (size, stride) in (1..=9).flat_map(|size| (1..=size).map(move |it| (size, it))) {
+            let (mut window, mut synced) = (Window::new(size), 0);
+            for slot in (1..=4 * size).map(|it| it * stride) {
+                window.raise_committed(Slot(slot));
+                window.learn(stable(slot));
+                window.settle();
+                if window.forget().is_some() {
+                    synced = slot;
+                }
+                let unsynced = window.high().0 - synced;
+                assert!(2 * unsynced <= 3 * size, "{unsynced} slots at {slot}, window {size}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_log_is_synced_when_a_transfer_reaches_the_stable_slot() {
+        for (committed, target) in [(0, 9), (0, 100), (100, 100)] {
+            let mut window = Window::new(8);
+            window.raise_committed(Slot(committed));
+            assert!(window.learn(stable(target)) && window.settle() && window.forget().is_some());
+            window.install(Slot(target));
+            assert_eq!([window.forget(), window.forget()], [Some(Slot(target - 7)), None]);
+        }
     }
 
     #[test]

@@ -118,6 +118,11 @@ impl<C: Command> Member<C> {
             return;
         }
         self.prune();
+        self.forget_if_due(out);
+    }
+
+    /// Forgets the records below the window, which also syncs the log.
+    pub(super) fn forget_if_due(&mut self, out: &mut Out<C>) {
         if let Some(below) = self.window.forget() {
             let stable = self.window.known().certificate.clone().map(Record::Stable);
             let newest = self.order.newest_proof().filter(|_| self.order.height() < below);

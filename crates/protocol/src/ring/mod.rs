@@ -344,8 +344,9 @@ impl<C: Command> Protocol for Ring<C> {
             }
             Input::Stable(stable) => self.on_stable(stable, out),
             Input::Installed(stable) if stable.certificate.is_some() => {
-                self.member.window.raise_committed(stable.slot);
+                self.member.window.install(stable.slot);
                 self.on_stable(stable, out);
+                self.member.forget_if_due(out);
             }
             Input::Suspect | Input::SuspectPrimary => self.requests.complain(&self.member, out),
             Input::Change { to } if to > self.view() => self.requests.complain(&self.member, out),

@@ -206,7 +206,9 @@ fn a_backup_accepts_only_what_the_new_view_implies() {
 
 #[test]
 fn a_new_view_moves_the_window_to_its_stable_slot_and_voting_continues() {
-    for (h, behind) in [(8, ""), (9, " behind(9)")] {
+    for (h, behind) in
+        [(8, ""), (9, " behind(9) write:Stable forget(1) write:Stable write:NewView")]
+    {
         let mut rig = Rig::new(4, 0);
         rig.handle(Input::Change { to: View(1) });
         let mut view_changes = view_changes(&rig, 1, Vec::new());
@@ -561,6 +563,7 @@ fn after_forgetting_the_view_is_still_known() {
     for slot in 1..=12 {
         rig.receive(2, Body::Decided(rig.decided(1, slot, slot)));
     }
+    rig.handle(Input::Stable(stable(8)));
     assert_eq!(summary(&rig.handle(Input::Stable(stable(11)))), "");
     let effects = rig.handle(Input::Stable(stable(12)));
     assert_eq!(summary(&effects), "write:Stable forget(5) write:Stable write:NewView");

@@ -172,7 +172,10 @@ fn a_full_window_takes_no_more_until_its_first_slots_are_stable() {
         rig.answer(&asked, true);
     }
     assert_eq!(summary(&rig.handle(Input::Propose(TestCommand(9)))), "returned(9)");
-    assert_eq!(summary(&rig.handle(Input::Installed(stable(3)))), "room(3)");
+    assert_eq!(
+        summary(&rig.handle(Input::Installed(stable(3)))),
+        "write:Stable forget(1) write:Stable room(3)"
+    );
     assert!(summary(&rig.handle(Input::Propose(TestCommand(9)))).starts_with("judge(9)"));
 }
 
@@ -216,8 +219,19 @@ fn a_fill_makes_no_ops_through_its_slot_as_the_window_moves() {
             .iter()
             .all(|body| matches!(body, Body::PrePrepare(it) if it.command.is_none()))
     );
-    assert_eq!(summary(&rig.handle(Input::Installed(stable(4)))), "judge(9) judge(10) room(2)");
+    assert_eq!(
+        summary(&rig.handle(Input::Installed(stable(4)))),
+        "write:Stable forget(1) write:Stable judge(9) judge(10) room(2)"
+    );
     assert_eq!(summary(&Rig::new(4, 1).handle(Input::Fill { through: Slot(10) })), "");
+}
+
+#[test]
+fn a_transferred_log_is_synced_even_if_the_window_had_moved_before() {
+    let mut rig = Rig::new(4, 1);
+    rig.receive(2, Body::Stable(stable(40).certificate.unwrap()));
+    let effects = rig.handle(Input::Installed(stable(40)));
+    assert_eq!(summary(&effects), "write:Stable forget(33) write:Stable");
 }
 
 #[test]
