@@ -54,7 +54,7 @@ pub struct Member {
     pub operations: Option<String>,
     /// Its public keys.
     pub keys: PublicKeys,
-    /// The hash of its share ([`quorate_crypto::Share`]), if the cluster has shares.
+    /// The hash of its share ([`quorate_crypto::SecretShare`]), if the cluster has shares.
     pub share: Option<Digest>,
 }
 
