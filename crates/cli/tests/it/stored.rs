@@ -2,10 +2,11 @@
 
 use crate::{
     binary::User,
-    running::{Dev, EVENT_TIMEOUT, free_ports, gateway},
-    situations::move_ports,
+    running::{Dev, EVENT_TIMEOUT, gateway, many_free_ports},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
+use quorate_host::program::Mechanism;
+use regex::{Captures, Regex};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, fs, path::Path, process::Command, sync::Arc};
@@ -41,16 +42,25 @@ fn unpack(user: &User, dir: &str) {
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xJf", &format!("{dir}/cluster.tar.xz")]);
     assert!(tar.current_dir(user.home.path()).status().unwrap().success());
-    let port = free_ports();
-    for replica in 0..4 {
-        let name = format!("cluster/r{replica}/quorate.toml");
-        let mut config = fs::read_to_string(user.path(&name)).unwrap().parse().unwrap();
-        move_ports(&mut config, replica, port);
-        if let Some(sequencers) = config.get_mut("sequencers") {
-            *sequencers = [4, 5].map(|i| format!("http://127.0.0.1:{}", port + i)).to_vec().into();
-        }
-        user.write(&name, config.to_string());
+    let folders = fs::read_dir(user.path("cluster")).unwrap().map(|it| it.unwrap().path());
+    let configs = folders.map(|it| it.join("quorate.toml")).filter(|it| it.exists());
+    let first_port = many_free_ports();
+    for path in configs {
+        fs::write(&path, move_ports(&fs::read_to_string(&path).unwrap(), first_port)).unwrap();
     }
+}
+
+/// Moves all ports of a configuration by the same distance. `public_urls` cannot change.
+fn move_ports(config: &str, first_port: u16) -> String {
+    let address = Regex::new(r"(127\.0\.0\.1|localhost):([0-9]+)").unwrap();
+    let port_of = |found: &Captures<'_>| found[2].parse::<u16>().unwrap();
+    let lowest = address.captures_iter(config).map(|it| port_of(&it)).min().unwrap();
+    let moved = |it: &Captures<'_>| format!("{}:{}", &it[1], port_of(it) - lowest + first_port);
+    let lines = config.split_inclusive('\n').map(|line| match line.starts_with("public_urls") {
+        true => line.into(),
+        false => address.replace_all(line, moved),
+    });
+    lines.collect()
 }
 
 /// Checks that a retry of the keyed write gets its first response, and reads every value back.
@@ -158,6 +168,37 @@ fn layer_2_of_the_third_release_starts_with_all_its_data() {
     let (user, dir) = (User::new(), format!("{STORED}/layer2-0.3.0"));
     unpack(&user, &dir);
     check_cluster(&user, &dir, &["--layer2"]);
+}
+
+fn check_fourth_release(mode: &str) {
+    let (user, dir) = (User::new(), format!("{STORED}/{mode}-0.4.0"));
+    unpack(&user, &dir);
+    check_cluster(&user, &dir, &[]);
+}
+
+#[test]
+fn sites_of_the_fourth_release_start_with_all_their_data() {
+    check_fourth_release("steward");
+}
+
+#[test]
+fn groups_of_the_fourth_release_start_with_all_their_data() {
+    check_fourth_release("groups");
+}
+
+#[test]
+fn ring_of_the_fourth_release_starts_with_all_its_data() {
+    check_fourth_release("ring");
+}
+
+/// Each logged response shows clocks, random bytes and file attributes. An instance that replays
+/// a write differently serves nothing.
+#[test]
+fn a_traced_program_of_the_fourth_release_replays_with_the_same_values() {
+    match Mechanism::DEFAULT.iter().try_for_each(|it| it.check()) {
+        Ok(()) => check_fourth_release("traced"),
+        Err(missing) => eprintln!("skipped: {missing}"),
+    }
 }
 
 #[test]

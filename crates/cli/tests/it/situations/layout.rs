@@ -188,7 +188,7 @@ fn write_sequencer(site: &Site, member: u16) {
 }
 
 /// Moves all addresses in a replica's configuration to the range that starts at `port`.
-pub(crate) fn move_ports(config: &mut Table, replica: u16, port: u16) {
+fn move_ports(config: &mut Table, replica: u16, port: u16) {
     let address = |offset: u16, replica: u16| format!("127.0.0.1:{}", port + offset + replica);
     for (name, offset) in [("gateway", 0), ("operations", 100), ("replica", 200)] {
         config["listen"][name] = address(offset, replica).into();
