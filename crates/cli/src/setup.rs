@@ -121,6 +121,7 @@ impl ProgramArguments {
             checkpoint_entries,
             readiness,
             mechanisms: asked.mechanisms,
+            edition: self.agreement.edition,
             replace: asked.replace.unwrap_or_default(),
             start_timeout_ms: self.start_time.map(|it| it * 1_000),
             call_timeout_ms: self.call_timeout,

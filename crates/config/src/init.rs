@@ -84,6 +84,8 @@ pub struct ProgramSpec {
     pub readiness: Readiness,
     /// The mechanisms, unless they are the default ones.
     pub mechanisms: Option<BTreeSet<Mechanism>>,
+    /// The edition, unless it is the default one.
+    pub edition: Option<u8>,
     /// What is replaced in response bodies.
     pub replace: Vec<quorate_host::BodyRule>,
     /// How long the program may take to listen, unless that is the default.
@@ -99,7 +101,8 @@ impl ProgramSpec {
     #[must_use]
     pub fn rules(&self) -> Preamble {
         let mechanisms = self.mechanisms.clone().unwrap_or(Mechanism::DEFAULT.into());
-        Preamble::NEWEST.with(mechanisms, self.replace.clone())
+        let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
+        Preamble { edition, ..Preamble::NEWEST }.with(mechanisms, self.replace.clone())
     }
 }
 

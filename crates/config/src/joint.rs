@@ -28,9 +28,9 @@ pub use public::PublicMember;
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, add_layer2,
-        begin_staging, check_absent, commit_staging, config_file, config_text, copy_program,
-        groups::Division, write_new,
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, ProgramSpec,
+        add_layer2, begin_staging, check_absent, commit_staging, config_file, config_text,
+        copy_program, groups::Division, write_new,
     },
     member::MEMBER_FILE,
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
@@ -38,6 +38,7 @@ use crate::{
 };
 use public_sequencer::PublicSequencer;
 use quorate_crypto::KeyError;
+use quorate_host::program::Preamble;
 use quorate_proof::sha256;
 use quorate_system::clock::since_epoch;
 use quorate_types::{Chain, Digest, ReplicaId};
@@ -225,9 +226,8 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     let number = u16::try_from(own_index).unwrap_or(u16::MAX);
     let mut file = config_file(plan, &cluster, number, port, &host);
     file.request_rules = roster.replicas.iter().filter_map(|it| it.request_rules).max();
-    let is_asked = plan.program.iter().any(|it| it.mechanisms.is_some() || !it.replace.is_empty());
-    if file.request_rules.is_none() && !is_asked {
-        file.instance.agree.clear();
+    if let Some(program) = &plan.program {
+        file.instance.agree = program_rules(program, &roster.replicas).names();
     }
     if !roster.sequencers.is_empty() {
         add_sequencers(&mut file, &roster.sequencers);
@@ -246,6 +246,19 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
         .text();
     file.chain = Chain::of(&sha256(agreement.as_bytes())).to_string();
     (file, agreement)
+}
+
+/// Returns the rules that the options name, or else those of the newest member file's release.
+fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Preamble {
+    let edition = program.edition.or(replicas.iter().filter_map(|it| it.edition).max());
+    let has_rules = edition.is_some()
+        || program.mechanisms.is_some()
+        || !program.replace.is_empty()
+        || replicas.iter().any(|it| it.request_rules.is_some());
+    match has_rules {
+        true => Preamble { edition: edition.unwrap_or_default(), ..program.rules() },
+        false => Preamble::default(),
+    }
 }
 
 /// Returns what the members agree on about their groups.

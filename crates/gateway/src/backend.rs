@@ -347,6 +347,9 @@ pub struct InstanceStatus {
 pub struct ProgramRules {
     /// The names of the rules, as in `quorate deploy --agree`.
     pub agree: Vec<String>,
+    /// The newest edition that this member's release knows.
+    #[serde(default)]
+    pub edition_max: u8,
     /// What is replaced in response bodies, as options of `quorate deploy`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replace: Vec<String>,

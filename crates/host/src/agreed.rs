@@ -28,6 +28,9 @@ const NODE: &str = "node/agreed.cjs";
 /// The name of the file that holds the secret.
 const SECRET: &str = "secret";
 
+/// The file whose presence shows that the counters beside it have not been deleted.
+const STARTS_MARKER: &str = ".quorate-starts/intact";
+
 macro_rules! embedded {
     ($($path:literal)*) => {
         &[$(($path, include_str!(concat!("../agreed/", $path)))),*]
@@ -46,12 +49,14 @@ const MODULES: &[(&str, &str)] = embedded! {
     "python/quorate_agreed/replace.py"
     "python/quorate_agreed/request.py"
     "python/quorate_agreed/servers.py"
+    "python/quorate_agreed/start.py"
     "python/quorate_agreed/traced.py"
     "node/agreed.cjs"
     "node/clock.cjs"
     "node/context.cjs"
     "node/randomness.cjs"
     "node/servers.cjs"
+    "node/start.cjs"
     "node/stream.cjs"
     "node/traced.cjs"
     "ruby/quorate_agreed.rb"
@@ -92,6 +97,15 @@ impl PreparedCommand {
         }
         self.variables.push(("QUORATE_TRACED", "1".to_owned()));
         self
+    }
+
+    /// Lets untraced processes count their starts in a writable folder, which they see at `seen`.
+    pub(super) fn counting_starts(mut self, folder: &Path, seen: &Path) -> io::Result<Self> {
+        let marker = folder.join(STARTS_MARKER);
+        fs::create_dir_all(marker.parent().unwrap_or(folder))?;
+        fs::write(marker, "")?;
+        self.variables.push(("QUORATE_STARTS_MARKER", path_text(&seen.join(STARTS_MARKER))));
+        Ok(self)
     }
 }
 

@@ -159,18 +159,21 @@ impl ProgramPlan {
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
         self.create_folder(time)?;
-        match &self.agreed {
-            Some(agreed) => {
-                let seen = files::agreed(self.seen_home());
-                let prepared = agreed.prepare_seen_at(&files::agreed(&self.home), &seen, line)?;
-                Ok(if rules.has(Mechanism::Trace) {
-                    prepared.under_tracer(&seen)
-                } else {
-                    prepared
-                })
-            }
-            None => Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() }),
+        let Some(agreed) = &self.agreed else {
+            return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
+        };
+        let seen = files::agreed(self.seen_home());
+        let mut prepared = agreed.prepare_seen_at(&files::agreed(&self.home), &seen, line)?;
+        if rules.edition > 0 {
+            prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
         }
+        if rules.has(Mechanism::Trace) {
+            prepared = prepared.under_tracer(&seen);
+        } else if rules.edition > 0 {
+            let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
+            prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;
+        }
+        Ok(prepared)
     }
 
     /// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
@@ -409,7 +412,11 @@ impl Program {
             line: plan.expand(&prepared.command, port),
             lock: files::lock(&plan.home),
             umask: rules.folder.then_some(folder::UMASK),
-            traced: is_traced.then_some(TracedProgram { port: claimed.number(), folders }),
+            traced: is_traced.then_some(TracedProgram {
+                port: claimed.number(),
+                folders,
+                edition: rules.edition,
+            }),
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
         };
         let role = ProcessRole::Guard(job, sandbox);

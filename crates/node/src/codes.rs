@@ -251,6 +251,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          ready, and yields to its standby. Either its program or its files differ from theirs, or \
          all those requests had answers that are not deterministic. Compare the versions in \
          `quorate status`, and run `quorate doctor determinism`.";
+    "program-old-edition":
+        "This version of the program has edition 0. So Python and Node processes with the same \
+         command draw the same random values, unless they handle the request themselves. That \
+         affects scripts that run at startup, or that another server starts. Upgrade all replicas \
+         and sequencers. Then each operator runs `quorate deploy --edition 1` with the command \
+         line and the files. Afterwards, replace the keys and tokens that such scripts drew.";
     "program-old-folder-rules":
         "This version of the program lacks the rule `folder`. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \

@@ -119,8 +119,13 @@ impl Deploy {
         }
         let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
         let authorities = self.target.cacert.authorities();
-        rules::check_replicas(&target.operations, &authorities, request.run != self.run, console)
-            .await?;
+        rules::check_replicas(
+            &target.operations,
+            &authorities,
+            &Preamble::of(&request.run),
+            console,
+        )
+        .await?;
         let (StagedVersion { version, is_running, .. }, reached) =
             propose(target, request, console).await?;
         if !console.is_json() {
@@ -144,6 +149,13 @@ impl Deploy {
     }
 
     fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
+        if self.agreement.edition == Some(0) {
+            return Err(Failure::usage(
+                "program-options",
+                "a deployment can only raise the edition",
+            )
+            .hint("omit --edition to keep it"));
+        }
         let mut asked = self.agreement.asked()?;
         if self.replace_nothing {
             asked = Preamble { folder: true, replace: Some(Vec::new()), ..asked };

@@ -6,7 +6,7 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{POSTGRES_SOCKETS, Program, ProgramError, ProgramPlan, SandboxExceptions},
+    program::{POSTGRES_SOCKETS, Preamble, Program, ProgramError, ProgramPlan, SandboxExceptions},
 };
 use quorate_system::Restart;
 use serde_json::json;
@@ -69,7 +69,8 @@ impl TierInstance {
             .open
             .push(std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?);
         let loader_prefix = line.strip_suffix(&plan.command).unwrap_or_default().to_owned();
-        Ok(Self::Single(Box::new(ProgramPlan { command: line, ..plan }), loader_prefix))
+        let command = Preamble { edition: spec.rules().edition, ..Preamble::default() }.join(&line);
+        Ok(Self::Single(Box::new(ProgramPlan { command, ..plan }), loader_prefix))
     }
 
     /// Runs the program until `shutdown` is set, and restarts it according to `restart`.

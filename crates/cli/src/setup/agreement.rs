@@ -19,6 +19,12 @@ pub(crate) struct AgreementArguments {
     #[arg(ignore_case = true)]
     #[arg(value_parser = ["trace", "namespaces", "fixed-addresses", "none", "folder"])]
     agree: Vec<String>,
+    /// The edition of the time and randomness that the program gets. Under 0, Python and Node
+    /// scripts can repeat their random values. It includes `folder` [default: the newest; for
+    /// `deploy`, as before]
+    #[arg(long, value_name = "N", requires = "run")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
+    pub(crate) edition: Option<u8>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
     /// It is for values that cannot agree, such as a duration
     #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "run")]
@@ -57,8 +63,9 @@ impl AgreementArguments {
         let rules: Vec<_> = rules.collect();
         BodyRules::new(&rules).map_err(|reason| Failure::usage("program-options", reason))?;
         Ok(Preamble {
-            folder: !self.agree.is_empty() || self.has_body_rules(),
+            folder: !self.agree.is_empty() || self.has_body_rules() || self.edition.is_some(),
             contained: false,
+            edition: self.edition.unwrap_or_default(),
             mechanisms: (has_none || !named.is_empty()).then_some(named),
             replace: self.has_body_rules().then_some(rules),
         })
@@ -67,8 +74,9 @@ impl AgreementArguments {
     /// Returns whether the options name other rules than a cluster's first version has.
     pub(super) fn differs(&self, table: &InstanceTable) -> bool {
         let Ok(asked) = self.asked() else { return true };
-        let stored = table.agree.iter().filter_map(|it| Mechanism::from_name(it)).collect();
-        asked.mechanisms.is_some_and(|it| it != stored)
+        let stored = Preamble::of_names(&table.agree).unwrap_or_default();
+        asked.mechanisms.is_some_and(|it| it != stored.mechanisms.unwrap_or_default())
+            || self.edition.is_some_and(|it| it != stored.edition)
             || asked.replace.is_some_and(|it| it != table.replace)
     }
 }

@@ -7,6 +7,7 @@ use crate::{
     member::{MemberFile, parse_members},
     secrets::Secrets,
 };
+use quorate_host::program::Preamble;
 use quorate_proof::GroupId;
 use serde::{Deserialize, Serialize};
 use std::{path::Path, time::Duration};
@@ -26,6 +27,8 @@ pub struct PublicMember {
     /// 1 in the files of releases after 0.3.0. If no file has it, the chain gets the rules of that
     /// release, so that an organisation that repeats `init` after an upgrade gets the same chain.
     pub request_rules: Option<u32>,
+    /// Likewise, the newest edition for programs that the file's release knows. 0.4.0 knows none.
+    pub edition: Option<u8>,
     /// Its gateway's port. The operations listener adds 100, and the replica links add 200.
     pub port: u16,
     /// The `HOST:PORT` that other replicas connect to.
@@ -54,6 +57,7 @@ impl PublicMember {
             group: member.group.as_deref().map(str::to_ascii_lowercase),
             made_ms,
             request_rules: Some(1),
+            edition: Some(Preamble::NEWEST.edition),
             port,
             address,
             gateway,

@@ -215,9 +215,8 @@ pub(crate) fn save_as_utf16(path: &Path) {
     fs::write(path, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
 }
 
-/// An organisation that repeats `init` with a newer release must get the same chain.
-#[test]
-fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
+/// Returns the member files of release 0.3.0.
+fn oldest_roster() -> Roster {
     let replica = |i: u16| {
         let [vote, cosign, log, tls, share] = [1, 2, 3, 4, 5].map(|n| format!("{i}{n}").repeat(32));
         let (name, made_ms) = (format!("org-{i}.example/r0"), 1_760_000_000_000 + u64::from(i));
@@ -228,6 +227,7 @@ fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
             name,
             made_ms,
             request_rules: None,
+            edition: None,
             port: 7400,
             address,
             gateway,
@@ -238,7 +238,26 @@ fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
             share,
         }
     };
-    let roster = Roster { replicas: (0..4).map(replica).collect(), sequencers: Vec::new() };
+    Roster { replicas: (0..4).map(replica).collect(), sequencers: Vec::new() }
+}
+
+#[test]
+fn a_chain_gets_an_edition_only_from_a_member_file_or_the_option() {
+    let (mut replicas, program) = (oldest_roster().replicas, ProgramSpec::default());
+    assert_eq!(program_rules(&program, &replicas), Preamble::default());
+    let asked = ProgramSpec { edition: Some(1), ..program.clone() };
+    assert_eq!(program_rules(&asked, &replicas).edition, 1);
+    replicas[1].request_rules = Some(1);
+    let names = program_rules(&program, &replicas).names();
+    assert_eq!(names, ["folder", "contained", "trace", "namespaces"]);
+    replicas[2].edition = Some(1);
+    assert_eq!(program_rules(&program, &replicas).edition, 1);
+}
+
+/// An organisation that repeats `init` with a newer release must get the same chain.
+#[test]
+fn the_fingerprint_of_a_cluster_without_sequencers_never_changes() {
+    let roster = oldest_roster();
     let fingerprint = fingerprint_of(&ClusterPlan::example(Path::new("/")), &roster);
     assert_eq!(fingerprint, "84982 26360 21168 05437 12910 71571 81661 90182 73821 30257");
 }

@@ -8,7 +8,7 @@
  *
  * | file | holds |
  * |---|---|
- * | `stream.cjs` | a request's clock, and its streams of randomness |
+ * | `stream.cjs`, `start.cjs` | the clock and the streams of a request, and before the first |
  * | `context.cjs` | which request the running code belongs to |
  * | `clock.cjs` | `Date` and other clocks, and how timers move them |
  * | `randomness.cjs` | `Math.random` and `crypto` |
@@ -58,3 +58,4 @@ function readSecret(path) {
 
 // This comes last, because programs can see the line numbers above.
 if (path && process.env.QUORATE_TRACED === "1") require("./traced.cjs").install();
+if (path && process.env.QUORATE_EDITION) require("./start.cjs").install();

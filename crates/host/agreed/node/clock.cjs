@@ -100,4 +100,4 @@ function isIgnored(delay, clock) {
   return true;
 }
 
-module.exports = { install };
+module.exports = { install, realNow };

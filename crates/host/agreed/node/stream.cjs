@@ -141,4 +141,9 @@ function ofFields({ "quorate-time": time, "quorate-seed": seed }) {
 /** @param {string} text */
 const keyOf = (text) => createHmac("sha256", secret).update(text).digest();
 
-module.exports = { Clock, Stream, begin, ofFields, ofStart, realCounter };
+/** @param {Stream | null} stream the stream for code that runs before the first request */
+function setStart(stream) {
+  start = stream;
+}
+
+module.exports = { Clock, Stream, begin, ofFields, ofStart, realCounter, setStart };

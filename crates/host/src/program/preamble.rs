@@ -7,6 +7,9 @@
 //!
 //! The rules belong to a version, because a policy cannot change. The line is part of the version's
 //! hash. A release that does not know it hands it to the shell, which exits.
+//!
+//! Logs replay through everything that a program can notice. So each such change belongs to an
+//! *edition*, and a released edition never changes.
 
 use super::Mechanism;
 use crate::BodyRule;
@@ -16,6 +19,7 @@ use thiserror::Error;
 
 const NAME: &str = "quorate-agree/";
 const START: &str = "quorate-agree/1 || exit # ";
+const EDITION_PREFIX: &str = "edition-";
 
 /// The rules of a version. The default is that of a version without a preamble.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -26,12 +30,19 @@ pub struct Preamble {
     /// Whether the version holds a copy of everything that its files link to.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub contained: bool,
+    /// The edition of the agreed values. A deployment inherits it, and can only raise it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub edition: u8,
     /// How instances get equal surroundings. A deployment without them keeps the earlier ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mechanisms: Option<BTreeSet<Mechanism>>,
     /// What is replaced in response bodies. A deployment without rules keeps the earlier ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace: Option<Vec<BodyRule>>,
+}
+
+fn is_zero(edition: &u8) -> bool {
+    *edition == 0
 }
 
 /// A preamble names rules that this build does not know.
@@ -42,7 +53,7 @@ pub struct PreambleError(String);
 impl Preamble {
     /// The rules that every new chain's program has.
     pub const NEWEST: Self =
-        Self { folder: true, contained: true, mechanisms: None, replace: None };
+        Self { folder: true, contained: true, edition: 1, mechanisms: None, replace: None };
 
     /// Returns the rules with these names.
     pub fn of_names(names: &[String]) -> Result<Self, PreambleError> {
@@ -51,6 +62,11 @@ impl Preamble {
             match name.to_ascii_lowercase().as_str() {
                 "folder" => rules.folder = true,
                 "contained" => rules.contained = true,
+                other if other.starts_with(EDITION_PREFIX) => {
+                    let mut known = 1..=Self::NEWEST.edition;
+                    let edition = known.find(|it| other == format!("{EDITION_PREFIX}{it}"));
+                    rules.edition = edition.ok_or_else(|| PreambleError(name.clone()))?;
+                }
                 other => {
                     let mechanism =
                         Mechanism::from_name(other).ok_or_else(|| PreambleError(name.clone()))?;
@@ -66,7 +82,8 @@ impl Preamble {
     pub fn names(&self) -> Vec<String> {
         let flags = [self.folder.then_some("folder"), self.contained.then_some("contained")];
         let mechanisms = self.mechanisms.iter().flatten().map(|it| it.name());
-        flags.into_iter().flatten().chain(mechanisms).map(str::to_owned).collect()
+        let edition = (self.edition > 0).then(|| format!("{EDITION_PREFIX}{}", self.edition));
+        flags.into_iter().flatten().chain(mechanisms).map(str::to_owned).chain(edition).collect()
     }
 
     /// Returns whether the version runs with this mechanism.
@@ -89,11 +106,13 @@ impl Preamble {
         }
         let (first, line) = command.split_once('\n').unwrap_or((command, ""));
         let rules = first.strip_prefix(START).and_then(|it| serde_json::from_str(it).ok());
+        let rules = rules.filter(|it: &Self| it.edition <= Self::NEWEST.edition);
         Ok((rules.ok_or_else(|| PreambleError(first.to_owned()))?, line))
     }
 
     /// Returns the rules of a stored command line. One with unknown rules never starts.
-    pub(super) fn of(command: &str) -> Self {
+    #[must_use]
+    pub fn of(command: &str) -> Self {
         Self::split(command).map(|it| it.0).unwrap_or_default()
     }
 
@@ -113,12 +132,13 @@ mod tests {
 
     #[test]
     fn a_preamble_round_trips_and_a_shell_does_not_get_past_it() {
-        let stored = Preamble::NEWEST.join("echo a\necho b");
+        let rules = Preamble { edition: 0, ..Preamble::NEWEST };
+        let stored = rules.join("echo a\necho b");
         assert_eq!(
             stored,
             "quorate-agree/1 || exit # {\"folder\":true,\"contained\":true}\necho a\necho b"
         );
-        assert_eq!(Preamble::split(&stored), Ok((Preamble::NEWEST, "echo a\necho b")));
+        assert_eq!(Preamble::split(&stored), Ok((rules, "echo a\necho b")));
         assert_eq!(Preamble::default().join("run"), "run");
         let output = std::process::Command::new("sh").args(["-c", &stored]).output().unwrap();
         assert!(!output.status.success() && output.stdout.is_empty());
@@ -131,5 +151,15 @@ mod tests {
         for text in truncated.chain([stored.replace("/1", "/2"), stored.replace("folder", "x")]) {
             assert!(Preamble::split(&text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn only_known_editions_are_read() {
+        let newest = Preamble::NEWEST;
+        assert_eq!(Preamble::of_names(&newest.names()).as_ref(), Ok(&newest));
+        assert_eq!(Preamble::of(&newest.join("run")), newest);
+        let later = Preamble { edition: newest.edition + 1, ..newest };
+        assert!(Preamble::of_names(&later.names()).is_err());
+        assert!(Preamble::split(&later.join("run")).is_err());
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct TracedProgram {
     pub(super) port: u16,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
     pub(super) folders: Vec<(PathBuf, String)>,
+    /// The edition of its version.
+    pub(super) edition: u8,
 }
 
 /// A message on the pipe to the guard or to init.

@@ -59,11 +59,15 @@ enum Action {
     Return(u64),
     /// The kernel runs it, and the tracer has work at its end.
     Finish(AfterCall),
+    /// The kernel runs it with these first two arguments.
+    Rewrite([u64; 2]),
 }
 
 enum AfterCall {
     /// Puts back an argument that the tracer changed.
     Restore(u64, Vec<u8>),
+    /// Puts back the first two arguments.
+    Arguments([u64; 2]),
     /// Translates the socket address that is returned here.
     Address(u64),
     Stat(PendingStat),
@@ -94,7 +98,8 @@ impl Tracer {
             | Options::PTRACE_O_EXITKILL;
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
-        let (clock, streams, pending) = Default::default();
+        let (clock, pending) = Default::default();
+        let streams = Streams::new(program.edition);
         let attributes = Attributes::new(program.folders);
         Ok(Self {
             init,
@@ -184,6 +189,10 @@ impl Tracer {
                 ptrace::setregs(thread.0, registers).ok()?;
             }
             Action::Finish(after) => _ = self.pending.insert(thread.0.as_raw(), after),
+            Action::Rewrite(arguments) => {
+                thread.set_arguments(arguments)?;
+                self.pending.insert(thread.0.as_raw(), AfterCall::Arguments([rdi, rsi]));
+            }
         }
         Some(())
     }
@@ -192,6 +201,7 @@ impl Tracer {
         let result = usize::try_from(ptrace::getregs(thread.0).ok()?.rax.cast_signed()).ok();
         match (after, result) {
             (AfterCall::Restore(address, bytes), _) => thread.patch(address, &bytes),
+            (AfterCall::Arguments(arguments), _) => thread.set_arguments(arguments),
             (_, None) => None,
             (AfterCall::Address(address), _) => network::hide_port(thread, address, self.port),
             (AfterCall::Stat(stat), _) => {

@@ -3,6 +3,7 @@
 mod replica;
 mod sequencer;
 mod site;
+mod tokens;
 mod traced;
 
 use quorate_host::{
@@ -23,6 +24,7 @@ use std::{
     thread::sleep,
     time::{Duration, Instant},
 };
+use tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints;
 use tokio::{runtime::Builder, time::timeout};
 use traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals;
 
@@ -45,6 +47,7 @@ fn main() {
     }
     let tests = tests! {
         traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
+        no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives

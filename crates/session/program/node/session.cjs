@@ -9,6 +9,7 @@
 "use strict";
 
 const { AsyncLocalStorage, AsyncResource } = require("node:async_hooks");
+const { rmSync } = require("node:fs");
 const http = require("node:http");
 const https = require("node:https");
 const Module = require("node:module");
@@ -50,6 +51,14 @@ if (process.env.QUORATE_SECRET_FILE) {
   );
 }
 
+/** Gives later processes real randomness, because every restart counts them from 1 again. */
+function endStarts() {
+  const marker = process.env.QUORATE_STARTS_MARKER;
+  if (!marker) return;
+  rmSync(marker, { force: true });
+  delete process.env.QUORATE_STARTS_MARKER;
+}
+
 /**
  * Wraps a server's `emit`, so that the handlers of a request know its name.
  *
@@ -62,6 +71,7 @@ function wrapEmit(emit) {
     const isRequest = /^(request|checkContinue|checkExpectation)$/.test(event);
     const name = isRequest ? String(request.headers["quorate-request"] ?? "") : "";
     if (!/^[0-9a-f]{32}$/.test(name)) return emit.call(this, event, ...args);
+    endStarts();
     // Without this, a body's events would run in the context of the HTTP parser.
     for (const stream of [request, response]) {
       const original = stream.emit;

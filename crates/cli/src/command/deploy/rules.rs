@@ -3,13 +3,14 @@
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::ProgramRules;
+use quorate_host::program::Preamble;
 use std::collections::BTreeSet;
 
 /// Checks the replicas and their sequencers, as far as they can be reached.
 pub(super) async fn check_replicas(
     replicas: &[Endpoint],
     authorities: &Authorities,
-    agrees: bool,
+    asked: &Preamble,
     console: &Console,
 ) -> Result<(), Failure> {
     let (mut notes, mut sequencers) = (BTreeSet::new(), BTreeSet::new());
@@ -17,11 +18,11 @@ pub(super) async fn check_replicas(
         let Ok(status) = status::fetch(authorities, endpoint).await else { continue };
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
-            notes.extend(check(endpoint, instance.rules, agrees)?);
+            notes.extend(check(endpoint, instance.rules, asked)?);
         }
     }
-    for url in sequencers.iter().filter(|_| agrees).filter_map(|url| parse_url(url).ok()) {
-        check_sequencer(&url.endpoint, authorities, agrees).await?;
+    for url in sequencers.iter().filter(|_| asked.folder).filter_map(|url| parse_url(url).ok()) {
+        check_sequencer(&url.endpoint, authorities, asked).await?;
     }
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
@@ -33,26 +34,37 @@ pub(super) async fn check_replicas(
 pub(super) async fn check_sequencer(
     endpoint: &Endpoint,
     authorities: &Authorities,
-    agrees: bool,
+    asked: &Preamble,
 ) -> Result<Vec<String>, Failure> {
     let report = status::fetch_sequencer(authorities, endpoint).await.ok();
-    report.and_then(|it| it.instance).map_or(Ok(Vec::new()), |it| check(endpoint, it.rules, agrees))
+    report.and_then(|it| it.instance).map_or(Ok(Vec::new()), |it| check(endpoint, it.rules, asked))
 }
 
 fn check(
     member: &Endpoint,
     rules: Option<ProgramRules>,
-    agrees: bool,
+    asked: &Preamble,
 ) -> Result<Vec<String>, Failure> {
-    if agrees && rules.is_none() {
+    if asked.folder && rules.is_none() {
         let message = format!("{member} runs a release that does not know `--agree`");
         return Err(Failure::failed("program-old-folder-rules", message)
             .hint("upgrade all replicas and sequencers first"));
     }
+    if rules.as_ref().is_some_and(|it| it.edition_max < asked.edition) {
+        let message = format!("{member} runs a release without edition {}", asked.edition);
+        return Err(Failure::failed("program-old-edition", message)
+            .hint("upgrade all replicas and sequencers first"));
+    }
     let warnings = rules.into_iter().flat_map(|it| it.warnings);
     let notes = warnings.map(|warning| match warning.code.as_str() {
-        "program-old-folder-rules" if agrees => "warning: this deployment revives deleted files \
+        "program-old-folder-rules" if asked.folder => {
+            "warning: this deployment revives deleted files \
             that the version ships, and resets file times and modes, one last time"
+                .to_owned()
+        }
+        "program-old-edition" if asked.edition > 0 => "warning: after this deployment, replace \
+            the secrets that Python or Node scripts have drawn; see `quorate explain \
+            program-old-edition`"
             .to_owned(),
         _ => format!("warning: {warning}"),
     });

@@ -69,8 +69,8 @@ pub(super) async fn deploy(
     request.accept = true;
     sign_version_with(&mut request, &seal, config.policy.origin_text());
     let endpoint = listener(address)?;
-    let agrees = Preamble::split(&request.run).is_ok_and(|it| it.0.folder);
-    let notes = check_sequencer(&endpoint, &Authorities::of_system(), agrees).await?;
+    let asked = Preamble::of(&request.run);
+    let notes = check_sequencer(&endpoint, &Authorities::of_system(), &asked).await?;
     notes.iter().filter(|_| !console.is_json()).for_each(|note| console.note(note));
     let StagedVersion { version, is_running, .. } = post(&endpoint, "/deploy", &request).await?;
     if !console.is_json() {

@@ -17,6 +17,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
         ("--run", Some(spec.run.clone())),
         ("--files", files.map(|it| if it.is_empty() { ".".to_owned() } else { it })),
         ("--agree", mechanisms),
+        ("--edition", spec.edition.map(|it| it.to_string())),
         ("--ready-output", spec.readiness.output.clone()),
         ("--start-wait-ms", wait_ms.map(|it| it.to_string())),
         ("--start-time", spec.start_timeout_ms.map(|it| (it / 1_000).to_string())),

@@ -6,7 +6,7 @@ Programs can see names and line numbers of these files in tracebacks. Read the f
 
 | file | holds |
 |---|---|
-| `request` | the request that is handled: its clock, and its streams of randomness |
+| `request`, `start` | the clock and the streams of randomness of a request, and before the first |
 | `replace` | how functions are replaced, now or when the program imports their module |
 | `clock` | `time` and `datetime` |
 | `randomness` | `os.urandom`, `random`, `secrets`, `uuid` |
@@ -40,10 +40,10 @@ def install() -> None:
     if len(secret) < 32:
         stop(f"{path} holds no secret of the instances: it is too short")
 
-    from . import clock, databases, folders, parallel, randomness, request, servers
+    from . import clock, databases, folders, parallel, randomness, request, servers, start
 
     request.begin(secret)
-    for part in (clock, randomness, parallel, servers, databases, folders):
+    for part in (start, clock, randomness, parallel, servers, databases, folders):
         part.install()
 
 

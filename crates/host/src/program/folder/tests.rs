@@ -179,7 +179,7 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     };
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
     assert_eq!(versions.status(Some(old)).warnings[0].code, "program-old-folder-rules");
-    assert_eq!(versions.status(Some(deploy("later", &[opted]))).agree, ["folder", "contained"]);
+    assert_eq!(versions.status(Some(deploy("later", &[opted]))).agree, Preamble::NEWEST.names());
     let traced = deploy(&Preamble::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
     assert_eq!(deploy("run", &[opted, traced]), traced, "a version inherits the last mechanisms");
     let none = Preamble { mechanisms: Some([].into()), ..Preamble::NEWEST };
@@ -192,4 +192,21 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     let instance = instance.switch(5, Some(opted));
     fs::remove_file(instance.path("work/a")).unwrap();
     assert!(!instance.switch(6, None).path("work/a").exists());
+}
+
+#[test]
+fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
+    let instance = Instance::start(fixture(Preamble { edition: 0, ..Preamble::NEWEST }), 1);
+    let (versions, files) = (&instance.fixture.versions, instance.fixture.plan.files.as_deref());
+    let deploy =
+        |line: &str, decided: &[Digest]| versions.add_deployed(line, files, decided).unwrap().0;
+    let (old, raised) = (deploy("next", &[]), deploy(&Preamble::NEWEST.join("next"), &[]));
+    assert_eq!(versions.status(Some(old)).agree, ["folder", "contained"]);
+    assert_eq!(versions.status(Some(old)).warnings[0].code, "program-old-edition");
+    assert_eq!(versions.status(Some(raised)).warnings, []);
+    assert_eq!(deploy("next", &[raised]), raised);
+    for missing in [old, raised] {
+        fs::remove_dir_all(versions.folder(&missing)).unwrap();
+        assert_eq!(deploy("next", &[old, raised]), missing);
+    }
 }

@@ -14,12 +14,13 @@ use seccompiler::{
 use std::{collections::BTreeMap, fs::File, io, os::fd::OwnedFd};
 
 /// The calls that stop whatever their arguments are.
-const ALWAYS: [libc::c_long; 15] = [
+const ALWAYS: [libc::c_long; 16] = [
     libc::SYS_time,
     libc::SYS_gettimeofday,
     libc::SYS_getrandom,
     libc::SYS_open,
     libc::SYS_openat,
+    libc::SYS_close_range,
     libc::SYS_bind,
     libc::SYS_connect,
     libc::SYS_getsockname,

@@ -22,6 +22,7 @@ const IMAGE_STREAM: u64 = u64::MAX;
 /// One stream for each size of draw, so that a background thread's draws shift few others.
 #[derive(Default)]
 pub(super) struct Streams {
+    edition: u8,
     key: Option<Key>,
     /// Without a seed, randomness is real.
     seed: Option<Digest>,
@@ -29,6 +30,10 @@ pub(super) struct Streams {
 }
 
 impl Streams {
+    pub(super) fn new(edition: u8) -> Self {
+        Self { edition, ..Self::default() }
+    }
+
     pub(super) fn set_secret(&mut self, secret: Option<[u8; 32]>) {
         self.key = secret.map(|it| Key::new(HMAC_SHA256, &it));
     }
@@ -71,6 +76,9 @@ impl Streams {
                 thread.read_words(vector)?
             }
             (libc::SYS_close, _) => return is_intact().then_some(Action::Return(0)),
+            (libc::SYS_close_range, [first, last, ..]) if self.edition > 0 && is_intact() => {
+                return spare_device(first as u32, last as u32);
+            }
             (libc::SYS_open, [path, flags, ..]) | (libc::SYS_openat, [_, path, flags, ..]) => {
                 let is_device = flags as i32 & (libc::O_ACCMODE | libc::O_DIRECTORY) == 0
                     && [DEVICE, "/dev/random"].map(Path::new).contains(&&*thread.read_path(path)?);
@@ -82,6 +90,17 @@ impl Streams {
         thread.write(address, &self.draw(size, size as usize)?)?;
         Some(Action::Return(size))
     }
+}
+
+/// Keeps the device out of a range of descriptors that a parent closes for its child. One call
+/// cannot close both sides of it, so the higher descriptors then stay open.
+fn spare_device(first: u32, last: u32) -> Option<Action> {
+    let [first, device, last] = [first, DESCRIPTOR as u32, last].map(u64::from);
+    (first..=last).contains(&device).then_some(match (first < device, device < last) {
+        (true, _) => Action::Rewrite([first, device - 1]),
+        (false, true) => Action::Rewrite([device + 1, last]),
+        (false, false) => Action::Return(0),
+    })
 }
 
 #[cfg(test)]

@@ -46,6 +46,12 @@ impl Thread {
         })
     }
 
+    /// Sets the registers that hold a call's first two arguments.
+    pub(super) fn set_arguments(self, [rdi, rsi]: [u64; 2]) -> Option<()> {
+        let registers = ptrace::getregs(self.0).ok()?;
+        ptrace::setregs(self.0, libc::user_regs_struct { rdi, rsi, ..registers }).ok()
+    }
+
     pub(super) fn read_words<const N: usize>(self, address: u64) -> Option<[u64; N]> {
         let (bytes, mut words) = (self.read(address, 8 * N)?, [0; N]);
         for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(8)) {

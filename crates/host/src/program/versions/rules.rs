@@ -15,6 +15,10 @@ const OLD_RULES: &str = "program-old-folder-rules";
 const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
     times; upgrade all members, and then run `quorate deploy --agree folder --run .. --files ..`";
 
+const OLD_EDITION: &str = "program-old-edition";
+const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
+    random values; upgrade all members, and then run `quorate deploy --edition 1 --run .. --files ..`";
+
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
     fn rules_of(&self, version: &Digest) -> Option<Preamble> {
@@ -41,17 +45,22 @@ impl ProgramVersions {
             }
             // Every release that knows `folder` knows `contained` too.
             let has_folder = known().any(|it| it.folder);
-            let base = if has_folder { Preamble::NEWEST } else { Preamble::default() };
+            // The edition must not depend on the build, or one deployment would get two hashes.
+            let edition = known().map(|it| it.edition).max().unwrap_or_default();
+            let base = match has_folder {
+                true => Preamble { edition, ..Preamble::NEWEST },
+                false => Preamble::default(),
+            };
             let last = earlier.last().cloned().unwrap_or_default();
             let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
             Ok(base.with(mechanisms, asked.replace.or(last.replace).unwrap_or_default()).join(line))
         })
     }
 
-    /// Logs a warning if a version that starts lacks the rule `folder`.
+    /// Logs a warning if a version that starts has outdated rules.
     pub(crate) fn warn_of_old_rules(&self, version: &Digest) {
-        if self.rules_of(version).is_some_and(|it| !it.folder) {
-            warn!(code = OLD_RULES, "{OLD_RULES_REASON}");
+        for ProgramWarning { code, reason } in self.rules_of(version).iter().flat_map(outdated) {
+            warn!(code, "{reason}");
         }
     }
 
@@ -71,20 +80,29 @@ impl ProgramVersions {
     /// Returns what a status page says about the running version.
     pub fn status(&self, version: Option<Digest>) -> ProgramRules {
         let rules = version.and_then(|it| self.rules_of(&it));
-        let warnings = [
-            (
-                OLD_RULES,
-                rules.as_ref().filter(|it| !it.folder).map(|_| OLD_RULES_REASON.to_owned()),
-            ),
-            (NOT_SAVED, fs::read_to_string(self.0.join(NOT_SAVED_FILE)).ok()),
-        ];
-        let warnings = warnings.into_iter().filter_map(|(code, reason)| {
-            Some(ProgramWarning { code: code.to_owned(), reason: reason? })
-        });
+        let not_saved = fs::read_to_string(self.0.join(NOT_SAVED_FILE)).ok();
+        let not_saved = not_saved.map(|reason| warning(NOT_SAVED, &reason));
+        let warnings = rules.iter().flat_map(outdated).chain(not_saved).collect();
         let rules = rules.unwrap_or_default();
         let replace = rules.replace.iter().flatten().map(ToString::to_string).collect();
-        ProgramRules { agree: rules.names(), replace, warnings: warnings.collect() }
+        ProgramRules {
+            agree: rules.names(),
+            edition_max: Preamble::NEWEST.edition,
+            replace,
+            warnings,
+        }
     }
+}
+
+/// Returns a warning for each fix that these rules lack.
+fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
+    let folder = (!rules.folder).then(|| warning(OLD_RULES, OLD_RULES_REASON));
+    let edition = (rules.edition == 0).then(|| warning(OLD_EDITION, OLD_EDITION_REASON));
+    folder.into_iter().chain(edition)
+}
+
+fn warning(code: &str, reason: &str) -> ProgramWarning {
+    ProgramWarning { code: code.to_owned(), reason: reason.to_owned() }
 }
 
 /// Returns the command line with the rules under which these files are a missing version.
@@ -97,10 +115,11 @@ fn find_missing<'a>(
 ) -> io::Result<Option<String>> {
     let body_rules: Vec<_> =
         known.filter_map(|it| it.replace.clone()).chain([Vec::new()]).collect();
-    let bases =
-        [Preamble::default(), Preamble { contained: false, ..Preamble::NEWEST }, Preamble::NEWEST];
-    for base in bases.iter().filter(|_| !missing.is_empty()) {
-        let files = hash_files(base, copy, from.unwrap_or(copy))?;
+    let oldest = [Preamble::default(), Preamble { folder: true, ..Preamble::default() }];
+    let editions =
+        (0..=Preamble::NEWEST.edition).map(|edition| Preamble { edition, ..Preamble::NEWEST });
+    for base in oldest.into_iter().chain(editions).filter(|_| !missing.is_empty()) {
+        let files = hash_files(&base, copy, from.unwrap_or(copy))?;
         for mechanisms in Mechanism::combinations() {
             for replace in &body_rules {
                 let command = base.clone().with(mechanisms.clone(), replace.clone()).join(line);

@@ -10,6 +10,8 @@ comment. A statement outside of a request has no name, and may only read.
 | `drivers` | psycopg 3, psycopg2 and asyncpg |
 """
 
+import contextlib
+import os
 import re
 from typing import Any, Iterable, Optional, Tuple
 
@@ -37,6 +39,7 @@ def install() -> None:
         if stream is not request.NONE:
             lease: Any = stream.lease
             lease.request = _request_name(headers)
+            _end_starts()
         return stream
 
     servers.of_fields = of_fields
@@ -53,6 +56,12 @@ def current() -> str:
     """Returns the name of the current request, or an empty string outside of requests."""
     lease = getattr(request.current.get(), "lease", None)
     return getattr(lease, "request", "")
+
+
+def _end_starts() -> None:
+    """Gives later processes real randomness, because every restart counts them from 1 again."""
+    with contextlib.suppress(KeyError, OSError):
+        os.remove(os.environ.pop("QUORATE_STARTS_MARKER"))
 
 
 def _request_name(headers: Iterable[Tuple[Any, Any]]) -> Optional[str]:

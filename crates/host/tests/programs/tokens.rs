@@ -1,0 +1,73 @@
+//! Runs a program that draws tokens in requests, threads, forks, and Python and Node scripts.
+
+use crate::site::{GENESIS, Site};
+use quorate_client::Endpoint;
+use quorate_host::{
+    ReplayProgram,
+    program::{Mechanism, Preamble, ProgramPlan},
+};
+use quorate_types::{Digest, Index};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{Write as _, read_to_string},
+    net::TcpStream,
+    process::Command,
+};
+
+const DRAW: u8 = b'd';
+const CLEAN_TMPDIR_AND_DRAW: u8 = b'c';
+
+fn ask(endpoint: &Endpoint, request: u8) -> String {
+    let mut stream = TcpStream::connect(endpoint.to_string().replace("http://", "")).unwrap();
+    stream.write_all(&[request]).unwrap();
+    read_to_string(stream).unwrap()
+}
+
+/// Starts the program, and returns the tokens of these requests. Their seeds count from `first`.
+async fn run(program: &mut ReplayProgram, first: u8, requests: &[u8]) -> Vec<String> {
+    let (endpoint, mut tokens) = (program.restart().await.unwrap(), Vec::new());
+    for (request, seed) in requests.iter().zip(first..) {
+        program.process().unwrap().begin_request(GENESIS, Digest([seed; 32])).await;
+        tokens.extend(ask(&endpoint, *request).split_whitespace().map(str::to_owned));
+    }
+    assert!(tokens.len() >= 12 * (1 + requests.len()), "{tokens:?}");
+    tokens
+}
+
+fn program(site: &Site, edition: u8, mechanisms: &[Mechanism]) -> ReplayProgram {
+    fs::write(site.path("shop/tokens.py"), include_str!("tokens.py")).unwrap();
+    let rules = Preamble { edition, ..Preamble::NEWEST };
+    let rules = rules.with(mechanisms.iter().copied().collect(), Vec::new());
+    let command = rules.join("exec python3 tokens.py serve");
+    ReplayProgram::new(ProgramPlan { command, ..site.plan() }).unwrap()
+}
+
+fn repeats(tokens: &[String]) -> usize {
+    tokens.len() - tokens.iter().collect::<BTreeSet<_>>().len()
+}
+
+pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints() {
+    if Command::new("node").arg("--version").output().is_err() {
+        println!("skipped: the scripts for Node, which is missing");
+    }
+    for mechanisms in [&[][..], &Mechanism::DEFAULT] {
+        if let Err(missing) = mechanisms.iter().try_for_each(|it| it.check()) {
+            return println!("skipped: {missing}");
+        }
+        crate::block_on(async {
+            let site = Site::with_common_secret();
+            let mut newest = program(&site, Preamble::NEWEST.edition, mechanisms);
+            let before = run(&mut newest, 0, &[DRAW; 2]).await;
+            let mut tokens = run(&mut newest, 0, &[DRAW; 6]).await;
+            assert_eq!(tokens[..before.len()], before, "a restart replays the same values");
+            newest.checkpoint(Index(7), GENESIS, None).await.unwrap();
+            tokens.extend(run(&mut newest, 6, &[DRAW, DRAW, CLEAN_TMPDIR_AND_DRAW]).await);
+            assert_eq!(repeats(&tokens), 0, "{mechanisms:?}");
+
+            let site = site.sibling_replica();
+            let tokens = run(&mut program(&site, 0, mechanisms), 0, &[DRAW]).await;
+            assert!(repeats(&tokens) > 0, "older logs need their values");
+        });
+    }
+}
