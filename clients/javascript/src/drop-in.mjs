@@ -146,9 +146,13 @@ async function redirected(call, url, status, previous) {
     ? !["GET", "HEAD"].includes(call.method) : status < 303 && call.method === "POST";
   const fields = call.fields.filter(([name]) =>
     name !== "idempotency-key" && !(becomesGet && name.startsWith("content-")));
-  // Each key derives from the one before, so repeating the first request repeats none of the rest.
+  const next = { ...call, url, fields, first: call.first ?? call };
+  if (becomesGet) [next.method, next.body] = ["GET", new Uint8Array()];
+  // A read gets a random key, because a gateway that foresees it could order the read too early.
+  if (steps.isRead(next)) return { ...next, isKeyGenerated: true };
+  // Each key derives from the one before, so repeating the first request repeats no later write.
   const key = headerOf(previous.request, "idempotency-key").replace(/^"(.*)"$/, "$1");
-  const next = await steps.sha256(steps.ascii(`quorate-redirect/1\n${key}`));
-  fields.push(["idempotency-key", `"${steps.hex(next.subarray(0, 16))}"`]);
-  return { ...call, url, fields, ...(becomesGet ? { method: "GET", body: new Uint8Array() } : {}) };
+  const derived = await steps.sha256(steps.ascii(`quorate-redirect/1\n${key}`));
+  fields.push(["idempotency-key", `"${steps.hex(derived.subarray(0, 16))}"`]);
+  return next;
 }

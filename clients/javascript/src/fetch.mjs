@@ -11,7 +11,7 @@ import { loadPolicy, loadSigner } from "./files.mjs";
 import { BYTES_MAX, checkOptions, startSending } from "./options.mjs";
 import { reporting } from "./outcome.mjs";
 import { Outgoing } from "./outgoing.mjs";
-import { withRead } from "./read.mjs";
+import { afterRedirect, freshnessOf, withFloor, withRead } from "./read.mjs";
 import { hasLayer2 } from "./receipt.mjs";
 import { prepare, sign, toCall, toUrl } from "./request.mjs";
 import { pollFinal, pollForced } from "./settle.mjs";
@@ -72,13 +72,15 @@ export async function fetchVerified(url, options) {
 export async function sendCall(call, servers, signer, options) {
   const sending = await startSending(options, call.body.length);
   const prepared = prepare(call, options.wait === "final" && hasLayer2(sending.policy));
-  // Old signatures could fit the caller's key, and a gateway can foresee the key of a redirect.
-  const isKeyNew = !call.fields.some(([name]) => name === "idempotency-key");
-  const request = await withRead(sending.policy, prepared, options.read, isKeyNew && !signer);
+  let freshness = freshnessOf(prepared, options.read);
+  if (call.first) freshness = await afterRedirect(sending.policy, call.first, call, freshness);
+  // Old signatures could fit the caller's key.
+  const mayAsk = call.isKeyGenerated && !signer;
+  const request = await withRead(sending.policy, prepared, freshness, mayAsk);
   const outgoing = new Outgoing(request, call.isKeyGenerated,
     signer && ((unsigned, timeMs) => sign(unsigned, signer, sending, timeMs)));
   sending.outcome.record(request);
-  const exchange = await new Failover(sending, servers, outgoing).run();
+  const exchange = withFloor(await new Failover(sending, servers, outgoing).run(), freshness.floor);
   const time = Number(exchange.verdict.time);
   if (options.maxAge !== undefined && Date.now() - time > options.maxAge * 1000) {
     const agreed = new Date(time).toISOString();

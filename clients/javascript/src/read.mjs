@@ -4,12 +4,12 @@ import { hasLayer2, sentence as loggedSentence } from "./receipt.mjs";
 import { Unsendable } from "./transport.mjs";
 import { parseRequest, parseResponse, steps } from "./verify.mjs";
 
-/** @import { Inputs, Policy, ReadProof, ReceivedResponse, SentRequest, Verdict }
+/** @import { Exchange, Inputs, Policy, ReadProof, ReceivedResponse, SentRequest, Verdict }
  *   from "../types/index.mjs" */
-/** @import { Key, Part } from "../types/internal.mjs" */
+/** @import { Call, Freshness, Key, Part } from "../types/internal.mjs" */
 /** @typedef {Awaited<ReturnType<typeof steps.parsePolicy>>} Parsed */
 
-const { fail, number, plain, required, unbase64, valuesOf } = steps;
+const { fail, isRead, number, plain, required, unbase64, valuesOf } = steps;
 
 const READ = "quorate-read";
 export const READ_PROOF = "quorate-read-proof";
@@ -21,7 +21,6 @@ const COSIGNER = 4;
 
 const malformed = (name = READ_PROOF) =>
   fail("field-malformed", `the header \`${name}\` is malformed`);
-const isRead = (/** @type {SentRequest} */ { method }) => ["GET", "HEAD"].includes(method);
 
 export const hasReadProof = (/** @type {ReceivedResponse} */ { fields }) =>
   valuesOf(fields, READ_PROOF).length > 0;
@@ -39,28 +38,75 @@ export function parseKind(value) {
 }
 
 /**
+ * Combines `Quorate-Read` and the option, so that neither weakens the other.
+ *
+ * @param {SentRequest} request
+ * @param {string | undefined} option
+ * @returns {Freshness}
+ */
+export function freshnessOf(request, option) {
+  /** @type {Freshness} */
+  const freshness = { floor: 0n };
+  for (const value of [steps.single(request.fields, READ), option]) {
+    if (value === undefined) continue;
+    const kind = parseKind(value);
+    if (kind === undefined) {
+      const message = "Quorate-Read must be one value, `current` or `after=N`";
+      throw new Unsendable("read-malformed", message);
+    }
+    if (freshness.read !== "current") freshness.read = kind.read;
+    if (kind.floor > freshness.floor) freshness.floor = kind.floor;
+  }
+  return isRead(request) ? freshness : { floor: 0n };
+}
+
+/**
+ * Adapts the caller's demand to a request that follows a redirect. That request is ordered, so it
+ * sees what the chain has written. Each group counts its own entries, so the floor holds only in
+ * the group of the first request.
+ *
+ * @param {Policy} policy
+ * @param {Call} first
+ * @param {Call} call
+ * @param {Freshness} asked
+ * @returns {Promise<Freshness>}
+ */
+export async function afterRedirect(policy, first, call, { floor }) {
+  const parsed = await steps.toPolicy(policy);
+  const [from, to] = await Promise.all([first, call].map((it) =>
+    steps.findOwner(parsed, { ...it, path: it.url.pathname, query: it.url.search })));
+  return { floor: from === to ? floor : 0n };
+}
+
+/**
  * Sets `Quorate-Read`, or removes it from a request that has to be ordered.
  *
  * @param {Policy} policy
  * @param {SentRequest} request Its header names are in lower case.
- * @param {string | undefined} option It counts if the request lacks the header.
+ * @param {Freshness} freshness
  * @param {boolean} isAllowed Whether the client has just generated the key, and will not sign.
  * @returns {Promise<SentRequest>}
  */
-export async function withRead(policy, request, option, isAllowed) {
-  const value = steps.single(request.fields, READ) ?? option;
-  if (value === undefined) return request;
-  const kind = parseKind(value);
-  if (kind === undefined) {
-    throw new Unsendable("read-malformed", "Quorate-Read must be `current` or `after=N`");
-  }
+export async function withRead(policy, request, { read, floor }, isAllowed) {
   const fields = request.fields.filter(([name]) => name !== READ);
   const isSigned = valuesOf(fields, "signature").length > 0;
-  if (isAllowed && isRead(request) && request.body.length === 0 && !isSigned) {
+  if (read && isAllowed && request.body.length === 0 && !isSigned) {
     const part = await steps.findOwner(await steps.toPolicy(policy), request);
-    if (part && readQuorum(part, kind.read)) fields.push([READ, value]);
+    const value = read === "current" ? read : `after=${floor}`;
+    if (part && readQuorum(part, read)) fields.push([READ, value]);
   }
   return { ...request, fields };
+}
+
+/**
+ * Refuses a response from before this entry. A promise has no entry yet, so the exchange keeps the
+ * floor for its final receipt.
+ *
+ * @type {(exchange: Exchange, floor: bigint) => Exchange}
+ */
+export function withFloor(exchange, floor) {
+  if (exchange.verdict.verified) steps.checkFloor(exchange.verdict, exchange.response, floor);
+  return { ...exchange, floor: plain(floor) };
 }
 
 /**

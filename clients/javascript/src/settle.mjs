@@ -5,6 +5,7 @@ import { Failover } from "./failover.mjs";
 import { startSending } from "./options.mjs";
 import { Outgoing } from "./outgoing.mjs";
 import { Race } from "./race.mjs";
+import { withFloor } from "./read.mjs";
 import { prepare, toCall } from "./request.mjs";
 import { PAUSE_MS, mostRelevant } from "./rounds.mjs";
 import { Refused, ask, isFault, resource, sleep } from "./transport.mjs";
@@ -44,7 +45,7 @@ export async function pollFinal(exchange, settings) {
       const failures = [];
       for (const [gateway, result] of latest) {
         if (isFault(result)) failures.push({ gateway, error: result });
-        else if (result !== undefined) return result;
+        else if (result !== undefined) return withFloor(result, BigInt(exchange.floor ?? 0));
       }
       if (pollAt !== Infinity) {
         if (failures.length === servers.size) throw mostRelevant(failures);

@@ -6,7 +6,7 @@ import { createHash, randomUUID } from "node:crypto";
 import { after, before, beforeEach, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import {
-  createFetch, fetchFinal, fetchForced, fetchVerified, send, sentence,
+  createFetch, fetchFinal, fetchForced, fetchVerified, send, sentence, verifyReceipt,
 } from "quorate-client";
 import { inCheckout } from "./checkout.mjs";
 import {
@@ -60,6 +60,15 @@ function testHonestServers() {
     const { verdict } = await fetchFinal(promised, options);
     assert.deepEqual([verdict.verified, verdict.place], [true, place]);
     assert.equal((await send(`${leader.gateway}/kv/none`, options)).response.status, 404);
+  });
+
+  test("a final receipt must not be from before the floor", async () => {
+    const [late, differs] = [{ ...options, read: "after=1000000" }, { code: "index-differs" }];
+    await assert.rejects(fetchVerified(url, late), differs);
+    await assert.rejects(fetchFinal(await send(url, late), options), differs);
+    const final = await fetchFinal(await send(url, { ...options, read: "after=1" }), options);
+    final.request.fields.push(["Quorate-Read", late.read]);
+    await assert.rejects(verifyReceipt({ ...final, policy: options.policy }), differs);
   });
 
   test("a retry gets the first response, unless it is too old", async () => {

@@ -268,6 +268,8 @@ export interface Exchange {
   servers: string[];
   /** The path of the response, if the replicas have only queued the request. */
   forced: string | undefined;
+  /** The lowest entry that the caller accepts. `fetchFinal` checks it too. */
+  floor?: number | bigint;
   failures: Failure[];
 }
 

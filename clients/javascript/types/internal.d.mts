@@ -49,6 +49,16 @@ export interface Call {
   body: Uint8Array;
   /** Whether the client chooses the key, or chose the one that a redirect's key derives from. */
   isKeyGenerated: boolean;
+  /** The caller's own request, if this one follows a redirect. */
+  first?: Call;
+}
+
+/** How recent the response to a request must be. */
+export interface Freshness {
+  /** Without a kind, the request is ordered. */
+  read?: "current" | "after";
+  /** The lowest entry that may answer, even if the request is ordered. */
+  floor: bigint;
 }
 
 /** How the executed request may differ from the one that was sent. */

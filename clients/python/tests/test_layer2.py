@@ -14,7 +14,7 @@ from typing import Any
 from cluster import EXAMPLE, Cluster, run_readme
 from drivers import DRIVERS
 from mocks import Change, Mock, forge, relay, without
-from quorate_client import NotVerified, Refused, Response, Signer
+from quorate_client import NotVerified, Refused, Response, Signer, verify_receipt
 from quorate_client.fetch import fetch_final, fetch_forced, fetch_verified, send
 from quorate_client.verifier import byte_sequence
 
@@ -48,6 +48,16 @@ class Layer2(unittest.TestCase):
         with self.assertRaises((NotVerified, Refused)) as caught:
             call(*given, **more)
         self.assertEqual(caught.exception.code, code)
+
+    def test_a_final_receipt_must_not_be_from_before_the_floor(self) -> None:
+        late = {"read": "after=1000000", **LONG}
+        self.assert_fails("index-differs", fetch_verified, self.url, self.policy, **late)
+        promised = send(self.url, self.policy, **late)
+        self.assert_fails("index-differs", fetch_final, promised, self.policy, **LONG)
+        final = fetch_final(send(self.url, self.policy, read="after=1", **LONG), self.policy, 120)
+        request, response = final.request, final.response
+        request.fields.append((b"Quorate-Read", b"after=1000000"))
+        self.assert_fails("index-differs", verify_receipt, self.policy, request, response)
 
     def test_a_forced_request_is_proven_and_its_response_is_fetched(self) -> None:
         queued = send(f"{self.ready['gateways'][1]}/kv/a", self.policy, **LONG)

@@ -17,7 +17,7 @@ from quorate_client import (
     verify_read,
 )
 from quorate_client.answer import check
-from quorate_client.read import READ, READ_PROOF, with_read
+from quorate_client.read import READ, READ_PROOF, Freshness, with_read
 from quorate_client.request import with_header
 from quorate_client.verifier import byte_sequence, every, required, wrapped
 
@@ -44,6 +44,10 @@ def code_of(*arguments, verifier=verify_read):
     with pytest.raises(NotVerified) as raised:
         verifier(*arguments)
     return raised.value.code
+
+
+def asked(policy, request, option):
+    return every(with_read(policy, request, Freshness.of(request, option), True).fields, READ)
 
 
 def proof_of(response):
@@ -105,16 +109,16 @@ def test_an_edited_policy_neither_asks_nor_accepts(name, old, new):
     policy, request, response = load(name)
     edited = Policy(re.sub(old, new, policy.text))
     assert code_of(edited, request, response) == "quorum-missing"
-    assert not every(with_read(edited, request, None, True).fields, READ)
+    assert not asked(edited, request, None)
 
 
 def test_only_plain_reads_of_a_valid_kind_ask():
     policy, request, _ = load("after")
-    assert every(with_read(policy, request, "current", True).fields, READ) == [b"after=1"]
+    assert asked(policy, request, None) == [b"after=1"]
     signed = with_header(request, b"Signature", b"a=:AA==:")
     for other in signed, replace(request, method=b"DELETE"), replace(request, body=b"tea"):
-        assert not every(with_read(policy, other, "current", True).fields, READ)
+        assert not asked(policy, other, "current")
     with pytest.raises(Unsendable):
-        with_read(policy, with_header(request, READ, b"after=01"), None, True)
+        asked(policy, with_header(request, READ, b"after=01"), None)
     with pytest.raises(ValueError, match="read must be"):
         Service(policy, "http://127.0.0.1", read="after")

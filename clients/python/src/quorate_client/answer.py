@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass, field, replace
 
 from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
-from .errors import FRONT_END, KEY_REUSED, NOT_FINAL, Inconclusive, Refused, refusal
+from .errors import FRONT_END, KEY_REUSED, NOT_FINAL, Inconclusive, Refused, refusal, reporting_key
 from .read import READ_PROOF, ReadVerdict, has_read_proof, verify_read
 from .receipt import Promise, members_of, salt_of_receipt, verify_receipt
 from .request import Redirect, key_of, waits_for_final, with_other_key_form
@@ -22,6 +22,7 @@ from .verifier import (
     Request,
     Response,
     Verdict,
+    check_floor,
     coverage_of,
     every,
     has_content,
@@ -64,6 +65,7 @@ class Exchange:
     servers: list[str]  # the servers that were given, starting with the one that responded
     first_key: bytes | None = field(default=None, repr=False)  # the key before any redirect
     redirect: Redirect | None = None  # A driver passes it on with the request that follows.
+    floor: int = 0  # the lowest entry that the caller accepts, also in a later final receipt
 
     @property
     def retry_key(self) -> bytes | None:
@@ -76,6 +78,13 @@ class Exchange:
         location = b"".join(every(self.response.fields, b"location"))
         is_queued = self.response.status == 202 and self.verdict.place is None
         return location.decode() if is_queued and ANSWER_PATH.fullmatch(location) else None
+
+    def with_floor(self, floor: int) -> Exchange:
+        """Refuses a response from before this entry. A promise has no entry yet."""
+        if isinstance(self.verdict, Verdict):
+            with reporting_key(self.retry_key, may_have_executed=True):
+                check_floor(self.verdict, self.response, floor)
+        return replace(self, floor=floor)
 
     def proven_headers(self) -> Headers:
         """Returns the covered headers, those of the checked proof, and `Quorate-Verdict`."""

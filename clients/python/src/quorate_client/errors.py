@@ -13,6 +13,7 @@ NOT_FINAL = "layer2-not-final"
 FRONT_END = "front-end"
 KEY_REUSED = "idempotency-key-reused"
 UNWRITABLE = "request-unwritable"
+READ_MALFORMED = "read-malformed", "Quorate-Read must be one value, `current` or `after=N`"
 PERMANENT = "tls-untrusted", "tls-authorities"
 COMBINED: dict[tuple[type, type], type[Exception]] = {}
 

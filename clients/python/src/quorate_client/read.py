@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, replace
 
-from .errors import Unsendable
+from .errors import READ_MALFORMED, Unsendable
 from .receipt import MARK
 from .verifier import (
     COSIGNER,
+    READ,
+    READS,
     Group,
     Inclusion,
     Policy,
@@ -38,7 +40,7 @@ from .verifier import (
     wrapped,
 )
 
-READ, READ_PROOF = b"quorate-read", b"quorate-read-proof"
+READ_PROOF = b"quorate-read-proof"
 PROOF = re.compile(
     rb"quorate-read-proof/1\nkind (.+)\nposition (.+)\nreads (.+)\n((?:.+\n){0,63})\n((?:.+\n)+)"
 )
@@ -113,23 +115,37 @@ def check_read(read: str | None) -> None:
         raise ValueError(f"read must be current or after=N, not {read!r}")
 
 
-def with_read(policy: Policy, request: Request, default: str | None, is_allowed: bool) -> Request:
+@dataclass(frozen=True)
+class Freshness:
+    """How recent the response to a request must be."""
+
+    kind: bytes | None = None  # Without a kind, the request is ordered.
+    floor: int = 0  # the lowest entry that may answer, even if the request is ordered
+
+    @classmethod
+    def of(cls, request: Request, option: str | None) -> Freshness:
+        """Combines `Quorate-Read` and the option, so that neither weakens the other."""
+        values = [option.encode()] if option else []
+        if headers := every(request.fields, READ):
+            values.append(b", ".join(headers))
+        asked = [it for it in map(parse_kind, values) if it]
+        if len(asked) < len(values):
+            raise Unsendable(*READ_MALFORMED)
+        if not asked or request.method not in READS:
+            return cls()
+        return cls(b"current" if b"current" in values else b"after", max(it[1] for it in asked))
+
+
+def with_read(policy: Policy, request: Request, freshness: Freshness, is_allowed: bool) -> Request:
     """Sets `Quorate-Read`, or removes it from a request that has to be ordered.
 
     `is_allowed` says that the client has just generated the key, and will not sign the request.
     """
-    values = every(request.fields, READ) or ([default.encode()] if default else [])
-    if not values:
-        return request
-    kind = parse_kind(b", ".join(values))
-    if kind is None:
-        raise Unsendable("read-malformed", "Quorate-Read must be one value, `current` or `after=N`")
-    headers = [it for it in request.fields if it[0].lower() != READ]
-    is_read = request.method in (b"GET", b"HEAD") and not request.body
-    if is_allowed and is_read and not every(headers, b"signature"):
+    headers, kind = [it for it in request.fields if it[0].lower() != READ], freshness.kind
+    if kind and is_allowed and not request.body and not every(headers, b"signature"):
         part = policy.for_request(request)
-        if part and ReadQuorum.of(part, kind[0]):
-            headers.append((READ, values[0]))
+        if part and ReadQuorum.of(part, kind):
+            headers.append((READ, kind if kind == b"current" else b"after=%d" % freshness.floor))
     return replace(request, fields=headers)
 
 
@@ -142,7 +158,7 @@ def verify_read(policy: Policy, request: Request, response: Response) -> ReadVer
     policy = owner_of(policy, request)
     malformed = "field-malformed", "the header `quorate-read` is malformed"
     kind, floor = present(parse_kind(required(request.fields, READ)), *malformed)
-    need(request.method in (b"GET", b"HEAD"), *malformed)
+    need(request.method in READS, *malformed)
     lines = exchange_lines(policy, request, response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     state = required(response.fields, b"quorate-state")

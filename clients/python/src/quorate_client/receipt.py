@@ -27,9 +27,11 @@ from .verifier import (
     Verdict,
     byte_sequence,
     check_bound_headers,
+    check_floor,
     digest,
     exchange,
     exchange_lines,
+    floor_of,
     is_fresh,
     is_signed,
     is_sound,
@@ -94,7 +96,9 @@ def verify_receipt(text: bytes | Policy, request: Request, response: Response) -
     need(sequencers, "receipt-no-layer", "the policy names no sequencer")
     final = single(response.fields, b"quorate-final")
     if final is not None:
-        return verify_final(policy, byte_sequence(final), request, response)
+        verdict = verify_final(policy, byte_sequence(final), request, response)
+        check_floor(verdict, response, floor_of(request))
+        return verdict
     soft = required(response.fields, b"quorate-soft")
     return verify_soft(policy, sequencers, soft, request, response)
 

@@ -11,8 +11,11 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 
 from .body import bytes_of
-from .errors import UNWRITABLE, Unsendable, reporting_key
+from .errors import READ_MALFORMED, UNWRITABLE, Unsendable, reporting_key
+from .read import Freshness
 from .verifier import (
+    READ,
+    READS,
     TOKEN,
     Headers,
     NotVerified,
@@ -79,6 +82,8 @@ def from_library(method: bytes, target: bytes, fields: Headers, body: bytes) -> 
     for name in NEVER_REPEATED:
         if len(every(fields, name)) > 1:
             raise Unsendable("field-repeated", f"the header `{name.decode()}` is repeated")
+    if len(every(fields, READ)) > 1:
+        raise Unsendable(*READ_MALFORMED)
     # The gateway would join repeated headers, and the proof covers only the joined form.
     headers = {name: value for name, value in joined(fields).items() if name not in REPLACED}
     if b"cookie" in headers:
@@ -152,10 +157,13 @@ class Redirect:
     key: bytes = field(repr=False)  # of the first request
     first: tuple[bytes, bytes]  # its method and target
     target: bytes  # of the next request, without percent-encoding
+    origin: bytes = b""  # of the group that answered the first request
+    allows_after: bool = False  # whether the redirect itself came from an `after` read
 
     @classmethod
     def after(
-        cls, previous: Redirect | None, key: bytes, request: Request, response: Response
+        cls, previous: Redirect | None, key: bytes, request: Request, response: Response,
+        origin: bytes = b"", allows_after: bool = False,
     ) -> Redirect | None:
         """Starts or continues a chain, if the response is a redirect."""
         location = every(response.fields, b"location")
@@ -167,13 +175,36 @@ class Redirect:
             return None
         target = (parts.path or b"/") + (b"?" + parts.query if parts.query else b"")
         first = previous.first if previous else (request.method, target_of(request))
-        return cls(key, first, urllib.parse.unquote_to_bytes(target))
+        origin = previous.origin if previous else origin
+        return cls(key, first, urllib.parse.unquote_to_bytes(target), origin, allows_after)
 
     def leads_to(self, request: Request) -> bool:
         line = request.method, target_of(request)
         return line != self.first and urllib.parse.unquote_to_bytes(line[1]) == self.target
 
+    def is_followed_by(self, copy: Request) -> bool:
+        """Tells a library's next request apart from the first one, which a caller may resend."""
+        if copy.method not in READS:
+            return key_of(copy) in (None, self.key) and self.leads_to(copy)
+        # A library may spell the target differently, and a chain may return to its start.
+        line = copy.method, target_of(copy)
+        return line != self.first or urllib.parse.unquote_to_bytes(line[1]) == self.target
+
+    def freshness(self, asked: Freshness, origin: bytes) -> Freshness:
+        """Adapts the caller's demand to the next request, which the group `origin` answers."""
+        if asked.kind is None:
+            return asked
+        if origin != self.origin:
+            # Each group counts its own entries, so the floor means nothing there.
+            return Freshness(b"current")
+        # An ordered request may have written, and an `after` read could miss that.
+        return asked if self.allows_after else replace(asked, kind=b"current")
+
     def rekeyed(self, request: Request) -> Request:
+        if request.method in READS:
+            # A gateway that foresees the key could order this read before the write.
+            return with_header(request, b"Idempotency-Key", new_key())
+        # A retry with the first key must arrive at the same key here.
         parts = b"quorate-redirect/1", self.key.strip(b'"'), request.method, target_of(request)
         derived = sha256(b"\n".join(parts))[:16]
         return with_header(request, b"Idempotency-Key", b'"%s"' % derived.hex().encode())
@@ -186,10 +217,9 @@ def preparing(own_key: str | bytes | None, after: Redirect | None) -> AbstractCo
 
 
 class Redirects:
-    """Gives a redirected request its own idempotency key, if the caller chose the first one.
+    """Recognises a redirected request by its idempotency key, if the caller chose the first one.
 
-    Libraries copy the caller's headers to the next request, and a service refuses a reused key. The
-    new key is derived from the caller's, so that repeating the whole chain executes nothing twice.
+    Libraries copy the caller's headers to the next request, and a service refuses a reused key.
     """
 
     def __init__(self) -> None:
@@ -200,19 +230,16 @@ class Redirects:
         with self.lock:
             return Redirects, (), {"chains": dict(self.chains)}
 
-    def record(self, request: Request, response: Response) -> None:
-        if (key := key_of(request)) is None:
-            return
+    def record(self, redirect: Redirect) -> None:
         with self.lock:
-            if redirect := Redirect.after(self.chains.get(key), key, request, response):
-                self.chains.pop(key, None)
-                self.chains[key] = redirect
+            self.chains.pop(redirect.key, None)
+            self.chains[redirect.key] = redirect
             if len(self.chains) > REDIRECTS_MAX:
                 del self.chains[next(iter(self.chains))]
 
-    def rekeyed(self, request: Request) -> Request:
+    def leading_to(self, request: Request) -> Redirect | None:
         redirect = self.chains.get(key_of(request) or b"")
-        return redirect.rekeyed(request) if redirect and redirect.leads_to(request) else request
+        return redirect if redirect and redirect.leads_to(request) else None
 
 
 def page(name: str) -> Request:

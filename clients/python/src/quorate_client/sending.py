@@ -10,10 +10,9 @@ from collections.abc import Callable
 
 from .errors import KEY_REUSED, Inconclusive, is_temporary, was_unsent
 from .request import key_of, new_key, with_header, with_key
-from .verifier import QuorateError, Request
+from .verifier import READS, QuorateError, Request
 
 SIGNED_WINDOW_S = 300
-READS = b"GET", b"HEAD"
 
 
 class Sending:

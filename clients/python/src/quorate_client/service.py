@@ -12,16 +12,16 @@ from .answer import Exchange, check, is_refusal, linked_index, refusal_in
 from .as_sent import Tolerance, headers_to_sign
 from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
 from .failover import Failover
-from .read import check_read, with_read
+from .read import Freshness, ReadVerdict, check_read, with_read
 from .receipt import Promise, members_of, verify_receipt
 from .receipt_poll import poll_servers
 from .request import Redirect, Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
 from .rounds import PAUSE_S, Rounds
-from .sending import READS, Sending
+from .sending import Sending
 from .signing import Signer
 from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, Watched, perform, send_of
 from .takeover import Takeover
-from .verifier import Headers, NotVerified, Policy, QuorateError, Request, Response, wrapped
+from .verifier import READS, Headers, NotVerified, Policy, QuorateError, Request, Response, wrapped
 
 MAX_TIME_S = 30.0
 ATTEMPT_S = 15.0
@@ -42,7 +42,7 @@ class Service:
     - `signer` signs every request.
     - `wait="final"` refuses a sequencer's promise, and waits for the quorum's proof.
     - `read`, "current" or "after=N", asks for GET and HEAD without ordering. A request's own
-      `Quorate-Read` header overrides it.
+      `Quorate-Read` header can strengthen it, but not weaken it.
     - `max_age` refuses a response that is older than this many seconds.
     - `max_time` limits all attempts together. The default is 30 s, plus 4 s per MiB sent.
     - `attempt_time` limits one attempt. Each MiB that is sent or received adds 2 s.
@@ -124,33 +124,42 @@ class Service:
 
         `after` is the `redirect` of the exchange from whose request the library copied this one.
         """
-        own_key, sent = key_of(request), self.redirects.rekeyed(request)
-        is_redirected = after is not None
+        own_key, is_redirected = key_of(request), after is not None
         with reporting_key(after.key if after else own_key, is_redirected):
             servers = self.servers_for(url)
-        after = after if own_key is None and after and after.leads_to(request) else None
-        if after and request.method not in READS:
-            # A retry with the first key must arrive at the same key here.
-            sent = after.rekeyed(request)
-        first_key = after.key if after else own_key
+            freshness = Freshness.of(request, self.read)
+        origin = (self.policy.for_request(request) or self.policy).origin
+        if not (after and after.is_followed_by(request)):
+            after = self.redirects.leading_to(request)
+        first_key, is_key_generated = own_key, own_key is None
+        if after:
+            request, freshness = after.rekeyed(request), after.freshness(freshness, origin)
+            first_key, is_key_generated = after.key, is_key_generated or request.method in READS
         with reporting_key(first_key, is_redirected):
-            exchange = yield from self.send(servers, sent, own_key is None)
-        self.redirects.record(request, exchange.response)
+            exchange = yield from self.send(servers, request, is_key_generated, freshness)
         exchange.first_key = first_key or key_of(exchange.request) or b""
-        exchange.redirect = Redirect.after(after, exchange.first_key, request, exchange.response)
+        is_after = isinstance(exchange.verdict, ReadVerdict) and exchange.verdict.read == "after"
+        exchange.redirect = Redirect.after(
+            after, exchange.first_key, request, exchange.response, origin, is_after
+        )
+        if own_key is not None and exchange.redirect:
+            self.redirects.record(exchange.redirect)
         return exchange
 
     def send(
-        self, servers: list[str], request: Request, is_key_generated: bool = False
+        self, servers: list[str], request: Request, is_key_generated: bool = False,
+        freshness: Freshness | None = None,
     ) -> Steps[Exchange]:
         """Completes a request, and sends it until a response verifies or retrying is useless."""
         request = with_wait(request, self.wait if self.has_layer2 else "soft")
         deadline = self.deadline(None, len(request.body))
         is_key_generated = is_key_generated or key_of(request) is None
-        request = with_read(self.policy, request, self.read, is_key_generated and not self.signer)
+        freshness = freshness or Freshness.of(request, self.read)
+        request = with_read(self.policy, request, freshness, is_key_generated and not self.signer)
         sending = self.start(request, is_key_generated)
         with reporting_key(sending.key):
             exchange = yield from self.fail_over(servers, sending, deadline)
+            exchange = exchange.with_floor(freshness.floor)
             agreed_s = exchange.verdict.time / 1000
             if self.max_age is not None and self.clock.unix() - agreed_s > self.max_age:
                 too_old = f"the response is too old: it is from {time.ctime(agreed_s)}"
@@ -184,7 +193,16 @@ class Service:
         base_only: bool = False,
     ) -> Steps[Exchange]:
         """Sends the same request to the servers in turn. With `base_only`, no receipt counts."""
-        sending = request if isinstance(request, Sending) else Sending(request)
+        if isinstance(request, Sending):
+            return (yield from self.ask_all(servers, request, deadline, base_only))
+        freshness = Freshness.of(request, self.read)
+        sending = Sending(with_read(self.policy, request, freshness, is_allowed=False))
+        exchange = yield from self.ask_all(servers, sending, deadline, base_only)
+        return exchange.with_floor(freshness.floor)
+
+    def ask_all(
+        self, servers: list[str], sending: Sending, deadline: float, base_only: bool
+    ) -> Steps[Exchange]:
         rounds = Rounds(servers, self.has_layer2 and not base_only)
         takeover = Takeover(servers if self.has_layer2 else [])
         hedge_s = self.hedge_after
@@ -264,7 +282,8 @@ class Service:
             return exchange
         request = page(f"receipt/{exchange.verdict.receipt}")
         with reporting_key(exchange.retry_key, may_have_executed=True):
-            return (yield from self.poll_receipt(exchange, request, self.deadline(max_time)))
+            final = yield from self.poll_receipt(exchange, request, self.deadline(max_time))
+        return final.with_floor(exchange.floor)
 
     def poll_receipt(
         self, exchange: Exchange, request: Request, deadline: float

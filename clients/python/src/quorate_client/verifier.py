@@ -44,6 +44,7 @@ NEVER_PASSES = re.compile(
 )
 BOUND = b"bound-request-fields"
 SIGNER = b"quorate-signer"
+READ, READS = b"quorate-read", (b"GET", b"HEAD")
 # Every client signature covers these components.
 COMPONENTS = b"@method", b"@authority", b"@path", b"@query", b"content-digest", b"idempotency-key"
 CERTIFICATE = b"quorate-certificate/1"
@@ -159,11 +160,30 @@ def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     proof = Proof(required(response.fields, b"quorate-proof"))
     names, replicas = verify_entry(policy, entry, proof)
     check_bound_headers(policy, request, response, salt)
-    return Verdict(
+    verdict = Verdict(
         signers=len(names), replicas=replicas, names=names, index=index, epoch=epoch, time=time,
         state=stated, size=proof.size, root=proof.root, development=policy.development,
         fresh=is_fresh(request), origin=policy.origin,
     )
+    check_floor(verdict, response, floor_of(request))
+    return verdict
+
+
+def floor_of(request: Request) -> int:
+    """Returns the N of a read's single, well-formed `Quorate-Read: after=N`, or else 0."""
+    kind, _, floor = b", ".join(every(request.fields, READ)).partition(b"=")
+    return (number(floor) or 0) if kind == b"after" and request.method in READS else 0
+
+
+def check_floor(verdict: Verdict, response: Response, floor: int) -> None:
+    """Refuses a verified response that was first given before the entry `floor`."""
+    index = verdict.index
+    # In a receipt, `First-Answer` names a position of layer 2, and not an entry.
+    if verdict.place is None and b"first-answer" in coverage_of(response)[1]:
+        first = number(single(response.fields, b"first-answer") or b"")
+        index = index if first is None else min(index, first)
+    too_old = f"the response is from entry {index}, before entry {floor}"
+    need(index >= floor, "index-differs", too_old)
 
 
 def owner_of(policy: "Policy", request: Request) -> "Policy":
