@@ -45,7 +45,7 @@ use quorate_host::{
     program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_ledger::Owner;
-use quorate_proof::{ChainRules, Policy, PublicUrl, RequestRules, receipt::LayerMember};
+use quorate_proof::{ChainRules, Hardening, Policy, PublicUrl, RequestRules, receipt::LayerMember};
 use quorate_protocol::EngineKind;
 use quorate_replica::bodies::BODY_BYTES_MAX;
 use quorate_rollup::thresholds::Thresholds;
@@ -85,6 +85,9 @@ pub struct ConfigFile {
     /// With 1, the service and the proof name a request's signer, and a signature can forbid
     /// unsigned headers. Chains created by 0.3.0 or earlier lack it. Fixed.
     pub request_rules: Option<u32>,
+    /// With 1, replicas follow [stricter rules](formats.md#hardening) against a faulty gateway or
+    /// primary. Chains created by 0.4.0 or earlier lack it. Fixed.
+    pub hardening: Option<u32>,
     /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.
     pub replica: Option<u16>,
     /// Only in a sequencer's file, in place of `replica`: its position in `layer2`, 0 or 1.
@@ -489,6 +492,11 @@ impl Config {
         RequestRules::of_policy(self.policy.text())
     }
 
+    /// Returns the chain's stricter rules.
+    pub fn hardening(&self) -> Hardening {
+        Hardening::of_policy(self.policy.text())
+    }
+
     /// Returns this replica's id.
     pub fn me(&self) -> ReplicaId {
         ReplicaId(self.file.number())
@@ -568,6 +576,7 @@ impl Config {
             body_max: self.file.limits.body_bytes_max,
             call_timeout: instance.call_timeout,
             reserved_paths: instance.reserved_paths.clone(),
+            hardening: self.hardening(),
         })
     }
 

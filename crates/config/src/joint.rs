@@ -226,6 +226,7 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
     let number = u16::try_from(own_index).unwrap_or(u16::MAX);
     let mut file = config_file(plan, &cluster, number, port, &host);
     file.request_rules = roster.replicas.iter().filter_map(|it| it.request_rules).max();
+    file.hardening = roster.replicas.iter().filter_map(|it| it.hardening).max();
     if let Some(program) = &plan.program {
         file.instance.agree = program_rules(program, &roster.replicas).names();
     }

@@ -109,6 +109,7 @@ impl SharedSettings {
         add("limits.body_bytes_max", size(file.limits.body_bytes_max));
         for (field, value) in [
             ("request_rules", file.request_rules.map(u64::from)),
+            ("hardening", file.hardening.map(u64::from)),
             ("layer2_rules", file.layer2_rules.map(u64::from)),
             ("ordering.key_window", ordering.key_window),
             ("ordering.replay_table_max", ordering.replay_table_max),

@@ -9,7 +9,7 @@ use crate::{
     config::GatewayConfig,
     framing,
     integrity::{Digests, client_signature},
-    internal_paths::is_internal_path,
+    internal_paths::may_reach_internal_path,
     well_known::{PREFIX, READY},
 };
 use bytes::Bytes;
@@ -129,7 +129,7 @@ impl Admission {
         check_unsupported(headers)?;
         let (path, query) = split_target(target(head))
             .ok_or_else(|| codes::TARGET_FORM.refusal("the target is not a path"))?;
-        if is_internal_path(&self.internal_paths, path) {
+        if may_reach_internal_path(&self.internal_paths, path) {
             let detail = "only replicas may call this path of the service";
             return Err(codes::COPY_OWN_PATH.refusal(detail));
         }

@@ -1,7 +1,19 @@
 //! Recognises the paths of a service that only its replica may call.
 
-/// Returns whether a server could resolve `path` to one of `internal_paths`. The comparison ignores
-/// percent-encoding, case, dot segments, and repeated or trailing slashes.
+use quorate_proof::path::{is_ambiguous, lenient_segments, possible_segments};
+
+/// Returns whether any server could resolve `path` to one of `internal_paths`.
+#[must_use]
+pub fn may_reach_internal_path(internal_paths: &[String], path: &str) -> bool {
+    let has_last_segment = |internal: &String| {
+        normalize(internal).last().is_none_or(|last| possible_segments(path).contains(last))
+    };
+    is_internal_path(internal_paths, path)
+        || internal_paths.iter().any(has_last_segment) && is_ambiguous(path)
+}
+
+/// Returns whether `path` is one of `internal_paths`, apart from percent-encoding, case, dot
+/// segments, and repeated or trailing slashes. Older logs replay through it, so it must not change.
 #[must_use]
 pub fn is_internal_path(internal_paths: &[String], path: &str) -> bool {
     !internal_paths.is_empty() && {
@@ -13,7 +25,7 @@ pub fn is_internal_path(internal_paths: &[String], path: &str) -> bool {
 /// Normalises a path as the most lenient server would.
 fn normalize(path: &str) -> Vec<String> {
     let mut parts = Vec::new();
-    for part in quorate_proof::tenant::lenient_segments(path) {
+    for part in lenient_segments(path) {
         match part.as_str() {
             "." => {}
             ".." => _ = parts.pop(),

@@ -75,7 +75,7 @@ pub use coding::decompress;
 pub use config::{ConfigError, GatewayConfig};
 pub use counters::Counters;
 pub use gateway::Gateway;
-pub use internal_paths::is_internal_path;
+pub use internal_paths::{is_internal_path, may_reach_internal_path};
 pub use limits::Limits;
 pub use listener::Listener;
 pub use operations::{

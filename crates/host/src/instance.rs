@@ -21,8 +21,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
 use quorate_client::Endpoint;
-use quorate_gateway::is_internal_path;
-use quorate_proof::{ChainRules, Coverage, PublicUrl, passing, public_url::FORWARDED};
+use quorate_gateway::{is_internal_path, may_reach_internal_path};
+use quorate_proof::{ChainRules, Coverage, Hardening, PublicUrl, passing, public_url::FORWARDED};
 use quorate_types::{Call, Request, Response};
 use std::time::Duration;
 use thiserror::Error;
@@ -57,9 +57,18 @@ pub struct CallRules {
     pub call_timeout: Duration,
     /// The paths of the instance that only the replica may call.
     pub reserved_paths: Vec<String>,
+    /// The chain's stricter rules, which decide what else counts as such a path.
+    pub hardening: Hardening,
 }
 
 impl CallRules {
+    fn is_reserved(&self, path: &str) -> bool {
+        match self.hardening {
+            Hardening::None => is_internal_path(&self.reserved_paths, path),
+            _ => may_reach_internal_path(&self.reserved_paths, path),
+        }
+    }
+
     /// Returns the URL that the client used according to the ordered request, or the default URL if
     /// that is not one of the service's. Under rules V1, instances get only the service's name.
     fn client_url(&self, request: &Request) -> Option<PublicUrl> {
@@ -186,7 +195,7 @@ impl ServiceInstance {
         factor: u32,
     ) -> Result<Response, NoAnswer> {
         let timeout = self.rules.call_timeout.saturating_mul(factor);
-        if is_internal_path(&self.rules.reserved_paths, &call.request.path) {
+        if self.rules.is_reserved(&call.request.path) {
             let detail = "the path is the replica's own way to its instance of the service";
             return Ok(Response::problem(403, "copy-own-path", detail));
         }

@@ -249,7 +249,7 @@ impl<D: Disk> Follower<D> {
         running.client.disconnect();
         let permits = Arc::new(Semaphore::new(PARALLEL_READS));
         let tasks = reads.calls.drain(..).map(|call| {
-            let is_allowed = self.routes.iter().any(|it| route::covers(it, &call.request.path));
+            let is_allowed = route::is_read_path(&self.routes, &call.request.path);
             let (mut client, permits) = (running.client.sibling(running.program), permits.clone());
             tokio::spawn(timeout_at(reads.deadline, async move {
                 let _permit = permits.acquire().await.ok().filter(|_| is_allowed)?;

@@ -13,3 +13,12 @@ pub fn check(route: &str) -> Result<(), &'static str> {
 pub fn covers(route: &str, path: &str) -> bool {
     route.strip_suffix('*').map_or(path == route, |start| path.starts_with(start))
 }
+
+/// Returns whether a path belongs to one of the read routes, however the program reads it.
+#[must_use]
+pub fn is_read_path(read_routes: &[String], path: &str) -> bool {
+    read_routes.iter().any(|it| covers(it, path)) && !quorate_proof::path::is_ambiguous(path)
+}
+
+#[cfg(test)]
+mod tests;

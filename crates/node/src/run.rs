@@ -131,7 +131,7 @@ impl Running {
             chain: config.rules(),
             requests: config.request_rules(),
             coverage,
-            internal_paths: config.instance().map_or(Vec::new(), |it| it.reserved_paths.clone()),
+            internal_paths: config.instance().map_or(Vec::new(), |it| it.internal_paths.clone()),
             limits: Limits { connections_max: allowed.gateway, ..limits.clone() },
             ..GatewayConfig::new(config.file().name.clone())
         };
@@ -410,6 +410,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
         genesis: UnixMillis(config.file().genesis_ms),
         rules: config.rules(),
         requests: config.request_rules(),
+        hardening: config.hardening(),
         coverage,
         has_instances: config.instance().is_some(),
         has_lanes: config.engine().has_lanes(),

@@ -19,8 +19,9 @@
 //! | [`certificate`] | all cosignatures of a head in one line |
 //! | [`tlog_proof`] | the C2SP proof text |
 //! | [`policy`] | the trust root: a C2SP policy with nested groups |
+//! | [`path`] | the ways in which servers read a path |
 //! | [`tenant`], [`shard`] | a request's tenant, and the group that owns it |
-//! | [`chain_rules`] | the version of the rules that a chain follows |
+//! | [`chain_rules`], [`hardening`] | the versions of the rules that a chain follows |
 //! | [`strict`] | strict Ed25519 verification, which all proofs use |
 //! | [`mod@verify`] | the verifier for responses and stable certificates |
 //! | [`as_sent`] | the check that a verified response answers the request as it was sent |
@@ -41,12 +42,14 @@ pub mod cosignature;
 pub mod coverage;
 pub mod entry;
 pub mod exchange;
+pub mod hardening;
 pub mod head;
 pub mod idempotency;
 pub mod identity;
 pub mod key;
 pub mod origin;
 pub mod passing;
+pub mod path;
 pub mod policy;
 pub mod public_url;
 pub mod read;
@@ -75,6 +78,7 @@ pub use entry::{Entry, EntryError, EntryKind};
 pub use exchange::{
     ExchangeError, content_digest, exchange_base, exchange_digest, response_content, with_defaults,
 };
+pub use hardening::Hardening;
 pub use head::head_text;
 pub use identity::{Client, client_of, fingerprint};
 pub use key::{KeyError, KeyKind, VerifierKey};

@@ -8,7 +8,15 @@
 //! A request without a tenant has the empty one if its path is a *shared route*. Otherwise no group
 //! serves it, because a list of all shops would be proven but incomplete.
 
-use crate::{client_signature::signs_header, coverage::REQUEST_FIELDS, verify::single_header};
+pub use crate::path::lenient_segments;
+
+use crate::{
+    client_signature::signs_header,
+    coverage::REQUEST_FIELDS,
+    hardening::Hardening,
+    path::{is_ambiguous, percent_decode, possible_segments},
+    verify::single_header,
+};
 use quorate_types::{Refusal, Request};
 use std::fmt::Write as _;
 use thiserror::Error;
@@ -172,6 +180,24 @@ impl TenantRule {
     /// A [`Refusal`] if it has none, if a program might read another one, or if anybody could
     /// change it without breaking the client's signature.
     pub fn check(&self, request: &Request, is_program: bool) -> Result<Vec<u8>, Refusal> {
+        self.check_under(Hardening::V1, request, is_program)
+    }
+
+    /// Like [`Self::check`], for replicas. Those of an older chain must admit what earlier releases
+    /// admit.
+    ///
+    /// # Errors
+    /// As for [`Self::check`].
+    pub fn check_under(
+        &self,
+        hardening: Hardening,
+        request: &Request,
+        is_program: bool,
+    ) -> Result<Vec<u8>, Refusal> {
+        if is_program && hardening >= Hardening::V1 && self.may_hide_tenant(&request.path) {
+            let detail = "a program might read a tenant in this path, where the gateway sees none";
+            return Err(Refusal::new(400, "tenant-ambiguous", detail));
+        }
         let tenant = self.tenant(&request.path, &request.fields);
         if is_program {
             self.check_is_clear(&request.path, tenant.as_deref().unwrap_or_default())
@@ -188,6 +214,16 @@ impl TenantRule {
             let detail = format!("the request needs a tenant, in the {}", self.place());
             Refusal::new(400, "tenant-missing", detail)
         })
+    }
+
+    /// Whether a path without a tenant gets one if a server drops some of its segments.
+    fn may_hide_tenant(&self, path: &str) -> bool {
+        let Source::Path(prefix) = &self.source else { return false };
+        segment_after(prefix, path).is_empty() && is_ambiguous(path) && {
+            let mut rest = possible_segments(path).into_iter();
+            let has_prefix = lenient_segments(prefix).iter().all(|part| rest.any(|it| it == *part));
+            has_prefix && rest.next().is_some()
+        }
     }
 
     fn check_is_clear(&self, path: &str, tenant: &[u8]) -> Result<(), &'static str> {
@@ -217,30 +253,4 @@ impl TenantRule {
 
 fn segment_after<'a>(prefix: &str, path: &'a str) -> &'a str {
     path.strip_prefix(prefix).and_then(|rest| rest.split('/').next()).unwrap_or_default()
-}
-
-/// Splits a path as the most lenient server would: decoded, in lower case, also at backslashes, and
-/// without parameters and empty segments.
-#[must_use]
-pub fn lenient_segments(path: &str) -> Vec<String> {
-    let decoded = String::from_utf8_lossy(&percent_decode(path)).to_lowercase();
-    let segments = decoded.split(['/', '\\']).filter_map(|it| it.split(';').next());
-    segments.filter(|it| !it.is_empty()).map(str::to_owned).collect()
-}
-
-/// An invalid escape stays as it is.
-fn percent_decode(text: &str) -> Vec<u8> {
-    let (mut bytes, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
-    while let Some(byte) = bytes.next() {
-        let hex = |digit: Option<u8>| digit.and_then(|digit| char::from(digit).to_digit(16));
-        let mut ahead = bytes.clone();
-        match (byte, hex(ahead.next()), hex(ahead.next())) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push(u8::try_from(high * 16 + low).unwrap_or(b'%'));
-                bytes = ahead;
-            }
-            _ => decoded.push(byte),
-        }
-    }
-    decoded
 }

@@ -2,7 +2,7 @@
 
 use crate::bodies::BODY_BYTES_MAX;
 use quorate_crypto::Domain;
-use quorate_proof::{ChainRules, Coverage, RequestRules, Shard};
+use quorate_proof::{ChainRules, Coverage, Hardening, RequestRules, Shard};
 use quorate_types::{Chain, Committee, Digest, ReplicaId, UnixMillis};
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ pub struct Config {
     pub rules: ChainRules,
     /// The chain's rules for signed requests.
     pub requests: RequestRules,
+    /// The chain's stricter rules.
+    pub hardening: Hardening,
     /// The requests that this group serves, if the chain has several groups.
     pub shard: Option<Shard>,
     /// The additional headers that proofs cover for this service.

@@ -117,7 +117,11 @@ impl FreshInstance {
             canonical_json: answers.canonical_json,
             body_max: body_max.unwrap_or(Limits::of(chain).body_max),
             call_timeout: CALL_TIMEOUT,
-            reserved_paths: Vec::new(),
+            reserved_paths: config
+                .and_then(|it| it.instance())
+                .map(|it| it.reserved_paths.clone())
+                .unwrap_or_default(),
+            hardening: quorate_proof::Hardening::of_policy(policy.text()),
         };
         let instance = ServiceInstance::new(endpoint, rules.clone());
         let layer2 = Unbatcher::of(policy, &rules.coverage);

@@ -250,8 +250,7 @@ impl Determinism {
             let (mut third, mut results) =
                 (launcher.instance(service, 1, start_timeout, rules).await?, first_results.clone());
             for (call, result) in calls.iter().zip(&mut results) {
-                let has_route =
-                    spec.read_routes.iter().any(|it| route::covers(it, &call.request.path));
+                let has_route = route::is_read_path(&spec.read_routes, &call.request.path);
                 if !(has_route && is_eligible(&call.request)) {
                     *result = third.send(call).await;
                 }

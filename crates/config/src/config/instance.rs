@@ -207,6 +207,9 @@ pub struct InstancePlan {
     pub answers: AnswerRules,
     /// The instance's paths that only this replica may call.
     pub reserved_paths: Vec<String>,
+    /// The paths that the gateway refuses. On an older chain, only these include the paths of URLs
+    /// that spell the instance's address differently.
+    pub internal_paths: Vec<String>,
 }
 
 impl Config {
@@ -260,8 +263,10 @@ pub(super) fn instance_plan(
     };
     let reserved =
         reset_url.into_iter().chain(snapshots.iter().flat_map(|plan| [&plan.save, &plan.load]));
-    let reserved_paths =
-        reserved.filter(|url| url.endpoint == endpoint).map(|url| url.path.clone()).collect();
+    let internal = reserved.filter(|url| is_same_listener(&url.endpoint, &endpoint));
+    let internal_paths = internal.clone().map(|url| url.path.clone()).collect();
+    let reserved = internal.filter(|url| file.hardening.is_some() || url.endpoint == endpoint);
+    let reserved_paths = reserved.map(|url| url.path.clone()).collect();
     Ok(Some(InstancePlan {
         endpoint,
         reset,
@@ -269,7 +274,20 @@ pub(super) fn instance_plan(
         call_timeout: Duration::from_millis(table.call_timeout_ms),
         answers,
         reserved_paths,
+        internal_paths,
     }))
+}
+
+/// Whether two addresses lead to one listener, as `localhost:80` and `127.0.0.1` do.
+fn is_same_listener(one: &Endpoint, other: &Endpoint) -> bool {
+    let [one, other] = [one, other].map(|endpoint| {
+        let address = endpoint.address().to_ascii_lowercase();
+        match address.rsplit_once(':') {
+            Some(("127.0.0.1" | "[::1]", port)) => format!("localhost:{port}"),
+            _ => address,
+        }
+    });
+    one == other
 }
 
 /// Returns the plan for the replica's program. Its sandbox closes the keys and data of all replicas

@@ -3,7 +3,8 @@
 use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_table, sites};
 use crate::{answers::AnswerRules, member::Member};
 use quorate_proof::{
-    ChainRules, GroupOrigin, Origin, Policy, RequestRules, digest_value, flat_policy, group_policy,
+    ChainRules, GroupOrigin, Hardening, Origin, Policy, RequestRules, digest_value, flat_policy,
+    group_policy,
     receipt::{LayerMember, layer_lines},
     sha256, sites_policy,
 };
@@ -109,6 +110,14 @@ fn request_rules(file: &ConfigFile, rules: ChainRules) -> Result<RequestRules, C
     }
 }
 
+fn hardening(file: &ConfigFile) -> Result<Hardening, ConfigError> {
+    match file.hardening {
+        None => Ok(Hardening::None),
+        Some(1) => Ok(Hardening::V1),
+        Some(other) => Err(invalid("hardening", other.to_string(), "expected 1")),
+    }
+}
+
 /// Builds a cluster's policy, with comment lines for the answer rules, the chain's rules,
 /// layer 2 and the replay table.
 pub(super) fn build_policy(
@@ -128,6 +137,7 @@ pub(super) fn build_policy(
     let comments = comments + &layer2::rules(file).lines();
     let comments = comments + &replay_table::policy_line(file, rules)?;
     let comments = comments + request_rules(file, rules)?.policy_line();
+    let comments = comments + hardening(file)?.policy_line();
     let signers = match file.groups.as_ref().map(|it| it.check(file)).transpose()? {
         Some((group, lines)) => {
             lines + &group_policy(&GroupOrigin { base: origin, group }, &keys, committee.quorum())

@@ -77,6 +77,8 @@ fn a_reset_path_on_the_instance_is_reserved() {
     let instance = table["copy"].as_table_mut().unwrap();
     instance.insert("reset_url".to_owned(), "http://127.0.0.1:9001/reset".into());
     assert!(load(&table).unwrap().instance().unwrap().reserved_paths.is_empty(), "another port");
+    table["copy"]["reset_url"] = "http://LocalHost:9000/reset".into();
+    assert_eq!(load(&table).unwrap().instance().unwrap().internal_paths, ["/reset"]);
     assert!(load(&valid_table()).unwrap().instance().is_none());
 }
 

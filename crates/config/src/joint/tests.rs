@@ -227,6 +227,7 @@ fn oldest_roster() -> Roster {
             name,
             made_ms,
             request_rules: None,
+            hardening: None,
             edition: None,
             port: 7400,
             address,

@@ -14,6 +14,7 @@ fn rules() -> CallRules {
         body_max: 1000,
         call_timeout: Duration::from_millis(300),
         reserved_paths: vec!["/reset".to_owned()],
+        hardening: Hardening::V1,
     }
 }
 
@@ -226,7 +227,7 @@ async fn a_request_that_may_have_been_read_is_never_sent_again() {
 async fn a_request_that_cannot_be_sent_gets_the_same_answer_at_all_replicas() {
     let fake = FakeInstance::start(|_, _| Behaviour::Reply(ok("1"))).await;
     let mut instance = instance_of(&fake, rules());
-    for path in ["/reset", "/a/../RESET/", "//%72ese%74?x", "/./reset;a"] {
+    for path in ["/reset", "/a/../RESET/", "//%72ese%74?x", "/./reset;a", "//x/reset"] {
         let answer = instance.call(&call("POST", path, "")).await.unwrap();
         assert_eq!(answer.status, 403, "{path}");
     }
@@ -241,4 +242,10 @@ async fn a_request_that_cannot_be_sent_gets_the_same_answer_at_all_replicas() {
     let target = format!("/{target}\"?{target}`?");
     assert_eq!(instance.call(&call("GET", &target, "")).await.unwrap().status, 200);
     assert_eq!(fake.request_lines(), [format!("GET {target} HTTP/1.1")]);
+}
+
+#[test]
+fn an_older_chain_replays_an_ambiguous_path_as_it_was_executed() {
+    let older = CallRules { hardening: Hardening::None, ..rules() };
+    assert!(older.is_reserved("/reset") && !older.is_reserved("//x/reset"));
 }

@@ -121,6 +121,7 @@ impl Fixture {
             body_max: 1000,
             call_timeout: Duration::from_millis(300),
             reserved_paths: Vec::new(),
+            hardening: quorate_proof::Hardening::V1,
         };
         let (sender, answers) = unbounded_channel();
         for (index, (path, response)) in (1..).zip(history) {

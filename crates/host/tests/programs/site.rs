@@ -45,6 +45,7 @@ pub(crate) fn call_rules() -> CallRules {
         body_max: BODY_MAX,
         call_timeout: crate::TIMEOUT,
         reserved_paths: Vec::new(),
+        hardening: quorate_proof::Hardening::V1,
     }
 }
 

@@ -92,9 +92,9 @@ impl Deref for Node {
 impl Node {
     /// Ignores an outage, because an `after` read needs no quorum.
     async fn try_read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
-        let mut routes = self.config.file().instance.read_routes.iter();
+        let routes = &self.config.file().instance.read_routes;
         let has_route =
-            self.config.instance().is_none() || routes.any(|it| route::covers(it, &request.path));
+            self.config.instance().is_none() || route::is_read_path(routes, &request.path);
         if !has_route || !is_eligible(request) || !self.links.all_take_reads() {
             return None;
         }

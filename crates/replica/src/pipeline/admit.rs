@@ -114,7 +114,7 @@ impl Admission {
                 || SignedScope::in_request(request).is_some());
         match is_from_operator
             || is_start_probe(request)
-            || group.owns(&rule.check(request, *has_instances)?)
+            || group.owns(&rule.check_under(self.config.hardening, request, *has_instances)?)
         {
             true => Ok(()),
             false => {

@@ -28,7 +28,7 @@ use crate::{
 };
 use bytes::Bytes;
 use quorate_crypto::{Cosigner, Domain, MacKeyring, Verifier};
-use quorate_proof::{Coverage, Frontier, Origin, Policy, leaf_hash};
+use quorate_proof::{Coverage, Frontier, Hardening, Origin, Policy, leaf_hash};
 use quorate_service::Kv;
 use quorate_types::{
     Asked, Batch, Chain, ClientSignature, Committee, Digest, FaultModel, Index, Item, LogItem,
@@ -70,6 +70,7 @@ fn config() -> Config {
         genesis: GENESIS,
         rules: quorate_proof::ChainRules::NEWEST,
         requests: quorate_proof::RequestRules::None,
+        hardening: Hardening::V1,
         coverage: Coverage::default(),
         has_instances: false,
         has_lanes: false,

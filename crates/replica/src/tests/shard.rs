@@ -36,3 +36,17 @@ fn a_signature_must_cover_the_header_that_names_the_tenant() {
     *params = params.replace(')', " \"x-shop\")");
     assert_eq!(refusal_in_g0("header:x-shop", request), None);
 }
+
+#[test]
+fn a_hidden_tenant_is_refused_only_where_all_replicas_know_that_rule() {
+    let rule = TenantRule::parse("path:/shops/{tenant}", &["/*".to_owned()]).unwrap();
+    let groups = ["g0", "g1"].map(|it| GroupId::parse(it).unwrap());
+    let home = Shard { group: groups.into_iter().find(|it| it.owns(b"")).unwrap(), rule };
+    for (hardening, code) in [(Hardening::None, None), (Hardening::V1, Some("tenant-ambiguous"))] {
+        let config =
+            Config { shard: Some(home.clone()), has_instances: true, hardening, ..config() };
+        let request = Request { path: "//x/shops/b".into(), ..put(1, "a", "v") };
+        let admitted = Admission::new(&config).admit(Proposal::part_of_verified(request.into()));
+        assert_eq!(admitted.err().map(|it| it.code), code);
+    }
+}

@@ -11,8 +11,8 @@ use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
 use quorate_groups::{RingGroup, Rounds};
 use quorate_ledger::Owner;
 use quorate_proof::{
-    ChainRules, Coverage, GroupId, GroupOrigin, Origin, Policy, RequestRules, TenantRule,
-    group_policy,
+    ChainRules, Coverage, GroupId, GroupOrigin, Hardening, Origin, Policy, RequestRules,
+    TenantRule, group_policy,
 };
 use quorate_protocol::{Engine, EngineKind, To, ring::rules::RingSettings};
 use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
@@ -324,6 +324,7 @@ impl Cluster {
             genesis: GENESIS,
             rules: ChainRules::NEWEST,
             requests: RequestRules::of_policy(self.policy.text()),
+            hardening: Hardening::V1,
             coverage: Coverage::default(),
             has_instances: self.instances,
             has_lanes: self.engine.has_lanes(),

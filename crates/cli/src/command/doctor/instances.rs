@@ -361,5 +361,6 @@ pub(super) fn default_rules(is_managed: bool) -> CallRules {
         body_max: BODY_BYTES_MAX,
         call_timeout: Duration::from_millis(call_timeout_ms),
         reserved_paths: Vec::new(),
+        hardening: quorate_proof::Hardening::V1,
     }
 }

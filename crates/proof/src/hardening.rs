@@ -1,0 +1,37 @@
+//! Stricter rules that replicas can follow only on a chain that had them from its start.
+//!
+//! A chain has them if its policy has the line `# quorate-hardening/1`. Verifiers need not know
+//! them. They are not a version of the [chain rules](crate::chain_rules), because earlier verifiers
+//! skip their checks under a version that they do not know.
+//!
+//! - Replicas refuse an [ambiguous path](crate::path) that could hide a tenant, or lead to an
+//!   instance's internal path. Without the rules, only gateways refuse it.
+
+/// The version of a chain's stricter rules.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Hardening {
+    /// The chain was created by 0.4.0 or earlier.
+    #[default]
+    None,
+    /// Version 1, for new chains.
+    V1,
+}
+
+impl Hardening {
+    /// Returns the rules that a policy's text names.
+    #[must_use]
+    pub fn of_policy(text: &str) -> Self {
+        let line = Self::V1.policy_line().trim_end();
+        if text.lines().any(|it| it == line) { Self::V1 } else { Self::None }
+    }
+
+    /// Returns the policy line that names these rules.
+    #[must_use]
+    pub fn policy_line(self) -> &'static str {
+        match self {
+            Self::None => "",
+            Self::V1 => "# quorate-hardening/1\n",
+        }
+    }
+}
