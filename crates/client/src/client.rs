@@ -178,6 +178,8 @@ impl Client {
     /// A gateway can earn some proven errors with an altered copy of the request, so they count as
     /// refusals: see [`Self::call`].
     ///
+    /// A request with `Quorate-Read` is ordered too, and `after=N` still refuses an earlier entry.
+    ///
     /// # Errors
     /// The most relevant [`SendError`]: the last unverified response, or else the last refusal, or
     /// else the last other error. If the deadline allows no attempt, the error is a timeout.
@@ -206,15 +208,17 @@ impl Client {
     pub async fn ask(
         &self,
         endpoints: &[Endpoint],
-        sent: SentRequest,
+        mut sent: SentRequest,
     ) -> Result<Answer, Vec<(Endpoint, SendError)>> {
+        let kind = read::take_read_header(&mut sent.fields);
         let (start, request) = (Instant::now(), &sent);
         let attempt =
             |endpoint, timeout| async move { self.attempt(&endpoint, request, timeout).await };
         let ((verdict, response, first_form), endpoint, passed_over) =
             self.first_success(endpoints, sent.body.len(), attempt).await?;
         let (sent, elapsed) = (first_form.unwrap_or(sent), start.elapsed());
-        Ok(Answer { verdict, sent, response, endpoint, elapsed, passed_over })
+        let answer = Answer { verdict, sent, response, endpoint, elapsed, passed_over };
+        read::check_ordered_floor(kind, &answer).and(Ok(answer))
     }
 
     /// Tries the gateways in rounds. Returns the first success, its gateway and earlier errors.

@@ -23,7 +23,7 @@ use http::{
 };
 use quorate_proof::{
     ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, RequestRules, joined_fields,
-    public_url::FORWARDED, split_target,
+    public_url::FORWARDED, read::READ, split_target,
 };
 use quorate_types::{Refusal, Request, Salt};
 use std::collections::BTreeMap;
@@ -248,7 +248,7 @@ impl Admission {
         let is_hop_by_hop = hop_by_hop_test(headers);
         let is_dropped = |name: &HeaderName| {
             RELAY_DROPPED_HEADERS.contains(&name.as_str())
-                || name.as_str().starts_with("quorate-")
+                || name.as_str().starts_with("quorate-") && name != READ
                 || self.covered_names.contains(name)
                 || is_hop_by_hop(name.as_str())
         };

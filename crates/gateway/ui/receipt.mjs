@@ -56,7 +56,11 @@ export async function verifyReceipt({ policy, request, response }) {
   sequencers.size > 0 || fail("receipt-no-layer", "the policy names no sequencer");
   const received = response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
   const final = single(received.fields, "quorate-final");
-  if (final !== undefined) return await verifyFinal(trusted, parseFinal(final), sent, received);
+  if (final !== undefined) {
+    const verdict = await verifyFinal(trusted, parseFinal(final), sent, received);
+    steps.checkFloor(verdict, received, steps.floorOf(sent));
+    return verdict;
+  }
   const soft = parseSoft(required(received.fields, "quorate-soft"));
   return await verifySoft(trusted, sequencers, soft, sent, received);
 }

@@ -74,10 +74,30 @@ export async function verify({ policy, request, response }) {
   const proof = (bytes && utf8(bytes)) ?? failMalformed("quorate-proof");
   const head = await checkEntry(trusted, { index, epoch, time, state, digest }, proof);
   await checkBoundHeaders(trusted, sent, received, salt);
+  checkFloor({ index }, received, floorOf(sent));
   return {
     verified: true, fresh: isFresh(sent), development: trusted.development, ...head,
     index: plain(index), epoch: plain(epoch), time: plain(time), state,
   };
+}
+
+const isRead = (/** @type {{ method: string }} */ { method }) => ["GET", "HEAD"].includes(method);
+
+/** Returns the N of a read's single, well-formed `Quorate-Read: after=N`, or else 0. */
+function floorOf(/** @type {SentRequest} */ sent) {
+  const [kind, floor = ""] = splitOnce(valuesOf(sent.fields, "quorate-read").join(", "), "=");
+  return kind === "after" && isRead(sent) ? number(floor) ?? 0n : 0n;
+}
+
+/** Refuses a verified response that was first given before the entry `floor`.
+ * @type {(verdict: Pick<Proof, "index">, received: ReceivedResponse, floor: bigint) => void} */
+function checkFloor(verdict, received, floor) {
+  // In a receipt, `First-Answer` names a position of layer 2, and not an entry.
+  const stated = "place" in verdict ? undefined : coveredValue(received, "first-answer");
+  const first = number(stated ?? "") ?? verdict.index;
+  const index = first < verdict.index ? first : verdict.index;
+  index >= floor ||
+    fail("index-differs", `the response is from entry ${index}, before entry ${floor}`);
 }
 
 /** Checks a signed log head. Under a bundle, the head's origin selects the group.
@@ -955,9 +975,10 @@ const contentDigest = async (/** @type {Uint8Array} */ body) =>
 /** The functions that the package's other modules build on. */
 export const steps = {
   ascii, base64, binding, bindingsOf, bindsHeaders, bindsSigner, boundHeaders, byteSequence,
-  checkBoundHeaders, checkEntry, checkHead, checkLines, contentDigest, coverageOf, coveredValue,
-  entryFacts, exchangeDigest, exchangeLines, extraHeaders, fail, findOwner, hex, isFresh, isSigned,
-  isSoundPoint, number, ownerOf, parseCoverage, parseNote, parsePolicy, passingHeaders, plain,
-  REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS, responseLines, rootOfPath, sha256,
-  SIGNER, single, subtle, TOKEN, toPolicy, unbase64, uncheckedHeaders, utf8, utf8Bytes, valuesOf,
+  checkBoundHeaders, checkEntry, checkFloor, checkHead, checkLines, contentDigest, coverageOf,
+  coveredValue, entryFacts, exchangeDigest, exchangeLines, extraHeaders, fail, findOwner, floorOf,
+  hex, isFresh, isRead, isSigned, isSoundPoint, number, ownerOf, parseCoverage, parseNote,
+  parsePolicy, passingHeaders, plain, REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS,
+  responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
+  uncheckedHeaders, utf8, utf8Bytes, valuesOf,
 };

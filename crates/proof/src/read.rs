@@ -18,6 +18,7 @@ pub use crate::policy::read_quorum::ReadQuorum;
 use crate::{
     checkpoint::{NoteSignature, SIGNATURES_MOST, push_line},
     exchange::exchange_digest,
+    passing::FIRST_ANSWER,
     policy::Policy,
     strict::SignatureCheck,
     text::{base64_array, byte_sequence_text, digest_value, number, push_base64},
@@ -25,6 +26,7 @@ use crate::{
     tree::{leaf_hash, root_from_path},
     verify::{
         CoveredExchange, ReceivedResponse, SentRequest, VerifyError, parse_facts, required_header,
+        single_header,
     },
 };
 use quorate_types::{
@@ -63,6 +65,45 @@ impl ReadKind {
         match self {
             Self::After(index) if !seeded(Bug::ReadIndexUnchecked) => index,
             _ => Index(0),
+        }
+    }
+
+    /// Returns the kind that a request's header asks for, if any.
+    ///
+    /// # Errors
+    /// [`VerifyError`] if the header is repeated or malformed.
+    pub fn of_headers(headers: &[(String, String)]) -> Result<Option<Self>, VerifyError> {
+        let value = single_header(headers, READ)?;
+        value.map(|it| it.parse().map_err(|_| VerifyError::Malformed(READ))).transpose()
+    }
+
+    /// Returns the kind that allows fewer old answers.
+    #[must_use]
+    pub fn stronger(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::After(one), Self::After(other)) => Self::After(one.max(other)),
+            _ => Self::Current,
+        }
+    }
+
+    /// Checks that a read's verified response, at entry `index`, is not below the floor. Ordering
+    /// does not ensure that: a used key gets its first response, and the log may be shorter.
+    ///
+    /// # Errors
+    /// [`VerifyError::Index`] for a `GET` or `HEAD` whose response is too old.
+    pub fn check_floor(
+        self,
+        method: &str,
+        response: &ReceivedResponse,
+        index: Index,
+    ) -> Result<(), VerifyError> {
+        let header = |name| single_header(&response.fields, name).ok().flatten();
+        // With a receipt instead of a proof, `First-Answer` names a position of layer 2.
+        let repeated = header("quorate-index").and(header(FIRST_ANSWER)).and_then(number);
+        let index = repeated.map_or(index, |first| index.min(Index(first)));
+        match matches!(method, "GET" | "HEAD") && index < self.floor() {
+            true => Err(VerifyError::Index { proof: index, claimed: self.floor() }),
+            false => Ok(()),
         }
     }
 }

@@ -12,6 +12,7 @@ use crate::{
     idempotency::key_text,
     passing::{self, Bindings, FieldRules},
     policy::Policy,
+    read::ReadKind,
     request_check::{RequestFault, check_target},
     request_rules::{RequestRules, SIGNER},
     strict::SignatureCheck,
@@ -130,8 +131,8 @@ pub enum VerifyError {
     /// The entry is malformed.
     #[error("{0}")]
     Entry(#[from] EntryError),
-    /// The headers and the proof name different entries.
-    #[error("the proof is for entry {proof}, but the response names entry {claimed}")]
+    /// The headers and the proof name different entries, or a read asked for a later one.
+    #[error("the proof is for entry {proof}, but a header names entry {claimed}")]
     Index {
         /// The index in the proof.
         proof: Index,
@@ -224,6 +225,9 @@ pub fn verify(
     let Witnessed { head, signers, replicas, names } =
         verify_proof_text(policy, check, &entry, &proof)?;
     covered.check_bound_headers(policy, request, &salt)?;
+    if let Ok(Some(kind)) = ReadKind::of_headers(&request.fields) {
+        kind.check_floor(&request.method, response, index)?;
+    }
     let (fresh, development) = (covered.is_fresh(), policy.is_development());
     Ok(Verdict { signers, replicas, names, facts, head, fresh, development })
 }

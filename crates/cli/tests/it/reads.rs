@@ -3,6 +3,7 @@
 use crate::{
     binary::User,
     programs::{SHOP, run_line},
+    proxy::{Proxy, assert_refused, header},
     running::{Dev, free_ports, gateway, many_free_ports, wait_for},
 };
 use serde_json::Value;
@@ -36,16 +37,55 @@ fn a_read_of_either_group_is_proven_and_leaves_no_entry() {
             assert!(verified.stdout.contains("not logged"), "{verified:?}");
         }
         for options in
-            ["--read after=999999", "--read current -H Idempotency-Key:one-that-may-not-be-new"]
+            ["-H Quorate-Read:current", "--read current -H Idempotency-Key:one-that-may-not-be-new"]
         {
             let report = user.line(&format!("curl --output json {options} {url}")).exits(0).json();
             assert!(report["read"].is_null() && report["body"] == "tea", "{report}");
         }
+        user.line(&format!("curl --read after=999999 {url}")).fails(3, "index-differs");
         user.line(&format!("curl -H Quorate-Read:soon {url}")).fails(1, "read-malformed");
     }
     for group in ["g0", "g1"] {
         user.line(&format!("audit --policy c/policy.txt c/{group}-r0/data")).exits(0);
     }
+}
+
+#[test]
+fn no_option_header_or_used_key_makes_a_read_older_than_was_asked() {
+    let (user, port) = (User::new(), free_ports().to_string());
+    let dev = Dev::start(&user, &["--dir", "c", "--port", &port]);
+    let gateway = gateway(&dev.event("ready"), 0);
+    let (url, key) = (format!("{gateway}/kv/a"), "Idempotency-Key:one-that-is-used-more-than-once");
+    let curl = |options: &str| user.line(&format!("curl --output json {options} {url}"));
+    curl("-X PUT -d old").exits(0);
+    curl(&format!("--save old -H {key} -H Cookie:a")).exits(0);
+    let after = format!("after={}", curl("-X PUT -d new").exits(0).json()["index"]);
+    for options in [
+        format!("-H Cookie:a --read {after}"),
+        format!("-H Cookie:a -H Quorate-Read:{after}"),
+        format!("-H Cookie:a --read current -H quorate-read:{after}"),
+        format!("-H Cookie:b --accept-first-answer --read {after}"),
+    ] {
+        user.line(&format!("curl -H {key} {options} {url}")).fails(3, "index-differs");
+    }
+    assert_eq!(read(&user, "after=0 -H Quorate-Read:current", &url)["signers"], 3);
+
+    let saved = std::fs::read_to_string(user.path("old/request.http")).unwrap();
+    user.write("asked", saved.replacen("\r\n", &format!("\r\nQuorate-Read: {after}\r\n"), 1));
+    let verify = "verify --policy c/policy.txt --request asked --response old/response.http";
+    user.line(verify).fails(3, "index-differs");
+
+    let proxy = Proxy::start(&user, &["--policy", "c/policy.txt", "--read", "after", &gateway]);
+    let get = |headers: &str| proxy.request("GET /kv/a", &format!("{headers}\r\n"), "");
+    assert_eq!(proxy.get("/kv/a").body, "new");
+    let retry = "Idempotency-Key: another-that-is-used-more-than-once";
+    let first = header(&get(retry), "quorate-index").unwrap().parse::<u64>().unwrap();
+    proxy.request("PUT /kv/a", "", "newest");
+    assert_eq!(get(retry).body, "new", "the remembered index refuses no retry");
+    let too_old = get(&format!("{retry}\r\nQuorate-Read: after={}", first + 1));
+    assert_refused(&too_old, 502, "answer-unverified");
+    assert_refused(&get("Quorate-Read: soon"), 400, "read-malformed");
+    assert_eq!(proxy.get("/.well-known/quorate/readyz").status, 200);
 }
 
 /// Checks rule `reads-leave-no-trace`.

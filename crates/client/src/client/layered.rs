@@ -1,6 +1,6 @@
 //! Sends requests to the sequencers of layer 2, and fails over between them.
 
-use super::{Call, Client, Round, Unanswered, fetch_from, one_key};
+use super::{Call, Client, Round, Unanswered, fetch_from, one_key, read};
 use crate::{
     answer::{SendError, Unsendable},
     receipt::{
@@ -89,16 +89,17 @@ impl Client {
     pub async fn ask_layered(
         &self,
         endpoints: &[Endpoint],
-        sent: SentRequest,
+        mut sent: SentRequest,
     ) -> Result<LayeredAnswer, Vec<(Endpoint, LayeredError)>> {
         if !self.has_layer2 {
             return self.ask(endpoints, sent).await.map(Into::into).map_err(|failures| {
                 failures.into_iter().map(|(endpoint, error)| (endpoint, error.into())).collect()
             });
         }
-        let mut forced = None;
+        let (kind, mut forced) = (read::take_read_header(&mut sent.fields), None);
         let result = self.ask_in_turn(endpoints, sent, &mut forced).await;
-        result.or_else(|failures| forced.ok_or(failures))
+        let answer = result.or_else(|failures| forced.ok_or(failures))?;
+        read::check_ordered_floor(kind, &answer).and(Ok(answer))
     }
 
     /// A gateway's 202 for a forced request goes into `forced` while a sequencer among the other

@@ -1,6 +1,9 @@
 //! Reads that replicas answer without ordering them.
 
-use super::{Call, Client, Unanswered, one_key};
+use super::{
+    Call, Client, Unanswered,
+    one_key::{self, Verified},
+};
 use crate::{
     answer::{NotVerified, SendError, proven, proven_by},
     receipt::{Assurance, LayeredAnswer, LayeredError},
@@ -13,7 +16,7 @@ use quorate_proof::{
     read::{READ, READ_PROOF, has_read_proof},
     verify_read,
 };
-use quorate_types::Proven;
+use quorate_types::{Index, Proven};
 use std::time::{Duration, Instant};
 
 /// The verified answer to a read.
@@ -69,15 +72,36 @@ impl Client {
     /// Like [`Self::call`], but asks the replicas not to order a `GET` or `HEAD`. They may order it
     /// anyway. A call that is signed, has a body or brings its own key is always ordered.
     ///
+    /// If the call has the header `Quorate-Read`, the answer satisfies both that and `kind`.
+    ///
     /// # Errors
-    /// As for [`Self::call`].
+    /// As for [`Self::call`]. An entry below the one that was asked for gives `index-differs`.
     pub async fn read(
         &self,
         endpoints: &[Endpoint],
         mut call: Call,
         kind: ReadKind,
     ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
-        call.fields.retain(|it| !it.0.eq_ignore_ascii_case(READ));
+        let named = take_read_header(&mut call.fields).unwrap_or(kind);
+        let floor = Some(ReadKind::After(kind.floor().max(named.floor())));
+        let answer = self.read_or_order(endpoints, call, kind.stronger(named)).await?;
+        let (checked, sent) = match &answer {
+            ReadAnswer::Read(it) => {
+                let checked = check_floor(floor, &it.sent, &it.response, it.verdict.facts.index);
+                (checked.map_err(|error| vec![(it.endpoint.clone(), error.into())]), &it.sent)
+            }
+            ReadAnswer::Ordered(it) => (check_ordered_floor(floor, &**it), &it.sent),
+        };
+        checked.map_err(|failures| Unanswered::of(sent, failures))?;
+        Ok(answer)
+    }
+
+    async fn read_or_order(
+        &self,
+        endpoints: &[Endpoint],
+        call: Call,
+        kind: ReadKind,
+    ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
         let start = Instant::now();
         if let Some(sent) = self.prepare_read(&call, kind) {
             let request = &sent;
@@ -120,7 +144,7 @@ impl Client {
         let has = |name: &str| call.fields.iter().any(|it| it.0.eq_ignore_ascii_case(name));
         let is_signed = self.signer.is_some() || has("signature");
         let is_read = matches!(call.method.as_str(), "GET" | "HEAD") && call.body.is_empty();
-        let mut sent = (is_read && !is_signed && !has(idempotency::HEADER))
+        let mut sent = (is_read && !is_signed && !has(idempotency::HEADER) && !has(READ))
             .then(|| self.prepare(call.clone()))?
             .ok()?;
         sent.fields.push((READ.to_owned(), kind.to_string()));
@@ -138,7 +162,11 @@ impl Client {
     ) -> Result<(AnyVerdict, ReceivedResponse, Option<SentRequest>), SendError> {
         let response = self.transport.exchange(endpoint, sent, timeout).await?;
         if !has_read_proof(&response) {
-            let (verdict, response, executed) = self.check_proof(endpoint, sent, response).await?;
+            // The caller checks the floor. An entry below it is not this gateway's fault.
+            let mut ordered = sent.clone();
+            take_read_header(&mut ordered.fields);
+            let (verdict, response, executed) =
+                self.check_proof(endpoint, &ordered, response).await?;
             return Ok((AnyVerdict::Ordered(verdict), response, executed));
         }
         let verify = |sent: &SentRequest| verify_read(&self.policy, &Strict, sent, &response);
@@ -157,9 +185,40 @@ impl Client {
     }
 }
 
+/// Removes `Quorate-Read`, and returns its value. A malformed one stays, for gateways to refuse.
+pub(super) fn take_read_header(headers: &mut Vec<(String, String)>) -> Option<ReadKind> {
+    let kind = ReadKind::of_headers(headers).ok()??;
+    headers.retain(|it| !it.0.eq_ignore_ascii_case(READ));
+    Some(kind)
+}
+
+/// Refuses an ordered answer below the floor. Other gateways would give the same one. A soft receipt
+/// has no entry to compare.
+pub(super) fn check_ordered_floor<A: Verified>(
+    kind: Option<ReadKind>,
+    answer: &A,
+) -> Result<(), Vec<(Endpoint, A::Error)>> {
+    let (endpoint, sent, response, Some(verdict)) = answer.exchange() else { return Ok(()) };
+    check_floor(kind, sent, response, verdict.facts.index)
+        .map_err(|error| vec![(endpoint.clone(), error.into())])
+}
+
+fn check_floor(
+    kind: Option<ReadKind>,
+    sent: &SentRequest,
+    response: &ReceivedResponse,
+    index: Index,
+) -> Result<(), SendError> {
+    let checked = kind.map_or(Ok(()), |it| it.check_floor(&sent.method, response, index));
+    checked.map_err(|error| {
+        let (sent, response) = (sent.clone(), response.clone());
+        SendError::NotVerified(Box::new(NotVerified { reason: error.into(), sent, response }))
+    })
+}
+
 impl Unanswered<LayeredError> {
     fn of(sent: &SentRequest, failures: Vec<(Endpoint, LayeredError)>) -> Self {
-        let key = sent.fields.iter().find(|it| it.0 == idempotency::HEADER);
+        let key = sent.fields.iter().find(|it| it.0.eq_ignore_ascii_case(idempotency::HEADER));
         Self { key: key.map(|it| it.1.clone()).unwrap_or_default(), failures }
     }
 }

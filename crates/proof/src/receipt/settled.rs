@@ -19,6 +19,7 @@ use crate::{
     entry::{Entry, EntryKind},
     exchange::{content_digest, exchange_digest},
     policy::Policy,
+    read::ReadKind,
     strict::SignatureCheck,
     text::{base64, base64_array, byte_sequence_text, number},
     tree::root_from_path,
@@ -254,6 +255,9 @@ pub fn verify_final(
     let Witnessed { head, signers, replicas, names } = witnessed;
     let development = policy.is_development();
     let facts = receipt.batch.facts;
+    if let Ok(Some(kind)) = ReadKind::of_headers(&sent.fields) {
+        kind.check_floor(&sent.method, received, facts.index)?;
+    }
     let verdict = Verdict { signers, replicas, names, facts, head, fresh, development };
     Ok(FinalVerdict { verdict, place: receipt.place, time: receipt.time })
 }

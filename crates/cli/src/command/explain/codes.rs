@@ -92,7 +92,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          another gateway.";
     "index-differs":
         "The response's Quorate-Index and its proof name different entries. The proof belongs to \
-         another response. Do not trust this one; ask another gateway.";
+         another response. Do not trust this one; ask another gateway. Or a read with `after=N` \
+         got an earlier entry: its Idempotency-Key was used before, or this log has no entry N \
+         yet. Each group counts its own entries.";
     "origin-differs":
         "The head belongs to a different log than the policy. This is another cluster or service, \
          or the cluster was set up again. Use that cluster's policy.";

@@ -1,7 +1,7 @@
 //! Chooses the kind of each read that the proxy sends.
 
 use quorate_client::Call;
-use quorate_proof::{GroupId, Policy, ReadKind, SentRequest};
+use quorate_proof::{GroupId, Policy, ReadKind, SentRequest, idempotency};
 use quorate_system::locked;
 use quorate_types::Index;
 use std::{collections::BTreeMap, sync::Mutex};
@@ -27,6 +27,10 @@ impl Reads {
 
     pub(super) fn kind(&self, policy: &Policy, call: &Call) -> ReadKind {
         let ReadMode::After = self.mode else { return ReadKind::Current };
+        if call.fields.iter().any(|it| it.0 == idempotency::HEADER) {
+            // This may be a retry, which gets its first response however old that is.
+            return ReadKind::After(Index(0));
+        }
         let Call { method, path, query, fields, body } = call.clone();
         let group = policy
             .for_request(&SentRequest { method, path, query, fields, body })

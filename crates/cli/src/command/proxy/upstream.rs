@@ -17,8 +17,9 @@ use quorate_client::{
 };
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
 use quorate_proof::{
-    PublicUrl, RequestRules, SentRequest, Strict, Tolerance,
+    PublicUrl, ReadKind, RequestRules, SentRequest, Strict, Tolerance,
     client_signature::{complete_components, signs_header},
+    read::READ,
     receipt::{FinalReceipt, ReceiptError, verify_final, verify_soft},
 };
 use quorate_types::{Refusal, Request};
@@ -125,7 +126,8 @@ impl Upstream for VerifyingUpstream {
 impl Inner {
     /// Tries the gateways with one idempotency key until a response verifies.
     async fn ask(&self, mut request: Request) -> Result<ReadAnswer, Refusal> {
-        request.fields.retain(|it| it.0 != quorate_proof::read::READ);
+        ReadKind::of_headers(&request.fields)
+            .map_err(|error| codes::READ_MALFORMED.refusal(error.to_string()))?;
         let policy = self.client.policy();
         if RequestRules::of_policy(policy.text()) != RequestRules::None {
             drop_forbidden_headers(&mut request);
@@ -266,13 +268,16 @@ impl Inner {
         Ok(receipt.text())
     }
 
-    /// Records failed attempts. A permanent refusal counts against a gateway only if another one
-    /// answered. Otherwise a client could make all gateways appear to fail.
+    /// Records failed attempts. A permanent refusal, or an entry below a read's floor, counts
+    /// against a gateway only if another one answered. Otherwise a client could make all gateways
+    /// appear to fail.
     fn record_failures(&self, failures: &[(Endpoint, LayeredError)], answered: bool) {
         let now = Instant::now();
         for (endpoint, error) in failures {
             let Some(outcome) = Outcome::from_error(error) else { continue };
-            if outcome == Outcome::Refused && !error.is_passing() && !answered {
+            let may_be_provoked = outcome == Outcome::Refused && !error.is_passing()
+                || error.code() == "index-differs";
+            if may_be_provoked && !answered {
                 self.health.count(endpoint, outcome);
             } else {
                 self.health.record(endpoint, outcome, now);
@@ -302,7 +307,9 @@ impl Inner {
 fn drop_forbidden_headers(request: &mut Request) {
     if let Some(signed) = request.signature.as_ref().and_then(complete_components) {
         request.fields.retain(|(name, value)| {
-            signed.contains(&name.as_str()) || !Tolerance::default().is_essential(name, value)
+            name == READ
+                || signed.contains(&name.as_str())
+                || !Tolerance::default().is_essential(name, value)
         });
     }
 }
