@@ -534,6 +534,9 @@ pub struct StagedVersion {
     pub is_new: bool,
     /// Whether the service runs this version, or the log names it and this replica lacked it.
     pub is_running: bool,
+    /// Whether accepting it takes back this operator's acceptance of another version.
+    #[serde(default)]
+    pub withdraws: bool,
 }
 
 /// The rules about a service's responses, which all replicas share. The names are those of the

@@ -40,7 +40,8 @@ const NOT_READY: &str = "program-not-ready";
     A local cluster (`quorate dev`) switches to the version at once. With several\n\
     organisations, each runs the command with --config, and with the same command line and\n\
     files. Once a quorum has done so, all instances switch at the same request. Files that the\n\
-    program wrote to its folder are kept; state that it held only in memory is lost.\n\n\
+    program wrote to its folder are kept; state that it held only in memory is lost.\n\
+    To take an acceptance back before that, deploy the running version.\n\n\
     With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
     That only stores the version: the replicas decide when it runs.")]
 pub(crate) struct Deploy {
@@ -75,6 +76,8 @@ enum Progress {
     Running(u64),
     /// The replica lacked this old version, and has stored it for replaying the log.
     StoredForReplay,
+    /// The first version goes on running, and the operator accepts no other.
+    Kept,
 }
 
 impl Deploy {
@@ -126,19 +129,25 @@ impl Deploy {
             console,
         )
         .await?;
-        let (StagedVersion { version, is_running, .. }, reached) =
+        let (StagedVersion { version, is_running, withdraws, .. }, reached) =
             propose(target, request, console).await?;
         if !console.is_json() {
             console.line(format_args!("version   {version}"));
         }
-        let progress = wait_for_rollout(&reached, &version, is_running).await?;
+        if withdraws && !console.is_json() {
+            console.line("withdrawn your acceptance of another version");
+        }
+        let progress = match withdraws && !is_deployed(&reached, &version).await? {
+            true => Progress::Kept,
+            false => wait_for_rollout(&reached, &version, is_running).await?,
+        };
         let sequencers = sequencers_of(&reached).await;
         let is_local = target.keys.is_none();
         if is_local && matches!(progress, Progress::Running(_)) {
             sequencer::wait_for_all(&sequencers, &authorities, &version, is_running, console)
                 .await?;
         }
-        print_progress(console, target.group.as_deref(), &version, &progress);
+        print_progress(console, target.group.as_deref(), &version, &progress, withdraws);
         if !(is_local || is_running || sequencers.is_empty() || console.is_json()) {
             console.note("the sequencers need the version too: their operators run this command");
         }
@@ -188,11 +197,13 @@ async fn propose(
     console: &Console,
 ) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
     let (mut reached, mut last, mut is_change) = (Vec::new(), None, false);
+    let mut withdraws = false;
     for endpoint in &target.operations {
         match send_version(target, endpoint, &request).await {
             Ok(staged) => {
-                is_change |= staged.is_new || !staged.is_running;
-                last = Some(staged);
+                is_change |= staged.is_new || !staged.is_running || staged.withdraws;
+                withdraws |= staged.withdraws;
+                last = Some(StagedVersion { withdraws, ..staged });
                 reached.push(endpoint.clone());
             }
             // A replica that is down does not block the others.
@@ -332,12 +343,19 @@ fn runs_version(status: &Status, version: &str) -> bool {
     instance.is_some_and(|it| it.state == "in-step" && it.version.as_deref() == Some(version))
 }
 
-fn print_progress(console: &Console, group: Option<&str>, version: &str, progress: &Progress) {
+fn print_progress(
+    console: &Console,
+    group: Option<&str>,
+    version: &str,
+    progress: &Progress,
+    withdrew: bool,
+) {
     let (mut json, text) = match progress {
         Progress::Running(decided) => (
             json!({ "running": true, "decided": decided }),
             format!("running   decided by entry {decided}"),
         ),
+        Progress::Kept => (json!({ "running": true }), "running   as before".to_owned()),
         Progress::StoredForReplay => (
             json!({ "running": false, "taken_in": true }),
             "stored, to replay the requests that this version executed".to_owned(),
@@ -348,6 +366,9 @@ fn print_progress(console: &Console, group: Option<&str>, version: &str, progres
         ),
     };
     json["version"] = version.into();
+    if withdrew {
+        json["withdrawn"] = true.into();
+    }
     if let Some(group) = group {
         json["group"] = group.into();
     }

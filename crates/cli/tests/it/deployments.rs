@@ -218,3 +218,27 @@ fn an_operator_who_accepts_a_version_just_after_the_quorum_learns_that_it_is_dep
         fixture.wait_for_count(count);
     }
 }
+
+#[test]
+fn an_acceptance_that_was_rolled_back_no_longer_counts() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    let deploy = |operator: usize, form: &str| {
+        fixture.user.write("app/form", form);
+        let config = format!("--config=cluster/r{operator}/quorate.toml");
+        fixture.user.run(&["deploy", &config, "--run", &fixture.line, "--files", "app"])
+    };
+    for (running, next) in [("{}", "second {}"), ("second {}", "third {}")] {
+        for operator in [0, 1] {
+            deploy(operator, next).exits(0);
+            assert!(deploy(operator, running).exits(0).stdout.contains("withdrawn"));
+        }
+        assert!(!deploy(1, running).stdout.contains("withdrawn"));
+        deploy(2, next).exits(0);
+        deploy(3, next).exits(0);
+        let accepted = &fixture.status(3).unwrap()["deployment"]["accepted"];
+        assert_eq!(accepted.as_array().unwrap().len(), 2, "{accepted}");
+        assert!(deploy(0, next).exits(0).stdout.contains("decided by entry"));
+        deploy(1, next).exits(0);
+    }
+    assert_eq!(fixture.count(0).exits(0).stdout, "third 1");
+}

@@ -1,7 +1,10 @@
 //! Handles an operator's deployment: the replica stores a copy of the program's new version, and
 //! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
+mod own_acceptance;
+
 use crate::api::backend::{Node, blocking};
+use own_acceptance::OwnAcceptance;
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
@@ -96,7 +99,9 @@ pub(crate) fn status(
     deployments: &Deployments,
     committee: quorate_types::Committee,
 ) -> Option<DeploymentStatus> {
-    let accepted = deployments.accepted.iter().map(|(replica, accepted)| AcceptedVersion {
+    let accepted = deployments.accepted.iter();
+    let accepted = accepted.filter(|(replica, it)| it.version != deploy::withdrawal(**replica));
+    let accepted = accepted.map(|(replica, accepted)| AcceptedVersion {
         replica: replica.0,
         version: accepted.version.to_string(),
     });
@@ -125,14 +130,20 @@ impl Node {
         let deployments = self.deployments();
         let running = deployments.version.or_else(|| self.status.instance()?.version());
         let is_running = running == Some(version) || missing == Some(version);
-        let previous = deployments.accepted.get(&self.config.me()).copied();
-        let is_accepted = previous.is_some_and(|previous| previous.version == version);
-        if accepts && !is_running && !is_accepted {
-            let serial = previous.map_or(0, |previous| previous.serial.saturating_add(1));
-            let serial = serial.max(wall_clock().0);
-            self.order_version(version, deployments.count.saturating_add(1), serial).await?;
+        let own = OwnAcceptance::find(&self.config.data(), self.config.me(), &deployments);
+        let (withdrawal, next) =
+            (deploy::withdrawal(self.config.me()), deployments.count.saturating_add(1));
+        // To deploy the running version is to roll back. A replica that is a quorum by itself would
+        // decide its withdrawal.
+        let withdraws = running == Some(version)
+            && own.is_some_and(|it| !it.is_logged_for(withdrawal))
+            && self.config.committee().quorum_min() > 1;
+        let proposes = !is_running && !own.is_some_and(|it| it.is_logged_for(version));
+        if accepts && (withdraws || proposes) {
+            let serial = own.map_or(0, |it| it.serial.saturating_add(1)).max(wall_clock().0);
+            self.order_version(if withdraws { withdrawal } else { version }, next, serial).await?;
         }
-        Ok(StagedVersion { version: version.to_string(), is_new, is_running })
+        Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws })
     }
 
     /// Submits this replica's acceptance of a version, and waits until it is ordered.
@@ -146,13 +157,23 @@ impl Node {
         let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
         acceptance.signature =
             self.vote_signer.sign(&acceptance_statement(&self.domain(), &acceptance));
+        let (data, signed) = (self.config.data(), acceptance.clone());
+        let recorded = blocking(move || OwnAcceptance::record(&data, &signed)).await?;
+        recorded.map_err(|error| Refusal::new(500, "program-files", error.to_string()))?;
         let response =
             self.submit_own(|salt| acceptance.into_request(salt)).await?.ok_or_else(|| {
                 let detail = "the acceptance was not ordered in time, but may still be ordered";
                 Refusal::new(504, "deploy-unanswered", detail)
             })?;
         match response.proven.response.status {
-            200..=299 => Ok(()),
+            200..=299 => {
+                // The operator's next look at the status must show the acceptance.
+                let is_own = |it: &Deployments| {
+                    it.accepted.get(&replica).is_some_and(|it| it.serial >= serial)
+                };
+                self.deployments_once(|it| it.count >= deployment || is_own(it)).await;
+                Ok(())
+            }
             // The acceptance came too late to count, but the others decided on the same version.
             _ if self.version_from(deployment).await == Some(version) => Ok(()),
             _ => {
@@ -169,13 +190,17 @@ impl Node {
 
     /// Waits until this deployment is decided, and returns the newest version; `None` on timeout.
     async fn version_from(&self, deployment: u64) -> Option<Digest> {
-        let decided = async {
-            while self.deployments().count < deployment {
+        self.deployments_once(|it| it.count >= deployment).await?.version
+    }
+
+    /// Returns the deployments once they meet a condition; `None` on timeout.
+    async fn deployments_once(&self, is_met: impl Fn(&Deployments) -> bool) -> Option<Deployments> {
+        let met = async {
+            while !is_met(&self.deployments()) {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(STATUS_LAG_MAX, decided).await.ok()?;
-        self.deployments().version
+        timeout(STATUS_LAG_MAX, met).await.ok().map(|()| self.deployments())
     }
 
     /// Checks that the operator may deploy this version. Returns the plan of the current program.

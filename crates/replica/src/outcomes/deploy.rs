@@ -16,9 +16,10 @@
 //!    instance without the version gives no answers until it has it. With trusted counters a quorum
 //!    has no replica to spare, so answers need all replicas that have the version.
 //! 6. Under rules V1, such a request goes to the service like any other.
+//! 7. An operator takes its acceptance back by accepting its [`withdrawal`].
 
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_proof::ChainRules;
+use quorate_proof::{ChainRules, sha256};
 use quorate_service::State;
 use quorate_types::{
     Acceptance, Committee, DEPLOY_PATH, Digest, Exchange, Index, ReplicaId, Request, Response,
@@ -99,6 +100,13 @@ impl Deployments {
         };
         Response::new(DECIDED)
     }
+}
+
+/// The digest that a replica accepts in order to accept no version. No other correct replica does,
+/// so it never has a quorum.
+#[must_use]
+pub fn withdrawal(replica: ReplicaId) -> Digest {
+    sha256(&[&b"quorate-withdrawal/1"[..], &replica.0.to_be_bytes()].concat())
 }
 
 /// Whether a chain's rules support deployments.
