@@ -2,6 +2,7 @@
 
 use crate::{
     crowded::{self, Midstate},
+    hash::value_hash,
     page::{Cursor, Next, Page},
     state::State,
 };
@@ -16,14 +17,24 @@ pub struct Assembly {
     crowded: Option<Box<CrowdedBucket>>,
 }
 
-/// The end of a crowded bucket. Its bytes are proven, but where a record begins shows only once
-/// the bucket is whole.
+/// A [crowded] bucket that is being fetched.
 #[derive(Debug)]
 struct CrowdedBucket {
-    pages: Vec<Vec<(Bytes, Bytes)>>,
+    /// Keys and the hashes of their values, from the bucket's end.
+    records: Vec<(Bytes, Digest)>,
+    /// The hash's state before them.
     begin: Midstate,
-    /// The sender of all those pages, if they had only one.
+    /// The sender of all those records, if they had only one.
     sender: Option<ReplicaId>,
+    /// The values of the second pass, in the same order.
+    values: Vec<Bytes>,
+}
+
+impl CrowdedBucket {
+    /// Whether the first pass is complete, which proves the records.
+    fn is_proven(&self) -> bool {
+        self.begin == Midstate::start()
+    }
 }
 
 impl Default for Assembly {
@@ -44,8 +55,11 @@ impl Assembly {
     #[must_use]
     pub fn push(&mut self, sender: ReplicaId, page: Page, root: &Digest) -> bool {
         let Some(from) = self.next else { return false };
+        if let Some(bucket) = self.crowded.take_if(|it| it.is_proven()) {
+            return self.push_values(bucket, sender, page, from);
+        }
         if page.levels == crowded::LEVELS || self.crowded.is_some() {
-            return self.push_crowded(sender, page, from, root);
+            return self.push_records(sender, page, from, root);
         }
         let Some(next) = page.verify(from, root) else { return false };
         self.state.extend(page.items);
@@ -53,7 +67,17 @@ impl Assembly {
         true
     }
 
-    fn push_crowded(&mut self, sender: ReplicaId, page: Page, from: Cursor, root: &Digest) -> bool {
+    /// Prepares for pages from another sender. The last one may have left a position inside a
+    /// bucket that no correct sender knows, so only a second pass continues there.
+    pub fn on_new_source(&mut self) {
+        self.crowded.take_if(|it| !it.is_proven());
+        if self.crowded.is_none() {
+            self.next = self.next.map(|from| Cursor { item: 0, ..from });
+        }
+    }
+
+    /// Takes a page of a crowded bucket's first pass.
+    fn push_records(&mut self, sender: ReplicaId, page: Page, from: Cursor, root: &Digest) -> bool {
         let known = self.crowded.take();
         let is_only_sender = known.as_ref().is_none_or(|it| it.sender == Some(sender));
         let Some(begin) = crowded::verify(&page, from, known.as_ref().map(|it| &it.begin), root)
@@ -61,21 +85,46 @@ impl Assembly {
             self.next = Some(Cursor { item: 0, ..from });
             return !is_only_sender;
         };
-        let item = from.item.saturating_add(u32::try_from(page.items.len()).unwrap_or(u32::MAX));
-        let mut pages = known.map(|it| it.pages).unwrap_or_default();
-        pages.push(page.items);
-        if begin == Midstate::start() {
-            self.state.extend(pages.into_iter().rev().flatten());
-            self.next = from.bucket.checked_add(1).map(|bucket| Cursor { bucket, item: 0 });
-        } else {
-            self.crowded = Some(Box::new(CrowdedBucket {
-                pages,
-                begin,
-                sender: is_only_sender.then_some(sender),
-            }));
-            self.next = Some(Cursor { item, ..from });
-        }
+        let mut records = known.map(|it| it.records).unwrap_or_default();
+        records.extend(page.items.into_iter().rev().map(|(key, value)| (key, value_hash(&value))));
+        let sender = is_only_sender.then_some(sender);
+        self.continue_in(CrowdedBucket { records, begin, sender, values: Vec::new() }.into(), from);
         true
+    }
+
+    /// Takes a page of a crowded bucket's second pass.
+    fn push_values(
+        &mut self,
+        mut bucket: Box<CrowdedBucket>,
+        sender: ReplicaId,
+        page: Page,
+        from: Cursor,
+    ) -> bool {
+        if page.levels != crowded::LEVELS && bucket.sender != Some(sender) {
+            // Releases up to 0.3.0 send every bucket from its start.
+            self.next = Some(Cursor { item: 0, ..from });
+            return true;
+        }
+        let expected = bucket.records.iter().skip(bucket.values.len()).take(page.items.len());
+        let received = page.items.iter().rev().map(|(key, value)| (key.clone(), value_hash(value)));
+        let is_valid = !page.items.is_empty() && received.eq(expected.cloned());
+        if is_valid {
+            bucket.values.extend(page.items.into_iter().rev().map(|(_, value)| value));
+        }
+        if bucket.values.len() < bucket.records.len() {
+            self.continue_in(bucket, from);
+        } else {
+            let keys = bucket.records.into_iter().map(|(key, _)| key);
+            self.state.extend(keys.zip(bucket.values).rev());
+            self.next = from.bucket.checked_add(1).map(|bucket| Cursor { bucket, item: 0 });
+        }
+        is_valid
+    }
+
+    fn continue_in(&mut self, bucket: Box<CrowdedBucket>, from: Cursor) {
+        let fetched = if bucket.is_proven() { bucket.values.len() } else { bucket.records.len() };
+        self.next = Some(Cursor { item: u32::try_from(fetched).unwrap_or(u32::MAX), ..from });
+        self.crowded = Some(bucket);
     }
 
     /// Returns the state as far as it has arrived.
@@ -114,5 +163,20 @@ mod tests {
             }
         }
         assert_eq!((assembly.finish().root(), forgeries.len()), (root, 0));
+
+        // The second pass refuses other values, and survives a change of source.
+        let (mut assembly, mut refused) = (Assembly::default(), 0);
+        while let Some(from) = assembly.next() {
+            let page = state.bounded_page(from, 1_100_000).unwrap();
+            if assembly.crowded.as_ref().is_some_and(|it| it.is_proven()) {
+                let mut forged = page.clone();
+                forged.items[0].1 = "forged".into();
+                refused += usize::from(!assembly.push(ReplicaId(1), forged, &root));
+                assembly.on_new_source();
+                assert_eq!(assembly.next(), Some(from));
+            }
+            assert!(assembly.push(ReplicaId(0), page, &root));
+        }
+        assert_eq!((assembly.finish().root(), refused), (root, 5));
     }
 }

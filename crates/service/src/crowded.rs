@@ -3,7 +3,12 @@
 //! A bucket's hash covers all its records in one run of SHA-256, so no part has a Merkle proof.
 //! Such a bucket is sent from its end. Each page holds the hash's inner state before its items.
 //! From there, the first page must lead to the bucket's hash, and each later one to the state that
-//! its predecessor began with. So a sender cannot make a receiver keep bytes that the bucket lacks.
+//! its predecessor began with.
+//!
+//! That proves the bytes, but not where a record begins: a client can embed records in a key. So a
+//! receiver fetches the bucket twice. The first pass keeps only keys and the hashes of values, which
+//! the bucket's size bounds. Reaching the start proves those records. The second pass takes the
+//! values that match them.
 
 use crate::{
     hash::{HEIGHT, Record, key_length, root_from_path, value_hash},
@@ -18,6 +23,8 @@ use quorate_types::{Digest, Wire};
 pub(crate) const LEVELS: u8 = u8::MAX;
 /// A bucket is crowded if its records have more bytes than this.
 const RECORD_BYTES_MAX: usize = 4 << 20;
+/// No bucket is this long. The length in bits could otherwise wrap around to the true one.
+const LENGTH_MAX: u64 = 1 << 48;
 const BLOCK_BYTES: usize = 64;
 
 /// SHA-256 after a prefix of its input.
@@ -84,6 +91,7 @@ pub(crate) fn verify(
         page.items.iter().map(|(key, value)| (&key[..], value_hash(value))).collect();
     let records: Vec<_> = hashed.iter().map(|(key, value)| Record::new(key, *value)).collect();
     let is_sound = begin.rest.len() as u64 == begin.length % BLOCK_BYTES as u64
+        && begin.length < LENGTH_MAX
         && page.path.len() == HEIGHT
         && !records.is_empty()
         && Record::are_sorted_within(&records, 0, from.bucket);
@@ -92,6 +100,7 @@ pub(crate) fn verify(
         Some(end) => reached == *end,
         None => {
             from.item == 0
+                && reached.length - 1 > RECORD_BYTES_MAX as u64
                 && root_from_path(reached.finish(), from.bucket.into(), &page.path) == *root
         }
     };
@@ -101,6 +110,87 @@ pub(crate) fn verify(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Assembly;
+    use quorate_types::ReplicaId;
+    use sha2::{Digest as _, Sha256};
+
+    const MADE_UP: &[u8] = &[7; 1_000];
+    const FAKES: usize = 25;
+
+    /// A state with one key, which ends with records for the key `short`.
+    struct Trap {
+        state: State,
+        key: Vec<u8>,
+        short: Vec<u8>,
+    }
+
+    /// Returns a key of bucket 0, with three free bytes between these parts.
+    fn in_first_bucket(start: &[u8], end: &[u8]) -> Vec<u8> {
+        let hash = Sha256::new_with_prefix(start);
+        let mut rests = (0_u32..).map(|it| [&it.to_le_bytes()[..3], end].concat());
+        let rest = rests.find(|it| hash.clone().chain_update(it).finalize()[..2] == [0, 0]);
+        [start, &rest.unwrap()].concat()
+    }
+
+    impl Trap {
+        fn new(padding: usize) -> Self {
+            let short = in_first_bucket(&[], &[]);
+            let head = [&3_u32.to_be_bytes()[..], &short].concat();
+            let fakes = [&head[..], &value_hash(MADE_UP).0].concat().repeat(FAKES);
+            let key = in_first_bucket(&vec![0; padding], &[fakes, head].concat());
+            let mut state = State::from_iter([(&key, "v")]);
+            state.root();
+            Self { state, key, short }
+        }
+
+        fn page(&self, begin: &Midstate, key: &[u8], value: &'static [u8]) -> Page {
+            let before = vec![(begin.to_wire().into(), Digest::ZERO)];
+            Page { before, ..page(&self.state, 0, 0, vec![(key.to_vec().into(), value.into())]) }
+        }
+
+        /// Returns the page whose item is the embedded record with this number from the end.
+        fn forged(&self, number: usize) -> Page {
+            let bytes =
+                [&key_length(&self.key).to_be_bytes()[..], &self.key, &value_hash(b"v").0].concat();
+            let mut begin = Midstate::start();
+            begin.update(&bytes[..bytes.len() - 39 * number]);
+            self.page(&begin, &self.short, if number == 1 { b"v" } else { MADE_UP })
+        }
+    }
+
+    #[test]
+    fn a_small_bucket_cannot_pass_as_crowded() {
+        let mut trap = Trap::new(0);
+        assert!(!Assembly::default().push(ReplicaId(0), trap.forged(1), &trap.state.root()));
+    }
+
+    #[test]
+    fn a_length_that_wraps_around_is_refused() {
+        for mut trap in [0, RECORD_BYTES_MAX].map(Trap::new) {
+            let begin = Midstate { length: 1 + (1 << 61), ..Midstate::start() };
+            let page = trap.page(&begin, &trap.key, b"v");
+            assert!(!Assembly::default().push(ReplicaId(0), page, &trap.state.root()));
+        }
+    }
+
+    #[test]
+    fn embedded_records_leave_no_value_and_no_cursor_behind() {
+        let (mut trap, mut assembly) = (Trap::new(RECORD_BYTES_MAX), Assembly::default());
+        let root = trap.state.root();
+        for number in 1..=FAKES + 1 {
+            let mut page = trap.forged(number);
+            let value = Bytes::copy_from_slice(&page.items[0].1);
+            page.items[0].1 = value.clone();
+            assert!(assembly.push(ReplicaId(0), page, &root));
+            assert!(value.is_unique(), "the value of page {number} was kept");
+        }
+        assembly.on_new_source();
+        while let Some(from) = assembly.next() {
+            let page = trap.state.bounded_page(from, 1 << 20).unwrap();
+            assert!(assembly.push(ReplicaId(1), page, &root));
+        }
+        assert_eq!(assembly.finish().root(), root);
+    }
 
     #[test]
     fn a_midstate_finishes_as_sha_256_at_every_length() {

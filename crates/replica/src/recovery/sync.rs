@@ -332,6 +332,10 @@ impl Syncer {
             session.peer = peer;
         }
         session.pending.clear();
+        if let Phase::State { service, replay, .. } = &mut session.phase {
+            service.on_new_source();
+            replay.on_new_source();
+        }
         session.unanswered = session.unanswered.saturating_add(1);
         if session.unanswered < replica_count {
             return;

@@ -135,7 +135,8 @@ impl SnapshotFetch {
         }
         let record = certificate.record;
         let begun = self.assembly.take().filter(|it| it.record.service == record.service);
-        let state = begun.map(|it| it.state).unwrap_or_default();
+        let mut state = begun.map(|it| it.state).unwrap_or_default();
+        state.on_new_source();
         let next = state.next().unwrap_or(Cursor::START);
         self.assembly = Some(Assembly { record, state });
         cx.send(source.replica, ToReplica::AskState { slot: record.slot, from: next });
