@@ -219,6 +219,7 @@ fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> 
         chain: policy.origin().chain,
         version,
         requests: RequestRules::of_policy(policy.text()),
+        hardening: quorate_proof::Hardening::of_policy(policy.text()),
         coverage,
         policy: policy.digest(),
         genesis,

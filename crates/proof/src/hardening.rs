@@ -6,6 +6,8 @@
 //!
 //! - Replicas refuse an [ambiguous path](crate::path) that could hide a tenant, or lead to an
 //!   instance's internal path. Without the rules, only gateways refuse it.
+//! - Replicas execute a request without a key although another request has used its salt. Without
+//!   the rules, a primary that orders such a *decoy* first makes them answer 422.
 
 /// The version of a chain's stricter rules.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]

@@ -23,6 +23,8 @@ pub(crate) mod charge;
 pub mod client;
 pub mod cluster;
 pub mod cost;
+#[cfg(test)]
+mod decoys;
 pub(crate) mod gateways;
 pub(crate) mod halt;
 pub mod instance;

@@ -41,6 +41,7 @@ fn replica_rules() -> quorate_replica::ExecutionRules {
         chain: chain(),
         version: quorate_proof::ChainRules::NEWEST,
         requests: quorate_proof::RequestRules::None,
+        hardening: quorate_proof::Hardening::V1,
         coverage: Coverage::default(),
         policy: Digest([3; 32]),
         genesis: TIME,

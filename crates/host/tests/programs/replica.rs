@@ -74,6 +74,7 @@ fn rules() -> ExecutionRules {
         chain: chain(),
         version: ChainRules::NEWEST,
         requests: quorate_proof::RequestRules::None,
+        hardening: quorate_proof::Hardening::V1,
         coverage: Coverage::default(),
         policy: Digest([3; 32]),
         genesis: GENESIS,

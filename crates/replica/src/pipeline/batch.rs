@@ -19,15 +19,17 @@
 //! requests get their turn when the instances begin the last slot that was decided before them;
 //! they could not be executed sooner. Slots that are decided later do not delay that turn.
 
+mod id;
+
 use crate::{
     config::Limits,
     pipeline::{admit::Admitted, replay::ReplayKey},
     port::Ticket,
 };
+use id::WaitingId;
 use quorate_types::{
     Asked, Batch, Index, Item, Moment, Outcome, QueueUsage, Rejoin, ReplicaId, Request, Response,
-    Salt, Slot, Time, UnixMillis,
-    bug::{Bug, seeded},
+    Slot, Time, UnixMillis,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -158,13 +160,13 @@ impl Load {
 /// The waiting requests, and the order in which this replica would propose them.
 #[derive(Debug, Default)]
 pub(crate) struct Batcher {
-    waiting: BTreeMap<Salt, Waiting>,
-    running: BTreeMap<ReplayKey, Salt>,
+    waiting: BTreeMap<WaitingId, Waiting>,
+    running: BTreeMap<ReplayKey, WaitingId>,
     /// The requests that this replica's gateway waits for.
-    tickets: BTreeMap<Ticket, Salt>,
+    tickets: BTreeMap<Ticket, WaitingId>,
     load: Load,
     per_peer: BTreeMap<ReplicaId, Load>,
-    queue: VecDeque<Salt>,
+    queue: VecDeque<WaitingId>,
     rejoins: VecDeque<Rejoin>,
     /// The outcome to propose next. There is at most one.
     outcome: Option<Outcome>,
@@ -194,6 +196,10 @@ impl Batcher {
         Self { limits, ..Self::default() }
     }
 
+    fn id_of(&self, request: &Request) -> WaitingId {
+        WaitingId::of(request, &self.waiting)
+    }
+
     /// Keeps a request until it is executed.
     pub(crate) fn add(
         &mut self,
@@ -202,9 +208,9 @@ impl Batcher {
         admitted: Admitted,
         asked: Index,
     ) -> Result<(), NotAdded> {
-        let salt = admitted.request().salt;
+        let id = self.id_of(admitted.request());
         let key = ReplayKey::of(admitted.request());
-        if let Some(known) = self.waiting.get_mut(&salt) {
+        if let Some(known) = self.waiting.get_mut(&id) {
             // A Byzantine replica must not make a request look older than its gateway says.
             let is_newer = known.admitted == admitted && asked > known.asked;
             if !is_newer || matches!(source, Source::Gateway(_)) {
@@ -213,7 +219,8 @@ impl Batcher {
             known.asked = asked;
             return Ok(());
         }
-        if matches!(source, Source::Gateway(_)) && self.running.contains_key(&key) {
+        let has_key = || admitted.request().field("idempotency-key").is_some();
+        if matches!(source, Source::Gateway(_)) && self.running.contains_key(&key) && has_key() {
             return Err(NotAdded::KeyRunning);
         }
         let (ticket, peer) = match source {
@@ -234,8 +241,8 @@ impl Batcher {
             load.add(weight);
         }
         self.load.add(weight);
-        self.running.entry(key).or_insert(salt);
-        self.tickets.extend(ticket.map(|ticket| (ticket, salt)));
+        self.running.entry(key).or_insert(id);
+        self.tickets.extend(ticket.map(|ticket| (ticket, id)));
         let waiting = Waiting {
             admitted,
             ticket,
@@ -247,7 +254,7 @@ impl Batcher {
             views: 0,
             peer,
         };
-        self.waiting.insert(salt, waiting);
+        self.waiting.insert(id, waiting);
         Ok(())
     }
 
@@ -257,14 +264,14 @@ impl Batcher {
     }
 
     /// Queues a waiting request for this replica's own proposals.
-    pub(crate) fn enqueue(&mut self, salt: Salt) {
+    pub(crate) fn enqueue(&mut self, request: &Request) {
         if self.queue.len() >= self.queue_max() {
             // Drop duplicates, and requests that other replicas' proposals have executed.
             let mut seen = BTreeSet::new();
-            let waits = |salt: &Salt| self.waiting.contains_key(salt) && seen.insert(*salt);
+            let waits = |id: &WaitingId| self.waiting.contains_key(id) && seen.insert(*id);
             self.queue.retain(waits);
         }
-        self.queue.push_back(salt);
+        self.queue.push_back(self.id_of(request));
     }
 
     /// The queue may hold every waiting request, and as many that were executed since.
@@ -312,7 +319,7 @@ impl Batcher {
     pub(crate) fn on_ordered(&mut self, batch: &Batch) {
         for item in &batch.items {
             if let Item::Request(asked) = item
-                && let Some(waiting) = self.waiting.get_mut(&asked.request.salt)
+                && let Some(waiting) = self.waiting.get_mut(&self.id_of(&asked.request))
             {
                 waiting.ordered = true;
             }
@@ -334,9 +341,9 @@ impl Batcher {
     /// Queues all unordered requests, oldest first, because this replica is now the proposer.
     pub(crate) fn enqueue_all(&mut self) {
         let unordered = self.waiting.iter().filter(|(_, waiting)| !waiting.ordered);
-        let mut salts: Vec<_> = unordered.map(|(salt, w)| (w.since, *salt)).collect();
-        salts.sort_unstable();
-        self.queue = salts.into_iter().map(|(_, salt)| salt).collect();
+        let mut ids: Vec<_> = unordered.map(|(id, w)| (w.since, *id)).collect();
+        ids.sort_unstable();
+        self.queue = ids.into_iter().map(|(_, id)| id).collect();
         self.in_flight = 0;
     }
 
@@ -346,11 +353,11 @@ impl Batcher {
         for item in batch.items.into_iter().rev() {
             match item {
                 Item::Request(asked) => {
-                    let salt = asked.request.salt;
-                    if let Some(waiting) = self.waiting.get_mut(&salt) {
+                    let id = self.id_of(&asked.request);
+                    if let Some(waiting) = self.waiting.get_mut(&id) {
                         waiting.ordered = false;
                     }
-                    self.queue.push_front(salt);
+                    self.queue.push_front(id);
                 }
                 Item::Rejoin(rejoin) => self.enqueue_rejoin(rejoin),
                 Item::Outcome(outcome) => self.outcome = Some(outcome),
@@ -361,17 +368,13 @@ impl Batcher {
 
     /// Removes a request that was executed, now or earlier.
     pub(crate) fn remove(&mut self, request: &Request) -> Option<Waiting> {
-        // A Byzantine primary can order another request with the same salt. The real one stays.
-        let other = self.waiting.get(&request.salt)?.admitted.request().as_ref() != request;
-        if other && !seeded(Bug::AnswersBySalt) {
-            return None;
-        }
-        let waiting = self.waiting.remove(&request.salt)?;
+        let id = self.id_of(request);
+        let waiting = self.waiting.remove(&id)?;
         if let Some(ticket) = waiting.ticket {
             self.tickets.remove(&ticket);
         }
         let key = ReplayKey::of(waiting.admitted.request());
-        if self.running.get(&key) == Some(&request.salt) {
+        if self.running.get(&key) == Some(&id) {
             self.running.remove(&key);
         }
         let weight = waiting.admitted.weight();
@@ -384,7 +387,7 @@ impl Batcher {
 
     /// Removes a request that was ordered too late, unless this replica knows it to be newer.
     pub(crate) fn expire(&mut self, asked: &Asked) -> Option<Waiting> {
-        let waiting = self.waiting.get(&asked.request.salt)?;
+        let waiting = self.waiting.get(&self.id_of(&asked.request))?;
         if waiting.asked > asked.since { None } else { self.remove(&asked.request) }
     }
 
@@ -401,8 +404,8 @@ impl Batcher {
 
     /// Notes that a gateway no longer waits for a ticket.
     pub(crate) fn abandon(&mut self, ticket: Ticket) {
-        let salt = self.tickets.remove(&ticket);
-        if let Some(waiting) = salt.and_then(|salt| self.waiting.get_mut(&salt)) {
+        let id = self.tickets.remove(&ticket);
+        if let Some(waiting) = id.and_then(|id| self.waiting.get_mut(&id)) {
             waiting.ticket = None;
         }
     }
@@ -527,8 +530,8 @@ impl Batcher {
                 items.push(Item::Rejoin(rejoin));
                 continue;
             }
-            let Some(salt) = self.queue.front() else { break };
-            let Some(waiting) = self.waiting.get(salt) else {
+            let Some(id) = self.queue.front() else { break };
+            let Some(waiting) = self.waiting.get(id) else {
                 // Another replica's proposal has executed this request.
                 self.queue.pop_front();
                 continue;
@@ -578,7 +581,7 @@ impl Batcher {
     pub(crate) fn clock_for(&self, batch: &Batch, clock: UnixMillis) -> UnixMillis {
         let in_transit = |item: &Item| match item {
             Item::Request(Asked { request, .. }) => {
-                let views = self.waiting.get(&request.salt).map_or(0, |it| it.views);
+                let views = self.waiting.get(&self.id_of(request)).map_or(0, |it| it.views);
                 transfer_time(request.bytes(), views)
             }
             _ => Duration::ZERO,

@@ -271,19 +271,19 @@ impl Demand {
             if facts.log.execution().is_some_and(|execution| execution.is_executed(&request)) {
                 continue;
             }
-            let salt = request.salt;
-            let Ok(admitted) = self.admission.admit(Proposal::part_of_verified(request)) else {
+            let Ok(admitted) = self.admission.admit(Proposal::part_of_verified(request.clone()))
+            else {
                 out.push(Effect::accuse_unproven(from, "malformed"));
                 // The requests before this one already wait here, and must still be proposed.
                 break;
             };
             if self.batcher.add(now, Source::Peer(from), admitted, since).is_ok() {
-                added.push(salt);
+                added.push(request);
             }
         }
         // A backup does not forward these at once: their own replica sends them to all if needed.
         if self.is_proposer(facts.votes) && !seeded(Bug::ForwardsDropped) {
-            added.into_iter().for_each(|salt| self.batcher.enqueue(salt));
+            added.iter().for_each(|request| self.batcher.enqueue(request));
         }
     }
 
@@ -295,7 +295,7 @@ impl Demand {
     ) {
         match self.proposer {
             _ if self.is_proposer(votes) => {
-                requests.iter().for_each(|asked| self.batcher.enqueue(asked.request.salt));
+                requests.iter().for_each(|asked| self.batcher.enqueue(&asked.request));
             }
             Some(proposer) => forward(&To::One(proposer), requests, out),
             // A view change is running. `enter` forwards all waiting requests when it ends.

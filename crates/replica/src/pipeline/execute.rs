@@ -20,7 +20,7 @@ use crate::{
     },
 };
 use quorate_proof::{
-    ChainRules, Entry, EntryKind, FieldRules, RequestRules,
+    ChainRules, Entry, EntryKind, FieldRules, Hardening, RequestRules,
     client_signature::expires_s,
     created_s, engine_digest, exchange_digest,
     passing::{CREDENTIALS, FIRST_ANSWER},
@@ -55,6 +55,8 @@ pub struct ExecutionRules {
     pub version: ChainRules,
     /// The chain's rules for signed requests.
     pub requests: RequestRules,
+    /// The chain's stricter rules.
+    pub hardening: Hardening,
     /// The additional headers that proofs cover for this service.
     pub coverage: quorate_proof::Coverage,
     /// SHA-256 of the policy text.
@@ -80,6 +82,7 @@ impl From<&Config> for ExecutionRules {
             chain: config.chain,
             version: config.rules,
             requests: config.requests,
+            hardening: config.hardening,
             coverage: config.coverage.clone(),
             policy: config.policy,
             genesis: config.genesis,
@@ -350,7 +353,7 @@ impl Execution {
     /// The entry that answered the same request before, found by its key or by its salt.
     #[must_use]
     pub fn find_answer(&self, request: &Request) -> Option<Index> {
-        self.records_of(request).find(|seen| self.is_same(seen, request)).map(|seen| seen.index)
+        self.answers_to(request).next().map(|seen| seen.index)
     }
 
     /// The entry under the request's key, if it answered the same request.
@@ -359,16 +362,46 @@ impl Execution {
         self.is_same(&seen, request).then_some(seen.index)
     }
 
-    /// Whether this attempt, identified by its salt, was answered.
-    pub(crate) fn is_executed(&self, request: &Request) -> bool {
-        self.records_of(request).any(|seen| seen.salt == request.salt)
-    }
-
-    /// The records under the request's key and under its salt.
-    fn records_of(&self, request: &Request) -> impl Iterator<Item = SeenRequest> {
+    /// Whether this request, or a decoy with its salt, was answered.
+    pub(crate) fn is_salt_used(&self, request: &Request) -> bool {
         let salted = request.field("idempotency-key").map(|_| ReplayKey::salted(&request.salt));
         let keys = std::iter::once(ReplayKey::under(self.rules.version, request)).chain(salted);
-        keys.filter_map(|key| self.replay.lookup(&key))
+        keys.filter_map(|key| self.replay.lookup(&key)).any(|seen| seen.salt == request.salt)
+    }
+
+    /// Whether this attempt was answered. Only a request whose salt is known pays for the hashes.
+    pub(crate) fn is_executed(&self, request: &Request) -> bool {
+        self.is_salt_used(request) && self.answers_to(request).any(|it| it.salt == request.salt)
+    }
+
+    /// The records of the same request, under its key and under its salt.
+    fn answers_to(&self, request: &Request) -> impl Iterator<Item = SeenRequest> {
+        let [fingerprint, full] = self.rules.headers().fingerprints(request);
+        let first = self.replay.lookup(&self.key_of(request, [fingerprint, full]));
+        // Fingerprints omit the signer. So the refusal of an unsigned copy must not pass for the
+        // answer to a signed request that would be executed.
+        let is_due = request.signature.is_some()
+            && first.is_none()
+            && created_in_window(request, self.record.time);
+        let salted = self.replay.lookup(&ReplayKey::salted(&request.salt)).filter(|_| !is_due);
+        first
+            .into_iter()
+            .chain(salted)
+            .filter(move |seen| self.replay.matches(seen, &fingerprint, &full)[1])
+    }
+
+    /// The key under which a request with these fingerprints is remembered if it is executed.
+    fn key_of(&self, request: &Request, [fingerprint, full]: [Digest; 2]) -> ReplayKey {
+        let key = ReplayKey::under(self.rules.version, request);
+        if self.rules.hardening < Hardening::V1 || request.field("idempotency-key").is_some() {
+            return key;
+        }
+        let displaced = ReplayKey::displaced(&request.salt, &full);
+        let is_decoy = |seen| !self.replay.matches(&seen, &fingerprint, &full)[1];
+        // The table forgets the decoy first, so its record alone does not decide.
+        let is_displaced = self.replay.lookup(&displaced).is_some()
+            || self.replay.lookup(&key).is_some_and(is_decoy);
+        if is_displaced { displaced } else { key }
     }
 
     /// Whether a record is that of the same request. Only a retry pays for the hashes.
@@ -493,7 +526,7 @@ impl Execution {
         fresh: &mut Vec<Fresh>,
     ) -> RequestResult {
         let [fingerprint, full] = self.rules.headers().fingerprints(request);
-        let mut key = ReplayKey::under(self.rules.version, request);
+        let mut key = self.key_of(request, [fingerprint, full]);
         let first = self.replay.lookup(&key);
         let [same, same_credentials] =
             first.map_or([true; 2], |first| self.replay.matches(&first, &fingerprint, &full));

@@ -120,6 +120,11 @@ impl ReplayKey {
     pub fn salted(salt: &Salt) -> Self {
         Self(Sha256::of(&[b"quorate-replay-salt/1", &salt.0]))
     }
+
+    /// The key of a request without an `Idempotency-Key` whose salt another request has used.
+    pub(crate) fn displaced(salt: &Salt, full_fingerprint: &Digest) -> Self {
+        Self(Sha256::of(&[b"quorate-replay-displaced/1", &salt.0, &full_fingerprint.0]))
+    }
 }
 
 /// The number of indices per block.

@@ -151,7 +151,7 @@ impl Answerer {
     /// Returns the start probe if it has to be submitted.
     pub(super) fn take_probe(&mut self, now: Time, log: &Log) -> Option<Arc<Request>> {
         let execution = log.execution()?;
-        self.probe.take_if(|it| it.submitted_at.is_some() && execution.is_executed(&it.request));
+        self.probe.take_if(|it| it.submitted_at.is_some() && execution.is_salt_used(&it.request));
         let probe = self.probe.as_mut()?;
         let is_recent = |at| now.since(at) < self.config.limits.request_timeout;
         if !std::mem::take(&mut probe.is_wanted) || probe.submitted_at.is_some_and(is_recent) {

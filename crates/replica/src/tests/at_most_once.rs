@@ -53,6 +53,27 @@ fn a_request_without_a_key_is_known_by_its_salt() {
     assert!(slot(&mut execution, 3, &[request]).results[0].fresh);
 }
 
+#[test]
+fn a_request_without_a_key_is_executed_once_after_a_decoy_with_its_salt() {
+    let real = Request { fields: Vec::new(), ..put(1, "a", "real") };
+    let other_body = Request { body: "decoy".into(), ..real.clone() };
+    for (decoy, old_status) in [(other_body, 422), (by("Bearer x", 1, real.clone()), 409)] {
+        let rules = ExecutionRules::from(&Config { hardening: Hardening::None, ..config() });
+        let (mut older, mut execution) = (Execution::genesis(Box::new(Kv), rules), execution());
+        let statuses = [&mut older, &mut execution].map(|execution| {
+            let executed = slot(execution, 1, &[decoy.clone(), real.clone()]);
+            executed.fresh[1].exchange.as_ref().unwrap().response.status
+        });
+        assert!(statuses[0] == old_status && statuses[1] < 300, "{statuses:?}");
+        // Each slot adds an entry. In the last one, the table has forgotten only the decoy.
+        for after_ms in 2..10 {
+            assert_eq!(execution.find_answer(&decoy).is_some(), after_ms < 9);
+            assert_eq!(execution.find_answer(&real), Some(Index(2)));
+            assert!(!slot(&mut execution, after_ms, std::slice::from_ref(&real)).results[0].fresh);
+        }
+    }
+}
+
 fn under(version: ChainRules) -> Execution {
     Execution::genesis(Box::new(Kv), ExecutionRules { version, ..ExecutionRules::from(&config()) })
 }

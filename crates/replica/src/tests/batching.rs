@@ -44,10 +44,9 @@ fn admitted(request: Request) -> crate::pipeline::admit::Admitted {
 
 fn enqueue(batcher: &mut Batcher, number: u8) {
     let request = put(number, "a", "v");
-    let salt = request.salt;
     let ticket = Source::Gateway(Ticket(number.into()));
-    batcher.add(Time(number.into()), ticket, admitted(request), AT).unwrap();
-    batcher.enqueue(salt);
+    batcher.add(Time(number.into()), ticket, admitted(request.clone()), AT).unwrap();
+    batcher.enqueue(&request);
 }
 
 fn next(batcher: &mut Batcher) -> Option<usize> {
@@ -321,7 +320,7 @@ fn an_abandoned_request_is_still_ordered_but_gets_no_reply() {
     let position = |batcher: &mut Batcher, ticket, n| {
         let source = Source::Gateway(Ticket(ticket));
         batcher.add(Time(1), source, admitted(put(n, "a", "v")), AT).unwrap();
-        batcher.enqueue(put(n, "a", "v").salt);
+        batcher.enqueue(&put(n, "a", "v"));
     };
     position(&mut batcher, 1, 1);
     position(&mut batcher, 2, 2);
@@ -376,7 +375,7 @@ fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
         batcher.expire(&asked(Index(0))).is_none(),
         "the waiting request is newer than the expired one"
     );
-    batcher.enqueue(put(1, "a", "v").salt);
+    batcher.enqueue(&put(1, "a", "v"));
     let batch = batcher.next(START, false).unwrap();
     assert_eq!(batch.items, [Item::Request(asked(AT))]);
     assert!(batcher.expire(&asked(AT)).is_some());
@@ -422,4 +421,19 @@ fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() 
         assert_eq!(compared(&batcher, &large, 200_000), 100_000);
         assert_eq!(compared(&batcher, &put(2, "a", "v"), 1), 100_000);
     }
+}
+
+#[test]
+fn a_request_waits_beside_a_decoy_with_its_salt() {
+    let (decoy, real) = (put(1, "a", "decoy"), put(1, "a", "real"));
+    let mut batcher = Batcher::new(Limits::default());
+    let add = |batcher: &mut Batcher, request: &Request| {
+        batcher.add(Time(1), Source::Peer(ReplicaId(1)), admitted(request.clone()), AT)
+    };
+    assert_eq!([&decoy, &real].map(|it| add(&mut batcher, it)), [Ok(()); 2]);
+    batcher.on_ordered(&Batch { time: GENESIS, items: vec![item(decoy.clone())] });
+    assert!(batcher.remove(&decoy).unwrap().ordered);
+    assert_eq!(add(&mut batcher, &real), Err(NotAdded::Known));
+    assert!(batcher.remove(&decoy).is_none());
+    assert!(!batcher.remove(&real).unwrap().ordered);
 }

@@ -77,6 +77,8 @@ pub enum ReplayKey {
     Anonymous(String),
     /// A request without an idempotency key.
     Salt(Salt),
+    /// Such a request, with its fingerprint, if another one has used its salt.
+    Displaced(Salt, Vec<u8>),
 }
 
 impl ReplayKey {
@@ -171,7 +173,7 @@ impl Model {
         let Some(exchange) = &item.exchange else { return Ok(None) };
         let (request, index) = (&exchange.request, entry.index);
         let current = fingerprints(request);
-        let mut name = ReplayKey::of(request);
+        let mut name = self.key_of(request, &current);
         let first = self.seen.get(&name).cloned();
         let reused = first.as_ref().is_some_and(|first| first.fingerprints[0] != current[0]);
         let refreshed = first.clone().filter(|first| !reused && first.fingerprints != current);
@@ -200,15 +202,21 @@ impl Model {
             let Response { status, body, .. } = &exchange.response;
             let kept = Expected { status: *status, body: Some(body.clone()), executed: false };
             let conflict = Expected { status: 409, body: None, executed: false };
-            // Without a key, only a Byzantine replica repeats a salt with other credentials.
-            let is_kept = current[0] != current[1] && request.field("idempotency-key").is_some();
-            let on_refresh = if is_kept { kept } else { conflict };
+            let on_refresh = if current[0] != current[1] { kept } else { conflict };
             self.seen.insert(name, Seen { index, fingerprints: current, signed, on_refresh });
         }
         match refused {
             Some(refusal) => Ok(Some(refusal)),
             None => self.execute_call(request, &exchange.response).map(Some),
         }
+    }
+
+    fn key_of(&self, request: &Request, fingerprints: &[Vec<u8>; 2]) -> ReplayKey {
+        let key = ReplayKey::of(request);
+        let ReplayKey::Salt(salt) = key else { return key };
+        let displaced = ReplayKey::Displaced(salt, fingerprints[1].clone());
+        let is_taken = self.seen.get(&key).is_some_and(|it| it.fingerprints != *fingerprints);
+        if is_taken || self.seen.contains_key(&displaced) { displaced } else { key }
     }
 
     /// Returns the value of the key at this path.
