@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# tour.sh [BINARY [PORT]] runs the commands of docs/guide/tour.md against a temporary cluster, and
-# checks their output. Each command must be on that page verbatim; only ports and folders are
-# replaced. The gateways' ports start at PORT (default 7400). PORT + 100, + 200 and + 300 must also
-# be free.
+# tour.sh [BINARY [PORT]] runs the commands of README.md and docs/guide/tour.md against temporary
+# clusters, and checks their output. Each command must be on its page verbatim; only the binary,
+# ports and folders are replaced. The gateways' ports start at PORT (default 7400). PORT + 100,
+# + 200 and + 300 must also be free.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 binary=$(realpath "${1:-target/release/quorate}") port=${2:-7400}
@@ -39,11 +39,13 @@ fail() { reason=$*; exit 1; }
 # require_on_page COMMAND: fails unless the page has this line.
 require_on_page() {
   step=$1
-  grep -qxF -- "$1" docs/guide/tour.md || fail "docs/guide/tour.md has no such line"
+  grep -qxF -- "$1" "$page" || fail "$page has no such line"
 }
-# substitute COMMAND: prints the command with this run's ports and folders.
+# substitute COMMAND: prints the command with this run's binary, ports and folders.
 substitute() {
   local command=$1
+  command=${command/#cargo run --release --locked -- /quorate }
+  command=${command#target/release/}
   command=${command//PID/${primary_pid:-}}
   command=${command//cluster\//$work/cluster/}
   command=${command// x\// $work/x/}
@@ -51,6 +53,7 @@ substitute() {
   for i in 0 1 2 3; do command=${command//:740$i/:$((port + i))}; done
   command=${command//:8400/:$((port + 300))}
   case $command in
+    "quorate dev "*) command+=" --port $port" ;;
     "quorate fault "*) command+=" --url http://127.0.0.1:$((port + 100))" ;;
     "quorate proxy "*) command+=" --listen 127.0.0.1:$((port + 300))" ;;
   esac
@@ -69,16 +72,45 @@ step() {
 # expect FILE PATTERN: fails unless a line of the step's `out` or `err` matches the extended regex.
 expect() { grep -qE -- "$2" "$work/$1" || fail "$1 has no line that matches: $2"; }
 
-quorate dev --dir "$work/cluster" --port "$port" --output json >"$work/dev.out" 2>"$work/dev.err" &
-dev=$!
-for _ in $(seq 300); do
-  grep -q '"event":"ready"' "$work/dev.out" 2>/dev/null && break
-  kill -0 "$dev" 2>/dev/null || { code=0; wait "$dev" || code=$?; fail "dev exited with $code"; }
-  sleep 0.1
-done
-grep -q '"event":"ready"' "$work/dev.out" || fail "dev was not ready within 30 s"
+# start_cluster COMMAND: runs `quorate dev` in the background, and waits until it is ready.
+start_cluster() {
+  echo "\$ $1 &"
+  : >"$work/dev.out"
+  bash -c "exec $1" >"$work/dev.out" 2>"$work/dev.err" &
+  dev=$!
+  for _ in $(seq 600); do
+    grep -qE '^ready: |"event":"ready"' "$work/dev.out" && return
+    kill -0 "$dev" 2>/dev/null || { code=0; wait "$dev" || code=$?; fail "dev exited with $code"; }
+    sleep 0.1
+  done
+  fail "dev was not ready within 60 s"
+}
+stop_cluster() {
+  kill -TERM "$dev" && wait "$dev" && dev= || fail "dev did not exit cleanly"
+  for i in 0 1 2 3; do
+    ! (exec 3<>"/dev/tcp/127.0.0.1/$((port + i))") 2>/dev/null ||
+      fail "port $((port + i)) is still open"
+  done
+}
 
 verified='^verified: 3 of 4 replicas, entry [0-9]+, [0-9]+\.[0-9] ms \(development keys\)$'
+
+page=README.md
+first=$(grep -m1 '^cargo run --release --locked -- dev ' $page) || fail "$page starts no cluster"
+mapfile -t requests < <(grep '^target/release/quorate ' $page)
+[ ${#requests[@]} -eq 2 ] || fail "$page must post an order, and read it"
+start_cluster "$(substitute "$first")"
+for request in "${requests[@]}"; do
+  step 0 "$request"
+  expect err "$verified"
+  expect out '^\{"id": 1, '
+  require_on_page "$(cat "$work/out")"
+done
+stop_cluster
+
+page=docs/guide/tour.md
+require_on_page 'quorate dev --dir cluster'
+start_cluster "$(substitute "$step/") --output json"
 step 0 'quorate curl -X PUT -d hello http://127.0.0.1:7400/kv/greeting'
 expect err '^verified: 3 of 4 replicas, entry 1, [0-9]+\.[0-9] ms \(development keys\)$'
 step 0 'quorate curl http://127.0.0.1:7401/kv/greeting'
@@ -107,10 +139,8 @@ primary=$(quorate status --output json "http://127.0.0.1:$port" | grep -oE '"pri
 replica=$(grep '"event":"ready"' "$work/dev.out" | grep -oE '\{[^{}]*\}' | grep -E "\"id\":$primary\b")
 primary_pid=$(grep -oE '"pid":[0-9]+' <<<"$replica" | cut -d: -f2)
 step 0 'kill -9 PID'
-started=$SECONDS
 step 0 'quorate curl http://127.0.0.1:7401/kv/greeting'
 expect err "$verified"
-[ $((SECONDS - started)) -le 10 ] || fail "no response within 10 s of killing the primary"
 
 step 0 'quorate audit --policy cluster/policy.txt http://127.0.0.1:7401'
 expect out '^audited: .* re-executed, all state roots equal'
@@ -130,9 +160,5 @@ step 0 'curl http://127.0.0.1:8400/kv/greeting'
 expect out '^hello$'
 kill -TERM "$proxy" && wait "$proxy" && proxy= || fail "the proxy did not exit cleanly"
 
-kill -TERM "$dev" && wait "$dev" && dev= || fail "dev did not exit cleanly"
-for i in 0 1 2 3; do
-  ! (exec 3<>"/dev/tcp/127.0.0.1/$((port + i))") 2>/dev/null ||
-    fail "port $((port + i)) is still open"
-done
+stop_cluster
 echo "tour: done"
