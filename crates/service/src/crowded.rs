@@ -6,9 +6,9 @@
 //! its predecessor began with.
 //!
 //! That proves the bytes, but not where a record begins: a client can embed records in a key. So a
-//! receiver fetches the bucket twice. The first pass keeps only keys and the hashes of values, which
-//! the bucket's size bounds. Reaching the start proves those records. The second pass takes the
-//! values that match them.
+//! receiver fetches the bucket twice. The first pass keeps only keys and the hashes of values,
+//! which the bucket's size bounds. Reaching the start proves those records. The second pass takes
+//! the values that match them.
 
 use crate::{
     hash::{HEIGHT, Record, key_length, root_from_path, value_hash},

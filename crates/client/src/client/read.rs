@@ -192,8 +192,8 @@ pub(super) fn take_read_header(headers: &mut Vec<(String, String)>) -> Option<Re
     Some(kind)
 }
 
-/// Refuses an ordered answer below the floor. Other gateways would give the same one. A soft receipt
-/// has no entry to compare.
+/// Refuses an ordered answer below the floor. Other gateways would give the same one. A soft
+/// receipt has no entry to compare.
 pub(super) fn check_ordered_floor<A: Verified>(
     kind: Option<ReadKind>,
     answer: &A,

@@ -369,7 +369,8 @@ fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
     assert_eq!(batcher.add(Time(2), peer, request(), AT), Ok(()));
     assert_eq!(batcher.add(Time(3), byzantine, request(), Index(0)), Err(NotAdded::Known));
     let other = admitted(Request { body: Bytes::from_static(b"w"), ..put(1, "a", "v") });
-    assert_eq!(batcher.add(Time(3), byzantine, other, Index(9)), Err(NotAdded::Known));
+    // Another request with this salt waits beside it, and says nothing about its age.
+    assert_eq!(batcher.add(Time(3), byzantine, other, Index(9)), Ok(()));
     let asked = |since| Asked { request: Arc::new(put(1, "a", "v")), since };
     assert!(
         batcher.expire(&asked(Index(0))).is_none(),

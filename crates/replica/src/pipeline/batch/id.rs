@@ -1,5 +1,5 @@
-//! Tells waiting requests apart. A salt is not enough, because a Byzantine replica can give the salt
-//! of a request to a *decoy*, and have that forwarded or ordered first.
+//! Tells waiting requests apart. A salt is not enough, because a Byzantine replica can give the
+//! salt of a request to a *decoy*, and have that forwarded or ordered first.
 
 use super::Waiting;
 use quorate_proof::sha256;
