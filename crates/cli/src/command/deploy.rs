@@ -219,6 +219,9 @@ async fn propose(
     target.check_enough(reached.iter(), "deploy-unanswered")?;
     let staged =
         last.ok_or_else(|| Failure::failed("deploy-unanswered", "no replica is reachable"))?;
+    if staged.is_running && !staged.is_new && !staged.withdraws {
+        rules::check_none_pending(&reached, &staged.version).await?;
+    }
     // One organisation cannot know whether the others already form a quorum, and any operator may
     // correct the readiness settings of a deployed version.
     let may_repeat =

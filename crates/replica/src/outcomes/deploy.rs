@@ -102,11 +102,17 @@ impl Deployments {
     }
 }
 
-/// The digest that a replica accepts in order to accept no version. No other correct replica does,
-/// so it never has a quorum.
+/// The digest that a replica accepts in order to accept no version. No other replica may accept
+/// it, so it never has a quorum.
 #[must_use]
 pub fn withdrawal(replica: ReplicaId) -> Digest {
     sha256(&[&b"quorate-withdrawal/1"[..], &replica.0.to_be_bytes()].concat())
+}
+
+/// Whether an acceptance names another replica's withdrawal. With trusted counters, the Byzantine
+/// replicas and that one are a quorum. Admission refuses it, so that all releases execute equally.
+pub(crate) fn joins_withdrawal(acceptance: &Acceptance, committee: Committee) -> bool {
+    committee.replicas().any(|it| it != acceptance.replica && withdrawal(it) == acceptance.version)
 }
 
 /// Whether a chain's rules support deployments.

@@ -90,7 +90,8 @@ impl Admission {
             .check(FieldRules { chain: *rules, coverage }, request)
             .map_err(|fault| Refusal::new(fault.status(), fault.code(), fault.to_string()))?;
         let is_deployment = self.config.has_instances && deploy::is_deployment(*rules, request);
-        if is_deployment && Acceptance::in_request(request).is_none() {
+        let is_valid = |it: Acceptance| !deploy::joins_withdrawal(&it, self.config.committee);
+        if is_deployment && !Acceptance::in_request(request).is_some_and(is_valid) {
             let detail = "this path takes only an operator's approval of a program version";
             return Err(Refusal::new(400, "deploy-malformed", detail));
         }

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     outcomes::{
         answers::was_called,
-        deploy::{Deployments, decided},
+        deploy::{Deployments, decided, withdrawal},
     },
     pipeline::admit::Proposal,
 };
@@ -100,6 +100,11 @@ fn an_acceptance_needs_the_signature_of_its_replica() {
         Admission::new(&rules).admit(proposal).map(drop)
     };
     assert_eq!(admit(acceptance(2, 1, 7, 1)), Ok(()));
+    for owner in [1, 2] {
+        let own = Acceptance::in_request(&acceptance(2, 1, 7, 1)).unwrap();
+        let withdrawing = Acceptance { version: withdrawal(ReplicaId(owner)), ..own };
+        assert_eq!(admit(withdrawing.into_request(Salt([1; 16]))).is_ok(), owner == 2);
+    }
     let mut broken = acceptance(2, 1, 7, 1);
     broken.body = Bytes::from_static(b"hello");
     assert_eq!(admit(broken).unwrap_err().code, "deploy-malformed");

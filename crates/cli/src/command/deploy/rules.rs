@@ -70,3 +70,21 @@ fn check(
     });
     Ok(notes.collect())
 }
+
+/// Fails if a replica that runs `version` keeps accepting another, as releases up to 0.4.0 do.
+pub(super) async fn check_none_pending(
+    replicas: &[Endpoint],
+    version: &str,
+) -> Result<(), Failure> {
+    for endpoint in replicas {
+        let Ok(status) = status::fetch(&Authorities::of_system(), endpoint).await else { continue };
+        let is_old = status.instance.and_then(|it| it.rules).is_none_or(|it| it.edition_max == 0);
+        let mut accepted = status.deployment.iter().flat_map(|it| &it.accepted);
+        if is_old && accepted.any(|it| it.replica == status.replica && it.version != version) {
+            let message = format!("{endpoint} still accepts another version");
+            return Err(Failure::failed("deploy-outdated", message)
+                .hint("its release cannot withdraw that: upgrade it, and repeat this command"));
+        }
+    }
+    Ok(())
+}
