@@ -58,6 +58,7 @@ const MODULES: &[(&str, &str)] = embedded! {
     "node/servers.cjs"
     "node/start.cjs"
     "node/stream.cjs"
+    "node/timers.cjs"
     "node/traced.cjs"
     "ruby/quorate_agreed.rb"
 };
@@ -107,6 +108,15 @@ impl PreparedCommand {
         self.variables.push(("QUORATE_STARTS_MARKER", path_text(&seen.join(STARTS_MARKER))));
         Ok(self)
     }
+}
+
+/// Stops or resumes the counting of starts in a folder. A script that an unordered read starts must
+/// not be counted, because it would reveal the values of the next ordered one.
+pub(super) fn set_counting(folder: &Path, counts: bool) {
+    let marker = folder.join(STARTS_MARKER);
+    let hidden = marker.with_extension("hidden");
+    // A program without the marker counts nothing anyway.
+    let _ = if counts { fs::rename(hidden, marker) } else { fs::rename(marker, hidden) };
 }
 
 /// The reason why a program cannot get the agreed values.

@@ -75,7 +75,7 @@ pub use versions::InheritedFiles;
 
 use super::{
     BodyRules,
-    agreed::{AgreedError, AgreedValues, PreparedCommand},
+    agreed::{self, AgreedError, AgreedValues, PreparedCommand},
 };
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
@@ -265,6 +265,8 @@ struct RunningProgram {
     output: ProgramOutput,
     _port: Port,
     is_traced: bool,
+    /// Whether the last announcement was that of unordered reads.
+    is_reading: bool,
     body_rules: BodyRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
@@ -322,7 +324,7 @@ impl Program {
     }
 
     /// Announces a batch of reads that the log does not hold.
-    pub(crate) async fn begin_reads(&mut self, time: UnixMillis, seed: Digest) {
+    pub async fn begin_reads(&mut self, time: UnixMillis, seed: Digest) {
         self.begin(time, GuardMessage::BeginReads(seed, time)).await;
     }
 
@@ -331,6 +333,12 @@ impl Program {
         let Some(running) = &mut self.running else { return };
         if let Some(file_times) = &mut running.file_times {
             file_times.begin_request(Duration::from_millis(time.0));
+        }
+        let is_reading = matches!(message, GuardMessage::BeginReads(..));
+        if std::mem::replace(&mut running.is_reading, is_reading) != is_reading
+            && !running.is_traced
+        {
+            agreed::set_counting(&files::temporary(&self.plan.home), !is_reading);
         }
         running.tell_tracer(message).await;
     }
@@ -445,6 +453,7 @@ impl Program {
             output,
             _port: claimed,
             is_traced,
+            is_reading: false,
             body_rules,
             file_times,
         })

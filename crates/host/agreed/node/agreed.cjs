@@ -10,7 +10,7 @@
  * |---|---|
  * | `stream.cjs`, `start.cjs` | the clock and the streams of a request, and before the first |
  * | `context.cjs` | which request the running code belongs to |
- * | `clock.cjs` | `Date` and other clocks, and how timers move them |
+ * | `clock.cjs`, `timers.cjs` | `Date` and other clocks, and how timers move them |
  * | `randomness.cjs` | `Math.random` and `crypto` |
  * | `servers.cjs` | where servers begin to handle a request |
  *
@@ -58,4 +58,7 @@ function readSecret(path) {
 
 // This comes last, because programs can see the line numbers above.
 if (path && process.env.QUORATE_TRACED === "1") require("./traced.cjs").install();
-if (path && process.env.QUORATE_EDITION) require("./start.cjs").install();
+if (path && process.env.QUORATE_EDITION) {
+  require("./start.cjs").install();
+  require("./timers.cjs").install();
+}

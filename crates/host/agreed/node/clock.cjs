@@ -100,4 +100,4 @@ function isIgnored(delay, clock) {
   return true;
 }
 
-module.exports = { install, realNow };
+module.exports = { install, moveClock, realNow };

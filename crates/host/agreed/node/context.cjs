@@ -107,4 +107,9 @@ function agreed() {
   return stream?.clock.holds ? stream : null;
 }
 
-module.exports = { agreed, install, opened, within };
+/** @param {typeof onTimer} timerStarted replaces the function that `install` was given */
+function setTimerHook(timerStarted) {
+  onTimer = timerStarted;
+}
+
+module.exports = { agreed, install, opened, setTimerHook, within };

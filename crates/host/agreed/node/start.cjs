@@ -28,6 +28,7 @@ function tracedClock() {
   let shownMs = tracedMs;
   const clock = new Clock(tracedMs);
   clock.ends = Infinity;
+  Object.defineProperty(clock, "tracedMs", { get: realNow });
   return Object.defineProperty(clock, "timeMs", {
     get() {
       const nowMs = realNow();

@@ -24,15 +24,13 @@ use std::{
     thread::sleep,
     time::{Duration, Instant},
 };
-use tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints;
 use tokio::{runtime::Builder, time::timeout};
-use traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals;
 
 /// Long enough for a machine that is also compiling.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 macro_rules! tests {
-    ($($test:ident)*) => {
+    ($($test:path)*) => {
         [$((stringify!($test), $test as fn())),*]
     };
 }
@@ -46,8 +44,9 @@ fn main() {
         panic!("{reason}");
     }
     let tests = tests! {
-        traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
-        no_token_repeats_across_requests_threads_processes_and_checkpoints
+        traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
+        tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
+        tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives

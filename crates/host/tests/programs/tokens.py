@@ -49,7 +49,9 @@ def serve():
             asked = client.recv(1)
             if asked == b"c":
                 subprocess.check_call(["find", os.environ["TMPDIR"], "-type", "f", "-delete"])
-            if asked:
+            if asked == b"r":
+                client.sendall(subprocess.check_output([sys.executable, __file__]))
+            elif asked:
                 client.sendall(at_start + b" " + draw_everywhere())
                 at_start = b""
 

@@ -4,9 +4,9 @@ use crate::site::{GENESIS, Site};
 use quorate_client::Endpoint;
 use quorate_host::{
     ReplayProgram,
-    program::{Mechanism, Preamble, ProgramPlan},
+    program::{Mechanism, Preamble, Program, ProgramPlan},
 };
-use quorate_types::{Digest, Index};
+use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     collections::BTreeSet,
     fs,
@@ -16,6 +16,8 @@ use std::{
 };
 
 const DRAW: u8 = b'd';
+/// An unordered read, which runs one script.
+const READ: u8 = b'r';
 const CLEAN_TMPDIR_AND_DRAW: u8 = b'c';
 
 fn ask(endpoint: &Endpoint, request: u8) -> String {
@@ -27,11 +29,15 @@ fn ask(endpoint: &Endpoint, request: u8) -> String {
 /// Starts the program, and returns the tokens of these requests. Their seeds count from `first`.
 async fn run(program: &mut ReplayProgram, first: u8, requests: &[u8]) -> Vec<String> {
     let (endpoint, mut tokens) = (program.restart().await.unwrap(), Vec::new());
-    for (request, seed) in requests.iter().zip(first..) {
-        program.process().unwrap().begin_request(GENESIS, Digest([seed; 32])).await;
+    let (process, mut seeds) = (program.process().unwrap(), first..);
+    for request in requests {
+        match *request {
+            READ => process.begin_reads(GENESIS, Digest([u8::MAX; 32])).await,
+            _ => process.begin_request(GENESIS, Digest([seeds.next().unwrap(); 32])).await,
+        }
         tokens.extend(ask(&endpoint, *request).split_whitespace().map(str::to_owned));
     }
-    assert!(tokens.len() >= 12 * (1 + requests.len()), "{tokens:?}");
+    assert!(tokens.len() >= 12 * requests.len(), "{tokens:?}");
     tokens
 }
 
@@ -58,11 +64,13 @@ pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints
         crate::block_on(async {
             let site = Site::with_common_secret();
             let mut newest = program(&site, Preamble::NEWEST.edition, mechanisms);
-            let before = run(&mut newest, 0, &[DRAW; 2]).await;
+            let mut before = run(&mut newest, 0, &[READ, DRAW, DRAW]).await;
+            let of_read: Vec<_> = before.drain(..4).collect();
             let mut tokens = run(&mut newest, 0, &[DRAW; 6]).await;
             assert_eq!(tokens[..before.len()], before, "a restart replays the same values");
             newest.checkpoint(Index(7), GENESIS, None).await.unwrap();
             tokens.extend(run(&mut newest, 6, &[DRAW, DRAW, CLEAN_TMPDIR_AND_DRAW]).await);
+            tokens.extend(of_read);
             assert_eq!(repeats(&tokens), 0, "{mechanisms:?}");
 
             let site = site.sibling_replica();
@@ -70,4 +78,23 @@ pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints
             assert!(repeats(&tokens) > 0, "older logs need their values");
         });
     }
+}
+
+pub(crate) fn any_node_server_sees_the_requests_time_whatever_its_idle_timers_do() {
+    if Command::new("node").arg("--version").output().is_err() || Mechanism::Trace.check().is_err()
+    {
+        return println!("skipped: Node or the tracer is missing");
+    }
+    let site = Site::with_common_secret();
+    fs::write(site.path("shop/timers.cjs"), include_str!("timers.cjs")).unwrap();
+    let command =
+        Preamble::NEWEST.with([Mechanism::Trace].into(), Vec::new()).join("node timers.cjs");
+    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    crate::block_on(async {
+        let endpoint = program.restart().await.unwrap();
+        for time in [1, 2, 60_000].map(|after| GENESIS.0 + after) {
+            program.begin_request(UnixMillis(time), Digest::ZERO).await;
+            assert_eq!(ask(&endpoint, DRAW), time.to_string());
+        }
+    });
 }

@@ -17,7 +17,8 @@ const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files
 
 const OLD_EDITION: &str = "program-old-edition";
 const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
-    random values; upgrade all members, and then run `quorate deploy --edition 1 --run .. --files ..`";
+    random values; upgrade all members, and then run \
+    `quorate deploy --edition 1 --run .. --files ..`";
 
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
