@@ -98,7 +98,8 @@ impl Client {
         }
         let (kind, mut forced) = (read::take_read_header(&mut sent.fields), None);
         let result = self.ask_in_turn(endpoints, sent, &mut forced).await;
-        let answer = result.or_else(|failures| forced.ok_or(failures))?;
+        let mut answer = result.or_else(|failures| forced.ok_or(failures))?;
+        read::defer_floor(kind, &mut answer);
         read::check_ordered_floor(kind, &answer).and(Ok(answer))
     }
 

@@ -84,7 +84,7 @@ impl Client {
     ) -> Result<ReadAnswer, Unanswered<LayeredError>> {
         let named = take_read_header(&mut call.fields).unwrap_or(kind);
         let floor = Some(ReadKind::After(kind.floor().max(named.floor())));
-        let answer = self.read_or_order(endpoints, call, kind.stronger(named)).await?;
+        let mut answer = self.read_or_order(endpoints, call, kind.stronger(named)).await?;
         let (checked, sent) = match &answer {
             ReadAnswer::Read(it) => {
                 let checked = check_floor(floor, &it.sent, &it.response, it.verdict.facts.index);
@@ -93,6 +93,9 @@ impl Client {
             ReadAnswer::Ordered(it) => (check_ordered_floor(floor, &**it), &it.sent),
         };
         checked.map_err(|failures| Unanswered::of(sent, failures))?;
+        if let ReadAnswer::Ordered(answer) = &mut answer {
+            defer_floor(floor, answer);
+        }
         Ok(answer)
     }
 
@@ -201,6 +204,12 @@ pub(super) fn check_ordered_floor<A: Verified>(
     let (endpoint, sent, response, Some(verdict)) = answer.exchange() else { return Ok(()) };
     check_floor(kind, sent, response, verdict.facts.index)
         .map_err(|error| vec![(endpoint.clone(), error.into())])
+}
+
+/// Leaves the floor in the request of a soft answer, for whoever verifies its final receipt.
+pub(super) fn defer_floor(kind: Option<ReadKind>, answer: &mut LayeredAnswer) {
+    let kind = kind.filter(|it| it.floor() > Index(0) && answer.assurance.verdict().is_none());
+    answer.sent.fields.extend(kind.map(|it| (READ.to_owned(), it.to_string())));
 }
 
 fn check_floor(
