@@ -15,6 +15,8 @@ pub struct Assembly {
     state: State,
     next: Option<Cursor>,
     crowded: Option<Box<CrowdedBucket>>,
+    /// Whether every correct sender can continue at `next`.
+    is_resumable: bool,
 }
 
 /// A [crowded] bucket that is being fetched.
@@ -39,7 +41,7 @@ impl CrowdedBucket {
 
 impl Default for Assembly {
     fn default() -> Self {
-        Self { state: State::new(), next: Some(Cursor::START), crowded: None }
+        Self { state: State::new(), next: Some(Cursor::START), crowded: None, is_resumable: true }
     }
 }
 
@@ -62,16 +64,20 @@ impl Assembly {
             return self.push_records(sender, page, from, root);
         }
         let Some(next) = page.verify(from, root) else { return false };
+        // Correct senders count the items of a crowded bucket from its end.
+        let others = page.before.iter().chain(&page.after).map(|it| &it.0[..]);
+        self.is_resumable =
+            !crowded::is_crowded(others.chain(page.items.iter().map(|it| &it.0[..])));
         self.state.extend(page.items);
         self.next = if let Next::Page(cursor) = next { Some(cursor) } else { None };
         true
     }
 
     /// Prepares for pages from another sender. The last one may have left a position inside a
-    /// bucket that no correct sender knows, so only a second pass continues there.
+    /// crowded bucket that no correct sender knows, so only a second pass continues there.
     pub fn on_new_source(&mut self) {
-        self.crowded.take_if(|it| !it.is_proven());
-        if self.crowded.is_none() {
+        if !self.is_resumable {
+            self.crowded = None;
             self.next = self.next.map(|from| Cursor { item: 0, ..from });
         }
     }
@@ -124,6 +130,7 @@ impl Assembly {
     fn continue_in(&mut self, bucket: Box<CrowdedBucket>, from: Cursor) {
         let fetched = if bucket.is_proven() { bucket.values.len() } else { bucket.records.len() };
         self.next = Some(Cursor { item: u32::try_from(fetched).unwrap_or(u32::MAX), ..from });
+        self.is_resumable = bucket.is_proven();
         self.crowded = Some(bucket);
     }
 
@@ -178,5 +185,15 @@ mod tests {
             assert!(assembly.push(ReplicaId(0), page, &root));
         }
         assert_eq!((assembly.finish().root(), refused), (root, 5));
+    }
+
+    #[test]
+    fn a_new_source_continues_inside_an_ordinary_bucket() {
+        let keys = (0_u32..).map(u32::to_be_bytes).filter(|it| crate::hash::bucket_of(it) == 0);
+        let mut state: State = keys.take(2).map(|key| (key, vec![0; 1_000])).collect();
+        let (root, mut assembly) = (state.root(), Assembly::default());
+        assert!(assembly.push(ReplicaId(0), state.page(Cursor::START, 1_500).unwrap(), &root));
+        assembly.on_new_source();
+        assert_eq!(assembly.next(), Some(Cursor { bucket: 0, item: 1 }));
     }
 }

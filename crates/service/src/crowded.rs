@@ -67,8 +67,8 @@ impl Midstate {
     }
 }
 
-pub(crate) fn is_crowded(items: &[(&[u8], &Bytes)]) -> bool {
-    items.iter().map(|(key, _)| 4 + key.len() + Digest::SIZE).sum::<usize>() > RECORD_BYTES_MAX
+pub(crate) fn is_crowded<'a>(keys: impl Iterator<Item = &'a [u8]>) -> bool {
+    keys.map(|key| 4 + key.len() + Digest::SIZE).sum::<usize>() > RECORD_BYTES_MAX
 }
 
 /// Builds the page with these items, which follow the first `skipped` ones of their bucket.

@@ -150,7 +150,7 @@ pub(crate) fn build_page(state: &State, from: Cursor, bytes_max: usize) -> Optio
 pub(crate) fn build_bounded_page(state: &State, from: Cursor, bytes_max: usize) -> Option<Page> {
     let mut items = Vec::new();
     state.items_in(from.bucket, 0, &mut items);
-    if !crowded::is_crowded(&items) {
+    if !crowded::is_crowded(items.iter().map(|it| it.0)) {
         return build_page(state, from, bytes_max);
     }
     items.truncate(items.len().checked_sub(usize::try_from(from.item).ok()?)?);
