@@ -7,9 +7,10 @@ use crate::{
     quota::{BodyPermit, ConnectionPermit, RequestPermit},
     tls::Tls,
 };
+use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, Response, header::DATE};
-use hyper::body::{Body, Incoming};
+use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -18,8 +19,7 @@ use hyper_util::{
 use quorate_types::Refusal;
 use std::{
     convert::Infallible,
-    error::Error,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -33,17 +33,18 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Responds to the requests of a connection.
-pub(crate) trait Responder: Clone + Send + Sync + 'static {
-    /// The type of the response bodies.
-    type Body: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static;
+/// A future whose code is compiled where it is boxed, instead of in every crate that awaits it.
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Responds to the requests of a connection. It is a trait object, so that the HTTP server is
+/// compiled only once.
+pub(crate) trait Responder: Send + Sync {
     /// Responds to one request. A failure also results in a response.
     fn respond(
         &self,
         connection: Arc<Connection>,
         request: Request<Incoming>,
-    ) -> impl Future<Output = Response<Self::Body>> + Send;
+    ) -> BoxFuture<'_, Response<Body>>;
 }
 
 /// The state that the requests of one connection share.
@@ -185,10 +186,10 @@ pub(crate) fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
 }
 
 /// Serves a connection until it closes. A TLS handshake must finish within the header timeout.
-pub(crate) async fn serve_connection<A: Responder>(
+pub(crate) async fn serve_connection(
     tls: Option<Tls>,
     builder: Arc<auto::Builder<TokioExecutor>>,
-    responder: A,
+    responder: Arc<dyn Responder>,
     socket: TcpStream,
     connection: Arc<Connection>,
     mut stop: watch::Receiver<bool>,
@@ -209,9 +210,9 @@ pub(crate) async fn serve_connection<A: Responder>(
 }
 
 /// Serves HTTP on a plain or encrypted stream until it closes.
-async fn serve_stream<A: Responder, S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+async fn serve_stream<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     builder: Arc<auto::Builder<TokioExecutor>>,
-    responder: A,
+    responder: Arc<dyn Responder>,
     socket: S,
     connection: Arc<Connection>,
     mut stop: watch::Receiver<bool>,

@@ -57,7 +57,7 @@ impl Frontend {
     }
 
     /// Creates the server for `responder`. Without `tls`, it serves plain HTTP.
-    pub(crate) fn server<A: Responder>(&self, responder: A, tls: Option<Tls>) -> Server<A> {
+    pub(crate) fn server(&self, responder: Arc<dyn Responder>, tls: Option<Tls>) -> Server {
         Server {
             responder,
             tls,

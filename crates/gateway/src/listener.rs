@@ -6,7 +6,7 @@
 use crate::{
     admission::HeaderFilter,
     config::{ConfigError, GatewayConfig},
-    connection::{Connection, InFlightRequest, Responder},
+    connection::{BoxFuture, Connection, InFlightRequest, Responder},
     counters::Counters,
     frontend::{Frontend, Permits},
     limits::Limits,
@@ -14,9 +14,8 @@ use crate::{
     tls::Tls,
     well_known,
 };
-use bytes::Bytes;
+use axum::body::Body;
 use http::{HeaderValue, Request, Response, header::ORIGIN, request::Parts};
-use http_body_util::Full;
 use hyper::body::Incoming;
 use quorate_types::{self as types, Refusal};
 use std::sync::Arc;
@@ -87,8 +86,12 @@ impl<H: Handler> Listener<H> {
 
     /// Serves HTTP/1.1 and HTTP/2 (with prior knowledge) until `shutdown` completes. It then stops
     /// accepting connections, and gives open requests a grace period.
-    pub async fn serve(&self, socket: TcpListener, shutdown: impl Future<Output = ()>) {
-        self.0.frontend.server(self.clone(), None).serve(socket, shutdown).await;
+    pub async fn serve(&self, socket: TcpListener, shutdown: impl Future<Output = ()> + Send) {
+        self.0
+            .frontend
+            .server(Arc::new(self.clone()), None)
+            .serve(socket, Box::pin(shutdown))
+            .await;
     }
 
     /// Like [`Self::serve`], but only over TLS. The handshake chooses between HTTP/1.1 and HTTP/2.
@@ -96,9 +99,13 @@ impl<H: Handler> Listener<H> {
         &self,
         socket: TcpListener,
         tls: Tls,
-        shutdown: impl Future<Output = ()>,
+        shutdown: impl Future<Output = ()> + Send,
     ) {
-        self.0.frontend.server(self.clone(), Some(tls)).serve(socket, shutdown).await;
+        self.0
+            .frontend
+            .server(Arc::new(self.clone()), Some(tls))
+            .serve(socket, Box::pin(shutdown))
+            .await;
     }
 
     async fn handle(
@@ -128,17 +135,17 @@ impl<H: Handler> Listener<H> {
 }
 
 impl<H: Handler> Responder for Listener<H> {
-    type Body = Full<Bytes>;
-
-    async fn respond(
+    fn respond(
         &self,
         connection: Arc<Connection>,
         request: Request<Incoming>,
-    ) -> Response<Full<Bytes>> {
-        let frontend = &self.0.frontend;
-        frontend.counters.count_request();
-        let (head, mut body) = request.into_parts();
-        let result = self.handle(&connection, &head, &mut body).await;
-        frontend.finish(result, &head, &mut body).await
+    ) -> BoxFuture<'_, Response<Body>> {
+        Box::pin(async move {
+            let frontend = &self.0.frontend;
+            frontend.counters.count_request();
+            let (head, mut body) = request.into_parts();
+            let result = self.handle(&connection, &head, &mut body).await;
+            frontend.finish(result, &head, &mut body).await.map(Body::new)
+        })
     }
 }

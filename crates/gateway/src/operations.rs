@@ -17,7 +17,7 @@ use crate::{
         Status,
     },
     codes,
-    connection::{Connection, Responder},
+    connection::{BoxFuture, Connection, Responder},
     counters::Counters,
     limits::Limits,
     quota::Quota,
@@ -124,7 +124,7 @@ pub async fn serve_operations<B: OperationsBackend>(
     listener: TcpListener,
     limits: Limits,
     backend: B,
-    shutdown: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()> + Send,
 ) {
     serve(listener, limits, router(backend), shutdown).await;
 }
@@ -133,17 +133,17 @@ async fn serve(
     listener: TcpListener,
     limits: Limits,
     router: Router,
-    shutdown: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()> + Send,
 ) {
     let quota = Arc::new(Quota::default());
     let server = Server {
-        responder: Operations(router),
+        responder: Arc::new(Operations(router)),
         limits: Arc::new(limits),
         counters: Counters::new(quota.clone()),
         quota,
         tls: None,
     };
-    server.serve(listener, shutdown).await;
+    server.serve(listener, Box::pin(shutdown)).await;
 }
 
 /// Returns the routes of the operations listener.
@@ -178,22 +178,21 @@ const VERSION_BYTES_MAX: usize = 64 << 10;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Clone)]
 struct Operations(Router);
 
 impl Responder for Operations {
-    type Body = Body;
-
-    async fn respond(
+    fn respond(
         &self,
         connection: Arc<Connection>,
         request: http::Request<Incoming>,
-    ) -> Response {
-        if let Err(refusal) = connection.pending_refusal.check(request.uri()) {
-            return problem_response(&refusal);
-        }
-        let Ok(response) = self.0.clone().oneshot(request).await;
-        response
+    ) -> BoxFuture<'_, Response> {
+        Box::pin(async move {
+            if let Err(refusal) = connection.pending_refusal.check(request.uri()) {
+                return problem_response(&refusal);
+            }
+            let Ok(response) = self.0.clone().oneshot(request).await;
+            response
+        })
     }
 }
 

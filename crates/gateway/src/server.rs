@@ -2,7 +2,7 @@
 
 use crate::{
     codes,
-    connection::{self, Connection, Responder},
+    connection::{self, BoxFuture, Connection, Responder},
     counters::Counters,
     limits::Limits,
     occupancy::Occupancy,
@@ -10,7 +10,7 @@ use crate::{
     response::problem,
     tls::Tls,
 };
-use std::{io, net::IpAddr, pin::pin, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
@@ -22,8 +22,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The state that all connections of a listener share.
 #[derive(Clone)]
-pub(crate) struct Server<A> {
-    pub(crate) responder: A,
+pub(crate) struct Server {
+    pub(crate) responder: Arc<dyn Responder>,
     pub(crate) limits: Arc<Limits>,
     pub(crate) quota: Arc<Quota>,
     pub(crate) counters: Counters,
@@ -31,13 +31,20 @@ pub(crate) struct Server<A> {
     pub(crate) tls: Option<Tls>,
 }
 
-impl<A: Responder> Server<A> {
+impl Server {
     /// Serves until `shutdown` completes, and then gives open requests the grace period to finish.
-    pub(crate) async fn serve(self, listener: TcpListener, shutdown: impl Future<Output = ()>) {
+    pub(crate) fn serve(
+        self,
+        listener: TcpListener,
+        shutdown: BoxFuture<'_, ()>,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(self.accept_until(listener, shutdown))
+    }
+
+    async fn accept_until(self, listener: TcpListener, mut shutdown: BoxFuture<'_, ()>) {
         let builder = Arc::new(connection::builder(&self.limits));
         let (stop, stopped) = watch::channel(false);
         let (mut connections, mut occupancy) = (JoinSet::new(), Occupancy::default());
-        let mut shutdown = pin!(shutdown);
         loop {
             tokio::select! {
                 () = &mut shutdown => break,

@@ -1,6 +1,6 @@
 //! The accept loop and the HTTP server that the listeners of this crate share.
 
-use crate::tls::Socket;
+use crate::{BoxFuture, tls::Socket};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -41,18 +41,37 @@ pub(crate) async fn serve_connections<F: Future + Send + 'static>(
 }
 
 /// Serves HTTP/1.1 on one connection until it closes.
-pub(crate) async fn serve_http<F: Future<Output = Response<Bytes>>>(
-    socket: impl Socket,
+pub(crate) fn serve_http<'a, F: Future<Output = Response<Bytes>> + Send + 'a>(
+    socket: impl Socket + 'static,
     header_timeout: Duration,
     keep_alive: bool,
-    handle: impl Fn(Request<Incoming>) -> F,
-) {
+    handle: impl Fn(Request<Incoming>) -> F + Send + 'a,
+) -> BoxFuture<'a, ()> {
+    serve_boxed(
+        Box::new(socket),
+        header_timeout,
+        keep_alive,
+        Box::new(move |it| Box::pin(handle(it))),
+    )
+}
+
+type Handler<'a> = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'a, Response<Bytes>> + Send + 'a>;
+
+/// Has no type parameter, so that the HTTP server is compiled only once.
+fn serve_boxed(
+    socket: Box<dyn Socket>,
+    header_timeout: Duration,
+    keep_alive: bool,
+    handle: Handler<'_>,
+) -> BoxFuture<'_, ()> {
     let service = service_fn(move |request| {
         let response = handle(request);
         async move { Ok::<_, Infallible>(response.await.map(Full::new)) }
     });
     let mut server = Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(header_timeout).keep_alive(keep_alive);
+    let serving: BoxFuture<'_, _> =
+        Box::pin(server.serve_connection(TokioIo::new(socket), service));
     // It is not an error if a client disconnects.
-    let _ = server.serve_connection(TokioIo::new(socket), service).await;
+    Box::pin(async move { drop(serving.await) })
 }

@@ -2,7 +2,7 @@
 //! authenticated, and authenticates the program's replies.
 
 use crate::{
-    Tls,
+    BoxFuture, Tls,
     auth::{CoveredRequest, InstanceKey, MAC, SIGN, SIGNATURE, exchange_digest, hex},
     chain::{ChainHeads, ChainLink, RETRY},
     client_side::Reply,
@@ -98,16 +98,18 @@ impl Sidecar {
     }
 
     /// Serves the client side until the future is dropped.
-    pub async fn run(self) {
-        let serve = |socket| {
-            let (shared, tls) = (Arc::clone(&self.shared), self.tls.clone());
-            async move {
-                let Ok(socket) = crate::tls::accept(tls.as_ref(), socket).await else { return };
-                let handle = |request| Arc::clone(&shared).handle(request);
-                serve_http(socket, HEADER_TIMEOUT, true, handle).await;
-            }
-        };
-        serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let serve = |socket| {
+                let (shared, tls) = (Arc::clone(&self.shared), self.tls.clone());
+                async move {
+                    let Ok(socket) = crate::tls::accept(tls.as_ref(), socket).await else { return };
+                    let handle = |request| Arc::clone(&shared).handle(request);
+                    serve_http(socket, HEADER_TIMEOUT, true, handle).await;
+                }
+            };
+            serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+        })
     }
 }
 

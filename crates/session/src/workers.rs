@@ -5,6 +5,7 @@
 //! all instances begin the same one.
 
 use crate::{
+    BoxFuture,
     exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT, target},
     listener::{serve_connections, serve_http},
 };
@@ -66,27 +67,29 @@ impl<W: Worker> WorkerPool<W> {
     }
 
     /// Serves the sidecar or the client side until the future is dropped.
-    pub async fn run(self, listener: TcpListener) {
-        let pool = Arc::new(self);
-        let serve = |socket: tokio::net::TcpStream| {
-            let (pool, failed) = (Arc::clone(&pool), Notify::new());
-            let _ = socket.set_nodelay(true);
-            async move {
-                // A response of the pool would be voted on, so a failure closes the connection.
-                let handle = |request| async {
-                    if let Some(response) = Arc::clone(&pool).handle(request).await {
-                        return response;
+    pub fn run(self, listener: TcpListener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let pool = Arc::new(self);
+            let serve = |socket: tokio::net::TcpStream| {
+                let (pool, failed) = (Arc::clone(&pool), Notify::new());
+                let _ = socket.set_nodelay(true);
+                async move {
+                    // A response of the pool would be voted on, so a failure closes the connection.
+                    let handle = |request| async {
+                        if let Some(response) = Arc::clone(&pool).handle(request).await {
+                            return response;
+                        }
+                        failed.notify_one();
+                        std::future::pending().await
+                    };
+                    tokio::select! {
+                        () = serve_http(socket, HEADER_TIMEOUT, true, handle) => {}
+                        () = failed.notified() => {}
                     }
-                    failed.notify_one();
-                    std::future::pending().await
-                };
-                tokio::select! {
-                    () = serve_http(socket, HEADER_TIMEOUT, true, handle) => {}
-                    () = failed.notified() => {}
                 }
-            }
-        };
-        serve_connections(listener, CONNECTIONS_MAX, serve).await;
+            };
+            serve_connections(listener, CONNECTIONS_MAX, serve).await;
+        })
     }
 
     async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Option<Response<Bytes>> {

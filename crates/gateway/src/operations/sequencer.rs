@@ -42,7 +42,7 @@ pub async fn serve_sequencer_operations<S: SequencerOperations>(
     listener: TcpListener,
     limits: Limits,
     sequencer: S,
-    shutdown: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()> + Send,
 ) {
     let page_at = |name| get(move |State(sequencer): State<S>| page(sequencer, name));
     let routes = Router::new()

@@ -11,7 +11,7 @@ pub(crate) mod sessions;
 pub(crate) use reply::Reply;
 
 use crate::{
-    Incident, Tls,
+    BoxFuture, Incident, Tls,
     auth::ClientKey,
     exchange::set_header,
     listener::{serve_connections, serve_http},
@@ -156,33 +156,37 @@ struct Shared {
 
 impl ClientSide {
     /// Checks the options and binds the address.
-    pub async fn open(options: ClientSideOptions) -> Result<Self, ClientSideError> {
-        let n = u16::try_from(options.replicas.len()).unwrap_or(u16::MAX);
-        let committee = Committee::new(n, FaultModel::Hybrid).map_err(ClientSideError::Replicas)?;
-        let listen = |reason| ClientSideError::Listen(options.listen, reason);
-        let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
-        let address = listener.local_addr().map_err(listen)?;
-        if !options.keys.is_empty() && options.keys.len() != committee.n() {
-            return Err(ClientSideError::Keys(options.keys.len(), committee.n()));
-        }
-        let mut keys = options.keys.iter().cloned();
-        let instance = |it: &Endpoint| Arc::new(Instance::new(it.clone(), keys.next(), &options));
-        let (agreed, failed) = Default::default();
-        let deviations = PerReplica::new(committee.n());
-        let shared = Shared {
-            committee,
-            instances: options.replicas.iter().map(instance).collect(),
-            sessions: Sessions::new(committee.n()),
-            concurrency: Semaphore::new(options.concurrency.max(options.workers).max(1)),
-            workers: (0..options.workers)
-                .map(|_| RequestQueue::new(committee.n()).into())
-                .collect(),
-            responses: ResponseCache::default(),
-            counters: Arc::new(ClientSideCounters { agreed, failed, deviations }),
-            incidents: broadcast::channel(1000).0,
-            options,
-        };
-        Ok(Self { shared: Arc::new(shared), listener, address })
+    pub fn open(options: ClientSideOptions) -> BoxFuture<'static, Result<Self, ClientSideError>> {
+        Box::pin(async move {
+            let n = u16::try_from(options.replicas.len()).unwrap_or(u16::MAX);
+            let committee =
+                Committee::new(n, FaultModel::Hybrid).map_err(ClientSideError::Replicas)?;
+            let listen = |reason| ClientSideError::Listen(options.listen, reason);
+            let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
+            let address = listener.local_addr().map_err(listen)?;
+            if !options.keys.is_empty() && options.keys.len() != committee.n() {
+                return Err(ClientSideError::Keys(options.keys.len(), committee.n()));
+            }
+            let mut keys = options.keys.iter().cloned();
+            let instance =
+                |it: &Endpoint| Arc::new(Instance::new(it.clone(), keys.next(), &options));
+            let (agreed, failed) = Default::default();
+            let deviations = PerReplica::new(committee.n());
+            let shared = Shared {
+                committee,
+                instances: options.replicas.iter().map(instance).collect(),
+                sessions: Sessions::new(committee.n()),
+                concurrency: Semaphore::new(options.concurrency.max(options.workers).max(1)),
+                workers: (0..options.workers)
+                    .map(|_| RequestQueue::new(committee.n()).into())
+                    .collect(),
+                responses: ResponseCache::default(),
+                counters: Arc::new(ClientSideCounters { agreed, failed, deviations }),
+                incidents: broadcast::channel(1000).0,
+                options,
+            };
+            Ok(Self { shared: Arc::new(shared), listener, address })
+        })
     }
 
     /// Returns the address on which the client side listens.
@@ -214,9 +218,11 @@ impl ClientSide {
     }
 
     /// Serves clients until the future is dropped.
-    pub async fn run(self) {
-        let serve = |socket| serve(Arc::clone(&self.shared), socket);
-        serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let serve = |socket| serve(Arc::clone(&self.shared), socket);
+            serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+        })
     }
 }
 

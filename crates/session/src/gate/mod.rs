@@ -46,7 +46,7 @@ pub use database::{Database, DatabaseUrlError};
 
 use self::core::Core;
 use crate::{
-    Incident, Tls,
+    BoxFuture, Incident, Tls,
     auth::{PublicKey, hex},
 };
 use audit::audit_log::AuditLog;
@@ -179,7 +179,11 @@ pub struct Gate {
 
 impl Gate {
     /// Connects to the database, listens, and logs the outcome of commits that a crash interrupted.
-    pub async fn open(options: GateOptions) -> Result<Self, GateError> {
+    pub fn open(options: GateOptions) -> BoxFuture<'static, Result<Self, GateError>> {
+        Box::pin(Self::connect(options))
+    }
+
+    async fn connect(options: GateOptions) -> Result<Self, GateError> {
         let committee = Committee::new(options.replicas, FaultModel::Hybrid);
         let committee = committee.map_err(GateError::Replicas)?;
         let path = options.dir.join(PASSWORDS);
@@ -275,14 +279,16 @@ impl Gate {
     }
 
     /// Serves instances until the future is dropped.
-    pub async fn run(self) {
-        tokio::join!(
-            self.accept(),
-            run::maintenance::expire_idle(Arc::clone(&self.core)),
-            run::maintenance::refresh_catalog(&self.core),
-            run::maintenance::terminate_blockers(&self.core.private_pools),
-            run::maintenance::terminate_blockers(&self.core.reader_pools),
-        );
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(
+                self.accept(),
+                run::maintenance::expire_idle(Arc::clone(&self.core)),
+                run::maintenance::refresh_catalog(&self.core),
+                run::maintenance::terminate_blockers(&self.core.private_pools),
+                run::maintenance::terminate_blockers(&self.core.reader_pools),
+            );
+        })
     }
 
     async fn accept(&self) {

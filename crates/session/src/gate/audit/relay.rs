@@ -18,6 +18,7 @@ use crate::gate::{
     },
 };
 use crate::{
+    BoxFuture,
     auth::{InstanceKey, hex},
     listener::serve_connections,
 };
@@ -81,12 +82,14 @@ impl Relay {
     }
 
     /// Serves the program until the future is dropped.
-    pub async fn run(self) {
-        let serve = |socket| {
-            let (shared, request) = (Arc::clone(&self.shared), self.request.clone());
-            async move { relay(socket, &shared.0, shared.1.as_ref(), request).await }
-        };
-        serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let serve = |socket| {
+                let (shared, request) = (Arc::clone(&self.shared), self.request.clone());
+                async move { relay(socket, &shared.0, shared.1.as_ref(), request).await }
+            };
+            serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+        })
     }
 }
 
