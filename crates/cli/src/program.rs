@@ -101,6 +101,16 @@ impl Program {
         name.map_or_else(|| "quorate".to_owned(), |name| name.to_string_lossy().into_owned())
     }
 
+    /// Returns that name, or the program's path if the shell would not find it by name.
+    pub(crate) fn command(&self) -> String {
+        let (name, path) = (self.name(), std::env::var_os("PATH").unwrap_or_default());
+        let is_found = std::env::split_paths(&path).any(|folder| folder.join(&name).is_file());
+        match std::env::args_os().next().filter(|_| !is_found) {
+            Some(argv0) => quorate_host::program::quote_for_shell(&argv0.to_string_lossy()),
+            None => name,
+        }
+    }
+
     /// Returns the clap definition. Its help lists this program's services.
     pub(crate) fn arguments(&self) -> clap::Command {
         let arguments = crate::help::grouped(Arguments::command());

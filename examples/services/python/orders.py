@@ -1,7 +1,7 @@
 """python3 orders.py 127.0.0.1:9000
 
 A small HTTP order book that uses only the standard library: POST /orders, GET /orders,
-GET /orders/1, GET /total. It knows nothing about quorums.
+GET /orders/1, GET /total. A replica that does not start it needs the routes under /internal.
 """
 
 import json
@@ -43,9 +43,13 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
+    def is_internal(self, name):
+        """A replica adds Quorate-Index to every client's request, but not to its own."""
+        return self.path == f"/internal/{name}" and "Quorate-Index" not in self.headers
+
     def do_GET(self):
         with lock:
-            if self.path == "/internal/state":
+            if self.is_internal("state"):
                 self.respond(200, orders)
             else:
                 self.respond(*read(self.path))
@@ -53,7 +57,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_PUT(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with lock:
-            if self.path == "/internal/state":
+            if self.is_internal("state"):
                 orders[:] = json.loads(body)
                 self.respond(200, {"orders": len(orders)})
             else:
@@ -64,7 +68,7 @@ class Handler(BaseHTTPRequestHandler):
         with lock:
             if self.path == "/orders":
                 self.respond(*create(body))
-            elif self.path == "/internal/reset":
+            elif self.is_internal("reset"):
                 orders.clear()
                 self.respond(200, {"orders": 0})
             else:

@@ -87,7 +87,7 @@ impl ReadyReport {
             operations.first().map_or("", String::as_str),
             pids.join(" "),
             policy.display(),
-            program.name(),
+            program.command(),
             options,
             example_gateway.map_or(String::new(), |gateway| format!("{gateway}{path}")),
             if folder.temporary { ", which also removes all state" } else { "" },
