@@ -270,7 +270,7 @@ check_serves() {
 }
 
 stage_tour() {
-    bash docs/tour.sh "$TARGET/release/quorate"
+    bash docs/tour.sh "$TARGET/release/quorate" 10500
     executed 1 "tour completed"
 }
 
@@ -367,9 +367,9 @@ stage_session() {
 stage_organisations() {
     local quorate=$BUILT/debug/quorate jobs=() job failed=0
     type curl openssl > /dev/null
-    .ci/six-organisations "$quorate" 4400 pbft kv &
+    .ci/six-organisations "$quorate" 9400 pbft kv &
     jobs+=($!)
-    .ci/six-organisations "$quorate" 4410 pbft program &
+    .ci/six-organisations "$quorate" 9410 pbft program &
     jobs+=($!)
     for job in "${jobs[@]}"; do wait "$job" || failed=1; done
     [ $failed -eq 0 ]
@@ -380,7 +380,7 @@ stage_organisations() {
 stage_groups() {
     node -e 'process.exit(Number(parseInt(process.version.slice(1)) < 20))' 2> /dev/null ||
         skipped "Node 20 is not installed"
-    QUORATE_PORT=${QUORATE_PORT:-6020} examples/groups/check.sh "$BUILT/debug/quorate"
+    QUORATE_PORT=${QUORATE_PORT:-10020} examples/groups/check.sh "$BUILT/debug/quorate"
     executed 2 "chains with two groups served and deployed"
 }
 
@@ -418,13 +418,15 @@ stage_comet() {
     executed "$(count_passed "$LOGS/comet-passed.log")" "tests with CometBFT"
 }
 
-# Runs real processes in a sample of the matrix's cells that covers every mode and every situation.
+# Runs real processes in a sample of the matrix's cells that covers every situation, and before a
+# release every mode too.
 stage_situations() {
     # Without `--required`, xtask skips and lists the cells whose prerequisites are missing.
-    local required=(--required)
+    local required=(--required) cells=()
+    [ "${ALL:-no}" = no ] || cells=(--every-mode)
     if has_go; then build_cometbft; else required=(); fi
     { has_postgres && unshare --mount true; } || required=()
-    QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" --port 9500 \
+    QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" "${cells[@]}" --port 9500 \
         --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
     executed "$(count_after situations < "$LOGS/situations-passed.log")" "matrix cells passed"
 }
@@ -472,7 +474,8 @@ dqpbft swarm 200
 dqpbft copies 100
 dqpbft leaders 100
 hybster swarm 200
-dqhybster swarm 50
+dqhybster swarm 60
+linear-hybster swarm 60
 destiny swarm 100
 steward swarm 100
 ring swarm 300
@@ -529,6 +532,8 @@ stage_wasm() {
 stage_instructions() {
     command -v valgrind > /dev/null || install_package valgrind
     cargo xtask instructions --built | tee "$LOGS/instructions-counted.log"
+    ! grep -q '^skipped: ' "$LOGS/instructions-counted.log" ||
+        skipped "the recorded counts are those of another compiler"
     executed "$(sed -n 's/^instructions: \([0-9]*\) stages$/\1/p' "$LOGS/instructions-counted.log")" \
         "stages counted"
 }

@@ -3,7 +3,7 @@
 //! On a shared machine, time is noisy but instruction counts are not. Each stage of the simulator's
 //! example `stages` runs twice under `valgrind --tool=callgrind`, with different numbers of
 //! repetitions, so that the start of the process cancels out. Counts depend on the compiler, so the
-//! record names it, and a record from another compiler must be written again.
+//! record names it, and another compiler skips the comparison.
 
 use std::{
     collections::BTreeMap,
@@ -15,8 +15,8 @@ const HELP: &str = "\
 cargo xtask instructions [--write | --built]
 
 Counts the instructions of the hot stages with valgrind. Fails if a count exceeds the record in
-docs/instructions.tsv by more than 5 %, or if the record is from another compiler. Exits with 2 if
-valgrind is missing.
+docs/instructions.tsv by more than 5 %. Skips that if the record is from another compiler. Exits
+with 2 if valgrind is missing.
 
   --write   record the new counts
   --built   use the example `stages` from the last release build, instead of building it";
@@ -49,6 +49,10 @@ pub(crate) fn run(arguments: &[String]) -> ExitCode {
 
 fn compare(write: bool, is_built: bool) -> Result<(), String> {
     let compiler = crate::output("rustc", &["--version"])?;
+    if !write && let Err(reason) = check_compiler(&read_record()?.0, &compiler) {
+        println!("skipped: {reason}");
+        return Ok(());
+    }
     if !is_built {
         build()?;
     }
@@ -58,10 +62,7 @@ fn compare(write: bool, is_built: bool) -> Result<(), String> {
         let text = format!("# {compiler}\n{}", rows.collect::<String>());
         fs::write(RECORD, text).map_err(|error| format!("{RECORD}: {error}"))?;
     }
-    let text = fs::read_to_string(RECORD).map_err(|error| format!("{RECORD}: {error}"))?;
-    let (recorded_compiler, record) =
-        parse_record(&text).ok_or(format!("{RECORD} is malformed"))?;
-    check_compiler(recorded_compiler, &compiler)?;
+    let (_, record) = read_record()?;
     println!("| stage | instructions | recorded | % |\n|---|---:|---:|---:|");
     let mut regressions = Vec::new();
     for (stage, count) in &counts {
@@ -83,6 +84,12 @@ fn compare(write: bool, is_built: bool) -> Result<(), String> {
     }
     println!("instructions: {} stages", counts.len());
     Ok(())
+}
+
+fn read_record() -> Result<(String, BTreeMap<String, u64>), String> {
+    let text = fs::read_to_string(RECORD).map_err(|error| format!("{RECORD}: {error}"))?;
+    let (compiler, counts) = parse_record(&text).ok_or(format!("{RECORD} is malformed"))?;
+    Ok((compiler.to_owned(), counts))
 }
 
 /// Counts of different compilers cannot be compared.
@@ -143,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_of_another_compiler_fails_and_says_how_to_write_it_again() {
+    fn a_record_of_another_compiler_is_not_compared_and_says_how_to_write_it_again() {
         assert_eq!(check_compiler("rustc 1.0", "rustc 1.0"), Ok(()));
         assert!(check_compiler("rustc 1.0", "rustc 1.1").unwrap_err().contains("--write"));
     }

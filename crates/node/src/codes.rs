@@ -24,13 +24,13 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "config-not-a-member": "`replica` is not the id of any member in the configuration.";
     "config-no-quorum":
         "The number of members is not supported. To survive a fault, a cluster needs at least 4 \
-         replicas, or 3 with an engine that has trusted counters (`hybster`, `dqhybster`). The \
-         maximum is 1024. docs/operate/trusted-counters.md explains what those engines trust.";
+         replicas, or 3 under `ring` or with trusted counters (`hybster`, `dqhybster`). The \
+         maximum is 1024. docs/guide/choose.md explains what those engines trust.";
     "config-groups":
         "The groups are invalid, or do not suit another setting; the message says which. Groups \
-         need `pbft` or `dqpbft`, no layer 2, and a rule for tenants (`--by`). Their names must \
-         give every tenant one owner, as g0 and g1 do, or g0, g10 and g11. docs/guide/groups.md \
-         explains them.";
+         need `pbft`, `dqpbft` or `ring`, no layer 2, and a rule for tenants (`--by`). Their \
+         names must give every tenant one owner, as g0 and g1 do, or g0, g10 and g11. \
+         docs/guide/groups.md explains them.";
     "config-sites":
         "The replicas do not form valid sites. The engine `steward` needs at least 3 sites of \
          equal size, with at least 4 replicas each, and has no layer 2. Each organisation names \

@@ -18,6 +18,8 @@ pub(super) struct Cell {
     pub(super) mode: String,
     pub(super) situation: String,
     pub(super) sample: bool,
+    /// Whether it stands for its mode under `--every-mode`.
+    pub(super) every_mode: bool,
     pub(super) mounts: bool,
     /// The reason why this situation cannot happen in this mode.
     pub(super) inapplicable: Option<String>,
@@ -49,6 +51,7 @@ impl Cell {
             mode: text("mode")?,
             situation: text("situation")?,
             sample: cell["sample"].as_bool()?,
+            every_mode: cell["every_mode"].as_bool()?,
             mounts: cell["mounts"].as_bool()?,
             inapplicable: text("inapplicable"),
             missing: text("missing"),

@@ -7,8 +7,9 @@ pub(super) const HELP: &str = "\
 cargo xtask situations [OPTIONS]
 
 Takes real processes through situations in every mode; docs/internals/testing.md describes them.
-Without options, it runs a sample that covers every mode and every situation.
+Without options, it runs a sample that covers every situation.
 
+  --every-mode       the sample, and one cell of each mode
   --all              the whole matrix
   --mode NAME,..     all cells of these modes
   --situation NAME,..  all cells of these situations
@@ -29,6 +30,7 @@ const JOBS_MAX: u16 = 5;
 #[derive(Debug, Default)]
 pub(super) struct Options {
     all: bool,
+    every_mode: bool,
     modes: Vec<String>,
     situations: Vec<String>,
     pub(super) resume: bool,
@@ -60,6 +62,7 @@ impl Options {
             };
             match name.as_str() {
                 "--all" => options.all = true,
+                "--every-mode" => options.every_mode = true,
                 "--mode" => options.modes.extend(value()?.split(',').map(str::to_owned)),
                 "--situation" => options.situations.extend(value()?.split(',').map(str::to_owned)),
                 "--resume" => options.resume = true,
@@ -88,7 +91,7 @@ impl Options {
         let is_sample = !self.all && self.modes.is_empty() && self.situations.is_empty();
         let is_named = |names: &[String], name| names.is_empty() || names.contains(&name);
         cells.retain(|cell| {
-            (cell.sample || !is_sample)
+            (cell.sample || self.every_mode && cell.every_mode || !is_sample)
                 && is_named(&self.modes, cell.mode.clone())
                 && is_named(&self.situations, cell.situation.clone())
         });
@@ -115,7 +118,8 @@ mod tests {
     fn selected(line: &str) -> Result<String, String> {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         let in_sample = Cell { sample: true, ..Cell::example("a", "kill") };
-        let cells = vec![in_sample, Cell::example("a", "pause"), Cell::example("b", "kill")];
+        let of_mode = Cell { every_mode: true, ..Cell::example("b", "kill") };
+        let cells = vec![in_sample, Cell::example("a", "pause"), of_mode];
         let cells = Options::parse(&arguments)?.select(cells)?;
         Ok(cells.iter().map(Cell::name).collect::<Vec<_>>().join(" "))
     }
@@ -126,6 +130,7 @@ mod tests {
         assert_eq!(selected("--mode a").unwrap(), "a/kill a/pause");
         assert_eq!(selected("--situation kill").unwrap(), "a/kill b/kill");
         assert_eq!(selected("--mode a,b --situation pause").unwrap(), "a/pause");
+        assert_eq!(selected("--every-mode").unwrap(), "a/kill b/kill");
         assert_eq!(selected("--all").unwrap(), "a/kill a/pause b/kill");
     }
 

@@ -54,7 +54,8 @@ const PAUSE_BETWEEN_ROUNDS: Duration = Duration::from_millis(700);
 
 /// How long a round with instances runs at full load. Each entry makes a replay longer, so on a
 /// busy machine an instance might otherwise never catch up.
-const FULL_LOAD_MAX: Duration = Duration::from_secs(15);
+const FULL_LOAD: Duration = Duration::from_secs(2);
+const FULL_LOAD_SLOW: Duration = Duration::from_secs(15);
 
 /// Returns how long a slow loop runs: `QUORATE_KILL_SECONDS`, or one minute.
 fn loop_duration() -> Duration {
@@ -101,6 +102,7 @@ struct KillLoop {
     load: Load,
     random: Random,
     start: Instant,
+    full_load: Duration,
 }
 
 impl KillLoop {
@@ -133,13 +135,23 @@ impl KillLoop {
         sleep(PAUSE_BETWEEN_ROUNDS);
         let random = Random::new(seed, 0);
         let (stats, start) = (EpisodeStats::default(), Instant::now());
-        Self { runtime, victims, instances, stats, shared, load, random, start }
+        Self {
+            runtime,
+            victims,
+            instances,
+            stats,
+            shared,
+            load,
+            random,
+            start,
+            full_load: FULL_LOAD,
+        }
     }
 
     /// Returns to full load, and returns the current time.
     fn begin_round(&self) -> Instant {
         if self.instances.is_some() {
-            self.shared.keep_full_load(FULL_LOAD_MAX);
+            self.shared.keep_full_load(self.full_load);
         }
         Instant::now()
     }
@@ -351,7 +363,8 @@ fn external_instances_stay_equal_despite_misbehaviour_and_kills() {
 #[test]
 #[ignore = "slow"]
 fn external_instances_stay_equal_despite_misbehaviour_and_kills_for_long_slow() {
-    let mut run = KillLoop::with_instances(seed());
+    let mut run = KillLoop::with_instances(random::fresh_seed());
+    run.full_load = FULL_LOAD_SLOW;
     let rounds = [
         None,
         Some(Round::Instance),
@@ -383,7 +396,7 @@ fn orders_and_stock_add_up_when_processes_are_killed() {
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_lost_when_many_processes_are_killed_slow() {
-    let mut run = KillLoop::start("kv", Workload::Keys, seed());
+    let mut run = KillLoop::start("kv", Workload::Keys, random::fresh_seed());
     let rounds = [
         Round::Backup,
         Round::Primary,

@@ -218,9 +218,11 @@ fn an_accepted_receipt_answers_the_request_that_was_sent() {
 }
 
 /// The first gateway belongs to g0, and g1 serves the shared routes.
+const GROUPS: &[&str] = &["--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
+
 #[test]
 fn a_proof_that_a_router_relays_answers_the_request_that_was_sent() {
-    check(&["--groups", "2", "--by", "header:x-shop", "--shared", "/*"], 60);
+    check(GROUPS, 30);
 }
 
 #[test]
@@ -228,4 +230,5 @@ fn a_proof_that_a_router_relays_answers_the_request_that_was_sent() {
 fn every_mutation_in_every_order_is_noticed_slow() {
     check(&[], 200);
     check(&["--layer2"], 200);
+    check(GROUPS, 60);
 }

@@ -39,19 +39,20 @@ pub(crate) use route::{Outcome, Route, Servers, header, keyed};
 use modes::MODES;
 use serde_json::json;
 use site::Options;
-use table::{SITUATIONS, sample};
+use table::{SAMPLE, SITUATIONS, cell_of_each_mode};
 
 /// Prints a line of JSON for each cell.
 #[test]
 #[ignore = "cargo xtask situations runs it"]
 fn the_cells_are_listed() {
-    let (options, sample) = (Options::from_environment(), sample());
+    let (options, wide) = (Options::from_environment(), cell_of_each_mode());
     println!();
     for (mode, situation) in MODES.iter().flat_map(|mode| SITUATIONS.map(|it| (mode, it))) {
         let cell = json!({
             "mode": mode.name,
             "situation": situation.name,
-            "sample": sample.contains(&(mode.name, situation.name)),
+            "sample": SAMPLE.contains(&(mode.name, situation.name)),
+            "every_mode": wide.contains(&(mode.name, situation.name)),
             "mounts": situation.needs_mounts(),
             "inapplicable": situation.inapplicable(mode, options.older.is_some()),
             "missing": mode.missing(),

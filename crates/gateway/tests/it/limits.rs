@@ -35,12 +35,12 @@ async fn a_head_that_arrives_too_slowly_gets_408() {
 
 #[tokio::test]
 async fn each_head_on_a_connection_has_its_own_timeout() {
-    let gateway = TestGateway::with(short_timeouts).await;
+    let gateway = TestGateway::with(|config| config.limits.header_timeout_ms = 4_000).await;
     let mut client = Client::connect(gateway.address).await;
-    for _ in 0..3 {
+    for _ in 0..5 {
         let text = get("/a");
         client.write(&text[..10]).await;
-        sleep(Duration::from_millis(200)).await;
+        sleep(Duration::from_secs(1)).await;
         client.write(&text[10..]).await;
         assert_eq!(client.read("GET").await.status, 404);
     }

@@ -12,7 +12,7 @@ fn rules() -> CallRules {
         volatile: Vec::new(),
         canonical_json: false,
         body_max: 1000,
-        call_timeout: Duration::from_millis(300),
+        call_timeout: Duration::from_secs(30),
         reserved_paths: vec!["/reset".to_owned()],
         hardening: Hardening::V1,
     }
@@ -188,13 +188,14 @@ async fn each_way_of_giving_no_answer_has_its_code() {
         let text_shown = &text[..text.len().min(40)];
         assert_eq!(code(answer_to(text, rules()).await), Err("copy-garbage"), "{text_shown:?}");
     }
+    let brief = || CallRules { call_timeout: Duration::from_millis(300), ..rules() };
     let hanging = FakeInstance::start(|_, _| Behaviour::Hang).await;
-    let error = instance_of(&hanging, rules()).call(&call("GET", "/", "")).await.unwrap_err();
+    let error = instance_of(&hanging, brief()).call(&call("GET", "/", "")).await.unwrap_err();
     assert_eq!((error.code(), error.may_have_arrived()), ("copy-timed-out", true));
     let slow = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc".to_vec();
     let slow = FakeInstance::start(move |_, _| Behaviour::Reply(slow.clone())).await;
     assert_eq!(
-        code(instance_of(&slow, rules()).call(&call("GET", "/", "")).await),
+        code(instance_of(&slow, brief()).call(&call("GET", "/", "")).await),
         Err("copy-timed-out")
     );
     let unreachable = ServiceInstance::new(Endpoint::parse("127.0.0.1:1").unwrap(), rules());

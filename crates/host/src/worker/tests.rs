@@ -9,6 +9,7 @@ use quorate_proof::{Coverage, Entry, EntryKind, with_defaults};
 use quorate_types::{
     Chain, Digest, Epoch, Exchange, Index, LogItem, ReplicaId, Request, Salt, UnixMillis,
 };
+use std::cell::Cell;
 use std::sync::{
     Mutex,
     atomic::{AtomicU32, Ordering::SeqCst},
@@ -29,6 +30,16 @@ struct Fixture {
     host: Host,
     answers: UnboundedReceiver<(Slot, Vec<Option<Response>>)>,
     data: tempfile::TempDir,
+}
+
+thread_local! {
+    /// The call timeout of the hosts that this test starts.
+    static CALL_TIMEOUT: Cell<Duration> = const { Cell::new(Duration::from_secs(30)) };
+}
+
+/// Shortens the call timeout, for a test that waits for it.
+fn expect_timeouts() {
+    CALL_TIMEOUT.set(Duration::from_millis(300));
 }
 
 fn chain() -> Chain {
@@ -120,7 +131,7 @@ impl Fixture {
             volatile: Vec::new(),
             canonical_json: false,
             body_max: 1000,
-            call_timeout: Duration::from_millis(300),
+            call_timeout: CALL_TIMEOUT.get(),
             reserved_paths: Vec::new(),
             hardening: quorate_proof::Hardening::V1,
         };
@@ -252,6 +263,7 @@ async fn an_instance_that_cannot_be_restored_is_fenced_after_an_unanswered_call(
 
 #[tokio::test]
 async fn a_request_that_only_reads_may_take_too_long() {
+    expect_timeouts();
     let slow = |request: &str| request.starts_with("GET /read ");
     let fake = FakeInstance::start(move |request, _| match slow(request) {
         true => Behaviour::Hang,

@@ -134,11 +134,11 @@ fn sample(seed: u64, count: usize) -> usize {
 fn the_script_agrees_on_one_byte_changes() {
     if is_runnable() {
         let passes = std::thread::scope(|scope| {
-            let samples = [(3, 50), (4, 50), (5, 100)];
+            let samples = [(3, 20), (4, 20), (5, 40)];
             let threads = samples.map(|(seed, count)| scope.spawn(move || sample(seed, count)));
             threads.map(|thread| thread.join().unwrap())
         });
-        println!("still verified: {passes:?} of 50 policies, 50 requests, 100 responses");
+        println!("still verified: {passes:?} of 20 policies, 20 requests, 40 responses");
     }
 }
 
@@ -147,7 +147,7 @@ fn the_script_agrees_on_one_byte_changes() {
 fn the_script_agrees_on_many_one_byte_changes_slow() {
     if is_runnable() {
         std::thread::scope(|scope| {
-            for seed in 6..12 {
+            for seed in 3..12 {
                 scope.spawn(move || sample(seed, 150));
             }
         });

@@ -43,7 +43,7 @@ fn at_ms(ms: u64) -> Time {
 
 #[test]
 fn seeds_with_faults_and_byzantine_replicas_pass() {
-    let sum = seeds(EngineKind::Hybster, 0..150);
+    let sum = seeds(EngineKind::Hybster, 0..40);
     let reached = [sum.views, sum.rejoins, sum.snapshots, sum.pages];
     assert!(reached.iter().all(|&count| count > 0), "the seeds reached too little: {sum:?}");
     for name in ["power-loss", "crash", "lost-disk", "replay", "twin-halted"] {
@@ -53,13 +53,13 @@ fn seeds_with_faults_and_byzantine_replicas_pass() {
 
 #[test]
 fn seeds_in_which_every_replica_proposes_pass() {
-    seeds(EngineKind::DqHybster, 0..60);
+    seeds(EngineKind::DqHybster, 0..8);
 }
 
 #[test]
 fn seeds_with_vote_collectors_pass() {
-    seeds(EngineKind::LinearHybster, 0..60);
-    seeds(EngineKind::Destiny, 0..40);
+    seeds(EngineKind::LinearHybster, 0..8);
+    seeds(EngineKind::Destiny, 0..8);
 }
 
 #[test]

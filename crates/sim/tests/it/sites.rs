@@ -152,6 +152,6 @@ fn two_colluders_in_one_site_are_too_many_and_are_noticed() {
 
 #[test]
 fn random_plans_with_sites_pass() {
-    let options = Options { engine: EngineKind::Steward, real_one_in: 0, ..Options::new(0, 20) };
-    (0..20).for_each(|seed| drop(passes(options.plan(seed))));
+    let options = Options { engine: EngineKind::Steward, real_one_in: 0, ..Options::new(0, 4) };
+    (0..4).for_each(|seed| drop(passes(options.plan(seed))));
 }

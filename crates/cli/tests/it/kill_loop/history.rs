@@ -122,6 +122,10 @@ impl KeyHistory {
     /// gets a response at the very end, where it is indistinguishable from one that never ran. An
     /// unanswered read has no effect and is dropped.
     pub(crate) fn is_linearizable(&self) -> Option<bool> {
+        self.is_linearizable_within(STEPS_MAX)
+    }
+
+    fn is_linearizable_within(&self, steps: u64) -> Option<bool> {
         let reads: BTreeSet<_> = self
             .open
             .iter()
@@ -134,7 +138,7 @@ impl KeyHistory {
         actions.extend(unanswered.map(|(id, request)| {
             (*id, Action::Response(Operation { request: *request, response: None }))
         }));
-        STEPS.set(STEPS_MAX);
+        STEPS.set(steps);
         let explained = actions.is_empty()
             || WGLChecker::<KeySpecification>::is_linearizable(History::from_actions(actions));
         (explained || STEPS.get() > 0).then_some(explained)
@@ -328,7 +332,7 @@ mod tests {
         let mut history = KeyHistory::default();
         (1..=40).for_each(|set| _ = history.call(KeyRequest::Put(set)));
         append(&mut history, KeyRequest::Get, 200, Some(500));
-        assert_eq!(history.is_linearizable(), None);
+        assert_eq!(history.is_linearizable_within(20_000), None);
     }
 
     #[test]

@@ -6,10 +6,18 @@ use std::{env, time::SystemTime};
 #[derive(Clone, Debug)]
 pub(crate) struct Random(u64);
 
-/// Returns the seed in `QUORATE_SEED`, or a new one.
+/// Returns the seed in `QUORATE_SEED`, or a fixed one.
 pub(crate) fn seed() -> u64 {
-    let given = env::var("QUORATE_SEED").ok().map(|seed| seed.parse().expect("QUORATE_SEED"));
-    given.unwrap_or_else(|| {
+    given_seed().unwrap_or(1)
+}
+
+fn given_seed() -> Option<u64> {
+    env::var("QUORATE_SEED").ok().map(|seed| seed.parse().expect("QUORATE_SEED"))
+}
+
+/// Returns the seed in `QUORATE_SEED`, or a new one. Only slow tests may use it.
+pub(crate) fn fresh_seed() -> u64 {
+    given_seed().unwrap_or_else(|| {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         Random(u64::from(now.subsec_nanos())).next() >> 32
     })

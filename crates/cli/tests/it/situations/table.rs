@@ -23,6 +23,24 @@ pub(super) const SITUATIONS: [Situation; 12] = [
     Situation { name: "lose-site", needs: Needs::Sites, run: wide_area::lose_site },
 ];
 
+/// The cells that every change runs. A new capability adds one, however many modes it has.
+pub(super) const SAMPLE: [(&str, &str); 14] = [
+    ("steward-kv", "lose-site"),
+    ("pbft-kv", "fill-disk"),
+    ("pbft-program", "restart-all"),
+    ("dqpbft-kv", "kill"),
+    ("dqpbft-program", "pause"),
+    ("hybster-program", "after-pruning"),
+    ("destiny-kv", "lose-disk"),
+    ("cometbft-kv", "restart-one"),
+    ("steward-program", "cut-site"),
+    ("layer2-pbft-kv", "upgrade"),
+    ("layer2-pbft-program", "deploy"),
+    ("session", "largest-body"),
+    ("groups-kv", "restart-one"),
+    ("ring-kv", "kill"),
+];
+
 /// Something that happens to a running service.
 #[derive(Clone, Copy)]
 pub(super) struct Situation {
@@ -84,7 +102,7 @@ impl Situation {
 }
 
 /// Returns the names of one cell per mode, taking the applicable situations in turn.
-pub(super) fn sample() -> Vec<(&'static str, &'static str)> {
+pub(super) fn cell_of_each_mode() -> Vec<(&'static str, &'static str)> {
     let mut waiting = SITUATIONS.to_vec();
     let cell = |mode: &Mode| {
         let next = waiting.iter().position(|it| it.inapplicable(mode, false).is_none());
@@ -96,16 +114,21 @@ pub(super) fn sample() -> Vec<(&'static str, &'static str)> {
 }
 
 #[test]
-fn the_sample_touches_every_mode_and_every_situation() {
-    let sample = sample();
-    assert!(MODES.iter().all(|mode| sample.iter().any(|cell| cell.0 == mode.name)));
-    for situation in SITUATIONS {
-        assert!(sample.iter().any(|cell| cell.1 == situation.name), "{}", situation.name);
+fn both_samples_touch_every_situation_with_cells_that_apply() {
+    let wide = cell_of_each_mode();
+    assert!(MODES.iter().all(|mode| wide.iter().any(|cell| cell.0 == mode.name)));
+    for sample in [&SAMPLE[..], &wide] {
+        let applying = SITUATIONS.map(|situation| {
+            let modes = MODES.iter().filter(|it| sample.contains(&(it.name, situation.name)));
+            modes.filter(|it| situation.inapplicable(it, false).is_none()).count()
+        });
+        assert!(!applying.contains(&0), "{applying:?}");
+        assert_eq!(applying.iter().sum::<usize>(), sample.len());
     }
 }
 
 /// No other test of every change upgrades a chain with layer 2 whose log is pruned.
 #[test]
 fn the_sample_upgrades_layer_2() {
-    assert!(sample().contains(&("layer2-pbft-kv", "upgrade")));
+    assert!(SAMPLE.contains(&("layer2-pbft-kv", "upgrade")));
 }

@@ -261,6 +261,7 @@ async fn a_read_that_no_operator_named_counts_only_in_an_attempt_with_the_longes
 
 #[tokio::test]
 async fn a_replayed_read_that_times_out_keeps_the_instance_from_serving_until_it_is_accepted() {
+    expect_timeouts();
     let fake = FakeInstance::start(|request, _| match request.starts_with("GET /read ") {
         true => Behaviour::Hang,
         false => Behaviour::Reply(ok("ok")),
