@@ -103,6 +103,15 @@ impl Console {
         let _ = writeln!(io::stderr().lock(), "{text}");
     }
 
+    /// Writes a warning to standard error, as JSON if results are JSON.
+    pub(crate) fn warning(&self, code: &str, message: &str) {
+        if self.is_json() {
+            self.note(serde_json::json!({ "warning": { "code": code, "message": message } }));
+        } else {
+            self.note(format_args!("warning: {message} ({code})"));
+        }
+    }
+
     /// Writes a failure to standard error, as JSON if results are JSON.
     pub(crate) fn failure(&self, failure: &Failure) {
         if self.is_json() {

@@ -58,6 +58,9 @@ use std::{
     time::Duration,
 };
 
+/// The longest `limits.certify_timeout_ms`.
+pub(crate) const CERTIFY_TIMEOUT_MS_MAX: u64 = 600_000;
+
 /// The maximum size of a frame on a link between replicas. It limits `ordering.window`.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
 

@@ -67,6 +67,9 @@ pub(crate) const PROGRAM_DIR: &str = "program";
 /// with a slow password hash takes seconds, and would time out on all of them.
 pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
 
+/// How much longer than for its call a request waits at a new gateway.
+const ORDERING_MARGIN_MS: u64 = 5_000;
+
 /// A program that each replica runs as its service instance.
 #[derive(Clone, Debug, Default)]
 pub struct ProgramSpec {
@@ -447,13 +450,23 @@ pub(crate) fn config_file(
         },
         snapshots: SnapshotsTable::default(),
         log: config::LogTable::default(),
-        limits: Limits::default(),
+        limits: limits(plan),
         instance: instance_table(plan),
         thresholds: None,
         groups: None,
         members: cluster.members.clone(),
         layer2_sequencers: Vec::new(),
     }
+}
+
+/// Lets the gateway wait as long as the program may take.
+fn limits(plan: &ClusterPlan) -> Limits {
+    let (defaults, call_ms) =
+        (Limits::default(), plan.program.as_ref().and_then(|it| it.call_timeout_ms));
+    let needed_ms = call_ms.unwrap_or_default().saturating_add(ORDERING_MARGIN_MS);
+    let certify_timeout_ms =
+        needed_ms.clamp(defaults.certify_timeout_ms, config::CERTIFY_TIMEOUT_MS_MAX);
+    Limits { certify_timeout_ms, ..defaults }
 }
 
 fn instance_table(plan: &ClusterPlan) -> InstanceTable {
@@ -563,11 +576,17 @@ pub(crate) fn bracketed(host: &str) -> String {
 /// Returns the text of a new configuration.
 pub(crate) fn config_text(file: &ConfigFile) -> String {
     let role = if file.sequencer.is_some() { "sequencer" } else { "replica" };
-    // Only this limit is written, so that the others keep the defaults that follow from it.
-    let limits = match file.layer2.is_empty() {
-        true => String::new(),
-        false => format!("\n[limits]\nbody_bytes_max = {}\n", file.limits.body_bytes_max),
-    };
+    // Only these limits are written, so that the others keep the defaults that follow from them.
+    let mut limits = String::new();
+    if !file.layer2.is_empty() {
+        limits += &format!("body_bytes_max = {}\n", file.limits.body_bytes_max);
+    }
+    if file.limits.certify_timeout_ms != Limits::default().certify_timeout_ms {
+        limits += &format!("certify_timeout_ms = {}\n", file.limits.certify_timeout_ms);
+    }
+    if !limits.is_empty() {
+        limits.insert_str(0, "\n[limits]\n");
+    }
     // Serialising these plain fields cannot fail. A replica would refuse an empty file.
     let text = toml::to_string(&ConfigFile { limits: Limits::default(), ..file.clone() });
     format!(

@@ -426,6 +426,7 @@ impl Program {
                 edition: rules.edition,
             }),
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
+            signals_daemons: rules.edition > 0,
         };
         let role = ProcessRole::Guard(job, sandbox);
         let start = plan.agreed.as_ref().map(AgreedValues::start_time);

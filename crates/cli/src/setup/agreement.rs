@@ -90,10 +90,11 @@ pub(crate) fn drop_missing_mechanisms(
         (spec.rules().mechanisms.unwrap_or_default(), spec.mechanisms.is_none());
     for mechanism in &wanted {
         match mechanism.check() {
-            Err(ProgramError::Missing { reason, .. }) if is_default => {
-                if !console.is_json() {
-                    console.note(format_args!("running without `{}`: {reason}", mechanism.name()));
-                }
+            Err(ref error @ ProgramError::Missing { ref reason, .. }) if is_default => {
+                let (name, loss, remedy) = (mechanism.name(), mechanism.loss(), mechanism.remedy());
+                let message =
+                    format!("running without `{name}`: {reason}. So {loss}. To get it, {remedy}");
+                console.warning(error.code(), &message);
                 spec.mechanisms.get_or_insert_with(|| wanted.clone()).remove(mechanism);
             }
             checked => checked.map_err(|error| Failure::failed(error.code(), error))?,

@@ -91,7 +91,11 @@ pub(super) fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("limits.body_timeout_ms", limits.body_timeout_ms, 100..=600_000),
         ("limits.idle_timeout_ms", limits.idle_timeout_ms, 100..=3_600_000),
         ("limits.write_timeout_ms", limits.write_timeout_ms, 100..=600_000),
-        ("limits.certify_timeout_ms", limits.certify_timeout_ms, 100..=600_000),
+        (
+            "limits.certify_timeout_ms",
+            limits.certify_timeout_ms,
+            100..=super::CERTIFY_TIMEOUT_MS_MAX,
+        ),
         ("limits.shutdown_grace_ms", limits.shutdown_grace_ms, 0..=9_000),
         ("limits.connections_max", to_u64(limits.connections_max), 1..=1_000_000),
         ("limits.in_flight_max", to_u64(limits.in_flight_max), 1..=1_000_000),

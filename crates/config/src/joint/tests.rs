@@ -308,3 +308,15 @@ fn the_members_of_all_groups_get_one_fingerprint_and_prefer_their_own_gateways()
     assert_eq!(a.pinned_policy(), c.pinned_policy());
     assert_eq!(c.file().groups.as_ref().unwrap().gateways["g0"][0], "https://c0.example:7400");
 }
+
+#[test]
+fn a_new_gateway_waits_longer_than_its_program_may_take() {
+    for (call_ms, certify_ms) in [(100, 10_000), (15_000, 20_000), (600_000, 600_000)] {
+        let program =
+            Some(ProgramSpec { call_timeout_ms: Some(call_ms), ..ProgramSpec::default() });
+        let plan = ClusterPlan { program, ..ClusterPlan::example(Path::new("/")) };
+        let (file, _) = derive_config(&plan, &oldest_roster(), MemberRole::Replica(ReplicaId(0)));
+        let written: ConfigFile = toml::from_str(&crate::init::config_text(&file)).unwrap();
+        assert_eq!(written.limits.certify_timeout_ms, certify_ms);
+    }
+}

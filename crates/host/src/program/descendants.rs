@@ -8,6 +8,7 @@ use rustix::{
     process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait},
 };
 use std::{
+    collections::BTreeSet,
     fs, io,
     thread::sleep,
     time::{Duration, Instant},
@@ -39,6 +40,20 @@ pub(super) fn kill_all() {
             return;
         }
         sleep(Duration::from_millis(1));
+    }
+}
+
+/// Sends `SIGTERM` to the children that have left this process's group, once no other child is
+/// left. So a database outlives its client. `signalled` holds those that got it before.
+pub(super) fn terminate_daemons(signalled: &mut BTreeSet<i32>) {
+    let (own_group, children) = (group_of(getpid().as_raw_pid()), children());
+    if children.iter().all(|it| group_of(*it) != own_group) {
+        for child in
+            children.into_iter().filter(|it| signalled.insert(*it)).filter_map(Pid::from_raw)
+        {
+            // A child that cannot be signalled is killed after its time.
+            let _ = kill_process(child, Signal::TERM);
+        }
     }
 }
 

@@ -14,7 +14,7 @@
 use super::{
     GUARD_COMMAND, THIS_BINARY,
     sandbox::{Probe, Sandbox},
-    supervisor::{self, Ended, TracedProgram, supervise},
+    supervisor::{self, Ended, StopRules, TracedProgram, supervise},
     tracer,
 };
 use nix::sys::personality::{self, Persona};
@@ -61,6 +61,8 @@ pub(super) struct GuardedJob {
     pub(super) umask: Option<u32>,
     pub(super) traced: Option<TracedProgram>,
     pub(super) has_fixed_addresses: bool,
+    /// Whether processes that have left the group get `SIGTERM` too.
+    pub(super) signals_daemons: bool,
 }
 
 impl ProcessRole {
@@ -114,10 +116,11 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
         fix_addresses()?;
     }
     let is_clean = match (sandbox, job.traced.clone()) {
-        (None, None) => run_shell(&job.line)? != Ended::Killed,
+        (None, None) => run_shell(&job)? != Ended::Killed,
         (sandbox, traced) => {
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
-            let ended = supervise(ProcessRole::Init(job, sandbox).command()?, INIT_GRACE, traced)?;
+            let stop = StopRules { extra_grace: INIT_GRACE, ..StopRules::default() };
+            let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;
             // Unless a signal killed it, init has already printed the program's exit status.
             if matches!(ended, Ended::ByItself(status) if status.code().is_none()) {
                 print_exit(ended);
@@ -147,17 +150,18 @@ fn init(job: &GuardedJob, sandbox: Option<&Sandbox>) -> io::Result<Infallible> {
     job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
     sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
     let _random_device = job.traced.as_ref().map(|_| tracer::install()).transpose()?;
-    exit(i32::from(run_shell(&job.line)? == Ended::Killed))
+    exit(i32::from(run_shell(job)? == Ended::Killed))
 }
 
 fn sandbox_error(error: io::Error) -> io::Error {
     io::Error::other(format!("the program cannot be confined: {error}"))
 }
 
-fn run_shell(line: &str) -> io::Result<Ended> {
+fn run_shell(job: &GuardedJob) -> io::Result<Ended> {
     let mut command = Command::new("sh");
-    command.arg("-c").arg(line).stdin(Stdio::null());
-    supervise(command, Duration::ZERO, None).inspect(|ended| print_exit(*ended))
+    command.arg("-c").arg(&job.line).stdin(Stdio::null());
+    let stop = StopRules { signals_daemons: job.signals_daemons, ..StopRules::default() };
+    supervise(command, stop, None).inspect(|ended| print_exit(*ended))
 }
 
 /// Writes a line to the program's output, where an operator looks for it.

@@ -81,7 +81,22 @@ impl Mechanism {
         Ok(probe.run_in_child()?.err())
     }
 
-    pub(super) fn remedy(self) -> &'static str {
+    /// Returns what a program loses without the mechanism.
+    #[must_use]
+    pub fn loss(self) -> &'static str {
+        match self {
+            Self::Trace => {
+                "ports and file attributes differ between instances, and so do clocks and \
+                 randomness outside Python and Node"
+            }
+            Self::Namespaces => "process ids, paths and host names differ between instances",
+            Self::FixedAddresses => "memory addresses differ between instances",
+        }
+    }
+
+    /// Returns how to make a machine offer the mechanism.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
         match self {
             Self::Trace => {
                 "use x86-64, set kernel.yama.ptrace_scope to at most 1, and allow ptrace and \

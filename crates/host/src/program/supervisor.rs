@@ -18,6 +18,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     path::PathBuf,
@@ -94,14 +95,23 @@ pub(super) fn wait_for_tracer() -> io::Result<()> {
     }
 }
 
-/// Runs a command, and then kills all its descendants. `extra_grace` extends their time to exit.
+/// How a supervised command is stopped.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StopRules {
+    /// Extends the descendants' time to exit.
+    pub(super) extra_grace: Duration,
+    /// Whether processes in other groups get `SIGTERM` too.
+    pub(super) signals_daemons: bool,
+}
+
+/// Runs a command, and then kills all its descendants.
 pub(super) fn supervise(
     command: Command,
-    extra_grace: Duration,
+    stop: StopRules,
     traced: Option<TracedProgram>,
 ) -> io::Result<Ended> {
     descendants::become_subreaper()?;
-    let ended = Supervisor::start(command, traced).and_then(|it| it.run(extra_grace));
+    let ended = Supervisor::start(command, traced).and_then(|it| it.run(stop));
     descendants::kill_all();
     ended
 }
@@ -141,7 +151,7 @@ impl Supervisor {
         })
     }
 
-    fn run(mut self, extra_grace: Duration) -> io::Result<Ended> {
+    fn run(mut self, stop: StopRules) -> io::Result<Ended> {
         while !self.must_stop {
             let timeout = self.serve_children().filter(Duration::is_zero);
             if let Some(status) = self.status {
@@ -154,8 +164,12 @@ impl Supervisor {
         self.tell_child(GuardMessage::Save { grace_ms: self.grace_ms });
         self.child.stdin = None;
         let _ = kill_current_process_group(Signal::TERM);
-        let deadline = Instant::now() + Duration::from_millis(self.grace_ms) + extra_grace;
+        let deadline = Instant::now() + Duration::from_millis(self.grace_ms) + stop.extra_grace;
+        let mut signalled = BTreeSet::new();
         while let Some(timeout) = self.serve_children() {
+            if stop.signals_daemons {
+                descendants::terminate_daemons(&mut signalled);
+            }
             let Some(left) = deadline.checked_duration_since(Instant::now()) else {
                 return Ok(Ended::Killed);
             };

@@ -98,7 +98,7 @@ impl Tracer {
             | Options::PTRACE_O_EXITKILL;
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
-        let (clock, pending) = Default::default();
+        let (clock, pending) = (Clock::new(program.edition), BTreeMap::new());
         let streams = Streams::new(program.edition);
         let attributes = Attributes::new(program.folders);
         Ok(Self {
@@ -114,7 +114,10 @@ impl Tracer {
 
     pub(super) fn on_message(&mut self, message: GuardMessage) {
         match message {
-            GuardMessage::Start(secret) => self.streams.set_secret(secret),
+            GuardMessage::Start(secret) => {
+                self.streams.set_secret(secret);
+                self.clock.on_start();
+            }
             GuardMessage::Begin(seed, time) => {
                 self.clock.begin(time);
                 self.streams.set_seed(Some(seed));
@@ -124,7 +127,7 @@ impl Tracer {
                 self.streams.set_seed(Some(seed));
             }
             GuardMessage::End => {
-                self.clock = Clock::default();
+                self.clock.end();
                 self.streams.set_seed(None);
             }
             GuardMessage::Save { .. } => {}

@@ -48,6 +48,7 @@ fn main() {
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
+        a_daemon_gets_its_signal_after_the_program_has_exited
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives
         a_version_that_does_not_start_can_be_rolled_back
@@ -216,6 +217,23 @@ fn the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
         });
         assert_eq!(fs::read(site.path("data/program/work/starts")).unwrap().len(), starts);
     }
+}
+
+fn a_daemon_gets_its_signal_after_the_program_has_exited() {
+    let site = Site::with_common_secret();
+    let daemon = "trap 'echo daemon >>exits; exit' TERM; : >up; while :; do sleep 0.1; done";
+    fs::write(site.path("shop/daemon.sh"), daemon).unwrap();
+    let start = "setsid -f sh daemon.sh; until [ -e up ]; do sleep 0.1; done";
+    let line = format!("{start}; trap 'sleep 0.3; echo program >>exits' TERM; {}", command("one"));
+    let command = Preamble::NEWEST.join(&line);
+    let mut program = ReplayProgram::new(ProgramPlan { command, ..site.plan() }).unwrap();
+    block_on(async {
+        program.restart().await.unwrap();
+        program.process().unwrap().begin_request(UnixMillis(5), Digest::ZERO).await;
+        program.checkpoint(Index(9), UnixMillis(5), None).await.unwrap();
+    });
+    let exits = fs::read_to_string(site.path("data/versions/kept-9/work/exits")).unwrap();
+    assert_eq!(exits, "program\ndaemon\n");
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {

@@ -2,6 +2,7 @@
 //!
 //! Monotonic clocks stay real, so timers work. Loops that wait for the wall clock end too: it gains
 //! a little with a thread's calls, follows the thread's sleeps, and runs on after [`LEASE`].
+//! From edition 1 on, a start has no lease, because a slow one must give the same values.
 
 use super::{Action, AfterCall, SystemCall, Thread};
 use quorate_system::clock::since_epoch;
@@ -15,6 +16,8 @@ pub(super) const WALL_CLOCKS: [i32; 3] =
     [libc::CLOCK_REALTIME, libc::CLOCK_REALTIME_COARSE, libc::CLOCK_TAI];
 
 const LEASE: Duration = Duration::from_secs(30);
+/// This never ends in practice, and adding it to a time cannot overflow.
+const START_LEASE: Duration = Duration::from_secs(1 << 40);
 const CALLS_PER_MICROSECOND: u64 = 512;
 
 /// The requests of one batch have the same time. They begin this far apart, because programs make
@@ -27,6 +30,7 @@ const SLEEP_MIN: Duration = Duration::from_millis(100);
 /// Without a request, the clock is real.
 #[derive(Default)]
 pub(super) struct Clock {
+    edition: u8,
     request: Option<RequestClock>,
     /// The agreed time and the start of the last request that the log holds.
     logged: Option<(Duration, Duration)>,
@@ -36,6 +40,7 @@ struct RequestClock {
     agreed: Duration,
     start: Duration,
     began: Instant,
+    lease: Duration,
     threads: BTreeMap<Thread, ThreadClock>,
 }
 
@@ -46,6 +51,21 @@ struct ThreadClock {
 }
 
 impl Clock {
+    pub(super) fn new(edition: u8) -> Self {
+        Self { edition, ..Self::default() }
+    }
+
+    /// Notes that the program starts under the time that was announced last, if any.
+    pub(super) fn on_start(&mut self) {
+        if let Some(clock) = self.request.as_mut().filter(|_| self.edition > 0) {
+            clock.lease = START_LEASE;
+        }
+    }
+
+    pub(super) fn end(&mut self) {
+        *self = Self::new(self.edition);
+    }
+
     pub(super) fn begin(&mut self, time: UnixMillis) {
         let agreed = Duration::from_millis(time.0);
         let previous = self.logged.filter(|it| it.0 <= agreed);
@@ -111,11 +131,11 @@ impl Clock {
 
 impl RequestClock {
     fn new(agreed: Duration, start: Duration) -> Self {
-        Self { agreed, start, began: Instant::now(), threads: BTreeMap::new() }
+        Self { agreed, start, began: Instant::now(), lease: LEASE, threads: BTreeMap::new() }
     }
 
     fn overtime(&self) -> Duration {
-        Some(self.began.elapsed()).filter(|it| *it > LEASE).unwrap_or_default()
+        Some(self.began.elapsed()).filter(|it| *it > self.lease).unwrap_or_default()
     }
 
     fn now(&self, thread: Thread) -> Duration {
@@ -133,7 +153,7 @@ impl RequestClock {
     fn sleep(&mut self, thread: Thread, length: Duration) {
         if length >= SLEEP_MIN {
             let slept = &mut self.threads.entry(thread).or_default().slept;
-            *slept = slept.saturating_add(length).min(LEASE);
+            *slept = slept.saturating_add(length).min(self.lease);
         }
     }
 }
@@ -179,6 +199,24 @@ mod tests {
             assert_eq!([one, other].map(|it| clock.read(it).as_micros()), [start + 100_001, start]);
             clock.began -= LEASE;
             assert!(clock.read(other) > LEASE);
+        }
+    }
+
+    #[test]
+    fn a_slow_start_keeps_its_time_from_edition_1_on() {
+        let thread = Thread(nix::unistd::Pid::from_raw(1));
+        let runs_on = |clock: &mut Clock| {
+            let request = clock.request.as_mut().unwrap();
+            request.began -= LEASE;
+            request.read(thread) > LEASE
+        };
+        for edition in [0, 1] {
+            let mut clock = Clock::new(edition);
+            clock.begin(UnixMillis(7));
+            clock.on_start();
+            assert_eq!(runs_on(&mut clock), edition == 0);
+            clock.begin(UnixMillis(8));
+            assert!(runs_on(&mut clock));
         }
     }
 }
