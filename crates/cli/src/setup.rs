@@ -114,7 +114,7 @@ impl ProgramArguments {
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
         let asked = self.agreement.asked()?;
-        Ok(Some(ProgramSpec {
+        let spec = ProgramSpec {
             run: run.clone(),
             files,
             copies_files,
@@ -126,7 +126,9 @@ impl ProgramArguments {
             start_timeout_ms: self.start_time.map(|it| it * 1_000),
             call_timeout_ms: self.call_timeout,
             read_routes: self.read_route.clone(),
-        }))
+            own_ports: asked.own_ports.unwrap_or_default(),
+        };
+        agreement::check_rules(&spec).and(Ok(Some(spec)))
     }
 }
 

@@ -89,6 +89,8 @@ pub struct ProgramSpec {
     pub mechanisms: Option<BTreeSet<Mechanism>>,
     /// The edition, unless it is the default one.
     pub edition: Option<u8>,
+    /// The loopback ports of the program's own servers.
+    pub own_ports: BTreeSet<u16>,
     /// What is replaced in response bodies.
     pub replace: Vec<quorate_host::BodyRule>,
     /// How long the program may take to listen, unless that is the default.
@@ -105,7 +107,9 @@ impl ProgramSpec {
     pub fn rules(&self) -> Preamble {
         let mechanisms = self.mechanisms.clone().unwrap_or(Mechanism::DEFAULT.into());
         let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
-        Preamble { edition, ..Preamble::NEWEST }.with(mechanisms, self.replace.clone())
+        Preamble { edition, ..Preamble::NEWEST }
+            .with(mechanisms, self.replace.clone())
+            .with_own_ports(self.own_ports.clone())
     }
 }
 

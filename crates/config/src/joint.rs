@@ -254,6 +254,7 @@ fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Preamble {
     let edition = program.edition.or(replicas.iter().filter_map(|it| it.edition).max());
     let has_rules = edition.is_some()
         || program.mechanisms.is_some()
+        || !program.own_ports.is_empty()
         || !program.replace.is_empty()
         || replicas.iter().any(|it| it.request_rules.is_some());
     match has_rules {

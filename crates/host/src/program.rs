@@ -80,6 +80,7 @@ use super::{
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
 use mechanism::{AGREED_HOME, AGREED_PORT};
+use port::ProgramPorts;
 use quorate_client::Endpoint;
 use quorate_system::Child;
 use quorate_types::{Digest, Index, UnixMillis};
@@ -263,7 +264,7 @@ struct RunningProgram {
     command: String,
     guard: Child,
     output: ProgramOutput,
-    _port: Port,
+    _ports: ProgramPorts,
     is_traced: bool,
     /// Whether the last announcement was that of unordered reads.
     is_reading: bool,
@@ -298,10 +299,11 @@ impl Program {
         let plan = self.plan.clone();
         let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
         let prepared = prepared.map_err(|error| self.start_error(&error))??;
-        let port = Port::claim().map_err(|error| self.start_error(&error))?;
-        let number = port.number();
+        let ports = ProgramPorts::claim(&self.plan.rules(), self.is_worker);
+        let ports = ports.map_err(|error| self.start_error(&error))?;
+        let number = ports.main.number();
         let messages = self.plan.tracer_start(self.is_worker)?;
-        let mut running = self.spawn(&prepared, port).map_err(|error| self.start_error(&error))?;
+        let mut running = self.spawn(&prepared, ports).map_err(|error| self.start_error(&error))?;
         for message in messages {
             running.tell_tracer(message).await;
         }
@@ -408,20 +410,26 @@ impl Program {
         ProgramError::Start { command: self.plan.line().to_owned(), reason: reason.to_string() }
     }
 
-    fn spawn(&self, prepared: &PreparedCommand, claimed: Port) -> io::Result<RunningProgram> {
+    fn spawn(
+        &self,
+        prepared: &PreparedCommand,
+        claimed: ProgramPorts,
+    ) -> io::Result<RunningProgram> {
         let (plan, rules) = (&self.plan, self.plan.rules());
         let body_rules = BodyRules::new(rules.replace.as_deref().unwrap_or_default());
         let (body_rules, is_traced) =
             (body_rules.map_err(io::Error::other)?, rules.has(Mechanism::Trace));
-        let port = if is_traced { AGREED_PORT } else { claimed.number() };
-        let sandbox = Sandbox::of(plan, claimed.number())?;
+        let port = if is_traced { AGREED_PORT } else { claimed.main.number() };
+        let sandbox = Sandbox::of(plan, &claimed)?;
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
             lock: files::lock(&plan.home),
             umask: rules.folder.then_some(folder::UMASK),
             traced: is_traced.then_some(TracedProgram {
-                port: claimed.number(),
+                port: claimed.main.number(),
+                spare_ports: claimed.spares(),
+                own_ports: rules.own_ports.clone().unwrap_or_default(),
                 folders,
                 edition: rules.edition,
             }),
@@ -452,7 +460,7 @@ impl Program {
             command,
             guard,
             output,
-            _port: claimed,
+            _ports: claimed,
             is_traced,
             is_reading: false,
             body_rules,

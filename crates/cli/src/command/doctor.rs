@@ -113,7 +113,7 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut service = match (self.program.spec(Some(Path::new(".")))?, &self.service) {
-            (Some(program), _) => Service::Managed(program),
+            (Some(program), _) => Service::Managed(program.into()),
             (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
         };
         if let Service::Managed(spec) = &mut service {

@@ -25,6 +25,11 @@ pub(crate) struct AgreementArguments {
     #[arg(long, value_name = "N", requires = "run")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,
+    /// A loopback port of a server that the program starts, such as its database. Connections to it
+    /// never reach a server of the machine. It may be repeated; 0 names none [default for `deploy`:
+    /// as before]
+    #[arg(long, value_name = "PORT", requires = "run")]
+    own_port: Vec<u16>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
     /// It is for values that cannot agree, such as a duration
     #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "run")]
@@ -62,12 +67,18 @@ impl AgreementArguments {
         });
         let rules: Vec<_> = rules.collect();
         BodyRules::new(&rules).map_err(|reason| Failure::usage("program-options", reason))?;
+        let own_ports = self.own_port.iter().copied().filter(|it| *it != 0).collect();
+        let own_ports = Some(own_ports).filter(|_| !self.own_port.is_empty());
         Ok(Preamble {
-            folder: !self.agree.is_empty() || self.has_body_rules() || self.edition.is_some(),
+            folder: !self.agree.is_empty()
+                || self.has_body_rules()
+                || self.edition.is_some()
+                || own_ports.is_some(),
             contained: false,
             edition: self.edition.unwrap_or_default(),
             mechanisms: (has_none || !named.is_empty()).then_some(named),
             replace: self.has_body_rules().then_some(rules),
+            own_ports,
         })
     }
 
@@ -77,6 +88,7 @@ impl AgreementArguments {
         let stored = Preamble::of_names(&table.agree).unwrap_or_default();
         asked.mechanisms.is_some_and(|it| it != stored.mechanisms.unwrap_or_default())
             || self.edition.is_some_and(|it| it != stored.edition)
+            || asked.own_ports.is_some_and(|it| it != stored.own_ports.unwrap_or_default())
             || asked.replace.is_some_and(|it| it != table.replace)
     }
 }
@@ -100,5 +112,9 @@ pub(crate) fn drop_missing_mechanisms(
             checked => checked.map_err(|error| Failure::failed(error.code(), error))?,
         }
     }
-    Ok(())
+    check_rules(spec)
+}
+
+pub(super) fn check_rules(spec: &ProgramSpec) -> Result<(), Failure> {
+    spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))
 }

@@ -302,6 +302,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let rules = rules.map_err(|_| {
         invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
     })?;
+    rules.check().map_err(|it| invalid("copy.agree", it, "these rules do not fit together"))?;
     quorate_host::BodyRules::new(&table.replace)
         .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;
     for route in &table.read_routes {

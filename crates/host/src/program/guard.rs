@@ -149,7 +149,7 @@ fn init(job: &GuardedJob, sandbox: Option<&Sandbox>) -> io::Result<Infallible> {
     // Nobody can begin to trace this process once it is in the sandbox.
     job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
     sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
-    let _random_device = job.traced.as_ref().map(|_| tracer::install()).transpose()?;
+    let _random_devices = job.traced.as_ref().map(|it| tracer::install(it.edition)).transpose()?;
     exit(i32::from(run_shell(job)? == Ended::Killed))
 }
 

@@ -4,6 +4,7 @@
 //! port to another replica on this machine, and both would call the same instance. So a replica
 //! also binds the abstract Unix socket `@quorate-port-NUMBER`, which only one process can hold.
 
+use super::{Mechanism, Preamble};
 use std::{
     io::{self, ErrorKind},
     net::TcpListener,
@@ -15,6 +16,11 @@ use std::{
 
 /// How many ports are tried.
 const ATTEMPTS_MAX: usize = 100;
+
+/// How many further listeners a program may have. Workers get fewer, because one process may run
+/// very many of them, and each claim takes a descriptor.
+const SPARES: usize = 16;
+const WORKER_SPARES: usize = 4;
 
 /// A loopback port that no other program of Quorate gets while this value lives.
 #[derive(Debug)]
@@ -43,6 +49,32 @@ impl Port {
     #[must_use]
     pub fn number(&self) -> u16 {
         self.number
+    }
+}
+
+/// The ports of one start of a program.
+#[derive(Debug)]
+pub(super) struct ProgramPorts {
+    /// The port on which it gets requests.
+    pub(super) main: Port,
+    /// The ports that the tracer gives to its other listeners.
+    spares: Vec<Port>,
+}
+
+impl ProgramPorts {
+    pub(super) fn claim(rules: &Preamble, is_worker: bool) -> io::Result<Self> {
+        let named = rules.own_ports.iter().flatten().count();
+        let count = match (rules.has(Mechanism::Trace) && rules.edition > 0, is_worker) {
+            (false, _) => 0,
+            (true, false) => named + SPARES,
+            (true, true) => named + WORKER_SPARES,
+        };
+        let spares = (0..count).map(|_| Port::claim()).collect::<io::Result<_>>()?;
+        Ok(Self { main: Port::claim()?, spares })
+    }
+
+    pub(super) fn spares(&self) -> Vec<u16> {
+        self.spares.iter().map(Port::number).collect()
     }
 }
 

@@ -11,7 +11,7 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::Mechanism;
+use super::{AGREED_PORT, Mechanism};
 use crate::BodyRule;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -19,6 +19,7 @@ use thiserror::Error;
 
 const NAME: &str = "quorate-agree/";
 const START: &str = "quorate-agree/1 || exit # ";
+const OWN_PORT_PREFIX: &str = "own-port-";
 const EDITION_PREFIX: &str = "edition-";
 
 /// The rules of a version. The default is that of a version without a preamble.
@@ -39,6 +40,10 @@ pub struct Preamble {
     /// What is replaced in response bodies. A deployment without rules keeps the earlier ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replace: Option<Vec<BodyRule>>,
+    /// The loopback ports that lead to the program's own servers even before those listen. A
+    /// deployment without them keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub own_ports: Option<BTreeSet<u16>>,
 }
 
 fn is_zero(edition: &u8) -> bool {
@@ -52,8 +57,17 @@ pub struct PreambleError(String);
 
 impl Preamble {
     /// The rules that every new chain's program has.
-    pub const NEWEST: Self =
-        Self { folder: true, contained: true, edition: 1, mechanisms: None, replace: None };
+    pub const NEWEST: Self = Self {
+        folder: true,
+        contained: true,
+        edition: 1,
+        mechanisms: None,
+        replace: None,
+        own_ports: None,
+    };
+
+    /// The most [`Self::own_ports`].
+    pub const OWN_PORTS_MAX: usize = 8;
 
     /// Returns the rules with these names.
     pub fn of_names(names: &[String]) -> Result<Self, PreambleError> {
@@ -66,6 +80,11 @@ impl Preamble {
                     let mut known = 1..=Self::NEWEST.edition;
                     let edition = known.find(|it| other == format!("{EDITION_PREFIX}{it}"));
                     rules.edition = edition.ok_or_else(|| PreambleError(name.clone()))?;
+                }
+                other if other.starts_with(OWN_PORT_PREFIX) => {
+                    let port = other[OWN_PORT_PREFIX.len()..].parse();
+                    let port = port.map_err(|_| PreambleError(name.clone()))?;
+                    rules.own_ports.get_or_insert_default().insert(port);
                 }
                 other => {
                     let mechanism =
@@ -83,7 +102,28 @@ impl Preamble {
         let flags = [self.folder.then_some("folder"), self.contained.then_some("contained")];
         let mechanisms = self.mechanisms.iter().flatten().map(|it| it.name());
         let edition = (self.edition > 0).then(|| format!("{EDITION_PREFIX}{}", self.edition));
-        flags.into_iter().flatten().chain(mechanisms).map(str::to_owned).chain(edition).collect()
+        let ports = self.own_ports.iter().flatten().map(|it| format!("{OWN_PORT_PREFIX}{it}"));
+        let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
+        plain.chain(edition).chain(ports).collect()
+    }
+
+    /// Checks that a version's complete rules fit together.
+    pub fn check(&self) -> Result<(), String> {
+        let Some(ports) = &self.own_ports else { return Ok(()) };
+        if !self.has(Mechanism::Trace) || self.edition == 0 {
+            return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
+        }
+        if ports.len() > Self::OWN_PORTS_MAX || ports.contains(&0) || ports.contains(&AGREED_PORT) {
+            let max = Self::OWN_PORTS_MAX;
+            return Err(format!("--own-port takes at most {max} ports, other than {AGREED_PORT}"));
+        }
+        Ok(())
+    }
+
+    /// Sets the program's own ports, in the one form in which they are stored.
+    #[must_use]
+    pub fn with_own_ports(self, ports: BTreeSet<u16>) -> Self {
+        Self { own_ports: Some(ports).filter(|it| !it.is_empty()), ..self }
     }
 
     /// Returns whether the version runs with this mechanism.

@@ -27,7 +27,7 @@ pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;
 
-use super::{AGREED_HOME, Mechanism, ProgramPlan, files};
+use super::{AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files};
 use access::AccessList;
 use filter::Fallbacks;
 use rustix::{
@@ -73,8 +73,8 @@ pub(super) struct Sandbox {
     closed: Vec<PathBuf>,
     /// The ports that the program may not connect to, besides those of other instances.
     closed_ports: Vec<u16>,
-    /// The port on which the program listens.
-    port: u16,
+    /// The ports on which the program may listen.
+    ports: Vec<u16>,
     exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
     is_equal: bool,
@@ -94,8 +94,8 @@ pub(super) fn own_folders(
 }
 
 impl Sandbox {
-    /// Returns the sandbox for a program that will listen on `port`, or `None` without Landlock.
-    pub(super) fn of(plan: &ProgramPlan, port: u16) -> io::Result<Option<Self>> {
+    /// Returns the sandbox for a program that will listen on `ports`, or `None` without Landlock.
+    pub(super) fn of(plan: &ProgramPlan, ports: &ProgramPorts) -> io::Result<Option<Self>> {
         let kernel = KernelFeatures::get()?;
         let exceptions = plan.exceptions.with_environment()?;
         kernel.warn_once(&exceptions);
@@ -116,7 +116,7 @@ impl Sandbox {
             user_temporary: env::temp_dir(),
             closed: plan.closed.iter().map(absolute).collect::<io::Result<_>>()?,
             closed_ports: plan.closed_ports.clone(),
-            port,
+            ports: [ports.spares(), vec![ports.main.number()]].concat(),
             exceptions,
         }))
     }

@@ -53,6 +53,9 @@ pub(super) enum Ended {
 pub(super) struct TracedProgram {
     /// The port on which it really listens.
     pub(super) port: u16,
+    /// The real ports for its other listeners, and the seen ports that get one from the start.
+    pub(super) spare_ports: Vec<u16>,
+    pub(super) own_ports: BTreeSet<u16>,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
     pub(super) folders: Vec<(PathBuf, String)>,
     /// The edition of its version.

@@ -10,13 +10,15 @@
 //! | this one | attaches, and handles each kind of stop |
 //! | `filter` | chooses the calls that stop |
 //! | `thread` | reads and writes a stopped thread's memory |
-//! | `clock`, `randomness` | answer with the request's time and random bytes |
-//! | `network` | translates the agreed port |
-//! | `attributes` | gives files equal times, inode numbers and order |
+//! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
+//! | `network` | translates ports |
+//! | `attributes`, `identities` | give files equal times, inode numbers and order |
 
 mod attributes;
 mod clock;
+mod devices;
 mod filter;
+mod identities;
 mod network;
 mod randomness;
 mod thread;
@@ -25,8 +27,10 @@ pub(super) use filter::install;
 
 use super::supervisor::{GuardMessage, TracedProgram};
 use attributes::{Attributes, PendingStat};
-use clock::Clock;
+use clock::{Clock, PendingWait};
+use devices::Devices;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
+use network::{Network, PendingAddress};
 use nix::{
     sys::ptrace::{self, Options},
     unistd::Pid,
@@ -68,8 +72,8 @@ enum AfterCall {
     Restore(u64, Vec<u8>),
     /// Puts back the first two arguments.
     Arguments([u64; 2]),
-    /// Translates the socket address that is returned here.
-    Address(u64),
+    Address(PendingAddress),
+    Wait(PendingWait),
     Stat(PendingStat),
     /// Sorts the folder entries that are returned here.
     Listing(u64),
@@ -79,9 +83,10 @@ pub(super) struct Tracer {
     init: i32,
     /// Whether init has started the program. What init does is not the same in all releases.
     is_running: bool,
-    port: u16,
     clock: Clock,
     streams: Streams,
+    devices: Devices,
+    network: Network,
     attributes: Attributes,
     pending: BTreeMap<i32, AfterCall>,
 }
@@ -98,17 +103,15 @@ impl Tracer {
             | Options::PTRACE_O_EXITKILL;
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
-        let (clock, pending) = (Clock::new(program.edition), BTreeMap::new());
-        let streams = Streams::new(program.edition);
-        let attributes = Attributes::new(program.folders);
         Ok(Self {
             init,
             is_running: false,
-            port: program.port,
-            clock,
-            streams,
-            attributes,
-            pending,
+            clock: Clock::new(program.edition),
+            streams: Streams::default(),
+            devices: Devices::new(program.edition),
+            network: Network::new(&program),
+            attributes: Attributes::new(program.folders, program.edition),
+            pending: BTreeMap::new(),
         })
     }
 
@@ -138,6 +141,8 @@ impl Tracer {
     pub(super) fn on_change(&mut self, id: i32, status: i32) {
         let (thread, pending) = (Thread(Pid::from_raw(id)), self.pending.remove(&id));
         if !libc::WIFSTOPPED(status) {
+            self.streams.forget(thread);
+            self.devices.forget(thread);
             return self.clock.forget(thread);
         }
         let mut delivered = 0;
@@ -183,8 +188,8 @@ impl Tracer {
         let (number, arguments) = (orig_rax.cast_signed(), [rdi, rsi, rdx, r10, r8, r9]);
         let call = SystemCall { thread, number, arguments };
         let action = (self.clock.handle(&call))
-            .or_else(|| self.streams.handle(&call))
-            .or_else(|| network::handle(&call, self.port))
+            .or_else(|| self.devices.handle(&call, &mut self.streams))
+            .or_else(|| self.network.handle(&call))
             .or_else(|| self.attributes.handle(&call))?;
         match action {
             Action::Return(value) => {
@@ -201,12 +206,15 @@ impl Tracer {
     }
 
     fn finish_call(&mut self, thread: Thread, after: AfterCall) -> Option<()> {
-        let result = usize::try_from(ptrace::getregs(thread.0).ok()?.rax.cast_signed()).ok();
-        match (after, result) {
+        let result = ptrace::getregs(thread.0).ok()?.rax.cast_signed();
+        match (after, usize::try_from(result).ok()) {
             (AfterCall::Restore(address, bytes), _) => thread.patch(address, &bytes),
             (AfterCall::Arguments(arguments), _) => thread.set_arguments(arguments),
+            (AfterCall::Wait(wait), _) => self.clock.finish_wait(thread, &wait, result),
             (_, None) => None,
-            (AfterCall::Address(address), _) => network::hide_port(thread, address, self.port),
+            (AfterCall::Address(address), _) => {
+                self.network.finish(thread, address, result.cast_unsigned())
+            }
             (AfterCall::Stat(stat), _) => {
                 self.attributes.edit(thread, stat, self.clock.file_time())
             }
@@ -237,10 +245,10 @@ pub(super) fn probe(mut child: Command) -> io::Result<()> {
 
 /// Checks that the tracer answers the calls of this process.
 pub(super) fn check_from_inside() -> io::Result<()> {
-    let device = install()?;
+    let device = install(0)?.remove(0);
     // Only the tracer returns this descriptor.
-    let opened = std::fs::File::open(randomness::DEVICE)?.into_raw_fd();
+    let opened = std::fs::File::open(devices::RANDOM_PATH)?.into_raw_fd();
     // The draw makes it write to this process, for which a system call filter could kill it.
-    let is_answered = opened == randomness::DESCRIPTOR && rustix::io::read(&device, &mut [0])? == 1;
+    let is_answered = opened == devices::RANDOM && rustix::io::read(&device, &mut [0])? == 1;
     if is_answered { Ok(()) } else { Err(io::Error::other("the tracer cannot reach its memory")) }
 }

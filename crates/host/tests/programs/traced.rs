@@ -1,20 +1,56 @@
 //! Runs a C program that checks the tracer's answers from inside.
 
 use crate::site::Site;
-use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan};
-use std::{fs, process::Command};
+use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan, Readiness};
+use std::{collections::BTreeSet, fs, net::TcpListener, process::Command};
 
-fn output(site: &Site, mechanisms: &[Mechanism]) -> Vec<String> {
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs/calls.c");
-    let compiled =
-        Command::new("cc").args(["-pthread", source, "-o"]).arg(site.path("shop/calls")).status();
-    assert!(compiled.unwrap().success());
-    let rules = Preamble::NEWEST.with(mechanisms.iter().copied().collect(), Vec::new());
-    let command = rules.join("exec ./calls >../tmp/out");
-    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs");
+
+/// Runs a command line to its end, and returns the lines that it printed.
+pub(crate) fn run(site: &Site, rules: &Preamble, line: &str) -> Vec<String> {
+    let command = rules.join(&format!("exec {line} >../tmp/out"));
+    let readiness = Readiness { output: Some("never".to_owned()), ..Readiness::default() };
+    let mut program = Program::new(ProgramPlan { command, readiness, ..site.plan() });
     let ended = crate::block_on(program.restart()).unwrap_err().to_string();
     assert!(ended.contains("exit status: 0"), "{ended}");
     fs::read_to_string(site.path("data/program/tmp/out")).unwrap().lines().map(Into::into).collect()
+}
+
+fn compile(site: &Site, name: &str) {
+    let (source, binary) = (format!("{SOURCES}/{name}.c"), site.path(&format!("shop/{name}")));
+    let compiled = Command::new("cc").args(["-pthread", &source, "-o"]).arg(binary).status();
+    assert!(compiled.unwrap().success());
+}
+
+/// Returns the newest rules with these mechanisms, or reports that a test is skipped.
+pub(crate) fn rules_with(mechanisms: &[Mechanism]) -> Option<Preamble> {
+    let checked = mechanisms.iter().try_for_each(|it| it.check());
+    checked.inspect_err(|missing| println!("skipped: {missing}")).ok()?;
+    Some(Preamble::NEWEST.with(mechanisms.iter().copied().collect(), Vec::new()))
+}
+
+fn output(site: &Site, mechanisms: &[Mechanism]) -> Vec<String> {
+    compile(site, "calls");
+    run(site, &Preamble { edition: 0, ..rules_with(mechanisms).unwrap() }, "./calls")
+}
+
+pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on() {
+    let listen = || TcpListener::bind("127.0.0.1:0").unwrap();
+    let port_of = |it: &TcpListener| it.local_addr().unwrap().port();
+    let machine = std::iter::repeat_with(listen).find(|it| port_of(it) / 10 != 4_000).unwrap();
+    let (site, port) = (Site::with_common_secret(), port_of(&machine));
+    for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
+        let Some(rules) = rules_with(mechanisms) else { return };
+        let rules = rules.with_own_ports([port].into());
+        let [one, other] = [(); 2].map(|()| {
+            let site = site.sibling_replica();
+            compile(&site, "edition_1");
+            run(&site, &rules, &format!("./edition_1 {port}"))
+        });
+        assert_eq!(one, other);
+        assert_eq!(one.iter().collect::<BTreeSet<_>>().len(), 18, "{one:?}");
+        assert!(one[16..].iter().all(|it| it.len() == 36 && &it[13..15] == "-4"), "{one:?}");
+    }
 }
 
 pub(crate) fn traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals() {

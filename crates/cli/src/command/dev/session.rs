@@ -115,8 +115,13 @@ fn program_spec(dev: &Dev, console: &Console) -> Result<ProgramSpec, Failure> {
     let mut spec = dev.program.spec(Some(Path::new(".")))?.unwrap_or_default();
     if dev.session.limits.workers.is_some() {
         crate::setup::drop_missing_mechanisms(&mut spec, console)?;
-    } else if spec.mechanisms.as_ref().is_some_and(|it| !it.is_empty()) {
-        return Err(Failure::usage("dev-session", "with --session, --agree needs --workers"));
+    } else if spec.mechanisms.as_ref().is_some_and(|it| !it.is_empty())
+        || !spec.own_ports.is_empty()
+    {
+        return Err(Failure::usage(
+            "dev-session",
+            "with --session, --agree and --own-port need --workers",
+        ));
     }
     Ok(spec)
 }

@@ -28,6 +28,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     let given = values
         .into_iter()
         .chain(volatile)
+        .chain(spec.own_ports.iter().map(|it| ("--own-port", Some(it.to_string()))))
         .chain(spec.read_routes.iter().map(|it| ("--read-route", Some(it.clone()))))
         .filter_map(|(name, value)| Some(format!("{name} {}", quote_for_shell(&value?))));
     let others = spec

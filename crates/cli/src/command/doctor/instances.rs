@@ -70,7 +70,7 @@ pub(super) enum Service {
     /// A shell command that contains `{port}`.
     Shell(String),
     /// A program that starts the way a replica starts it (`--run`).
-    Managed(ProgramSpec),
+    Managed(Box<ProgramSpec>),
     /// The URL of instances that already run. It contains `{i}`.
     Running(String),
 }

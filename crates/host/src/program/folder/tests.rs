@@ -210,3 +210,20 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
         assert_eq!(deploy("next", &[old, raised]), missing);
     }
 }
+
+#[test]
+fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
+    let instance = Instance::start(fixture(Preamble::default()), 1);
+    let (versions, files) = (&instance.fixture.versions, instance.fixture.plan.files.as_deref());
+    let deploy = |names: &[&str], decided: &[Digest]| {
+        let names: Vec<_> = ["folder"].iter().chain(names).map(|it| it.to_string()).collect();
+        let line = Preamble::of_names(&names).unwrap().join("next");
+        versions.add_deployed(&line, files, decided).ok().map(|it| it.0)
+    };
+    assert_eq!(["trace", "edition-1"].map(|it| deploy(&[it, "own-port-6400"], &[])), [None; 2]);
+    let version = deploy(&["trace", "edition-1", "own-port-6400"], &[]).unwrap();
+    assert_eq!(versions.status(Some(version)).agree.last().unwrap(), "own-port-6400");
+    assert_eq!(deploy(&[], &[version]), Some(version));
+    fs::remove_dir_all(versions.folder(&version)).unwrap();
+    assert_eq!(deploy(&["own-port-6400"], &[version]), Some(version));
+}

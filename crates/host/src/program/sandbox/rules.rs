@@ -42,7 +42,8 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
     if !network.is_empty() {
         let connect = open_ports(sandbox).map(|port| NetPort::new(port, AccessNet::ConnectTcp));
         // Binding port 0 picks any free port.
-        let bind = [0, sandbox.port].map(|port| NetPort::new(port, AccessNet::BindTcp));
+        let bind =
+            sandbox.ports.iter().chain(&[0]).map(|port| NetPort::new(*port, AccessNet::BindTcp));
         rules = rules.add_rules(connect.chain(bind).map(Ok::<_, RulesetError>))?;
     }
     rules.restrict_self().map(drop)
@@ -67,7 +68,8 @@ fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
 fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
     let instances = port_range();
     (1..=u16::MAX).filter(move |port| {
-        *port == sandbox.port || !instances.contains(port) && !sandbox.closed_ports.contains(port)
+        sandbox.ports.contains(port)
+            || !instances.contains(port) && !sandbox.closed_ports.contains(port)
     })
 }
 
@@ -89,7 +91,7 @@ mod tests {
     #[test]
     fn instances_and_operators_ports_are_closed() {
         let port = *port_range().start();
-        let sandbox = Sandbox { closed_ports: vec![7500], port, ..Sandbox::default() };
+        let sandbox = Sandbox { closed_ports: vec![7500], ports: vec![port], ..Sandbox::default() };
         let open: Vec<_> = open_ports(&sandbox).collect();
         assert!(open.contains(&443) && open.contains(&port));
         assert!(!open.contains(&7500) && !open.contains(port_range().end()));

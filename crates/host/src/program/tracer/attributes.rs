@@ -3,11 +3,16 @@
 //! The replica dates written files only before the next request. Until then a file has the real
 //! time, which is no whole millisecond, and the tracer reports the agreed one instead.
 
-use super::{Action, AfterCall, SystemCall, Thread, clock::timespec};
+use super::{
+    Action, AfterCall, SystemCall, Thread,
+    clock::timespec,
+    identities::{Identities, inode_for},
+};
 use crate::program::files::is_python;
-use quorate_proof::sha256;
+use rustix::fs::{Mode, OFlags};
 use std::{
     collections::HashMap,
+    fs::File,
     io::ErrorKind,
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
     path::{Component, Path, PathBuf},
@@ -31,17 +36,33 @@ pub(super) struct PendingStat {
     path: PathBuf,
     address: u64,
     is_statx: bool,
+    /// The descriptor by which the call names the file, which may be deleted.
+    descriptor: Option<u64>,
+}
+
+impl PendingStat {
+    /// Opens the file without access to its contents, unless another has taken its path.
+    fn open(&self, thread: Thread, inode: u64) -> Option<File> {
+        let (path, flags) = match self.descriptor {
+            Some(descriptor) => (thread.descriptor(descriptor), OFlags::PATH),
+            None => (outside(thread, &self.path), OFlags::PATH | OFlags::NOFOLLOW),
+        };
+        let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
+        (file.metadata().ok()?.ino() == inode).then_some(file)
+    }
 }
 
 pub(super) struct Attributes {
     folders: Vec<(PathBuf, String)>,
     /// The path from which each real inode got its number, so that its hard links get the same.
     paths: HashMap<u64, PathBuf>,
+    /// From edition 1 on, these replace `paths`.
+    identities: Option<Identities>,
 }
 
 impl Attributes {
-    pub(super) fn new(folders: Vec<(PathBuf, String)>) -> Self {
-        Self { folders, paths: HashMap::new() }
+    pub(super) fn new(folders: Vec<(PathBuf, String)>, edition: u8) -> Self {
+        Self { folders, paths: HashMap::new(), identities: (edition > 0).then(Identities::default) }
     }
 
     pub(super) fn handle(&self, call: &SystemCall) -> Option<Action> {
@@ -61,6 +82,7 @@ impl Attributes {
             _ => return None,
         };
         let path = if path == 0 { PathBuf::new() } else { thread.read_path(path)? };
+        let descriptor = Some(start).filter(|it| path.as_os_str().is_empty() && *it as i32 >= 0);
         let start = match start as i32 {
             _ if path.is_absolute() => self.name(&path).map(|_| PathBuf::new())?,
             libc::AT_FDCWD => thread.entry("cwd").read_link().ok()?,
@@ -69,7 +91,7 @@ impl Attributes {
         let path = resolve(thread, start, &path, flags & no_follow == 0, &mut 0)?;
         self.name(&path)?;
         let is_statx = call.number == libc::SYS_statx;
-        Some(Action::Finish(AfterCall::Stat(PendingStat { path, address, is_statx })))
+        Some(Action::Finish(AfterCall::Stat(PendingStat { path, address, is_statx, descriptor })))
     }
 
     /// Returns the name of a path at all instances, or `None` if it is not the program's own.
@@ -96,7 +118,18 @@ impl Attributes {
         let now = now.filter(|_| !is_dated && !is_python(&stat.path));
         let time = now.map_or([words[modified], words[modified + 1]], timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
-        words[inode] = self.inode(thread, words[inode], stat.path, !is_folder && links != 1)?;
+        let name = self.name(&stat.path)?;
+        let identity = self
+            .identities
+            .as_mut()
+            .and_then(|all| all.of(stat.open(thread, words[inode])?, &name, time));
+        if let Some(identity) = identity.filter(|_| stat.is_statx) {
+            words[10..12].copy_from_slice(&identity.birth);
+        }
+        words[inode] = match identity {
+            Some(identity) => identity.inode,
+            None => self.inode(thread, words[inode], stat.path, !is_folder && links != 1)?,
+        };
         if is_folder {
             words[size] = FOLDER_BYTES;
         }
@@ -107,18 +140,18 @@ impl Attributes {
         thread.write_words(stat.address, words)
     }
 
-    /// Returns a hash of the file's path. It has 52 bits, so that JavaScript holds it exactly.
+    /// Returns a hash of the file's path.
     fn inode(&mut self, thread: Thread, real: u64, path: PathBuf, is_linked: bool) -> Option<u64> {
         let is_same = |first: &PathBuf| {
             outside(thread, first).symlink_metadata().is_ok_and(|it| it.ino() == real)
         };
         let path = self.paths.remove(&real).filter(|it| is_linked && is_same(it)).unwrap_or(path);
-        let hash = sha256(&self.name(&path)?);
+        let inode = inode_for(&self.name(&path)?);
         if self.paths.len() == PATHS_MAX {
             self.paths.clear();
         }
         self.paths.insert(real, path);
-        Some(u64::from_be_bytes(*hash.0.first_chunk()?) >> 12)
+        Some(inode)
     }
 }
 

@@ -50,6 +50,14 @@ struct ThreadClock {
     slept: Duration,
 }
 
+/// A wait that may end before its deadline.
+pub(super) struct PendingWait {
+    address: u64,
+    deadline: Duration,
+    /// When its request began.
+    began: Instant,
+}
+
 impl Clock {
     pub(super) fn new(edition: u8) -> Self {
         Self { edition, ..Self::default() }
@@ -121,11 +129,43 @@ impl Clock {
                 clock.sleep(thread, read_timespec(thread, address)?);
                 None
             }
+            (libc::SYS_timerfd_settime, [timer, _, setting, ..]) => {
+                let id = thread.number_in(format_args!("fdinfo/{}", timer as i32), "clockid:")?;
+                // The first expiry follows the interval. Zero stops the timer.
+                let address = setting.checked_add(16).filter(|_| WALL_CLOCKS.contains(&id))?;
+                read_timespec(thread, address).filter(|it| !it.is_zero())?;
+                let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
+                // No request waits for a later timer.
+                if length < LEASE {
+                    clock.sleep(thread, length);
+                }
+                Some(action)
+            }
+            (libc::SYS_futex, [_, _, _, address, ..]) if self.edition > 0 => {
+                let (deadline, began) = (read_timespec(thread, address)?, clock.began);
+                shift_deadline(thread, address, clock.now(thread))?;
+                Some(Action::Finish(AfterCall::Wait(PendingWait { address, deadline, began })))
+            }
             (libc::SYS_futex, [_, _, _, address, ..]) => {
                 Some(shift_deadline(thread, address, clock.now(thread))?.1)
             }
             _ => None,
         }
+    }
+
+    /// Restores a wait's deadline. A wait that timed out counts as a sleep.
+    pub(super) fn finish_wait(
+        &mut self,
+        thread: Thread,
+        wait: &PendingWait,
+        result: i64,
+    ) -> Option<()> {
+        thread.patch(wait.address, timespec(wait.deadline).map(u64::to_ne_bytes).as_flattened())?;
+        let clock = self.request.as_mut().filter(|it| it.began == wait.began)?;
+        if result == -i64::from(libc::ETIMEDOUT) {
+            clock.sleep(thread, wait.deadline.saturating_sub(clock.now(thread)));
+        }
+        Some(())
     }
 }
 

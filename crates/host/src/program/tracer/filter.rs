@@ -2,25 +2,26 @@
 
 use super::{
     clock::WALL_CLOCKS,
-    randomness::{DESCRIPTOR, DEVICE},
+    devices::{self, RANDOM, UUID},
 };
-use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction,
     SeccompCmpArgLen::{Dword, Qword},
     SeccompCmpOp::{Eq, MaskedEq, Ne},
     SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
 };
-use std::{collections::BTreeMap, fs::File, io, os::fd::OwnedFd};
+use std::{collections::BTreeMap, io, os::fd::OwnedFd};
+
+/// The request `FIOCLEX`, whose type differs between C libraries.
+const SET_CLOSE_ON_EXEC: i32 = 0x5451;
 
 /// The calls that stop whatever their arguments are.
-const ALWAYS: [libc::c_long; 16] = [
+const ALWAYS: [libc::c_long; 15] = [
     libc::SYS_time,
     libc::SYS_gettimeofday,
     libc::SYS_getrandom,
     libc::SYS_open,
     libc::SYS_openat,
-    libc::SYS_close_range,
     libc::SYS_bind,
     libc::SYS_connect,
     libc::SYS_getsockname,
@@ -33,18 +34,16 @@ const ALWAYS: [libc::c_long; 16] = [
     libc::SYS_getdents64,
 ];
 
-/// Makes this traced process and its descendants stop at those calls. Returns the descriptor of
-/// the random device, which they have to inherit.
-pub(in crate::program) fn install() -> io::Result<OwnedFd> {
-    let device = fcntl_dupfd_cloexec(File::open(DEVICE)?, DESCRIPTOR).map_err(|error| {
-        io::Error::other(format!("`ulimit -n` must be above {DESCRIPTOR}: {error}"))
-    })?;
-    fcntl_setfd(&device, FdFlags::empty())?;
-    seccompiler::apply_filter(&compile().map_err(io::Error::other)?).map_err(io::Error::other)?;
-    Ok(device)
+/// Makes this traced process and its descendants stop at those calls. Returns the descriptors of
+/// the random devices, which they have to inherit.
+pub(in crate::program) fn install(edition: u8) -> io::Result<Vec<OwnedFd>> {
+    let devices = devices::open(edition)?;
+    let filter = compile(edition).map_err(io::Error::other)?;
+    seccompiler::apply_filter(&filter).map_err(io::Error::other)?;
+    Ok(devices)
 }
 
-fn compile() -> Result<BpfProgram, BackendError> {
+fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     let first_is = |value: &i32| {
         SeccompRule::new(vec![SeccompCondition::new(0, Dword, Eq, value.cast_unsigned().into())?])
     };
@@ -53,7 +52,7 @@ fn compile() -> Result<BpfProgram, BackendError> {
         rules.insert(call, WALL_CLOCKS.iter().map(first_is).collect::<Result<_, _>>()?);
     }
     for call in [libc::SYS_read, libc::SYS_readv, libc::SYS_pread64, libc::SYS_close] {
-        rules.insert(call, vec![first_is(&DESCRIPTOR)?]);
+        rules.insert(call, vec![first_is(&RANDOM)?]);
     }
     let wall_clock = libc::FUTEX_CLOCK_REALTIME.cast_unsigned().into();
     let has_deadline = vec![
@@ -61,6 +60,34 @@ fn compile() -> Result<BpfProgram, BackendError> {
         SeccompCondition::new(3, Qword, Ne, 0)?,
     ];
     rules.insert(libc::SYS_futex, vec![SeccompRule::new(has_deadline)?]);
+    if edition > 0 {
+        add_edition_1(&mut rules)?;
+    }
     let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
+}
+
+fn add_edition_1(rules: &mut BTreeMap<i64, Vec<SeccompRule>>) -> Result<(), BackendError> {
+    rules.extend(
+        [libc::SYS_accept, libc::SYS_accept4, libc::SYS_close_range].map(|it| (it, Vec::new())),
+    );
+    // Each argument is given by its position and its value.
+    let mut stop_at = |call, arguments: &[(u8, i32)]| {
+        let equal =
+            |it: &(u8, i32)| SeccompCondition::new(it.0, Dword, Eq, it.1.cast_unsigned().into());
+        let rule = SeccompRule::new(arguments.iter().map(equal).collect::<Result<_, _>>()?)?;
+        rules.entry(call).or_default().push(rule);
+        Ok(())
+    };
+    for call in [libc::SYS_read, libc::SYS_readv] {
+        stop_at(call, &[(0, libc::STDIN_FILENO)])?;
+        stop_at(call, &[(0, UUID)])?;
+    }
+    stop_at(libc::SYS_close, &[(0, UUID)])?;
+    for device in [RANDOM, UUID] {
+        stop_at(libc::SYS_fcntl, &[(0, device), (1, libc::F_SETFD)])?;
+        stop_at(libc::SYS_ioctl, &[(0, device), (1, SET_CLOSE_ON_EXEC)])?;
+    }
+    stop_at(libc::SYS_setsockopt, &[(1, libc::IPPROTO_IPV6), (2, libc::IPV6_V6ONLY)])?;
+    stop_at(libc::SYS_timerfd_settime, &[(1, libc::TFD_TIMER_ABSTIME)])
 }

@@ -1,38 +1,153 @@
-//! Lets every instance believe that it listens on the same port.
+//! Lets every instance see the same ports.
+//!
+//! Each listens on the agreed port. From edition 1 on, its other TCP listeners get spare ports on
+//! the loopback, so instances on one machine stay apart. Its replica then has a fixed port too.
 
-use super::{Action, AfterCall, SystemCall, Thread};
+mod address;
+mod table;
+
+use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
 use crate::program::AGREED_PORT;
-use std::net::IpAddr;
+use address::Address;
+use std::{
+    collections::VecDeque,
+    net::{Ipv4Addr, Ipv6Addr},
+    os::unix::fs::MetadataExt as _,
+};
+use table::PortTable;
 
-/// `real` is the port that the replica has claimed for the program.
-pub(super) fn handle(call: &SystemCall, real: u16) -> Option<Action> {
-    let [_, address, ..] = call.arguments;
-    Some(Action::Finish(match call.number {
-        libc::SYS_bind | libc::SYS_connect => {
-            AfterCall::Restore(address, replace_port(call.thread, address, AGREED_PORT, real)?)
-        }
-        libc::SYS_getsockname | libc::SYS_getpeername => AfterCall::Address(address),
-        _ => return None,
-    }))
+/// The port from which connections to the agreed port seem to come.
+const PEER_PORT: u16 = 39_999;
+
+const SOCKETS_MAX: usize = 1_024;
+
+/// A call that returns a socket address at this pointer.
+pub(super) enum PendingAddress {
+    /// The address may have a real port.
+    Own(u64),
+    /// The address is that of a client of the agreed port.
+    Peer(u64),
+    /// Likewise, and the call returns that client's connection.
+    Accepted(u64),
 }
 
-pub(super) fn hide_port(thread: Thread, address: u64, real: u16) -> Option<()> {
-    replace_port(thread, address, real, AGREED_PORT).map(drop)
+pub(super) struct Network {
+    edition: u8,
+    table: PortTable,
+    /// The listeners on the agreed port, and their connections.
+    listeners: Sockets,
+    connections: Sockets,
+    ipv6_only: Sockets,
 }
 
-/// Replaces a port in a local socket address. Returns the first word of the old address.
-fn replace_port(thread: Thread, address: u64, old: u16, new: u16) -> Option<Vec<u8>> {
-    let word = thread.read(address, 8).filter(|it| it[2..4] == old.to_be_bytes())?;
-    let host = match u16::from_ne_bytes(*word.first_chunk()?).into() {
-        libc::AF_INET => IpAddr::from(*word.last_chunk::<4>()?),
-        libc::AF_INET6 => {
-            IpAddr::from(*thread.read(address, 24)?.last_chunk::<16>()?).to_canonical()
-        }
-        _ => return None,
-    };
-    if !host.is_loopback() && !host.is_unspecified() {
-        return None;
+/// The inode numbers of the newest sockets of one kind.
+#[derive(Default)]
+struct Sockets(VecDeque<u64>);
+
+impl Sockets {
+    fn inode(thread: Thread, socket: u64) -> Option<u64> {
+        thread.descriptor(socket).metadata().ok().map(|it| it.ino())
     }
-    thread.patch(address, &[&word[..2], &new.to_be_bytes(), &word[4..]].concat())?;
-    Some(word)
+
+    fn set(&mut self, thread: Thread, socket: u64, is_member: bool) {
+        let Some(inode) = Self::inode(thread, socket) else { return };
+        match is_member {
+            true => self.0.push_front(inode),
+            false => self.0.retain(|it| *it != inode),
+        }
+        self.0.truncate(SOCKETS_MAX);
+    }
+
+    fn has(&self, thread: Thread, socket: u64) -> bool {
+        Self::inode(thread, socket).is_some_and(|it| self.0.contains(&it))
+    }
+}
+
+impl Network {
+    pub(super) fn new(program: &TracedProgram) -> Self {
+        let (listeners, connections, ipv6_only) = Default::default();
+        Self {
+            edition: program.edition,
+            table: PortTable::new(program),
+            listeners,
+            connections,
+            ipv6_only,
+        }
+    }
+
+    pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
+        let (thread, [socket, at, _, option_at, ..]) = (call.thread, call.arguments);
+        Some(Action::Finish(match call.number {
+            libc::SYS_bind => self.bind(thread, socket, Address::read(thread, at)?)?,
+            libc::SYS_connect => self.connect(thread, socket, Address::read(thread, at)?)?,
+            libc::SYS_accept | libc::SYS_accept4 if self.listeners.has(thread, socket) => {
+                AfterCall::Address(PendingAddress::Accepted(at))
+            }
+            libc::SYS_getpeername if self.connections.has(thread, socket) => {
+                AfterCall::Address(PendingAddress::Peer(at))
+            }
+            libc::SYS_getsockname | libc::SYS_getpeername => {
+                AfterCall::Address(PendingAddress::Own(at))
+            }
+            // The filter stops only for `IPV6_V6ONLY`.
+            libc::SYS_setsockopt => {
+                self.ipv6_only.set(thread, socket, thread.read(option_at, 4)? != [0; 4]);
+                return None;
+            }
+            _ => return None,
+        }))
+    }
+
+    fn bind(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
+        let (host, port) =
+            address.is_local().then(|| (address.value.ip(), address.value.port()))?;
+        if port == AGREED_PORT {
+            self.listeners.set(thread, socket, self.edition > 0);
+            return address.set_port(self.table.real(port)?);
+        }
+        // Clients bind port 0 without a host, and must still reach other machines.
+        if port == 0 && !host.is_loopback() || !is_tcp(thread, socket) {
+            return None;
+        }
+        let host = match host.is_loopback() {
+            true => host,
+            false if self.ipv6_only.has(thread, socket) => Ipv6Addr::LOCALHOST.into(),
+            false => Ipv4Addr::LOCALHOST.into(),
+        };
+        let real = self.table.bind(port)?;
+        address.set(host, real)
+    }
+
+    fn connect(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
+        let port = address.value.port();
+        let real = self.table.real(port).filter(|_| address.is_local());
+        address.set_port(real.filter(|_| port == AGREED_PORT || is_tcp(thread, socket))?)
+    }
+
+    /// Hides the real port in the address that a call has returned with this result.
+    pub(super) fn finish(
+        &mut self,
+        thread: Thread,
+        pending: PendingAddress,
+        result: u64,
+    ) -> Option<()> {
+        let (at, is_peer) = match pending {
+            PendingAddress::Own(at) => (at, false),
+            PendingAddress::Peer(at) => (at, true),
+            PendingAddress::Accepted(at) => {
+                self.connections.set(thread, result, true);
+                (at, true)
+            }
+        };
+        let address = Address::read(thread, at).filter(Address::is_local)?;
+        let seen = if is_peer { PEER_PORT } else { self.table.seen(address.value.port())? };
+        address.set_port(seen).map(drop)
+    }
+}
+
+/// Go listens with Multipath TCP where the kernel has it, so that counts too.
+fn is_tcp(thread: Thread, socket: u64) -> bool {
+    let mut name = [0; 32];
+    rustix::fs::getxattr(thread.descriptor(socket), "system.sockprotoname", &mut name).is_ok()
+        && (name.starts_with(b"TCP") || name.starts_with(b"MPTCP"))
 }

@@ -1,46 +1,37 @@
 //! The random bytes of a traced program: HMAC-SHA-256 of the request's seed, under the secret that
 //! the instances share. No client can predict them.
 
-use super::{Action, SystemCall, Thread};
+use super::Thread;
 use quorate_types::Digest;
 use ring::hmac::{self, HMAC_SHA256, Key};
-use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, path::Path};
+use std::collections::BTreeMap;
 
 const LABEL: &[u8] = b"quorate-trace/1";
-
-pub(super) const DEVICE: &str = "/dev/urandom";
-
-/// Opening a random device returns this inherited descriptor, so that no other `read` has to stop.
-pub(super) const DESCRIPTOR: i32 = 1_000;
-
-/// A longer draw returns this many bytes.
-const DRAW_BYTES_MAX: usize = 1 << 20;
 
 /// The stream for the 16 bytes that each process image gets. No draw has this size.
 const IMAGE_STREAM: u64 = u64::MAX;
 
+/// The streams of single processes are numbered from here, above all sizes.
+const PRIVATE_STREAMS: u64 = 1 << 32;
+
 /// One stream for each size of draw, so that a background thread's draws shift few others.
 #[derive(Default)]
 pub(super) struct Streams {
-    edition: u8,
     key: Option<Key>,
     /// Without a seed, randomness is real.
     seed: Option<Digest>,
     draws: BTreeMap<u64, u64>,
+    private: BTreeMap<Thread, u64>,
+    private_count: u64,
 }
 
 impl Streams {
-    pub(super) fn new(edition: u8) -> Self {
-        Self { edition, ..Self::default() }
-    }
-
     pub(super) fn set_secret(&mut self, secret: Option<[u8; 32]>) {
         self.key = secret.map(|it| Key::new(HMAC_SHA256, &it));
     }
 
     pub(super) fn set_seed(&mut self, seed: Option<Digest>) {
-        self.seed = seed;
-        self.draws.clear();
+        *self = Self { key: self.key.take(), seed, ..Self::default() };
     }
 
     fn draw(&mut self, stream: u64, size: usize) -> Option<Vec<u8>> {
@@ -60,47 +51,23 @@ impl Streams {
         thread.write(address, &self.draw(IMAGE_STREAM, 16)?)
     }
 
-    pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
-        let thread = call.thread;
-        // The program may have closed the descriptor in another way, and reused its number.
-        let is_intact = || {
-            let device = thread.entry(format_args!("fd/{DESCRIPTOR}")).metadata();
-            device.is_ok_and(|it| it.rdev() == libc::makedev(1, 9))
-        };
-        let [address, size] = match (call.number, call.arguments) {
-            (libc::SYS_getrandom, [address, size, ..]) => [address, size],
-            (libc::SYS_read | libc::SYS_pread64, [_, address, size, ..]) if is_intact() => {
-                [address, size]
-            }
-            (libc::SYS_readv, [_, vector, (1..), ..]) if is_intact() => {
-                thread.read_words(vector)?
-            }
-            (libc::SYS_close, _) => return is_intact().then_some(Action::Return(0)),
-            (libc::SYS_close_range, [first, last, ..]) if self.edition > 0 && is_intact() => {
-                return spare_device(first as u32, last as u32);
-            }
-            (libc::SYS_open, [path, flags, ..]) | (libc::SYS_openat, [_, path, flags, ..]) => {
-                let is_device = flags as i32 & (libc::O_ACCMODE | libc::O_DIRECTORY) == 0
-                    && [DEVICE, "/dev/random"].map(Path::new).contains(&&*thread.read_path(path)?);
-                return (is_device && is_intact()).then_some(Action::Return(DESCRIPTOR as u64));
-            }
-            _ => return None,
-        };
-        let size = Some(size.min(DRAW_BYTES_MAX as u64)).filter(|it| *it > 0)?;
-        thread.write(address, &self.draw(size, size as usize)?)?;
-        Some(Action::Return(size))
+    /// Draws from the stream for this size.
+    pub(super) fn draw_shared(&mut self, size: usize) -> Option<Vec<u8>> {
+        self.draw(size as u64, size)
     }
-}
 
-/// Keeps the device out of a range of descriptors that a parent closes for its child. One call
-/// cannot close both sides of it, so the higher descriptors then stay open.
-fn spare_device(first: u32, last: u32) -> Option<Action> {
-    let [first, device, last] = [first, DESCRIPTOR as u32, last].map(u64::from);
-    (first..=last).contains(&device).then_some(match (first < device, device < last) {
-        (true, _) => Action::Rewrite([first, device - 1]),
-        (false, true) => Action::Rewrite([device + 1, last]),
-        (false, false) => Action::Return(0),
-    })
+    /// Draws from a process's own stream, so that it does not matter how much that process reads.
+    pub(super) fn draw_private(&mut self, process: Thread, size: usize) -> Option<Vec<u8>> {
+        let stream = *self.private.entry(process).or_insert_with(|| {
+            self.private_count += 1;
+            PRIVATE_STREAMS + self.private_count
+        });
+        self.draw(stream, size)
+    }
+
+    pub(super) fn forget(&mut self, process: Thread) {
+        self.private.remove(&process);
+    }
 }
 
 #[cfg(test)]

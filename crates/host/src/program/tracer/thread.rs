@@ -26,6 +26,27 @@ impl Thread {
         format!("/proc/{}/{name}", self.0).into()
     }
 
+    /// Returns the entry of the descriptor in a call's argument, whose upper half has no meaning.
+    pub(super) fn descriptor(self, argument: u64) -> PathBuf {
+        self.entry(format_args!("fd/{}", argument as i32))
+    }
+
+    /// Returns the number after `label` in one of the thread's entries.
+    pub(super) fn number_in(self, name: impl std::fmt::Display, label: &str) -> Option<i32> {
+        let text = std::fs::read(self.entry(name)).ok()?;
+        String::from_utf8_lossy(&text)
+            .lines()
+            .find_map(|it| it.strip_prefix(label))?
+            .trim()
+            .parse()
+            .ok()
+    }
+
+    /// Returns the first thread of this one's process.
+    pub(super) fn process(self) -> Option<Self> {
+        self.number_in("status", "Tgid:").map(|id| Self(Pid::from_raw(id)))
+    }
+
     pub(super) fn read(self, address: u64, len: usize) -> Option<Vec<u8>> {
         let (mut bytes, remote) = (vec![0; len], RemoteIoVec { base: address as usize, len });
         let read = process_vm_readv(self.0, &mut [IoSliceMut::new(&mut bytes)], &[remote]);

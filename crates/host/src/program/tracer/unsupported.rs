@@ -15,7 +15,7 @@ impl Tracer {
     pub(super) fn on_change(&mut self, _thread: i32, _status: i32) {}
 }
 
-pub(super) fn install() -> io::Result<OwnedFd> {
+pub(super) fn install(_edition: u8) -> io::Result<Vec<OwnedFd>> {
     unsupported()
 }
 

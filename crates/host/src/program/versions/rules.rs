@@ -4,7 +4,7 @@ use super::{ProgramVersions, hash_files, hash_version};
 use crate::program::{FilesError, Mechanism, Preamble};
 use quorate_gateway::{ProgramRules, ProgramWarning};
 use quorate_types::Digest;
-use std::{fs, io, path::Path};
+use std::{collections::BTreeSet, fs, io, path::Path};
 use tracing::warn;
 
 /// The file that says why the last switch may have lost writes.
@@ -54,7 +54,12 @@ impl ProgramVersions {
             };
             let last = earlier.last().cloned().unwrap_or_default();
             let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
-            Ok(base.with(mechanisms, asked.replace.or(last.replace).unwrap_or_default()).join(line))
+            let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
+            let rules = base
+                .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
+                .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
+            rules.check().map_err(io::Error::other)?;
+            Ok(rules.join(line))
         })
     }
 
@@ -109,13 +114,16 @@ fn warning(code: &str, reason: &str) -> ProgramWarning {
 /// Returns the command line with the rules under which these files are a missing version.
 fn find_missing<'a>(
     missing: &[&Digest],
-    known: impl Iterator<Item = &'a Preamble>,
+    known: impl Iterator<Item = &'a Preamble> + Clone,
     line: &str,
     copy: &Path,
     from: Option<&Path>,
 ) -> io::Result<Option<String>> {
-    let body_rules: Vec<_> =
+    let own_ports: BTreeSet<_> =
+        known.clone().map(|it| it.own_ports.clone()).chain([None]).collect();
+    let mut body_rules: Vec<_> =
         known.filter_map(|it| it.replace.clone()).chain([Vec::new()]).collect();
+    body_rules.dedup();
     let oldest = [Preamble::default(), Preamble { folder: true, ..Preamble::default() }];
     let editions =
         (0..=Preamble::NEWEST.edition).map(|edition| Preamble { edition, ..Preamble::NEWEST });
@@ -123,9 +131,13 @@ fn find_missing<'a>(
         let files = hash_files(&base, copy, from.unwrap_or(copy))?;
         for mechanisms in Mechanism::combinations() {
             for replace in &body_rules {
-                let command = base.clone().with(mechanisms.clone(), replace.clone()).join(line);
-                if missing.contains(&&hash_version(&command, &files)?) {
-                    return Ok(Some(command));
+                let rules = base.clone().with(mechanisms.clone(), replace.clone());
+                let all =
+                    own_ports.iter().map(|it| Preamble { own_ports: it.clone(), ..rules.clone() });
+                for command in all.filter(|it| it.check().is_ok()).map(|it| it.join(line)) {
+                    if missing.contains(&&hash_version(&command, &files)?) {
+                        return Ok(Some(command));
+                    }
                 }
             }
         }

@@ -1,0 +1,88 @@
+/* Prints what the tracer answers from edition 1 on, and exits. A failed check ends it early. */
+#define _GNU_SOURCE
+#include <arpa/inet.h>
+#include <assert.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <semaphore.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <sys/timerfd.h>
+#include <time.h>
+#include <unistd.h>
+
+static long now_ms(void) {
+  struct timespec now;
+  clock_gettime(CLOCK_REALTIME, &now);
+  return now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
+static struct timespec at_ms(long ms) { return (struct timespec){ms / 1000, ms % 1000 * 1000000}; }
+
+static void waits(void) {
+  long start = now_ms(), ticks;
+  struct timespec deadline = at_ms(start + 150);
+  struct itimerspec setting = {{0, 0}, at_ms(start + 300)};
+  sem_t never;
+  sem_init(&never, 0, 0);
+  assert(sem_timedwait(&never, &deadline) == -1 && now_ms() == start + 150);
+  int timer = timerfd_create(CLOCK_REALTIME, 0);
+  assert(timerfd_settime(timer, TFD_TIMER_ABSTIME, &setting, NULL) == 0);
+  assert(read(timer, &ticks, 8) == 8 && now_ms() == start + 300);
+}
+
+/* Listens on a port, and connects to it. Returns the client's port as the listener sees it. */
+static int call_own(in_addr_t host, int port, int seen) {
+  struct sockaddr_in at = {AF_INET, htons(port), {htonl(host)}, {0}}, peer, again;
+  socklen_t size = sizeof at;
+  int server = socket(AF_INET, SOCK_STREAM, 0), client = socket(AF_INET, SOCK_STREAM, 0);
+  assert(bind(server, &at, size) == 0 && listen(server, 9) == 0);
+  assert(getsockname(server, &at, &size) == 0 && ntohs(at.sin_port) == seen);
+  assert(at.sin_addr.s_addr == htonl(INADDR_LOOPBACK) && connect(client, &at, size) == 0);
+  assert(getpeername(client, &at, &size) == 0 && ntohs(at.sin_port) == seen);
+  assert(getpeername(accept(server, &peer, &size), &again, &size) == 0);
+  assert(peer.sin_port == again.sin_port);
+  return ntohs(peer.sin_port);
+}
+
+/* The machine has a server on this port, which is also named as the program's own. */
+static void ports(int own) {
+  struct sockaddr_in at = {AF_INET, htons(own), {htonl(INADDR_LOOPBACK)}, {0}};
+  assert(connect(socket(AF_INET, SOCK_STREAM, 0), &at, sizeof at) && errno == ECONNREFUSED);
+  call_own(INADDR_ANY, own, own);
+  call_own(INADDR_LOOPBACK, 0, 40001);
+  call_own(INADDR_ANY, 80, 80);
+  assert(call_own(INADDR_LOOPBACK, 40000, 40000) == 39999);
+}
+
+static unsigned long inode(int file) {
+  struct stat facts;
+  assert(fstat(file, &facts) == 0);
+  return facts.st_ino;
+}
+
+static void files(void) {
+  int file = creat("a", 0644);
+  unsigned long first = inode(file);
+  assert(rename("a", "b") == 0 && inode(file) == first && inode(creat("a", 0644)) != first);
+  assert(unlink("b") == 0 && inode(file) == first);
+  for (int round = 0; round < 10; round++) {
+    printf("%lu\n", inode(file = creat("brief", 0644)));
+    assert(close(file) == 0 && unlink("brief") == 0);
+  }
+}
+
+static void devices(void) {
+  assert(fflush(stdout) == 0 && fcntl(open("/dev/urandom", O_RDONLY), F_SETFD, FD_CLOEXEC) == 0);
+  for (int round = 0; round < 2; round++)
+    assert(system("tr -dc a-z </dev/urandom | head -c 32; echo;"
+                  "cat /dev/urandom | head -c 16 | base64;"
+                  "cat /proc/sys/kernel/random/uuid;"
+                  "read id </proc/sys/kernel/random/uuid && echo $id") == 0);
+}
+
+int main(int count, char **arguments) {
+  assert(count == 2);
+  waits(), files(), devices(), ports(atoi(arguments[1]));
+}
