@@ -9,6 +9,7 @@
 //! | `arguments`, `setup`, `wait` | parse the arguments that several commands take |
 //! | `runtime` | runs asynchronous code, and waits for signals |
 //! | `console`, `log` | write results and events, as text or JSON |
+//! | `notices` | prints what the tracer notices about a program |
 //! | `failure` | defines exit codes, and errors with a code and a hint |
 //! | `files`, `keys` | read and write files and clients' keys |
 //! | `trust`, `verdict` | choose the policy to trust, and describe a verified exchange |
@@ -37,6 +38,7 @@ pub mod help;
 mod http;
 mod keys;
 mod log;
+mod notices;
 mod operations;
 mod program;
 mod runtime;

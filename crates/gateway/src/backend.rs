@@ -357,6 +357,14 @@ pub struct ProgramRules {
     pub warnings: Vec<ProgramWarning>,
 }
 
+impl ProgramRules {
+    /// Whether the program runs with the mechanism `trace`.
+    #[must_use]
+    pub fn is_traced(&self) -> bool {
+        self.agree.iter().any(|it| it == "trace")
+    }
+}
+
 /// A problem of a program that does not keep it from serving.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ProgramWarning {

@@ -23,6 +23,7 @@
 //! | [`states`] | stores a kept state as one packed state, which replicas compare and fetch |
 //! | `packed` | defines the format of a packed state |
 //! | `output` | keeps the end of the program's output |
+//! | `notices` | tells operators what the tracer has noticed, such as outside calls |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `supervisor` | waits in those processes for children, signals and messages |
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
@@ -43,6 +44,7 @@ mod idle;
 pub(crate) mod kept_layer;
 mod linked;
 mod mechanism;
+mod notices;
 mod output;
 mod packed;
 mod port;
@@ -64,6 +66,7 @@ pub(crate) use files::remove_all;
 pub use guard::{guarded_command, run_program};
 pub use linked::copy_portably;
 pub use mechanism::Mechanism;
+pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
 pub use output::ProgramOutput;
 pub use port::Port;
 pub use preamble::{Preamble, PreambleError};
@@ -131,6 +134,10 @@ pub struct ProgramPlan {
     pub closed: Vec<PathBuf>,
     /// The TCP ports that the program may not connect to.
     pub closed_ports: Vec<u16>,
+    /// In the session tier, the loopback port that leads to the gate.
+    pub gate_port: Option<u16>,
+    /// Where the tracer's notices go.
+    pub notices: NoticeBoard,
     /// The operator's exceptions from the sandbox.
     pub exceptions: SandboxExceptions,
     /// Additional environment variables. They override the default ones.
@@ -183,7 +190,9 @@ impl ProgramPlan {
         period(next) > period(since)
     }
 
-    fn rules(&self) -> Preamble {
+    /// Returns the rules under which the program runs.
+    #[must_use]
+    pub fn rules(&self) -> Preamble {
         Preamble::of(&self.command)
     }
 
@@ -429,6 +438,7 @@ impl Program {
             traced: is_traced.then_some(TracedProgram {
                 port: claimed.main.number(),
                 spare_ports: claimed.spares(),
+                gate_port: plan.gate_port,
                 own_ports: rules.own_ports.clone().unwrap_or_default(),
                 folders,
                 edition: rules.edition,
@@ -454,7 +464,12 @@ impl Program {
             .stderr(writer);
         let guard = Child::start_guard(&mut command)?;
         let text = plan.readiness.output.as_deref().unwrap_or_default();
-        let output = ProgramOutput::follow_and_search(reader, files::log(&plan.home), text)?;
+        let output = ProgramOutput::follow_and_search(
+            reader,
+            files::log(&plan.home),
+            text,
+            plan.notices.clone(),
+        )?;
         let command = plan.expand(plan.line(), port);
         Ok(RunningProgram {
             command,

@@ -262,6 +262,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
          --agree folder` with the command line and the files.";
+    "program-outside-call":
+        "The program opened a TCP connection to another service. Every instance makes that call, \
+         and makes it again in each replay and audit. So a payment is repeated, and a response \
+         that has changed stops the replay. Switch the call off, or refuse it by adding `offline` \
+         to --agree. If the program starts that server itself, name its port with --own-port. The \
+         warning stays until another version is deployed.";
     "program-unconfined":
         "This system cannot keep the service's program from reading the replica's private keys. \
          That needs Linux 5.13 or later with Landlock, and a system call filter that allows \

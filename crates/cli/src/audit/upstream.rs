@@ -2,14 +2,16 @@
 
 use super::{AuditResult, differences::Differences};
 use crate::{
-    Failure,
+    Console, Failure,
     arguments::parse_instance_url,
     files::{create_temp_folder, load_config_for_log, remove_folder},
+    notices::notice_board,
 };
 use quorate_client::Endpoint;
 use quorate_config::{AnswerRules, Config};
 use quorate_host::{
     CallRules, InstanceProblem, NoAnswer, ReplayProgram, ServiceInstance, Unbatcher,
+    program::Mechanism,
 };
 use quorate_proof::{ChainRules, Entry, Policy};
 use quorate_replica::{
@@ -78,16 +80,21 @@ impl FreshInstance {
     }
 
     /// Starts an instance of a replica's program, in the same way as that replica does.
-    pub(crate) async fn start(path: &Path, policy: &Policy) -> Result<Self, Failure> {
+    pub(crate) async fn start(
+        path: &Path,
+        policy: &Policy,
+        console: &Console,
+    ) -> Result<Self, Failure> {
         let config = load_cluster_config(path, policy)?;
         let folder = create_temp_folder("quorate-audit")?;
         let mut owned = OwnedProgram { program: None, folder: folder.clone() };
-        let plan = config.program_plan(folder.join("program")).ok_or_else(|| {
+        let mut plan = config.program_plan(folder.join("program")).ok_or_else(|| {
             let message =
                 format!("{} does not configure a program for its replica to run", path.display());
             Failure::usage("audit-upstream", message)
                 .hint("start a fresh instance of the service, and pass its URL with --upstream")
         })?;
+        plan.notices = notice_board(plan.rules().has(Mechanism::Trace), console);
         let retries = Retries::new(plan.start_timeout);
         let program = owned.program.insert(ReplayProgram::new(plan).map_err(failed)?);
         let endpoint = program.restart().await;

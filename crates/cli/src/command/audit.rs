@@ -122,7 +122,7 @@ impl Audit {
             archive::ArchiveFiles::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
         {
             let policy = self.policy_for_files()?;
-            let replayer = self.replayer(&policy).await?;
+            let replayer = self.replayer(&policy, console).await?;
             return archive::audit(&policy, &files, self.from, services, replayer, console).await;
         }
         let (policy, mut source) = self.open_source().await?;
@@ -132,12 +132,12 @@ impl Audit {
             console
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
-        let replayer = self.replayer(&policy).await?;
+        let replayer = self.replayer(&policy, console).await?;
         audit(&policy, &mut source, self.from, services, replayer, console).await
     }
 
     /// Chooses the service or instance that executes the requests again.
-    async fn replayer(&self, policy: &Policy) -> Result<Replayer, Failure> {
+    async fn replayer(&self, policy: &Policy, console: &Console) -> Result<Replayer, Failure> {
         let upstream = match (&self.upstream, &self.config) {
             (None, None) => return Ok(Replayer::Service(self.service.clone())),
             _ if self.from > 1 => {
@@ -145,7 +145,7 @@ impl Audit {
                 return Err(Failure::usage("audit-from", message));
             }
             (Some(url), config) => FreshInstance::new(url, config.as_deref(), policy)?,
-            (None, Some(config)) => FreshInstance::start(config, policy).await?,
+            (None, Some(config)) => FreshInstance::start(config, policy, console).await?,
         };
         Ok(Replayer::Instance(Box::new(upstream)))
     }

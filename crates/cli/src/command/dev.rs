@@ -151,6 +151,7 @@ impl Dev {
             let (ready_sender, ready) = mpsc::unbounded_channel();
             let reports = layer2.reports();
             let mut cluster = Cluster::start(replicas, restart, cometbft)?;
+            let mut warnings = instances::ProgramWarnings::default();
             let result = cluster.run(|event| match event {
                 ClusterEvent::Ready(replicas) => {
                     unused::unmark(&folder.path);
@@ -162,6 +163,7 @@ impl Dev {
                     print_died(console, replica, pid, &reason, !self.no_restart)
                 }
                 ClusterEvent::Restarted { replica, pid } => print_restarted(console, replica, pid),
+                ClusterEvent::Program(rules) => warnings.print_new(rules, console),
                 ClusterEvent::Instance { replica, problem } => {
                     instances::print_change(console, replica, problem)
                 }

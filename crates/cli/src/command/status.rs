@@ -19,6 +19,7 @@ use quorate_config::AnswerRules;
 use quorate_gateway::{
     DeploymentStatus, DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, Status,
 };
+use quorate_host::program::CALLS_UNDETECTED;
 use quorate_types::FaultModel;
 use std::fmt::Write as _;
 
@@ -130,8 +131,9 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
             line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
         }
-        for reason in reason.iter().flat_map(|reason| reason.lines()) {
-            line("", reason.to_owned());
+        let untraced = rules.iter().filter(|it| !it.is_traced()).map(|_| CALLS_UNDETECTED);
+        for note in reason.iter().flat_map(|reason| reason.lines()).chain(untraced) {
+            line("", note.to_owned());
         }
         rules.iter().flat_map(|it| &it.warnings).for_each(|it| line("warning", it.to_string()));
     }

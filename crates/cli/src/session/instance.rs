@@ -6,7 +6,10 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{POSTGRES_SOCKETS, Preamble, Program, ProgramError, ProgramPlan, SandboxExceptions},
+    program::{
+        NoticeBoard, POSTGRES_SOCKETS, Preamble, Program, ProgramError, ProgramPlan,
+        SandboxExceptions,
+    },
 };
 use quorate_system::Restart;
 use serde_json::json;
@@ -71,6 +74,14 @@ impl TierInstance {
         let loader_prefix = line.strip_suffix(&plan.command).unwrap_or_default().to_owned();
         let command = Preamble { edition: spec.rules().edition, ..Preamble::default() }.join(&line);
         Ok(Self::Single(Box::new(ProgramPlan { command, ..plan }), loader_prefix))
+    }
+
+    /// Sends the tracer's notices to a board. Only workers are traced.
+    pub(crate) fn reporting_to(mut self, notices: &NoticeBoard) -> Self {
+        if let Self::Workers(workers) = &mut self {
+            workers.report_to(notices);
+        }
+        self
     }
 
     /// Runs the program until `shutdown` is set, and restarts it according to `restart`.
@@ -146,6 +157,8 @@ pub(super) fn plan(
         // The gate is the program's only way to the database.
         closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
         closed_ports: blocked.ports,
+        gate_port: port.parse().ok(),
+        notices: NoticeBoard::default(),
         exceptions: SandboxExceptions::default(),
         variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
         agreed: Some(agreed),

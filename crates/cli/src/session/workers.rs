@@ -10,7 +10,7 @@ use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_host::{
     agreed::AgreedValues,
-    program::{Mechanism, Program, ProgramError, ProgramPlan},
+    program::{Mechanism, NoticeBoard, Program, ProgramError, ProgramPlan},
 };
 use quorate_session::{
     auth::InstanceKey,
@@ -65,6 +65,10 @@ impl Workers {
         let endpoint =
             Endpoint::parse(&address.to_string()).map_err(|it| Failure::failed(it.code(), &it))?;
         Ok(Self { plans, listener, endpoint, timeout: Duration::from_secs(limits.max_time) })
+    }
+
+    pub(super) fn report_to(&mut self, notices: &NoticeBoard) {
+        self.plans.iter_mut().for_each(|(plan, _)| plan.notices = notices.clone());
     }
 
     /// Runs the workers until `shutdown` is set. The instance counts as started once all run.

@@ -345,6 +345,8 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         home: data.join("program"),
         closed,
         closed_ports: [&ports[..], &[file.listen.operations.port()]].concat(),
+        gate_port: None,
+        notices: Default::default(),
         exceptions: SandboxExceptions { open, allow: table.allow.clone() },
         variables: Vec::new(),
         agreed,

@@ -25,13 +25,15 @@ pub enum Mechanism {
     Namespaces,
     /// The kernel does not randomise the program's addresses, which makes exploits easier.
     FixedAddresses,
+    /// The program's TCP connections reach only its own ports, and its gate.
+    Offline,
 }
 
 impl Mechanism {
     /// The mechanisms of a new chain.
     pub const DEFAULT: [Self; 2] = [Self::Trace, Self::Namespaces];
 
-    const ALL: [Self; 3] = [Self::Trace, Self::Namespaces, Self::FixedAddresses];
+    const ALL: [Self; 4] = [Self::Trace, Self::Namespaces, Self::FixedAddresses, Self::Offline];
 
     /// Returns the name for `--agree`.
     #[must_use]
@@ -40,6 +42,7 @@ impl Mechanism {
             Self::Trace => "trace",
             Self::Namespaces => "namespaces",
             Self::FixedAddresses => "fixed-addresses",
+            Self::Offline => "offline",
         }
     }
 
@@ -77,6 +80,8 @@ impl Mechanism {
             (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
             (Self::Namespaces, None) => Probe::EqualNamespaces,
             (Self::FixedAddresses, _) => Probe::FixedAddresses,
+            (Self::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
+            (Self::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
         };
         Ok(probe.run_in_child()?.err())
     }
@@ -91,6 +96,7 @@ impl Mechanism {
             }
             Self::Namespaces => "process ids, paths and host names differ between instances",
             Self::FixedAddresses => "memory addresses differ between instances",
+            Self::Offline => "every instance repeats the program's outside calls",
         }
     }
 
@@ -107,6 +113,7 @@ impl Mechanism {
                  in the kernel, container or unit"
             }
             Self::FixedAddresses => "allow the system call personality in the container or unit",
+            Self::Offline => "use Linux 6.7 or later, with Landlock",
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps the end of a program's output, in a file and in memory.
 
-use super::readiness::TextSearch;
+use super::{Notice, NoticeBoard, readiness::TextSearch};
 use quorate_system::locked;
 use std::{
     collections::VecDeque,
@@ -32,17 +32,18 @@ pub struct ProgramOutput {
 impl ProgramOutput {
     /// Reads from a pipe until all writers have closed it, and appends to the file at `path`.
     pub fn follow(pipe: PipeReader, path: PathBuf) -> io::Result<Self> {
-        Self::follow_and_search(pipe, path, "")
+        Self::follow_and_search(pipe, path, "", NoticeBoard::default())
     }
 
-    /// Like [`Self::follow`], and also searches the output for `text`.
+    /// Like [`Self::follow`], and also searches the output for `text` and for notices.
     pub(super) fn follow_and_search(
         mut pipe: PipeReader,
         path: PathBuf,
         text: &str,
+        notices: NoticeBoard,
     ) -> io::Result<Self> {
         let search = TextSearch::new(text);
-        let tail = Arc::new(Mutex::new(OutputTail { search, ..OutputTail::default() }));
+        let tail = Arc::new(Mutex::new(OutputTail { search, notices, ..OutputTail::default() }));
         let shared = Arc::clone(&tail);
         let mut file = LogFile::open(path);
         let follower = thread::Builder::new().name("output".into()).spawn(move || {
@@ -83,6 +84,7 @@ struct OutputTail {
     lines: VecDeque<Vec<u8>>,
     is_line_open: bool,
     search: TextSearch,
+    notices: NoticeBoard,
 }
 
 impl OutputTail {
@@ -97,6 +99,9 @@ impl OutputTail {
             if let Some(line) = self.lines.back_mut() {
                 let length = LINE_BYTES_MAX.saturating_sub(line.len()).min(text.len());
                 line.extend_from_slice(text.get(..length).unwrap_or_default());
+                if is_complete && let Some(notice) = Notice::parse(line) {
+                    self.notices.post(notice);
+                }
                 if is_complete && line.trim_ascii().is_empty() {
                     self.lines.pop_back();
                 }

@@ -75,6 +75,9 @@ pub(super) struct Sandbox {
     closed_ports: Vec<u16>,
     /// The ports on which the program may listen.
     ports: Vec<u16>,
+    /// Whether it may connect only to those, and to its gate.
+    is_offline: bool,
+    gate_port: Option<u16>,
     exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
     is_equal: bool,
@@ -117,6 +120,8 @@ impl Sandbox {
             closed: plan.closed.iter().map(absolute).collect::<io::Result<_>>()?,
             closed_ports: plan.closed_ports.clone(),
             ports: [ports.spares(), vec![ports.main.number()]].concat(),
+            is_offline: plan.rules().has(Mechanism::Offline),
+            gate_port: plan.gate_port,
             exceptions,
         }))
     }

@@ -5,6 +5,7 @@
 //! DATA/versions/VERSION/files/   its files, as they were accepted
 //! DATA/versions/VERSION/files.linked/   under the rule `contained`: what they link to
 //! DATA/versions/VERSION/ready    its readiness settings, if its deployment had any
+//! DATA/versions/VERSION/notices  what the tracer has noticed about it
 //! DATA/versions/first            the version that `quorate.toml` names
 //! DATA/versions/kept-ENTRY/      the instance's state before that entry
 //!     work/, home/               the program's folders; absent if it executed nothing
@@ -60,6 +61,9 @@ pub(super) const PYTHON_CACHE: &str = "__pycache__";
 
 /// The file with a version's own `ready_output` and `start_wait_ms`.
 const READY_FILE: &str = "ready";
+
+/// The file with what the tracer has noticed about a version.
+const NOTICES_FILE: &str = "notices";
 
 /// The file that shows whether the originals of `files.linked` have changed.
 const STAMP_FILE: &str = "stamp";
@@ -336,7 +340,8 @@ impl ProgramVersions {
         });
         let files = Some(files(&start.version));
         let readiness = self.readiness(&start.version, &plan.readiness);
-        Some(ProgramPlan { command, files, inherits, agreed, readiness, ..plan.clone() })
+        let notices = plan.notices.recording_in(self.folder(&start.version).join(NOTICES_FILE));
+        Some(ProgramPlan { command, files, inherits, agreed, readiness, notices, ..plan.clone() })
     }
 
     /// Returns the plan of the version that executed the start of the log, as far as this replica

@@ -46,6 +46,7 @@ fn main() {
     let tests = tests! {
         traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
         traced::further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
+        traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version

@@ -4,7 +4,7 @@ use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{
     CallRules,
     agreed::{AgreedValues, read_program_secret, save_program_secret},
-    program::{ProgramPlan, Readiness, SandboxExceptions, versions::ProgramVersions},
+    program::{NoticeBoard, ProgramPlan, Readiness, SandboxExceptions, versions::ProgramVersions},
 };
 use quorate_proof::{ChainRules, Coverage};
 use quorate_types::{Digest, Request, Salt, UnixMillis};
@@ -14,7 +14,7 @@ pub(crate) const NAME: &str = "shop.example";
 pub(crate) const GENESIS: UnixMillis = UnixMillis(1_763_658_123_456);
 pub(crate) const BODY_MAX: usize = 1 << 20;
 
-pub(crate) struct Site(tempfile::TempDir);
+pub(crate) struct Site(tempfile::TempDir, NoticeBoard);
 
 /// Returns the command line of a version that shows this name in its answers.
 pub(crate) fn command(version: &str) -> String {
@@ -52,7 +52,7 @@ pub(crate) fn call_rules() -> CallRules {
 impl Site {
     /// Creates a folder without a secret.
     pub(crate) fn new() -> Self {
-        let site = Self(tempfile::tempdir().unwrap());
+        let site = Self(tempfile::tempdir().unwrap(), NoticeBoard::default());
         for name in ["keys", "shop", "data"] {
             fs::create_dir(site.path(name)).unwrap();
         }
@@ -113,6 +113,8 @@ impl Site {
             home: self.path("data/program"),
             closed: vec![self.keys()],
             closed_ports: Vec::new(),
+            gate_port: None,
+            notices: self.1.clone(),
             exceptions: SandboxExceptions::default(),
             variables: Vec::new(),
             agreed: Some(AgreedValues::at_genesis(self.keys(), GENESIS.0)),

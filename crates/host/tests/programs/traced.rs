@@ -1,7 +1,7 @@
 //! Runs a C program that checks the tracer's answers from inside.
 
 use crate::site::Site;
-use quorate_host::program::{Mechanism, Preamble, Program, ProgramPlan, Readiness};
+use quorate_host::program::{Mechanism, Notice, Preamble, Program, ProgramPlan, Readiness};
 use std::{collections::BTreeSet, fs, net::TcpListener, process::Command};
 
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/programs");
@@ -78,4 +78,27 @@ pub(crate) fn traced_instances_get_equal_clocks_randomness_ports_and_files_and_a
         let site = Site::with_common_secret();
         assert_eq!(output(&site, &all), output(&site.sibling_replica(), &all));
     }
+}
+
+pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
+    // The sandbox closes the ephemeral ports in any case.
+    let other = (2_000..).find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).unwrap();
+    let address = other.local_addr().unwrap();
+    let call = |rules: Preamble, before: &str| {
+        let (site, port) = (Site::with_common_secret(), address.port());
+        let script = format!(
+            "from socket import *; at = ('127.0.0.1', {port}); {before}; print(socket().connect_ex(at))"
+        );
+        let errno: i32 =
+            run(&site, &rules, &format!("python3 -c \"{script}\""))[0].parse().unwrap();
+        (errno, Vec::from_iter(site.plan().notices.all()))
+    };
+    let Some(traced) = rules_with(&[Mechanism::Trace]) else { return };
+    let (noticed, listen) = (vec![Notice::OutsideCall(address)], "own = create_server(at)");
+    assert_eq!(call(Preamble { edition: 0, ..traced.clone() }, "pass"), (0, noticed.clone()));
+    let after_udp = format!("socket(type=SOCK_DGRAM).connect(at); {listen}");
+    assert_eq!(call(traced, &after_udp), (0, vec![Notice::OwnPort(address.port())]));
+    let Some(offline) = rules_with(&[Mechanism::Trace, Mechanism::Offline]) else { return };
+    assert_eq!(call(offline.clone(), "pass"), (libc::EACCES, noticed));
+    assert_eq!(call(offline.with_own_ports([address.port()].into()), listen), (0, Vec::new()));
 }

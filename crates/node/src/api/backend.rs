@@ -342,7 +342,8 @@ impl Node {
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();
         let versions = self.config.program().map(|plan| ProgramVersions::beside(&plan.home));
-        let mut rules = versions.map(|it| it.status(instance.version()));
+        let mut rules =
+            versions.map(|it| it.status(instance.version(), self.config.file().development));
         if let Some((rules, reason)) = rules.as_mut().zip(instance.read_routes_problem()) {
             rules
                 .warnings

@@ -102,7 +102,8 @@ impl Front {
         let (origin, status) = (self.policy.origin_text(), self.status().await?);
         let mut body = report::status(&self.name, origin, self.replicas.n(), &status);
         if let Some((versions, instance)) = self.versions.as_ref().zip(status.sequencer.instance) {
-            body["instance"]["rules"] = serde_json::json!(versions.status(instance.version));
+            body["instance"]["rules"] =
+                serde_json::json!(versions.status(instance.version, self.policy.is_development()));
         }
         Ok(page(200, JSON, body.to_string()))
     }

@@ -80,6 +80,8 @@ pub(super) enum ClusterEvent<'a> {
     Restarted { replica: &'a Replica, pid: u32 },
     /// A replica's service instance fell out of step (`problem` says why), or is in step again.
     Instance { replica: &'a Replica, problem: Option<&'a InstanceProblem> },
+    /// A replica has reported the rules and the warnings of its program.
+    Program(&'a quorate_gateway::ProgramRules),
 }
 
 /// The environment variable that sets the number of a replica's tokio threads.
@@ -172,6 +174,10 @@ impl Cluster {
                 continue;
             }
             let Some(state) = instances::fetch_state(replica.operations()).await else { continue };
+            // Before its first start, an instance has no version, and so no rules.
+            if let Some(rules) = state.rules.as_ref().filter(|it| state.in_step || it.is_traced()) {
+                on_event(ClusterEvent::Program(rules));
+            }
             if state.problem.is_none() && !state.in_step {
                 continue;
             }

@@ -1,12 +1,13 @@
 //! Polls and describes the replicas' service instances.
 
 use super::{cluster::Replica, probe::fetch_json};
-use crate::Console;
+use crate::{Console, notices::note_if_untraced};
 use quorate_client::Url;
 use quorate_config::PROGRAM_SERVICE;
-use quorate_gateway::InstanceStatus;
+use quorate_gateway::{InstanceStatus, ProgramRules};
 use serde_json::json;
 use std::{
+    collections::BTreeSet,
     net::{SocketAddr, TcpStream, ToSocketAddrs as _},
     time::Duration,
 };
@@ -33,6 +34,25 @@ pub(super) struct InstanceState {
     pub(super) keeps_differing: bool,
     /// The reason why it is out of step, if known.
     pub(super) problem: Option<InstanceProblem>,
+    /// The rules and the warnings of its program.
+    pub(super) rules: Option<ProgramRules>,
+}
+
+/// Prints each warning about the program once, however many replicas have it.
+#[derive(Default)]
+pub(super) struct ProgramWarnings {
+    printed: BTreeSet<String>,
+    was_untraced: bool,
+}
+
+impl ProgramWarnings {
+    pub(super) fn print_new(&mut self, rules: &ProgramRules, console: &Console) {
+        note_if_untraced(rules.is_traced() || self.was_untraced, console);
+        self.was_untraced |= !rules.is_traced();
+        for warning in rules.warnings.iter().filter(|it| self.printed.insert(it.reason.clone())) {
+            console.warning(&warning.code, &warning.reason);
+        }
+    }
 }
 
 /// Returns whether a replica runs its instance's program itself.
@@ -48,7 +68,12 @@ pub(super) async fn fetch_state(operations: SocketAddr) -> Option<InstanceState>
         status.code.zip(status.reason).map(|(code, reason)| InstanceProblem { code, reason });
     let keeps_differing = status.state == "stopped"
         || status.difference.is_some_and(|it| it.attempts >= ATTEMPTS_AWAITED);
-    Some(InstanceState { in_step: status.state == "in-step", keeps_differing, problem })
+    Some(InstanceState {
+        in_step: status.state == "in-step",
+        keeps_differing,
+        problem,
+        rules: status.rules,
+    })
 }
 
 /// Returns the URLs of the externally started instances that accept no connection.

@@ -4,6 +4,7 @@ use super::{Dev, StateFolder};
 use crate::{
     Console, Exit, Failure,
     files::remove_folder,
+    notices::notice_board,
     runtime::stop_signal,
     session::{
         self, SessionLimits,
@@ -140,7 +141,8 @@ async fn serve(dev: &Dev, folder: &Path, console: &Console) -> Result<(), Failur
     let (events, mut receiver) = mpsc::channel(64);
     let (shutdown, shutdown_receiver) = watch::channel(false);
     let mut running = JoinSet::new();
-    for instance in planned {
+    let notices = notice_board(dev.session.limits.workers.is_some(), console);
+    for instance in planned.into_iter().map(|it| it.reporting_to(&notices)) {
         let restart = dev.restart_policy(RESTART);
         running.spawn(instance.supervise(restart, events.clone(), shutdown_receiver.clone()));
     }

@@ -219,6 +219,8 @@ impl Launcher {
             home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),
             closed_ports: Vec::new(),
+            gate_port: None,
+            notices: Default::default(),
             exceptions: SandboxExceptions::default(),
             variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))

@@ -4,6 +4,7 @@ use crate::{
     Console, Exit, Failure,
     arguments::parse_instance_url,
     files::{self, create_temp_folder, remove_folder},
+    notices::notice_board,
     runtime::{end_signal, multi_threaded},
     session::{
         BODY_BYTES_MAX, SessionLimits, TlsArguments,
@@ -59,7 +60,7 @@ pub(super) struct SealedArguments {
     /// With --workers: the mechanisms, as for `quorate dev` [default: trace,namespaces]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', ignore_case = true)]
     #[arg(requires_all = ["run", "workers"])]
-    #[arg(value_parser = ["trace", "namespaces", "fixed-addresses"])]
+    #[arg(value_parser = ["trace", "namespaces", "fixed-addresses", "offline"])]
     agree: Option<Vec<String>>,
     /// The database URL that the gate printed for this instance
     #[arg(long, value_name = "URL", requires = "key")]
@@ -148,7 +149,10 @@ impl SealedArguments {
         };
         let home = create_temp_folder("quorate-session")?;
         let exit = runtime.block_on(async {
-            let instance = self.instance(run, limits, &key, keys, &home).await?;
+            let instance = self
+                .instance(run, limits, &key, keys, &home)
+                .await?
+                .reporting_to(&notice_board(limits.workers.is_some(), console));
             let (events, mut receiver) = mpsc::channel(16);
             let (shutdown, shutdown_receiver) = watch::channel(false);
             let running = tokio::spawn(instance.supervise(RESTART, events, shutdown_receiver));

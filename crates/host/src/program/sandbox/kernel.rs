@@ -107,6 +107,10 @@ impl KernelFeatures {
         Ok(Self { landlock, seccomp, no_mounts, pids })
     }
 
+    pub(in crate::program) fn limits_ports(&self) -> bool {
+        self.landlock >= ABI_PORTS
+    }
+
     /// Returns whether a program's access to files can be restricted at all.
     pub(super) fn has_landlock(&self) -> bool {
         self.landlock > 0

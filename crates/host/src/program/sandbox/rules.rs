@@ -68,8 +68,9 @@ fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
 fn open_ports(sandbox: &Sandbox) -> impl Iterator<Item = u16> {
     let instances = port_range();
     (1..=u16::MAX).filter(move |port| {
-        sandbox.ports.contains(port)
-            || !instances.contains(port) && !sandbox.closed_ports.contains(port)
+        let is_wanted = !sandbox.is_offline || sandbox.gate_port == Some(*port);
+        let is_closed = instances.contains(port) || sandbox.closed_ports.contains(port);
+        is_wanted && !is_closed || sandbox.ports.contains(port)
     })
 }
 
@@ -95,5 +96,7 @@ mod tests {
         let open: Vec<_> = open_ports(&sandbox).collect();
         assert!(open.contains(&443) && open.contains(&port));
         assert!(!open.contains(&7500) && !open.contains(port_range().end()));
+        let offline = Sandbox { is_offline: true, gate_port: Some(8401), ..sandbox };
+        assert_eq!(open_ports(&offline).collect::<Vec<_>>(), [8401, port]);
     }
 }

@@ -2,12 +2,13 @@
 //!
 //! Each listens on the agreed port. From edition 1 on, its other TCP listeners get spare ports on
 //! the loopback, so instances on one machine stay apart. Its replica then has a fixed port too.
+//! A TCP connection to any other address is reported.
 
 mod address;
 mod table;
 
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
-use crate::program::AGREED_PORT;
+use crate::program::{AGREED_PORT, Notice, notices::Notices};
 use address::Address;
 use std::{
     collections::VecDeque,
@@ -34,6 +35,8 @@ pub(super) enum PendingAddress {
 pub(super) struct Network {
     edition: u8,
     table: PortTable,
+    gate_port: Option<u16>,
+    notices: Notices,
     /// The listeners on the agreed port, and their connections.
     listeners: Sockets,
     connections: Sockets,
@@ -65,10 +68,12 @@ impl Sockets {
 
 impl Network {
     pub(super) fn new(program: &TracedProgram) -> Self {
-        let (listeners, connections, ipv6_only) = Default::default();
+        let (notices, listeners, connections, ipv6_only) = Default::default();
         Self {
             edition: program.edition,
             table: PortTable::new(program),
+            gate_port: program.gate_port,
+            notices,
             listeners,
             connections,
             ipv6_only,
@@ -114,13 +119,21 @@ impl Network {
             false if self.ipv6_only.has(thread, socket) => Ipv6Addr::LOCALHOST.into(),
             false => Ipv4Addr::LOCALHOST.into(),
         };
+        let is_fixed = port != 0 && self.table.real(port).is_none();
         let real = self.table.bind(port)?;
+        if is_fixed {
+            self.notices.print(Notice::OwnPort(port));
+        }
         address.set(host, real)
     }
 
     fn connect(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
         let port = address.value.port();
         let real = self.table.real(port).filter(|_| address.is_local());
+        let is_gate = address.is_local() && self.gate_port == Some(port);
+        if real.is_none() && !is_gate && is_tcp(thread, socket) {
+            self.notices.print(Notice::OutsideCall(address.value));
+        }
         address.set_port(real.filter(|_| port == AGREED_PORT || is_tcp(thread, socket))?)
     }
 

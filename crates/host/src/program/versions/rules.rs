@@ -1,7 +1,7 @@
 //! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
 
-use super::{ProgramVersions, hash_files, hash_version};
-use crate::program::{FilesError, Mechanism, Preamble};
+use super::{NOTICES_FILE, ProgramVersions, hash_files, hash_version};
+use crate::program::{FilesError, Mechanism, Preamble, notices::Notices};
 use quorate_gateway::{ProgramRules, ProgramWarning};
 use quorate_types::Digest;
 use std::{collections::BTreeSet, fs, io, path::Path};
@@ -84,11 +84,15 @@ impl ProgramVersions {
     }
 
     /// Returns what a status page says about the running version.
-    pub fn status(&self, version: Option<Digest>) -> ProgramRules {
+    pub fn status(&self, version: Option<Digest>, names_addresses: bool) -> ProgramRules {
         let rules = version.and_then(|it| self.rules_of(&it));
         let not_saved = fs::read_to_string(self.0.join(NOT_SAVED_FILE)).ok();
         let not_saved = not_saved.map(|reason| warning(NOT_SAVED, &reason));
-        let warnings = rules.iter().flat_map(outdated).chain(not_saved).collect();
+        let notices =
+            version.iter().flat_map(|it| Notices::read(&self.folder(it).join(NOTICES_FILE)).0);
+        let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
+        warnings.extend(notices.filter_map(|it| it.warning(names_addresses)));
+        warnings.dedup();
         let rules = rules.unwrap_or_default();
         let replace = rules.replace.iter().flatten().map(ToString::to_string).collect();
         ProgramRules {

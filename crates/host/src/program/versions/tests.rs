@@ -25,6 +25,8 @@ impl Fixture {
             home: folder.path().join("data/program"),
             closed: Vec::new(),
             closed_ports: Vec::new(),
+            gate_port: None,
+            notices: Default::default(),
             exceptions: super::super::SandboxExceptions::default(),
             variables: Vec::new(),
             agreed: None,

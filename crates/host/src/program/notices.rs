@@ -1,0 +1,182 @@
+//! Carries what the tracer notices about a program to its operator.
+//!
+//! The tracer prints each notice as a marked line into the program's output. A program can print
+//! such lines too, so they cause only warnings and suggestions.
+
+use quorate_gateway::ProgramWarning;
+use quorate_system::locked;
+use std::{
+    collections::BTreeSet,
+    fmt,
+    fs::{self, File},
+    io::{self, Write as _},
+    mem::discriminant,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+const MARK: &str = "quorate notices: ";
+
+/// How many notices of one kind are kept.
+const NOTICES_MAX: usize = 16;
+
+/// What commands say about a program that runs without the tracer.
+pub const CALLS_UNDETECTED: &str = "outside calls are not detected without the mechanism `trace`; \
+    every instance repeats them";
+
+/// Something that the tracer has noticed.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Notice {
+    /// The program tried a TCP connection to anything but its own ports and its gate.
+    OutsideCall(SocketAddr),
+    /// The program listens on this further fixed port.
+    OwnPort(u16),
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OutsideCall(address) => write!(f, "{MARK}outside-call {address}"),
+            Self::OwnPort(port) => write!(f, "{MARK}own-port {port}"),
+        }
+    }
+}
+
+impl Notice {
+    pub(super) fn parse(line: &[u8]) -> Option<Self> {
+        match str::from_utf8(line.strip_prefix(MARK.as_bytes())?).ok()?.split_once(' ')? {
+            ("outside-call", address) => address.parse().ok().map(Self::OutsideCall),
+            ("own-port", port) => port.parse().ok().map(Self::OwnPort),
+            _ => None,
+        }
+    }
+
+    /// Returns the warning for operators, if it needs one. Public pages must not name addresses.
+    #[must_use]
+    pub fn warning(self, names_addresses: bool) -> Option<ProgramWarning> {
+        let (code, reason) = match self {
+            Self::OutsideCall(address) => {
+                ("program-outside-call", outside_call(Some(address).filter(|_| names_addresses)))
+            }
+            Self::OwnPort(_) => return None,
+        };
+        Some(ProgramWarning { code: code.to_owned(), reason })
+    }
+}
+
+fn outside_call(address: Option<SocketAddr>) -> String {
+    let target =
+        address.map_or("another service, which the log names".to_owned(), |it| it.to_string());
+    let mut reason = format!(
+        "the program tries to call {target}; every instance, replay and audit repeats that, and \
+         stops if it gets another response, unless the mechanism `offline` refuses the call"
+    );
+    if let Some(local) = address.filter(|it| it.ip().is_loopback() || it.ip().is_unspecified()) {
+        reason += &format!("; if the program starts that server, pass --own-port {}", local.port());
+    }
+    reason
+}
+
+/// A bounded set of notices.
+#[derive(Debug, Default)]
+pub(super) struct Notices(pub(super) BTreeSet<Notice>);
+
+impl Notices {
+    /// Reads the notices that a [`NoticeBoard`] has recorded.
+    pub(super) fn read(path: &Path) -> Self {
+        let text = fs::read(path).unwrap_or_default();
+        Self(text.split(|it| *it == b'\n').filter_map(Notice::parse).collect())
+    }
+
+    /// Returns whether the notice is new, and there was room for it.
+    fn add(&mut self, notice: Notice) -> bool {
+        let of_kind = self.0.iter().filter(|it| discriminant(*it) == discriminant(&notice));
+        of_kind.count() < NOTICES_MAX && self.0.insert(notice)
+    }
+
+    /// Prints a new notice into the program's output, whose last line may be unfinished.
+    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
+    pub(super) fn print(&mut self, notice: Notice) {
+        if self.add(notice) {
+            let _ = rustix::io::write(io::stdout(), format!("\n{notice}\n").as_bytes());
+        }
+    }
+}
+
+type Reporter = dyn Fn(ProgramWarning) + Send + Sync;
+
+/// Collects the notices of all programs whose plans hold a clone of it.
+#[derive(Clone, Default)]
+pub struct NoticeBoard {
+    seen: Arc<Mutex<Notices>>,
+    /// Without it, warnings go to the log.
+    reporter: Option<Arc<Reporter>>,
+    /// The file that keeps the notices for status pages.
+    record: Option<PathBuf>,
+}
+
+impl NoticeBoard {
+    /// Creates a board that passes each new warning to a function.
+    pub fn reporting_to(reporter: impl Fn(ProgramWarning) + Send + Sync + 'static) -> Self {
+        Self { reporter: Some(Arc::new(reporter)), ..Self::default() }
+    }
+
+    pub(super) fn recording_in(&self, path: PathBuf) -> Self {
+        Self { record: Some(path), ..self.clone() }
+    }
+
+    /// Returns the notices so far.
+    #[must_use]
+    pub fn all(&self) -> BTreeSet<Notice> {
+        locked(&self.seen).0.clone()
+    }
+
+    pub(super) fn post(&self, notice: Notice) {
+        let mut seen = locked(&self.seen);
+        if let Some(path) = self.record.as_ref().filter(|it| Notices::read(it).add(notice)) {
+            // The file only feeds the status, so its errors must not stop the program.
+            let file = File::options().create(true).append(true).open(path);
+            let _ = file.and_then(|mut it| it.write_all(format!("{notice}\n").as_bytes()));
+        }
+        let Some(warning) = seen.add(notice).then(|| notice.warning(true)).flatten() else {
+            return;
+        };
+        match &self.reporter {
+            Some(report) => report(warning),
+            None => tracing::warn!(code = warning.code, "{}", warning.reason),
+        }
+    }
+}
+
+impl fmt::Debug for NoticeBoard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NoticeBoard").field("record", &self.record).finish_non_exhaustive()
+    }
+}
+
+/// What has been noticed does not make a plan another one.
+impl PartialEq for NoticeBoard {
+    fn eq(&self, other: &Self) -> bool {
+        self.record == other.record
+    }
+}
+
+impl Eq for NoticeBoard {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notices_are_recorded_once_and_within_a_bound_for_each_kind() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let board = NoticeBoard::default().recording_in(file.path().to_owned());
+        let call = Notice::OutsideCall("[::1]:5432".parse().unwrap());
+        (0..100).map(Notice::OwnPort).chain([call, call]).for_each(|it| board.post(it));
+        assert_eq!(fs::read_to_string(file.path()).unwrap().lines().count(), NOTICES_MAX + 1);
+        assert_eq!(Notices::read(file.path()).0, board.all());
+        assert!(call.warning(true).unwrap().reason.ends_with("--own-port 5432"));
+        assert!(!call.warning(false).unwrap().reason.contains("5432"));
+    }
+}
