@@ -91,6 +91,8 @@ stage_scripts() {
     # docs/verify.sh splits words and compares numbers as text on purpose.
     { git ls-files -z '*.sh' ':!docs/verify.sh'; git grep -lz '^#!/.*bash$' -- .ci; } |
         xargs -0 "$tools/venv/bin/shellcheck" --external-sources --severity warning
+    # The code 2 says that this machine lacks the JDK that built the jar.
+    crates/host/agreed/java/build.sh --check || [ $? = 2 ]
     for folder in $TYPED_PYTHON; do
         # A program has both of the first two folders on its module path.
         MYPYPATH=crates/host/agreed/python \

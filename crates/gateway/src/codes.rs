@@ -279,8 +279,9 @@ codes! {
     COPIES_DISAGREE = 502 "copies-disagree":
         "The service instances, one per replica, executed the request, but too few of them gave \
          the same response. Either the service is not deterministic (`quorate doctor determinism` \
-         finds where), or the instances are in different states. This response is ordered and \
-         proven, and a retry with the same Idempotency-Key gets it again.";
+         finds where), or the instances are in different states. A Java or Go program may need \
+         `java` or `go` in --agree; Java then needs its module java.instrument. This response is \
+         ordered and proven, and a retry with the same Idempotency-Key gets it again.";
     COPIES_SILENT = 502 "copies-silent":
         "Too few service instances, of which each replica has one, responded in time. The request \
          counts as not executed, and any instance that did execute it is restored. This response \

@@ -25,6 +25,10 @@ use thiserror::Error;
 const PYTHON: &str = "python";
 const NODE: &str = "node/agreed.cjs";
 
+/// The agent that Java loads. `java/build.sh` builds it from the sources beside it.
+const JAVA_AGENT: &str = "agreed.jar";
+const JAVA_AGENT_BYTES: &[u8] = include_bytes!("../agreed/java/agreed.jar");
+
 /// The name of the file that holds the secret.
 const SECRET: &str = "secret";
 
@@ -98,6 +102,21 @@ impl PreparedCommand {
         }
         self.variables.push(("QUORATE_TRACED", "1".to_owned()));
         self
+    }
+
+    /// Writes the Java agent into the modules' folder, which the program sees at `seen`.
+    pub(super) fn with_java_agent(mut self, folder: &Path, seen: &Path) -> io::Result<Self> {
+        let (name, path) = ("JAVA_TOOL_OPTIONS", path_text(&seen.join(JAVA_AGENT)));
+        if path.contains(['=', '"']) {
+            return Err(io::Error::other("Java cannot load an agent from a path with = or \""));
+        }
+        fs::write(folder.join(JAVA_AGENT), JAVA_AGENT_BYTES)?;
+        // Launch scripts may split the variable without removing quotes.
+        let quote = if path.contains([' ', '\t', '\'']) { "\"" } else { "" };
+        let option = format!("{quote}-javaagent:{path}{quote}");
+        self.command = prepend_to_variable(&self.command, name, &option, " ");
+        self.variables.push((name, option));
+        Ok(self)
     }
 
     /// Lets untraced processes count their starts in a writable folder, which they see at `seen`.

@@ -175,6 +175,10 @@ impl ProgramPlan {
         if rules.edition > 0 {
             prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
         }
+        if rules.has(Mechanism::Java) {
+            let folder = files::agreed(&self.home);
+            prepared = prepared.with_java_agent(&folder, &seen).map_err(FilesError::at(&folder))?;
+        }
         if rules.has(Mechanism::Trace) {
             prepared = prepared.under_tracer(&seen);
         } else if rules.edition > 0 {
@@ -442,6 +446,7 @@ impl Program {
                 own_ports: rules.own_ports.clone().unwrap_or_default(),
                 folders,
                 edition: rules.edition,
+                edits_go: rules.has(Mechanism::Go),
             }),
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
             signals_daemons: rules.edition > 0,

@@ -262,6 +262,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
          --agree folder` with the command line and the files.";
+    "program-go-unedited":
+        "The mechanism `go` edits only executables of Go 1.22 to 1.26 whose runtime has the usual \
+         machine code. Another one runs unchanged, so the order of its maps differs between \
+         instances, and its expiry checks can differ in a replay. Build it with one of those \
+         versions, and without -pgo or -gcflags.";
     "program-outside-call":
         "The program opened a TCP connection to another service. Every instance makes that call, \
          and makes it again in each replay and audit. So a payment is repeated, and a response \

@@ -12,13 +12,16 @@ use std::collections::BTreeSet;
 pub(crate) struct AgreementArguments {
     /// How instances get equal surroundings. `trace`: time, randomness, the port and file
     /// attributes, in any language. `namespaces`: process ids, paths and the host name.
+    /// `java`: Java's generators and sets. `go`: Go's expiry checks and maps.
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
     /// connections to other services. Every value includes
     /// `folder`: checkpoints keep deletions, times, modes and hard links [default:
     /// trace,namespaces; for `deploy`, as before]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "run")]
     #[arg(ignore_case = true)]
-    #[arg(value_parser = ["trace", "namespaces", "fixed-addresses", "offline", "none", "folder"])]
+    #[arg(value_parser = [
+        "trace", "namespaces", "java", "go", "fixed-addresses", "offline", "none", "folder",
+    ])]
     agree: Vec<String>,
     /// The edition of the time and randomness that the program gets. Under 0, Python and Node
     /// scripts can repeat their random values. It includes `folder` [default: the newest; for

@@ -40,7 +40,7 @@ pub struct InstanceTable {
     pub run: Option<String>,
     /// The rules of the program's first version: `folder` lets [checkpoints change
     /// nothing](../operate/programs.md#checkpoints), and `contained` stores linked folders with the
-    /// version. `trace`, `namespaces` and `fixed-addresses` give instances [equal
+    /// version. The mechanisms of `--agree`, `edition-N` and `own-port-N` give instances [equal
     /// surroundings](../guide/determinism.md). Fixed; `deploy --agree` sets those of later ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agree: Vec<String>,

@@ -27,13 +27,21 @@ pub enum Mechanism {
     FixedAddresses,
     /// The program's TCP connections reach only its own ports, and its gate.
     Offline,
+    /// An agent gives Java's generators and sets agreed seeds.
+    Java,
+    /// The tracer edits Go's runtime in memory, so that expiry checks and the order of maps agree.
+    Go,
 }
 
 impl Mechanism {
     /// The mechanisms of a new chain.
     pub const DEFAULT: [Self; 2] = [Self::Trace, Self::Namespaces];
 
-    const ALL: [Self; 4] = [Self::Trace, Self::Namespaces, Self::FixedAddresses, Self::Offline];
+    /// The mechanisms that edit a language's runtime. They need [`Self::Trace`].
+    pub const RUNTIMES: [Self; 2] = [Self::Java, Self::Go];
+
+    const ALL: [Self; 6] =
+        [Self::Trace, Self::Namespaces, Self::FixedAddresses, Self::Offline, Self::Java, Self::Go];
 
     /// Returns the name for `--agree`.
     #[must_use]
@@ -43,6 +51,8 @@ impl Mechanism {
             Self::Namespaces => "namespaces",
             Self::FixedAddresses => "fixed-addresses",
             Self::Offline => "offline",
+            Self::Java => "java",
+            Self::Go => "go",
         }
     }
 
@@ -76,7 +86,7 @@ impl Mechanism {
     /// Returns why the system refuses the mechanism, if it does.
     fn probe(self) -> io::Result<Option<String>> {
         let probe = match (self, KernelFeatures::get()?.why_no_mounts()) {
-            (Self::Trace, _) => Probe::Trace,
+            (Self::Trace | Self::Java | Self::Go, _) => Probe::Trace,
             (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
             (Self::Namespaces, None) => Probe::EqualNamespaces,
             (Self::FixedAddresses, _) => Probe::FixedAddresses,
@@ -97,6 +107,8 @@ impl Mechanism {
             Self::Namespaces => "process ids, paths and host names differ between instances",
             Self::FixedAddresses => "memory addresses differ between instances",
             Self::Offline => "every instance repeats the program's outside calls",
+            Self::Java => "Java's session ids and generators differ between instances",
+            Self::Go => "Go's expiry checks and the order of its maps differ between instances",
         }
     }
 
@@ -104,7 +116,7 @@ impl Mechanism {
     #[must_use]
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::Trace => {
+            Self::Trace | Self::Java | Self::Go => {
                 "use x86-64, set kernel.yama.ptrace_scope to at most 1, and allow ptrace and \
                  process_vm_* in the container or unit"
             }

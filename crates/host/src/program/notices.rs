@@ -25,6 +25,9 @@ const NOTICES_MAX: usize = 16;
 pub const CALLS_UNDETECTED: &str = "outside calls are not detected without the mechanism `trace`; \
     every instance repeats them";
 
+const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's executables, so its \
+    expiry checks and maps may differ; build it with Go 1.22 to 1.26, without -pgo or -gcflags";
+
 /// Something that the tracer has noticed.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Notice {
@@ -32,6 +35,8 @@ pub enum Notice {
     OutsideCall(SocketAddr),
     /// The program listens on this further fixed port.
     OwnPort(u16),
+    /// The program started a Go executable that the mechanism `go` cannot edit.
+    GoUnedited,
 }
 
 impl fmt::Display for Notice {
@@ -39,6 +44,7 @@ impl fmt::Display for Notice {
         match self {
             Self::OutsideCall(address) => write!(f, "{MARK}outside-call {address}"),
             Self::OwnPort(port) => write!(f, "{MARK}own-port {port}"),
+            Self::GoUnedited => write!(f, "{MARK}unedited go"),
         }
     }
 }
@@ -48,6 +54,7 @@ impl Notice {
         match str::from_utf8(line.strip_prefix(MARK.as_bytes())?).ok()?.split_once(' ')? {
             ("outside-call", address) => address.parse().ok().map(Self::OutsideCall),
             ("own-port", port) => port.parse().ok().map(Self::OwnPort),
+            ("unedited", "go") => Some(Self::GoUnedited),
             _ => None,
         }
     }
@@ -59,6 +66,7 @@ impl Notice {
             Self::OutsideCall(address) => {
                 ("program-outside-call", outside_call(Some(address).filter(|_| names_addresses)))
             }
+            Self::GoUnedited => ("program-go-unedited", GO_UNEDITED.to_owned()),
             Self::OwnPort(_) => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })

@@ -109,6 +109,10 @@ impl Preamble {
 
     /// Checks that a version's complete rules fit together.
     pub fn check(&self) -> Result<(), String> {
+        let runtime = Mechanism::RUNTIMES.into_iter().find(|it| self.has(*it));
+        if let Some(name) = runtime.filter(|_| !self.has(Mechanism::Trace)).map(Mechanism::name) {
+            return Err(format!("`{name}` needs the tracer: use --agree trace,namespaces,{name}"));
+        }
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {
             return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());

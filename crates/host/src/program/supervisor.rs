@@ -57,6 +57,7 @@ pub(super) struct TracedProgram {
     pub(super) spare_ports: Vec<u16>,
     pub(super) own_ports: BTreeSet<u16>,
     pub(super) gate_port: Option<u16>,
+    pub(super) edits_go: bool,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
     pub(super) folders: Vec<(PathBuf, String)>,
     /// The edition of its version.

@@ -11,6 +11,7 @@
 //! | `filter` | chooses the calls that stop |
 //! | `thread` | reads and writes a stopped thread's memory |
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
+//! | `go` | edits Go's runtime |
 //! | `network` | translates ports |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order |
 
@@ -18,6 +19,7 @@ mod attributes;
 mod clock;
 mod devices;
 mod filter;
+mod go;
 mod identities;
 mod network;
 mod randomness;
@@ -29,6 +31,7 @@ use super::supervisor::{GuardMessage, TracedProgram};
 use attributes::{Attributes, PendingStat};
 use clock::{Clock, PendingWait};
 use devices::Devices;
+use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
 use network::{Network, PendingAddress};
 use nix::{
@@ -88,6 +91,7 @@ pub(super) struct Tracer {
     devices: Devices,
     network: Network,
     attributes: Attributes,
+    go: Option<GoEditor>,
     pending: BTreeMap<i32, AfterCall>,
 }
 
@@ -111,6 +115,7 @@ impl Tracer {
             devices: Devices::new(program.edition),
             network: Network::new(&program),
             attributes: Attributes::new(program.folders, program.edition),
+            go: program.edits_go.then(GoEditor::default),
             pending: BTreeMap::new(),
         })
     }
@@ -175,6 +180,7 @@ impl Tracer {
             match thread.read_words(at)? {
                 [libc::AT_NULL, _] => break,
                 [libc::AT_SYSINFO_EHDR, _] => thread.write_words(at, [libc::AT_IGNORE, 0])?,
+                [libc::AT_ENTRY, entry] => _ = self.go.as_mut().map(|it| it.edit(thread, entry)),
                 [libc::AT_RANDOM, address] => _ = self.streams.seed_image(thread, address),
                 _ => {}
             }

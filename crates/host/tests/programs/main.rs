@@ -1,6 +1,7 @@
 //! Runs a real program at replicas and at sequencers of a chain with a layer 2.
 
 mod replica;
+mod runtimes;
 mod sequencer;
 mod site;
 mod tokens;
@@ -47,6 +48,8 @@ fn main() {
         traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
         traced::further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
         traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
+        runtimes::javas_generators_and_sets_agree_and_repeat_nothing
+        runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version

@@ -60,7 +60,7 @@ pub(super) struct SealedArguments {
     /// With --workers: the mechanisms, as for `quorate dev` [default: trace,namespaces]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', ignore_case = true)]
     #[arg(requires_all = ["run", "workers"])]
-    #[arg(value_parser = ["trace", "namespaces", "fixed-addresses", "offline"])]
+    #[arg(value_parser = ["trace", "namespaces", "java", "go", "fixed-addresses", "offline"])]
     agree: Option<Vec<String>>,
     /// The database URL that the gate printed for this instance
     #[arg(long, value_name = "URL", requires = "key")]
@@ -206,6 +206,7 @@ impl SealedArguments {
             mechanisms,
             ..ProgramSpec::default()
         };
+        spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))?;
         let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
         let blocked = Blocked { paths: vec![keys], ports: Vec::new() };
         if limits.workers.is_some() {

@@ -1,0 +1,71 @@
+//! The mechanisms that edit the runtimes of Java and Go.
+
+use crate::{
+    site::Site,
+    traced::{SOURCES, rules_with, run},
+};
+use quorate_host::program::{Mechanism, Notice};
+use std::{collections::BTreeSet, fs, process::Command};
+
+/// Runs a compiler. Returns false if it is not installed.
+fn build(compiler: &mut Command) -> bool {
+    let status = compiler.status().inspect_err(|_| println!("skipped: {compiler:?}"));
+    status.inspect(|it| assert!(it.success(), "{compiler:?}")).is_ok()
+}
+
+/// Checks that an argument changes the output only without the mechanism, and that no line repeats.
+fn check_draws(site: &Site, runtime: Mechanism, line: &str) -> Option<Vec<String>> {
+    let (plain, edited) =
+        (rules_with(&[Mechanism::Trace])?, rules_with(&[Mechanism::Trace, runtime])?);
+    let both = |rules| ["0", "003"].map(|it| run(site, rules, &format!("{line} {it}")));
+    let [one, other] = both(&plain);
+    assert_ne!(one, other);
+    let [one, other] = both(&edited);
+    assert_eq!(one, other);
+    assert_eq!(BTreeSet::from_iter(&one).len(), one.len(), "{one:?}");
+    Some(one)
+}
+
+pub(crate) fn javas_generators_and_sets_agree_and_repeat_nothing() {
+    let site = Site::with_common_secret();
+    if build(
+        Command::new("javac").arg("-d").arg(site.path("shop")).arg(format!("{SOURCES}/Draws.java")),
+    ) && let Some(lines) = check_draws(&site, Mechanism::Java, "java -Xverify:all -cp . Draws")
+    {
+        assert!(lines.len() > 20, "{lines:?}");
+    }
+}
+
+pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told() {
+    let version = Command::new("go")
+        .args(["env", "GOVERSION"])
+        .output()
+        .map(|it| it.stdout)
+        .unwrap_or_default();
+    if !(22..=26).any(|minor| version.starts_with(format!("go1.{minor}").as_bytes())) {
+        return println!("skipped: Go 1.22 to 1.26 is missing");
+    }
+    let site = Site::with_common_secret();
+    let binary = site.path("shop/draws");
+    for flags in [&[][..], &["-ldflags=-s -w", "-buildmode=pie"]] {
+        build(
+            Command::new("go")
+                .arg("build")
+                .args(flags)
+                .arg("-o")
+                .arg(&binary)
+                .arg(format!("{SOURCES}/draws.go")),
+        );
+        let Some(lines) = check_draws(&site, Mechanism::Go, "./draws") else { return };
+        assert_eq!(lines[13..], ["has-monotonic false"]);
+    }
+    assert_eq!(site.plan().notices.all(), [].into());
+
+    let mut bytes = fs::read(&binary).unwrap();
+    let build_info = bytes.windows(14).position(|it| it == b"\xff Go buildinf:").unwrap();
+    bytes[build_info + 33..][..6].copy_from_slice(b"go1.99");
+    fs::write(&binary, bytes).unwrap();
+    let lines = run(&site, &rules_with(&[Mechanism::Trace, Mechanism::Go]).unwrap(), "./draws 0");
+    assert_eq!(lines[13..], ["has-monotonic true"]);
+    assert_eq!(site.plan().notices.all(), [Notice::GoUnedited].into());
+}
