@@ -29,11 +29,13 @@
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
 //! | `tracer` | answers the program's system calls with agreed values |
 //! | `descendants` | finds and kills every process that the program started |
+//! | `diagnosis` | finds its runtimes and slows its start, for the doctor |
 //! | `idle` | waits until the program has finished its work, before its files are kept |
 //! | `file_times` | gives written files the agreed time |
 //! | `sandbox` | limits what the program can reach |
 
 mod descendants;
+mod diagnosis;
 mod environment;
 mod error;
 mod file_times;

@@ -3,10 +3,13 @@
 //! | file | holds |
 //! |---|---|
 //! | this | arguments and output |
+//! | [`search`] | runs the checks, and tries further settings |
+//! | [`settings`] | the settings, and the ports and times that the program needs |
 //! | [`replay`] | the requests that both instances receive |
 //! | [`instances`] | starts two instances in different environments |
 //! | [`compare`] | finds where two responses differ |
 //! | [`checkpoint`] | restarts a program from its files between requests |
+//! | [`timing`] | pauses between requests, and slows a start |
 //! | [`cause`] | guesses the cause of a difference, and suggests a fix |
 //! | [`durations`] | finds durations, and the body rules that remove them |
 //! | [`record`] | writes the requests of a person or a client to a file |
@@ -22,32 +25,29 @@ mod instances;
 mod record;
 mod replay;
 mod report;
+mod search;
+mod settings;
+mod timing;
 
 use crate::{
     Console, Exit, Failure,
     files::{load_config, load_sequencer},
+    notices::note_if_untraced,
     runtime::{block_on, stop_signal},
     setup::{ProgramArguments, drop_missing_mechanisms},
 };
-use instances::{Launcher, Service};
-use quorate_host::{CallRules, InstanceProblem, route};
-use quorate_replica::reads::is_eligible;
-use replay::Replay;
-use report::Report;
+use instances::Service;
+use quorate_host::{
+    CallRules, InstanceProblem,
+    program::{Mechanism, NoticeBoard},
+};
+use search::{Attempt, Search};
+use serde_json::{Value, json};
+use settings::Settings;
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
-
-/// How often the check is repeated with further settings.
-const ATTEMPTS_MAX: usize = 5;
-
-/// What one comparison found.
-struct Comparison {
-    report: Report,
-    /// Whether the answers survive checkpoints, if that was tested.
-    checkpoints: Option<Result<(), InstanceProblem>>,
-}
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Doctor {
@@ -94,6 +94,11 @@ pub(crate) struct Determinism {
     /// Ctrl-C. Then check them. The file suits --replay, and holds any passwords that you send
     #[arg(long, value_name = "FILE", requires = "run", conflicts_with = "replay")]
     record: Option<PathBuf>,
+    /// With --run, also check that a pause this long, or a start this much slower, changes no
+    /// response. That sends the last requests a second time. 0 skips it
+    #[arg(long, value_name = "SECONDS", default_value_t = 35)]
+    #[arg(value_parser = clap::value_parser!(u64).range(..=3_600))]
+    pause: u64,
 }
 
 impl Doctor {
@@ -112,65 +117,69 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
 
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let mut service = match (self.program.spec(Some(Path::new(".")))?, &self.service) {
-            (Some(program), _) => Service::Managed(program.into()),
-            (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
-        };
-        if let Service::Managed(spec) = &mut service {
+        let mut settings = self.settings()?;
+        let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
+        if let Service::Managed(spec) = &mut settings.service {
             drop_missing_mechanisms(spec, console)?;
+            note_if_untraced(spec.rules().has(Mechanism::Trace), console);
         }
-        let (mut rules, file) = (self.rules()?, self.replay.as_ref().or(self.record.as_ref()));
         if let Some(path) = &self.record {
-            block_on(record::record(path, &service, &rules, self.start_timeout(), console))??;
+            block_on(record::record(path, settings.clone(), adds_runtimes, console))??;
         }
-        let replay = file.map_or(Ok(replay::probes()), |it| replay::read(it, &rules.coverage))?;
+        let (given, file) = (settings.options(), self.replay.as_ref().or(self.record.as_ref()));
+        let replay =
+            file.map_or(Ok(replay::probes()), |it| replay::read(it, &settings.rules.coverage))?;
         if let Some(recording) = &replay.recording {
-            rules = record::at_host(&rules, recording.host.clone());
+            settings.rules = record::at_host(&settings.rules, recording.host.clone());
+            settings.add_mechanisms(&recording.runtimes);
         }
-        let (Comparison { report, checkpoints }, command) = block_on(async {
+        let search = Search { replay: &replay, pause: Duration::from_secs(self.pause), console };
+        let (first, best) = block_on(async {
             let stop = stop_signal()?;
             tokio::select! {
-                found = self.find_settings(&mut service, &replay, rules) => found,
+                found = search.run(settings) => found,
                 () = stop => {
                     Err(Failure::failed("stopped", "stopped before the check was complete"))
                 }
             }
         })??;
+        let last = best.as_ref().unwrap_or(&first);
         if console.is_json() {
-            let mut json = report.json();
-            json["survives_checkpoints"] = checkpoints.as_ref().map(Result::is_ok).into();
-            json["command"] = command.into();
-            console.json(&json);
+            console.json(&as_json(&first, last));
         } else {
-            console.line(report.text().trim_end());
-            let is_news = replay.recording.is_some() || report.failure_reason().is_some();
-            if let Some(command) = command.filter(|_| is_news) {
-                console.line(format_args!("\nall responses were equal with:\n\n  {command}\n"));
+            console.line(first.report.text().trim_end());
+            if replay.recording.is_some()
+                || !first.report.is_clean()
+                || last.settings.options() != given
+            {
+                print_settings(last, best.is_some(), console);
             }
-            if file.is_none() {
-                console.note("only a few probes were sent; use --replay to test real requests");
-            }
+            print_notes(last, file.is_some(), console);
         }
         let has_checkpoints =
-            matches!(service, Service::Managed(it) if it.checkpoint_entries.is_some());
-        match checkpoints {
-            Some(Err(InstanceProblem { code, reason })) if has_checkpoints => {
-                return Err(Failure::failed(code, reason)
-                    .hint("it must keep all state in files, and exit on SIGTERM"));
+            last.settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
+        match (&last.checkpoints, first.report.failure_reason()) {
+            (Some(Err(InstanceProblem { code, reason })), _) if has_checkpoints => {
+                Err(Failure::failed(*code, reason)
+                    .hint("it must keep all state in files, and exit on SIGTERM"))
             }
-            _ if console.is_json() => {}
-            Some(Err(it)) => {
-                console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
-            }
-            Some(Ok(())) if file.is_some() => console.note(
-                "these answers survive a restart, so --checkpoint-entries may suit the program",
-            ),
-            _ => {}
+            (_, Some(reason)) => Err(Failure::failed("answers-differ", reason)),
+            (_, None) => Ok(Exit::Done),
         }
-        match report.failure_reason() {
-            Some(reason) => Err(Failure::failed("answers-differ", reason)),
-            None => Ok(Exit::Done),
-        }
+    }
+
+    fn settings(&self) -> Result<Settings, Failure> {
+        Ok(Settings {
+            service: match (self.program.spec(Some(Path::new(".")))?, &self.service) {
+                (Some(program), _) => Service::Managed(program.into()),
+                (None, service) => Service::parse(service.as_deref().unwrap_or_default())?,
+            },
+            rules: self.rules()?,
+            given_start_timeout: self.program.start_time.map(Duration::from_secs),
+            is_call_timeout_given: self.program.call_timeout.is_some() || self.config.is_some(),
+            // The warnings are printed at the end, when the program's own ports are known.
+            notices: NoticeBoard::reporting_to(drop),
+        })
     }
 
     /// Returns the rules for calling an instance: those of `--config`, or else the defaults.
@@ -188,92 +197,57 @@ impl Determinism {
         }
         Ok(rules)
     }
+}
 
-    fn start_timeout(&self) -> Duration {
-        Duration::from_secs(self.program.start_time.unwrap_or(30))
+fn as_json(first: &Attempt, last: &Attempt) -> Value {
+    let (mut json, options) = (first.report.json(), last.settings.options());
+    json["survives_checkpoints"] = last.checkpoints.as_ref().map(Result::is_ok).into();
+    json["warnings"] = json!(last.settings.warnings());
+    (json["command"], json["remaining"]) = match options {
+        None => (Value::Null, Value::Null),
+        Some(options) if last.report.is_clean() => {
+            (format!("quorate dev {options}").into(), Value::Null)
+        }
+        Some(options) => {
+            (Value::Null, json!({ "options": options, "findings": last.report.json()["findings"] }))
+        }
+    };
+    json
+}
+
+/// Prints the command that works, or else what the best settings leave.
+fn print_settings(last: &Attempt, is_amended: bool, console: &Console) {
+    let Some(options) = last.settings.options() else { return };
+    if last.report.is_clean() {
+        return console
+            .line(format_args!("\nall responses were equal with:\n\n  quorate dev {options}\n"));
     }
-
-    /// Compares with the given settings, and then adds others until all responses are equal.
-    /// Returns the first findings, and the command with which none were left.
-    async fn find_settings(
-        &self,
-        service: &mut Service,
-        replay: &Replay,
-        mut rules: CallRules,
-    ) -> Result<(Comparison, Option<String>), Failure> {
-        let (mut first, mut latest) =
-            (self.compare_instances(service, replay, &rules).await?, None);
-        for attempt in 0.. {
-            let Service::Managed(spec) = service else { break };
-            let report: &Report = latest.as_ref().unwrap_or(&first.report);
-            if report.failure_reason().is_none() {
-                return Ok((
-                    first,
-                    Some(format!("quorate dev {}", command_line::options(spec, &rules))),
-                ));
-            }
-            if attempt == ATTEMPTS_MAX || !report.amend(spec, &mut rules) {
-                break;
-            }
-            let next = self.compare_instances(service, replay, &rules).await?;
-            (latest, first.checkpoints) = (Some(next.report), next.checkpoints);
-        }
-        Ok((first, None))
+    if is_amended {
+        console.line(format_args!("\nthe best settings were:\n\n  {options}\n\nthey leave:\n"));
+        console.line(last.report.text().trim_end());
     }
+    console.line("\nno setting that the doctor knows removes these differences; fix their causes");
+}
 
-    async fn compare_instances(
-        &self,
-        service: &Service,
-        replay: &Replay,
-        rules: &CallRules,
-    ) -> Result<Comparison, Failure> {
-        let (launcher, start_timeout) =
-            (Launcher::new(replay.recording.as_ref())?, self.start_timeout());
-        let calls = replay.calls(launcher.start_time());
-        let mut first = launcher.instance(service, 0, start_timeout, rules).await?;
-        let first_results = first.send_all(&calls).await;
-        let mut second = launcher.instance(service, 1, start_timeout, rules).await?;
-        let second_results = second.send_all(&calls).await;
-        first.stop().await;
-        second.stop().await;
-        let ports = [first.port, second.port];
-        let report = Report::new(
-            &replay.requests,
-            &replay.schedule(),
-            [&first_results, &second_results],
-            ports,
-        );
-        let (Service::Managed(spec), None) = (service, report.failure_reason()) else {
-            return Ok(Comparison { report, checkpoints: None });
-        };
-        if !spec.read_routes.is_empty() {
-            let (mut third, mut results) =
-                (launcher.instance(service, 1, start_timeout, rules).await?, first_results.clone());
-            for (call, result) in calls.iter().zip(&mut results) {
-                let has_route = route::is_read_path(&spec.read_routes, &call.request.path);
-                if !(has_route && is_eligible(&call.request)) {
-                    *result = third.send(call).await;
-                }
-            }
-            third.stop().await;
-            let report = Report::new(
-                &replay.requests,
-                &replay.schedule(),
-                [&first_results, &results],
-                ports,
-            );
-            if report.failure_reason().is_some() {
-                return Ok(Comparison { report: report.blaming_reads(), checkpoints: None });
-            }
+fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
+    last.settings.warnings().iter().for_each(|it| console.warning(&it.code, &it.reason));
+    let rules = last.settings.spec().map(|it| it.rules()).unwrap_or_default();
+    for runtime in
+        last.seen.runtimes.iter().filter(|it| rules.has(Mechanism::Trace) && !rules.has(**it))
+    {
+        let (name, loss) = (runtime.name(), runtime.loss());
+        console
+            .note(format_args!("other requests may need `{name}` in --agree: without it, {loss}"));
+    }
+    if !has_requests {
+        console.note("only a few probes were sent; use --replay to test real requests");
+    }
+    match &last.checkpoints {
+        Some(Err(it)) => {
+            console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
         }
-        let mut plan = launcher.plan(spec, 0, start_timeout);
-        if spec.checkpoint_entries.is_none() {
-            // A mere note is not worth a long wait.
-            plan.saving.timeout = Duration::from_secs(5);
-        }
-        let checked = checkpoint::check(plan, rules, &calls, &first_results).await;
-        let checkpoints =
-            Some(checked).filter(|it| it.is_err() || checkpoint::is_meaningful(&calls));
-        Ok(Comparison { report, checkpoints })
+        Some(Ok(())) if has_requests => console
+            .note("these answers survive a restart, so --checkpoint-entries may suit the program"),
+        _ => {}
     }
 }

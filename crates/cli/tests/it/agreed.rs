@@ -62,7 +62,7 @@ fn assert_instances_agree(run: &str, paths: &[&str]) {
     let requests =
         paths.iter().map(|path| format!("{{\"method\": \"GET\", \"path\": \"{path}\"}}\n"));
     fs::write(user.path("requests.jsonl"), requests.collect::<String>().repeat(2)).unwrap();
-    let doctor = ["doctor", "determinism", "--run", run, "--files", TESTS];
+    let doctor = ["doctor", "determinism", "--pause=0", "--run", run, "--files", TESTS];
     user.run(&[&doctor[..], &["--replay", "requests.jsonl"]].concat()).exits(0);
     // An audit executes all requests again.
     let audit = ["audit", "--policy", "cluster/policy.txt", "--config", "cluster/r1/quorate.toml"];

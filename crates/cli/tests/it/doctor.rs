@@ -1,5 +1,7 @@
 //! `quorate doctor`, with instances that run in this process and with programs that it starts.
 
+mod settings;
+
 use crate::{
     binary::{Run, User},
     cluster::{MockGateway, plain_response, request_header},

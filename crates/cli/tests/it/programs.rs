@@ -246,7 +246,8 @@ fn the_doctor_starts_a_program_as_replicas_do() {
     let requests = "{\"method\": \"POST\", \"path\": \"/order/tea\"}\n{\"path\": \"/\"}\n";
     user.write("requests.jsonl", requests);
     let run = run_line();
-    let doctor = ["doctor", "determinism", "--run", &run, "--files", "shop", "--replay"];
+    let doctor =
+        ["doctor", "determinism", "--pause=0", "--run", &run, "--files", "shop", "--replay"];
     user.run(&[&doctor[..], &["requests.jsonl"]].concat()).exits(0);
     // Each instance has a different pid.
     user.write("requests.jsonl", "{\"path\": \"/read/pid\"}\n");
@@ -270,7 +271,8 @@ fn a_program_that_does_not_start_is_reported_at_once() {
 fn a_missing_mechanism_is_left_out_by_default_and_stops_the_start_if_it_was_named() {
     let ((user, _, run), limit) =
         (Fixture::prepare(), [("QUORATE_SANDBOX_LIMIT", "no-namespaces")]);
-    let doctor = ["doctor", "determinism", "--run", &run, "--files", "shop", "--agree=namespaces"];
+    let doctor =
+        ["doctor", "determinism", "--run", &run, "--files=shop", "--pause=0", "--agree=namespaces"];
     user.run_with(&doctor, &limit, b"").fails(1, "program-mechanism-missing");
     assert!(
         user.run_with(&doctor[..6], &limit, b"").exits(0).stderr.contains("without `namespaces`")

@@ -8,7 +8,7 @@ use rustix::{
     process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait},
 };
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     thread::sleep,
     time::{Duration, Instant},
@@ -55,6 +55,20 @@ pub(super) fn terminate_daemons(signalled: &mut BTreeSet<i32>) {
             let _ = kill_process(child, Signal::TERM);
         }
     }
+}
+
+/// Returns a process and all its descendants.
+pub(super) fn process_tree(root: i32) -> Vec<i32> {
+    let mut children = BTreeMap::<_, Vec<_>>::new();
+    for process in ids_in("/proc") {
+        children.entry(parent_of(process)).or_default().push(process);
+    }
+    let (mut tree, mut next) = (vec![root], 0);
+    while let Some(parent) = tree.get(next).copied() {
+        tree.extend(children.remove(&Some(parent)).unwrap_or_default());
+        next += 1;
+    }
+    tree
 }
 
 /// Returns the id of a process's parent.

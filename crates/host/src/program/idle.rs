@@ -3,8 +3,8 @@
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
 
-use super::descendants::{ids_in, parent_of, stat_word};
-use std::{collections::BTreeMap, time::Duration};
+use super::descendants::{ids_in, process_tree, stat_word};
+use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How many consecutive samples must be idle. One sample can miss work that moves between threads.
@@ -19,20 +19,6 @@ pub(super) async fn wait_until_idle(root: u32, limit: Duration) {
         sleep(SAMPLE_PERIOD).await;
         idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };
     }
-}
-
-/// Returns a process and all its descendants.
-fn process_tree(root: i32) -> Vec<i32> {
-    let mut children = BTreeMap::<_, Vec<_>>::new();
-    for process in ids_in("/proc") {
-        children.entry(parent_of(process)).or_default().push(process);
-    }
-    let (mut tree, mut next) = (vec![root], 0);
-    while let Some(parent) = tree.get(next).copied() {
-        tree.extend(children.remove(&Some(parent)).unwrap_or_default());
-        next += 1;
-    }
-    tree
 }
 
 /// Returns whether a thread of the process runs (`R`), or waits for a disk (`D`) or tracer (`t`).

@@ -26,6 +26,7 @@ mod randomness;
 mod thread;
 
 pub(super) use filter::install;
+pub(super) use go::is_go;
 
 use super::supervisor::{GuardMessage, TracedProgram};
 use attributes::{Attributes, PendingStat};

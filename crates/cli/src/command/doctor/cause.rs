@@ -35,6 +35,12 @@ pub(super) enum Cause {
     Session,
     /// An earlier request to a read route changed something.
     ReadWrites,
+    /// Only the instance that waited between requests differs.
+    Pause,
+    /// Only the instance that started slowly differs.
+    SlowStart,
+    /// Both of those differ.
+    Timing,
     /// None of these.
     Unknown,
 }
@@ -91,6 +97,21 @@ impl Cause {
             Self::ReadWrites => {
                 "cause: an earlier request to a read route wrote, or drew from a random \
                  generator; instance 1 did not get it. Fix: remove that route from --read-route"
+            }
+            Self::Pause => {
+                "likely cause: a timer or a monotonic clock. Instance 1 waited between requests, \
+                 which a replay does not, so a restart would fail. Fix: switch off background \
+                 jobs, and check expiry by the wall clock"
+            }
+            Self::SlowStart => {
+                "likely cause: a timer or a race during the start. Instance 1 started slowly, so \
+                 a restart on a busy machine would fail. Fix: finish starting before listening, \
+                 or use --ready-output, and keep nothing that depends on how long the start took"
+            }
+            Self::Timing => {
+                "likely cause: a timer, a monotonic clock or racing threads. It showed after a \
+                 pause and after a slow start, so a restart would fail. Fix: switch off \
+                 background jobs, and measure time by the wall clock"
             }
             Self::Unknown => {
                 "unknown cause: something differs between the processes. Fix: check the common \

@@ -4,16 +4,16 @@ use super::compare::{CallResult, compare};
 use quorate_host::{
     CallRules, InstanceProblem, ReplayProgram, ServiceInstance, program::ProgramPlan,
 };
-use quorate_types::Call;
+use quorate_types::{Call, Request};
 
-fn is_write(call: &Call) -> bool {
-    !matches!(call.request.method.as_str(), "GET" | "HEAD" | "OPTIONS")
+pub(super) fn is_write(request: &Request) -> bool {
+    !matches!(request.method.as_str(), "GET" | "HEAD" | "OPTIONS")
 }
 
 /// Keeps a recorded pause after a write, in which the program may have finished it.
 pub(super) async fn pause_before(calls: &[Call], at: usize) {
     if let [.., previous, call] = &calls[..=at]
-        && is_write(previous)
+        && is_write(&previous.request)
     {
         tokio::time::sleep(call.time.distance(previous.time).min(quorate_host::PAUSE_MAX)).await;
     }
@@ -21,7 +21,7 @@ pub(super) async fn pause_before(calls: &[Call], at: usize) {
 
 /// Whether the calls could show that a restart lost a write.
 pub(super) fn is_meaningful(calls: &[Call]) -> bool {
-    calls.iter().rev().skip(1).any(is_write)
+    calls.iter().rev().skip(1).any(|it| is_write(&it.request))
 }
 
 /// Sends the calls again, with a checkpoint midway and one after the last write.
@@ -34,7 +34,8 @@ pub(super) async fn check(
     calls: &[Call],
     expected: &[CallResult],
 ) -> Result<(), InstanceProblem> {
-    let last_write = calls.iter().take(calls.len().saturating_sub(1)).rposition(is_write);
+    let last_write =
+        calls.iter().take(calls.len().saturating_sub(1)).rposition(|it| is_write(&it.request));
     let mut program = ReplayProgram::new(plan)?;
     let mut client = ServiceInstance::new(program.restart().await?, rules.clone());
     let mut result = Ok(());

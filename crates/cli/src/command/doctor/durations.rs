@@ -3,12 +3,14 @@
 use quorate_host::BodyRule;
 use regex::bytes::{Match, Regex, RegexBuilder};
 use serde_json::Value;
-use std::sync::LazyLock;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 const PATTERN: &str = "[0-9][0-9.,]* ?(?:ns|µs|us|ms|(?:milli)?seconds|secs?|s)";
 
+const NUMBER: &str = r"[0-9]+(?:\.[0-9]+)?(?:[eE]-[0-9]+)?";
+
 /// Parts of the names of JSON members and headers that hold a duration.
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 12] = [
     "duration",
     "elapsed",
     "took",
@@ -19,6 +21,8 @@ const NAMES: [&str; 10] = [
     "processingtime",
     "querytime",
     "uptime",
+    "cputime",
+    "walltime",
 ];
 
 /// How much of the text before a duration a rule names, and how much makes it safe for all routes.
@@ -31,9 +35,24 @@ fn find(text: &[u8]) -> impl Iterator<Item = Match<'_>> {
     DURATION.iter().flat_map(|it| it.find_iter(text))
 }
 
-/// Whether the byte at this offset belongs to a number with a unit of time.
+/// Finds the numbers without a unit that follow a duration's name. Each comes with that name and
+/// what separates the two.
+fn find_named(text: &[u8]) -> impl Iterator<Item = (&str, Match<'_>)> {
+    static NAMED: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        let pattern = format!(r#"([A-Za-z_-]+[\\"']* ?[:=] ?[\\"']*)({NUMBER})"#);
+        RegexBuilder::new(&pattern).unicode(false).build().ok()
+    });
+    let with_unit: BTreeSet<_> = find(text).map(|it| it.start()).collect();
+    NAMED.iter().flat_map(|it| it.captures_iter(text)).filter_map(move |found| {
+        let (name, number) = (str::from_utf8(found.get(1)?.as_bytes()).ok()?, found.get(2)?);
+        (is_name(name) && !with_unit.contains(&number.start())).then_some((name, number))
+    })
+}
+
+/// Whether the byte at this offset belongs to a duration, or ends one that is longer elsewhere.
 pub(super) fn is_at(text: &[u8], offset: usize) -> bool {
     find(text).any(|it| it.range().contains(&offset))
+        || find_named(text).any(|(_, it)| (it.start()..=it.end()).contains(&offset))
 }
 
 /// Whether a header, or the path of a JSON value, is named like a duration.
@@ -44,6 +63,7 @@ pub(super) fn is_name(name: &str) -> bool {
 
 pub(super) fn is_value(path: &str, value: &Value) -> bool {
     match value {
+        Value::String(text) if text.parse::<f64>().is_ok() => is_name(path),
         Value::String(text) => find(text.as_bytes()).any(|it| it.len() == text.len()),
         value => value.is_number() && is_name(path),
     }
@@ -53,6 +73,12 @@ pub(super) fn is_value(path: &str, value: &Value) -> bool {
 pub(super) fn add_rules(path: &str, a: &[u8], b: &[u8], rules: &mut Vec<BodyRule>) {
     if let (Ok(a), Ok(b)) = (serde_json::from_slice(a), serde_json::from_slice(b)) {
         return add_json_rules(path, "", (&a, &b), rules);
+    }
+    for ((name, ours), (other_name, theirs)) in find_named(a).zip(find_named(b)) {
+        if name == other_name && ours.as_bytes() != theirs.as_bytes() {
+            let text = Some(format!("{}({NUMBER})", regex::escape(name)));
+            add(BodyRule { route: "/*".to_owned(), text, json: None, with: "0".to_owned() }, rules);
+        }
     }
     let mut previous_end = 0;
     for (ours, theirs) in find(a).zip(find(b)) {
@@ -82,7 +108,11 @@ fn add_json_rules(path: &str, pointer: &str, values: (&Value, &Value), rules: &m
             a.iter().zip(b).for_each(|pair| add_json_rules(path, &pointer, pair, rules));
         }
         (a, b) if a != b && !pointer.is_empty() && is_value(pointer, a) && is_value(pointer, b) => {
-            let with = if a.is_number() { "0" } else { "\"0ms\"" }.to_owned();
+            let with = String::from(match a.as_str().map(str::parse::<f64>) {
+                None => "0",
+                Some(Ok(_)) => "\"0\"",
+                Some(Err(_)) => "\"0ms\"",
+            });
             // In an object of timings, the others may have been equal only by chance.
             let timings = pointer.rsplit_once('/').filter(|it| it.0.contains("timing"));
             let json = timings.map_or(pointer.to_owned(), |it| format!("{}/*", it.0));
@@ -114,6 +144,9 @@ mod tests {
         for (a, b, agrees) in [
             ("Page: <b>3ms</b> Query (a): 900µs", "Page: <b>12ms</b> Query (a): 1.1ms", true),
             (r#"[{"took":3,"a/b":"1.5 s"}]"#, r#"[{"took":4,"a/b":"2 s"}]"#, true),
+            (r#"f({"cputime":"0.01"}) took=9 ms"#, r#"f({"cputime":"0.2"}) took=1 s"#, true),
+            (r#"{"walltime":"0.01"}"#, r#"{"walltime":"0.02"}"#, true),
+            ("f({price: 3, took: 1})", "f({price: 4, took: 1})", false),
             (r#"{"price":3}"#, r#"{"price":4}"#, false),
             ("3 shoes, token a1s", "4 shoes, token a2s", false),
         ] {

@@ -1,6 +1,11 @@
 //! Starts two instances of a service that share only their program.
 
-use super::{cause::INSTANCE_NAMES, compare::CallResult, replay::Recording};
+use super::{
+    cause::INSTANCE_NAMES,
+    compare::CallResult,
+    replay::Recording,
+    settings::{Observations, Settings},
+};
 use crate::{
     Failure,
     arguments::parse_instance_url,
@@ -16,16 +21,19 @@ use quorate_host::{
     CallRules, ServiceInstance,
     agreed::{AgreedValues, ProgramSecret, read_program_secret, save_program_secret},
     program::{
-        Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions, states::parse_digest,
+        Mechanism, Port, Program as ManagedProgram, ProgramPlan, SandboxExceptions,
+        states::parse_digest,
     },
 };
 use quorate_proof::Coverage;
 use quorate_system::{Child, Restart, clock::wall_clock};
 use quorate_types::{Call, Digest, UnixMillis};
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     os::unix::fs::symlink,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -66,6 +74,7 @@ const SHELL_VARIABLES: &[(&str, [&str; 2])] = &[
 ];
 
 /// The source of the two instances.
+#[derive(Clone)]
 pub(super) enum Service {
     /// A shell command that contains `{port}`.
     Shell(String),
@@ -102,6 +111,7 @@ pub(super) struct Instance {
     /// Dropping this value kills the program.
     shell: Option<ShellProgram>,
     managed: Option<ManagedProgram>,
+    seen: Observations,
 }
 
 /// Starts the instances. It owns their temporary directory, and removes it when dropped.
@@ -141,7 +151,11 @@ impl Launcher {
     }
 
     /// Returns what another launcher needs to start equal instances.
-    pub(super) fn recording(&self, host: String) -> Result<Recording, Failure> {
+    pub(super) fn recording(
+        &self,
+        host: String,
+        runtimes: BTreeSet<Mechanism>,
+    ) -> Result<Recording, Failure> {
         let ProgramSecret { secret, hash_seed } = read_program_secret(&self.agreed.keys_dir)
             .map_err(|error| Failure::failed(error.code(), error))?;
         Ok(Recording {
@@ -149,26 +163,40 @@ impl Launcher {
             host,
             secret: Digest(secret).to_string(),
             hash_seed,
+            runtimes,
         })
     }
 
     /// Starts instance 0 or 1 if necessary, and waits until it listens.
     pub(super) async fn instance(
         &self,
-        service: &Service,
+        settings: &Settings,
         number: usize,
-        start_timeout: Duration,
-        rules: &CallRules,
+    ) -> Result<Instance, Failure> {
+        self.slow_instance(settings, number, Duration::ZERO, Duration::ZERO).await
+    }
+
+    /// Like [`Self::instance`], but a program whose start has the `usual` length is delayed.
+    pub(super) async fn slow_instance(
+        &self,
+        settings: &Settings,
+        number: usize,
+        usual: Duration,
+        delay: Duration,
     ) -> Result<Instance, Failure> {
         if number > 0 {
             tokio::time::sleep_until(self.created + SECOND_INSTANCE_DELAY).await;
         }
-        let mut managed = None;
-        let (endpoint, shell) = match service {
+        let (began, mut managed) = (Instant::now(), None);
+        let (endpoint, shell) = match &settings.service {
             Service::Managed(spec) => {
-                let program =
-                    managed.insert(ManagedProgram::new(self.plan(spec, number, start_timeout)));
-                let started = program.restart().await;
+                let mut plan = self.plan(spec, number, settings);
+                plan.start_timeout += delay;
+                let program = managed.insert(ManagedProgram::new(plan));
+                let started = match delay.is_zero() {
+                    true => program.restart().await,
+                    false => program.restart_slowly(usual, delay).await,
+                };
                 (started.map_err(|error| Failure::failed(error.code(), error))?, None)
             }
             Service::Running(pattern) => {
@@ -190,12 +218,13 @@ impl Launcher {
         let port =
             endpoint.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
         let mut instance = Instance {
-            client: ServiceInstance::new(endpoint.clone(), rules.clone()),
+            client: ServiceInstance::new(endpoint.clone(), settings.rules.clone()),
+            seen: Observations { start: began.elapsed(), ..Observations::default() },
             port,
             shell,
             managed,
         };
-        instance.wait_until_listening(&endpoint, start_timeout).await?;
+        instance.wait_until_listening(&endpoint, settings.start_wait()).await?;
         Ok(instance)
     }
 
@@ -204,7 +233,7 @@ impl Launcher {
         &self,
         spec: &ProgramSpec,
         number: usize,
-        start_timeout: Duration,
+        settings: &Settings,
     ) -> ProgramPlan {
         // Replicas set these two themselves, or not at all.
         let variables = MACHINE_VARIABLES.iter().filter(|it| {
@@ -220,13 +249,13 @@ impl Launcher {
             closed: Vec::new(),
             closed_ports: Vec::new(),
             gate_port: None,
-            notices: Default::default(),
+            notices: settings.notices.clone(),
             exceptions: SandboxExceptions::default(),
             variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))
                 .collect(),
             agreed: Some(self.agreed.clone()),
-            start_timeout,
+            start_timeout: settings.start_wait(),
             readiness: spec.readiness.clone(),
             checkpoint_entries: None,
         }
@@ -273,11 +302,17 @@ impl Drop for Launcher {
 }
 
 impl Instance {
+    pub(super) fn runtimes(&self) -> BTreeSet<Mechanism> {
+        self.managed.iter().flat_map(ManagedProgram::runtimes).collect()
+    }
+
     /// Stops the program the way a replica does.
-    pub(super) async fn stop(&mut self) {
+    pub(super) async fn stop(mut self) -> Observations {
+        self.seen.runtimes = self.runtimes();
         if let Some(program) = &mut self.managed {
             program.stop().await;
         }
+        self.seen
     }
 
     async fn wait_until_listening(
@@ -310,15 +345,22 @@ impl Instance {
         if let Some(program) = &mut self.managed {
             self.client.announce(program, call).await;
         }
-        self.client.call(call).await.map_err(|error| error.to_string())
+        let began = Instant::now();
+        let result = self.client.call(call).await;
+        self.seen.slowest_call = self.seen.slowest_call.max(began.elapsed());
+        result.map_err(|error| error.to_string())
     }
 
-    /// Sends the calls one by one.
+    /// Sends the calls one by one. A request without a response is not repeated.
     pub(super) async fn send_all(&mut self, calls: &[Call]) -> Vec<CallResult> {
         let mut results = Vec::with_capacity(calls.len());
         for (at, call) in calls.iter().enumerate() {
             super::checkpoint::pause_before(calls, at).await;
-            results.push(self.send(call).await);
+            let is_repeat = at > 0 && Arc::ptr_eq(&calls[at - 1].request, &call.request);
+            results.push(match results.last() {
+                Some(Err(reason)) if is_repeat => Err(String::clone(reason)),
+                _ => self.send(call).await,
+            });
         }
         results
     }

@@ -1,8 +1,9 @@
 //! Serves one instance to a person or a test client, and writes their requests to a replay file.
 
 use super::{
-    instances::{BODY_BYTES_MAX, Instance, Launcher, Service},
+    instances::{BODY_BYTES_MAX, Instance, Launcher},
     replay::{self, Line},
+    settings::{CALL_WAIT, Settings},
 };
 use crate::{Console, Failure, runtime::stop_signal};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -10,14 +11,14 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use quorate_host::CallRules;
+use quorate_host::{CallRules, program::Mechanism};
 use quorate_proof::passing::joined_fields;
 use quorate_system::clock::wall_clock;
 use quorate_types::Response;
 use serde_json::json;
 use std::{
-    error::Error, fs::File, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::Path,
-    time::Duration,
+    collections::BTreeSet, error::Error, fs::File, io::Write as _,
+    os::unix::fs::OpenOptionsExt as _, path::Path,
 };
 use tokio::{
     net::TcpListener,
@@ -30,9 +31,8 @@ type Waiting = (Line, oneshot::Sender<Response>);
 /// Records requests in a new file until a signal comes.
 pub(super) async fn record(
     path: &Path,
-    service: &Service,
-    rules: &CallRules,
-    start_timeout: Duration,
+    mut settings: Settings,
+    adds_runtimes: bool,
     console: &Console,
 ) -> Result<(), Failure> {
     if path.symlink_metadata().is_ok() {
@@ -42,13 +42,17 @@ pub(super) async fn record(
     let mut stop = std::pin::pin!(stop_signal()?);
     let listener = TcpListener::bind("127.0.0.1:0").await.and_then(|it| Ok((it.local_addr()?, it)));
     let (address, listener) = listener.map_err(|error| Failure::failed("doctor-start", error))?;
-    let (launcher, rules) = (Launcher::new(None)?, at_host(rules, address.to_string()));
-    let mut instance = tokio::select! {
-        instance = launcher.instance(service, 0, start_timeout, &rules) => instance?,
+    let launcher = Launcher::new(None)?;
+    settings.rules = at_host(&settings.rules, address.to_string());
+    if !settings.is_call_timeout_given {
+        settings.rules.call_timeout = CALL_WAIT;
+    }
+    let (mut instance, runtimes) = tokio::select! {
+        started = start(&launcher, &mut settings, adds_runtimes) => started?,
         () = &mut stop => return Err(Failure::failed("stopped", "stopped before the recording")),
     };
     let (failed, header) =
-        (|error| Failure::file(path, &error), launcher.recording(address.to_string())?);
+        (|error| Failure::file(path, &error), launcher.recording(address.to_string(), runtimes)?);
     // The requests may hold passwords.
     let mut file =
         File::options().write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
@@ -58,12 +62,29 @@ pub(super) async fn record(
     console.result(&json!({ "event": "recording", "url": url }), text);
     let (sender, receiver) = mpsc::channel(1);
     let result = tokio::select! {
-        result = execute(receiver, &mut instance, &rules, file) => result.map_err(failed),
+        result = execute(receiver, &mut instance, &settings.rules, file) => result.map_err(failed),
         () = accept(listener, sender) => Ok(()),
         () = stop => Ok(()),
     };
     instance.stop().await;
     result
+}
+
+/// Starts the instance. Returns it with the mechanisms that were added for its runtimes: later ones
+/// would change its session ids, and void the recorded cookies.
+async fn start(
+    launcher: &Launcher,
+    settings: &mut Settings,
+    adds_runtimes: bool,
+) -> Result<(Instance, BTreeSet<Mechanism>), Failure> {
+    let instance = launcher.instance(settings, 0).await?;
+    let runtimes = instance.runtimes();
+    if !(adds_runtimes && settings.add_mechanisms(&runtimes)) {
+        return Ok((instance, BTreeSet::new()));
+    }
+    instance.stop().await;
+    let hint = "it started without `java` and `go`; name the other mechanisms with --agree";
+    Ok((launcher.instance(settings, 0).await.map_err(|it| it.hint(hint))?, runtimes))
 }
 
 /// Returns the rules under which a program sees this host, which forms and redirects depend on.

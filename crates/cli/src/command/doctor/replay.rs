@@ -3,11 +3,18 @@
 use crate::{Failure, files::read_text};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use quorate_host::program::Mechanism;
 use quorate_proof::{ChainRules, Coverage, passing::FieldRules};
 use quorate_types::{Call, Digest, Index, Request, Salt, UnixMillis};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::{collections::BTreeMap, fs, iter::repeat_n, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    iter::repeat_n,
+    path::Path,
+    sync::Arc,
+};
 
 /// The maximum number of requests in a file.
 const REQUESTS_MAX: usize = 100_000;
@@ -43,6 +50,9 @@ pub(super) struct Recording {
     /// The secret of the doctor's instances, which no cluster uses.
     pub(super) secret: String,
     pub(super) hash_seed: u32,
+    /// The mechanisms that the doctor added for the program's runtimes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) runtimes: BTreeSet<Mechanism>,
 }
 
 /// The requests of one check.

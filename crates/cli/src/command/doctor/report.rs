@@ -6,7 +6,7 @@ use super::{
     durations,
 };
 use quorate_config::init::ProgramSpec;
-use quorate_host::{BodyRule, BodyRules, CallRules, program::Mechanism};
+use quorate_host::{BodyRule, BodyRules, CallRules};
 use quorate_types::Request;
 use serde_json::{Value, json};
 use std::{
@@ -17,6 +17,7 @@ use std::{
 
 /// The headers that a configuration may drop, because clients work without them.
 const DROPPABLE_HEADERS: &[&str] = &["etag", "cache-control"];
+const RATE_LIMIT_PREFIXES: [&str; 2] = ["x-ratelimit-", "ratelimit"];
 
 /// All differences with the same location and cause, across all requests.
 struct Finding {
@@ -31,6 +32,14 @@ struct Finding {
     first: usize,
     last: usize,
     more: usize,
+}
+
+impl Finding {
+    /// Whether it may come from the program's runtime.
+    fn is_unexplained(&self) -> bool {
+        !matches!(self.cause, Cause::Duration | Cause::Silence | Cause::ReadWrites)
+            && !is_configurable(&self.location, self.cause)
+    }
 }
 
 /// The findings, and the settings that would remove some of them.
@@ -66,7 +75,7 @@ impl Report {
             }
             for difference in compare(a, b, ports) {
                 differing.insert(position);
-                if !is_configurable(&difference) {
+                if !is_configurable(&difference.location, difference.cause) {
                     remaining.insert(position);
                 }
                 report.record(position + 1, request, difference, &mut finding_indices);
@@ -86,7 +95,7 @@ impl Report {
         if difference.cause == Cause::Spelling {
             self.canonical_json = true;
         } else if let (true, Location::Header(name)) =
-            (is_configurable(&difference), &difference.location)
+            (is_configurable(&difference.location, difference.cause), &difference.location)
         {
             self.volatile_headers.insert(name.clone());
         }
@@ -120,34 +129,49 @@ impl Report {
         }
     }
 
-    /// Adds the settings that may remove the findings. Returns whether any is new.
+    /// Gives this cause to the findings that no rule for responses removes.
+    pub(super) fn blaming(mut self, cause: Cause) -> Self {
+        self.findings.iter_mut().filter(|it| it.is_unexplained()).for_each(|it| it.cause = cause);
+        self
+    }
+
+    pub(super) fn is_clean(&self) -> bool {
+        self.differing == 0
+    }
+
+    /// Whether both have findings for the same requests.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let requests =
+            |report: &Self| BTreeSet::from_iter(report.findings.iter().map(|it| it.first));
+        (self.differing, requests(self)) == (other.differing, requests(other))
+    }
+
+    pub(super) fn has_unexplained(&self) -> bool {
+        self.findings.iter().any(Finding::is_unexplained)
+    }
+
+    pub(super) fn may_depend_on_addresses(&self) -> bool {
+        let is_timed = |it: &Finding| matches!(it.cause, Cause::Pause | Cause::SlowStart);
+        self.has_unexplained() && !self.has_other_status() && !self.findings.iter().any(is_timed)
+    }
+
+    /// No rule for responses changes a status, so a later success would only be a race's luck.
+    fn has_other_status(&self) -> bool {
+        self.findings.iter().any(|it| matches!(it.location, Location::Status | Location::Response))
+    }
+
+    /// Adds the rules for responses that may remove the findings. Returns whether any is new.
     pub(super) fn amend(&self, spec: &mut ProgramSpec, rules: &mut CallRules) -> bool {
-        let is_random = |it: &Finding| {
-            !matches!(
-                it.cause,
-                Cause::Duration | Cause::Spelling | Cause::Silence | Cause::ReadWrites
-            ) && !self.volatile_headers.contains(&it.location.to_string())
-        };
-        // No setting changes a status, so a later success would only be a race's luck.
-        if self
-            .findings
-            .iter()
-            .any(|it| matches!(it.location, Location::Status | Location::Response))
-        {
+        let mut replace = spec.replace.clone();
+        self.body_rules.iter().for_each(|it| durations::add(it.clone(), &mut replace));
+        if self.has_other_status() || BodyRules::new(&replace).is_err() {
             return false;
         }
         let before = (spec.rules(), rules.canonical_json, rules.volatile.len());
         rules.canonical_json |= self.canonical_json;
         rules.volatile.extend(self.volatile_headers.iter().cloned());
-        self.body_rules.iter().for_each(|it| durations::add(it.clone(), &mut spec.replace));
-        let is_new = before != (spec.rules(), rules.canonical_json, rules.volatile.len());
-        // Generators may mix addresses into their seeds. This eases exploits, so it comes last.
-        if !is_new && self.findings.iter().any(is_random) && before.0.has(Mechanism::Trace) {
-            let mechanisms = spec.mechanisms.get_or_insert(Mechanism::DEFAULT.into());
-            return Mechanism::FixedAddresses.check().is_ok()
-                && mechanisms.insert(Mechanism::FixedAddresses);
-        }
-        is_new && BodyRules::new(&spec.replace).is_ok()
+        spec.replace = replace;
+        before != (spec.rules(), rules.canonical_json, rules.volatile.len())
     }
 
     /// Returns why the check failed, or `None` if all responses were equal.
@@ -238,11 +262,12 @@ impl Report {
 }
 
 /// Whether a setting can make replicas ignore the difference.
-fn is_configurable(difference: &Difference) -> bool {
-    match &difference.location {
+fn is_configurable(location: &Location, cause: Cause) -> bool {
+    match location {
         Location::Header(name) => {
-            DROPPABLE_HEADERS.contains(&name.as_str()) || difference.cause == Cause::Duration
+            let is_rate_limit = RATE_LIMIT_PREFIXES.iter().any(|it| name.starts_with(it));
+            DROPPABLE_HEADERS.contains(&name.as_str()) || is_rate_limit || cause == Cause::Duration
         }
-        _ => difference.cause == Cause::Spelling,
+        _ => cause == Cause::Spelling,
     }
 }

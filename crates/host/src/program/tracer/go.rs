@@ -57,6 +57,12 @@ impl GoEditor {
     }
 }
 
+/// Whether Go built this executable.
+pub(in crate::program) fn is_go(executable: File) -> bool {
+    Executable::parse(&ReadCache::new(executable))
+        .is_ok_and(|it| it.section_by_name(BUILD_INFO).is_some())
+}
+
 /// Reads the build information: 32 bytes of header, the version's length, the version, and then the
 /// settings. With a profile or other flags, the compiler may inline the functions that are edited.
 fn is_supported(build: &[u8]) -> bool {

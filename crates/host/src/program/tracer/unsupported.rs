@@ -30,3 +30,7 @@ pub(super) fn check_from_inside() -> io::Result<()> {
 fn unsupported<T>() -> io::Result<T> {
     Err(io::Error::other("the tracer needs an x86-64 processor"))
 }
+
+pub(super) fn is_go(_executable: std::fs::File) -> bool {
+    false
+}

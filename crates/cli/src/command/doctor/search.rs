@@ -1,0 +1,156 @@
+//! Compares instances, and adds settings until all responses are equal or none helps.
+
+use super::{
+    checkpoint,
+    compare::CallResult,
+    instances::{Launcher, Service},
+    replay::Replay,
+    report::Report,
+    settings::{Observations, Settings},
+    timing::TimingCheck,
+};
+use crate::{Console, Failure};
+use quorate_host::{InstanceProblem, program::Mechanism, route};
+use quorate_replica::reads::is_eligible;
+use quorate_types::Call;
+use std::time::Duration;
+
+/// How often the check is repeated with further settings.
+const ATTEMPTS_MAX: usize = 7;
+
+/// What the checks found under one choice of settings.
+pub(super) struct Attempt {
+    /// Those settings, with the ports and the times that the program turned out to need.
+    pub(super) settings: Settings,
+    pub(super) report: Report,
+    /// Whether the answers survive checkpoints, if that was tested.
+    pub(super) checkpoints: Option<Result<(), InstanceProblem>>,
+    pub(super) seen: Observations,
+    /// Whether those ports and times may remove findings.
+    has_changed: bool,
+}
+
+pub(super) struct Search<'a> {
+    pub(super) replay: &'a Replay,
+    /// The length of the pause and of the delayed start.
+    pub(super) pause: Duration,
+    pub(super) console: &'a Console,
+}
+
+impl Search<'_> {
+    /// Returns the first attempt, and the best later one.
+    pub(super) async fn run(
+        &self,
+        settings: Settings,
+    ) -> Result<(Attempt, Option<Attempt>), Failure> {
+        let (first, mut best) = (self.attempt(settings).await?, None);
+        for _ in 0..ATTEMPTS_MAX {
+            let last = best.as_ref().unwrap_or(&first);
+            let Some(settings) = last.next_settings() else { break };
+            self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
+            match self.attempt(settings).await {
+                Ok(next)
+                    if next.has_fixed_addresses()
+                        && !last.has_fixed_addresses()
+                        && next.report.is_like(&last.report) =>
+                {
+                    break;
+                }
+                Ok(next) => best = Some(next),
+                Err(failure) => {
+                    self.progress(&format!("that failed: {}", failure.message));
+                    break;
+                }
+            }
+        }
+        Ok((first, best))
+    }
+
+    fn progress(&self, text: &str) {
+        if !self.console.is_json() {
+            self.console.note(text);
+        }
+    }
+
+    async fn attempt(&self, mut settings: Settings) -> Result<Attempt, Failure> {
+        let (replay, launcher) = (self.replay, Launcher::new(self.replay.recording.as_ref())?);
+        let calls = replay.calls(launcher.start_time());
+        let mut first = launcher.instance(&settings, 0).await?;
+        let expected = first.send_all(&calls).await;
+        let mut second = launcher.instance(&settings, 1).await?;
+        let results = second.send_all(&calls).await;
+        let ports = [first.port, second.port];
+        let (seen, seen_second) = (first.stop().await, second.stop().await);
+        let has_changed = settings.fit(&seen) | settings.fit(&seen_second);
+        let report_on = |results: &[CallResult]| {
+            Report::new(&replay.requests, &replay.schedule(), [&expected, results], ports)
+        };
+        let (mut report, mut checkpoints) = (report_on(&results), None);
+        if let Some(spec) = settings.spec() {
+            if report.is_clean() && !spec.read_routes.is_empty() {
+                report = report_on(&without_reads(&launcher, &settings, &calls, &expected).await?)
+                    .blaming_reads();
+            }
+            if report.is_clean() && !self.pause.is_zero() {
+                self.progress(&format!(
+                    "checking a slow start, and a pause of {} s",
+                    self.pause.as_secs()
+                ));
+                let check = TimingCheck::new(replay, &calls, self.pause);
+                report = check.run(&launcher, &settings, seen.start).await?;
+            }
+            if report.is_clean() {
+                let mut plan = launcher.plan(spec, 0, &settings);
+                if spec.checkpoint_entries.is_none() {
+                    // A mere note is not worth a long wait.
+                    plan.saving.timeout = Duration::from_secs(5);
+                }
+                let checked = checkpoint::check(plan, &settings.rules, &calls, &expected).await;
+                checkpoints =
+                    Some(checked).filter(|it| it.is_err() || checkpoint::is_meaningful(&calls));
+            }
+        }
+        Ok(Attempt { settings, report, checkpoints, seen, has_changed })
+    }
+}
+
+/// Returns the results of an instance that gets no request to a read route.
+async fn without_reads(
+    launcher: &Launcher,
+    settings: &Settings,
+    calls: &[Call],
+    expected: &[CallResult],
+) -> Result<Vec<CallResult>, Failure> {
+    let (mut instance, mut results) = (launcher.instance(settings, 1).await?, expected.to_vec());
+    for (call, result) in calls.iter().zip(&mut results) {
+        let has_route = settings
+            .spec()
+            .is_some_and(|it| route::is_read_path(&it.read_routes, &call.request.path));
+        if !(has_route && is_eligible(&call.request)) {
+            *result = instance.send(call).await;
+        }
+    }
+    instance.stop().await;
+    Ok(results)
+}
+
+impl Attempt {
+    /// Returns the settings to try next, if any may remove findings.
+    fn next_settings(&self) -> Option<Settings> {
+        let (mut next, report) = (self.settings.clone(), &self.report);
+        let Service::Managed(spec) = &mut next.service else { return None };
+        let is_amended = report.amend(spec, &mut next.rules);
+        let has_runtime = report.has_unexplained() && next.add_mechanisms(&self.seen.runtimes);
+        // Generators may mix addresses into their seeds. This eases exploits, so it comes last.
+        let is_new = self.has_changed
+            || is_amended
+            || has_runtime
+            || report.may_depend_on_addresses()
+                && next.add_mechanisms(&[Mechanism::FixedAddresses].into());
+        (is_new && !report.is_clean()).then_some(next)
+    }
+
+    fn has_fixed_addresses(&self) -> bool {
+        self.settings.spec().is_some_and(|it| it.rules().has(Mechanism::FixedAddresses))
+    }
+}

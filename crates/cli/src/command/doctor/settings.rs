@@ -1,0 +1,151 @@
+//! The settings under which the doctor runs a service, and those that follow from watching it.
+
+use super::{command_line, instances::Service};
+use quorate_config::{InstanceTable, init::ProgramSpec};
+use quorate_gateway::ProgramWarning;
+use quorate_host::{
+    CallRules,
+    program::{Mechanism, Notice, NoticeBoard},
+};
+use std::{collections::BTreeSet, time::Duration};
+
+/// How much longer than here a program may take when four instances share a busy machine.
+const SLOWDOWN: u32 = 6;
+
+/// How long the doctor waits for a program if the user has named no timeouts.
+const START_WAIT: Duration = Duration::from_secs(120);
+pub(super) const CALL_WAIT: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) service: Service,
+    pub(super) rules: CallRules,
+    /// The user's timeouts, which the doctor leaves alone.
+    pub(super) given_start_timeout: Option<Duration>,
+    pub(super) is_call_timeout_given: bool,
+    pub(super) notices: NoticeBoard,
+}
+
+/// What an instance has shown besides its responses.
+#[derive(Clone, Default)]
+pub(super) struct Observations {
+    pub(super) start: Duration,
+    pub(super) slowest_call: Duration,
+    pub(super) runtimes: BTreeSet<Mechanism>,
+}
+
+impl Settings {
+    /// Returns the program, if replicas would start it themselves.
+    pub(super) fn spec(&self) -> Option<&ProgramSpec> {
+        match &self.service {
+            Service::Managed(spec) => Some(spec),
+            _ => None,
+        }
+    }
+
+    /// Returns the options of `quorate dev` for these settings.
+    pub(super) fn options(&self) -> Option<String> {
+        self.spec().map(|spec| command_line::options(spec, &self.rules))
+    }
+
+    /// Returns how long a replica would wait for the start.
+    pub(super) fn start_timeout(&self) -> Duration {
+        let named = self.spec().and_then(|it| it.start_timeout_ms);
+        Duration::from_millis(named.unwrap_or(InstanceTable::default().start_timeout_ms))
+    }
+
+    /// Returns how long the doctor waits for the start.
+    pub(super) fn start_wait(&self) -> Duration {
+        let longer = self.spec().map(|_| START_WAIT).unwrap_or_default();
+        self.given_start_timeout.unwrap_or(self.start_timeout().max(longer))
+    }
+
+    /// Adds mechanisms that build on the tracer. Returns whether any is new.
+    pub(super) fn add_mechanisms(&mut self, wanted: &BTreeSet<Mechanism>) -> bool {
+        let Service::Managed(spec) = &mut self.service else { return false };
+        let present = spec.rules().mechanisms.unwrap_or_default();
+        let new: BTreeSet<_> =
+            wanted.difference(&present).copied().filter(|it| it.check().is_ok()).collect();
+        if new.is_empty() || !present.contains(&Mechanism::Trace) {
+            return false;
+        }
+        spec.mechanisms = Some(&present | &new);
+        true
+    }
+
+    /// Adopts the ports and the times that the program needs. Returns whether that may change a
+    /// response.
+    pub(super) fn fit(&mut self, seen: &Observations) -> bool {
+        let (start_timeout, warnings) = (self.start_timeout(), self.warnings().len());
+        let Service::Managed(spec) = &mut self.service else { return false };
+        for notice in self.notices.all() {
+            if let Notice::OwnPort(port) = notice
+                && spec.own_ports.insert(port)
+                && spec.rules().check().is_err()
+            {
+                spec.own_ports.remove(&port);
+            }
+        }
+        if self.given_start_timeout.is_none() && seen.start * SLOWDOWN > start_timeout {
+            spec.start_timeout_ms = Some(round_up_ms(seen.start * SLOWDOWN, 60));
+        }
+        let (needed, mut was_cut_short) = (CALL_WAIT.min(seen.slowest_call * SLOWDOWN), false);
+        if !self.is_call_timeout_given && needed > self.rules.call_timeout {
+            was_cut_short = seen.slowest_call >= self.rules.call_timeout;
+            self.rules.call_timeout =
+                Duration::from_millis(*spec.call_timeout_ms.insert(round_up_ms(needed, 15)));
+        }
+        was_cut_short || self.warnings().len() < warnings
+    }
+
+    /// Returns the warnings that a cluster with these settings would give.
+    pub(super) fn warnings(&self) -> Vec<ProgramWarning> {
+        let is_own = |notice: &Notice| match (notice, self.spec()) {
+            (Notice::OutsideCall(to), Some(spec)) => {
+                to.ip().is_loopback() && spec.own_ports.contains(&to.port())
+            }
+            _ => false,
+        };
+        self.notices
+            .all()
+            .into_iter()
+            .filter(|it| !is_own(it))
+            .filter_map(|it| it.warning(true))
+            .collect()
+    }
+}
+
+fn round_up_ms(time: Duration, step_seconds: u64) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or_default().next_multiple_of(1_000 * step_seconds)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::instances::default_rules, *};
+
+    #[test]
+    fn timeouts_grow_with_what_was_measured_unless_the_user_named_them() {
+        let fitted = |is_given: bool, start_ms, call_ms| {
+            let mut settings = Settings {
+                service: Service::Managed(
+                    ProgramSpec { run: "x".into(), ..ProgramSpec::default() }.into(),
+                ),
+                rules: default_rules(true),
+                given_start_timeout: is_given.then_some(START_WAIT),
+                is_call_timeout_given: is_given,
+                notices: NoticeBoard::default(),
+            };
+            let [start, slowest_call] = [start_ms, call_ms].map(Duration::from_millis);
+            let is_worth_a_retry =
+                settings.fit(&Observations { start, slowest_call, runtimes: [].into() });
+            (settings.options().unwrap(), is_worth_a_retry)
+        };
+        assert_eq!(fitted(false, 900, 100), ("--run x".into(), false));
+        assert_eq!(
+            fitted(false, 15_000, 900),
+            ("--run x --start-time 120 --call-timeout 15000".into(), false)
+        );
+        assert_eq!(fitted(false, 900, 5_000), ("--run x --call-timeout 30000".into(), true));
+        assert_eq!(fitted(true, 15_000, 5_000), ("--run x".into(), false));
+    }
+}

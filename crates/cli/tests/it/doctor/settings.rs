@@ -1,0 +1,56 @@
+//! The settings that the doctor finds, and the programs that it must not approve.
+
+use crate::{agreed::python, binary::User};
+use serde_json::{Value, json};
+use std::net::TcpListener;
+
+/// Posts to these routes of `program.py`. Returns `None` if the machine lacks the tracer.
+fn check(variables: &str, routes: &[&str], pause: &str) -> Option<Value> {
+    let (user, run) = (User::new(), format!("{variables} {} program.py", python()?));
+    let requests = routes.iter().map(|it| format!("{}\n", json!({ "method": "POST", "path": it })));
+    user.write("requests", requests.collect::<String>());
+    std::fs::create_dir(user.path("app")).unwrap();
+    user.write("app/program.py", include_str!("program.py"));
+    let doctor = ["doctor", "determinism", "--output=json", "--files=app", "--replay=requests"];
+    let run =
+        user.run(&[&doctor[..], &["--agree=trace", "--run", &run, "--pause", pause]].concat());
+    (!run.stderr.contains("program-mechanism-missing"))
+        .then(|| run.fails_in_json("answers-differ").json())
+}
+
+#[test]
+fn the_command_has_the_rules_and_ports_and_an_outside_call_is_named() {
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = other.local_addr().unwrap();
+    let Some(found) =
+        check(&format!("OTHER={}", address.port()), &["/page", "/listen", "/call"], "1")
+    else {
+        return;
+    };
+    for option in ["--volatile-field x-ratelimit-limit", "--own-port 6400", "cputime="] {
+        assert!(found["command"].to_string().contains(option), "{found}");
+    }
+    assert!(found["warnings"].to_string().contains(&address.to_string()), "{found}");
+}
+
+#[test]
+fn what_no_setting_removes_is_reported_with_the_settings_that_helped() {
+    let Some(found) = check("", &["/page", "/load"], "0") else { return };
+    let (options, findings) =
+        (found["remaining"]["options"].to_string(), &found["remaining"]["findings"]);
+    assert!(options.contains("cputime=") && !options.contains("fixed-addresses"), "{found}");
+    assert!(found["command"].is_null() && findings[0]["request"] == "POST /load", "{found}");
+}
+
+#[test]
+fn a_program_whose_replay_differs_after_a_pause_is_not_approved() {
+    let Some(found) = check("", &["/issue", "/expired"], "5") else { return };
+    assert!(found["command"].is_null() && found["findings"][0]["cause"] == "pause", "{found}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_program_whose_replay_differs_after_a_slow_start_is_not_approved_slow() {
+    let Some(found) = check("LOADING=100", &["/was-slow"], "20") else { return };
+    assert!(found["command"].is_null() && found["findings"][0]["cause"] == "slow-start", "{found}");
+}

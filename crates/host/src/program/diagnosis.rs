@@ -1,0 +1,82 @@
+//! Lets the doctor find a program's runtimes, and start it as slowly as a busy machine would.
+
+use super::{Mechanism, Program, ProgramError, descendants::process_tree, tracer};
+use quorate_client::Endpoint;
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    collections::BTreeSet,
+    convert::Infallible,
+    fs::{self, File},
+    time::Duration,
+};
+use tokio::time::sleep;
+
+/// A delay is split into this many freezes, which fall into the first half of the usual start.
+const FREEZES: u32 = 10;
+
+impl Program {
+    /// Returns the mechanisms for the runtimes that the program's processes use now.
+    #[must_use]
+    pub fn runtimes(&self) -> BTreeSet<Mechanism> {
+        let runtime = |process: i32| {
+            let maps = fs::read(format!("/proc/{process}/maps")).ok()?;
+            if String::from_utf8_lossy(&maps).contains("/libjvm.so") {
+                return Some(Mechanism::Java);
+            }
+            tracer::is_go(File::open(format!("/proc/{process}/exe")).ok()?).then_some(Mechanism::Go)
+        };
+        self.guard_id().into_iter().flat_map(process_tree).filter_map(runtime).collect()
+    }
+
+    /// Like [`Self::restart`], but a start of about the `usual` length takes `delay` longer.
+    pub async fn restart_slowly(
+        &mut self,
+        usual: Duration,
+        delay: Duration,
+    ) -> Result<Endpoint, ProgramError> {
+        let port = self.launch().await?;
+        let (guard, is_traced) = (self.guard_id(), self.plan.rules().has(Mechanism::Trace));
+        let slow_down = async {
+            for _ in 0..FREEZES {
+                sleep(usual / (2 * FREEZES)).await;
+                // A frozen tracer holds up the program without signals that it could notice.
+                let _frozen = guard
+                    .map(|it| Frozen::new(if is_traced { vec![it] } else { process_tree(it) }));
+                sleep(delay / FREEZES).await;
+            }
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            started = self.wait_until_started(port) => started,
+            never = slow_down => match never {},
+        }
+    }
+
+    fn guard_id(&self) -> Option<i32> {
+        self.running.as_ref()?.guard.pid().map(u32::cast_signed)
+    }
+}
+
+/// Processes that are stopped until this is dropped.
+struct Frozen(Vec<i32>);
+
+impl Frozen {
+    fn new(processes: Vec<i32>) -> Self {
+        let frozen = Self(processes);
+        frozen.signal(Signal::STOP);
+        frozen
+    }
+
+    fn signal(&self, signal: Signal) {
+        for process in self.0.iter().copied().filter_map(Pid::from_raw) {
+            // The process may have exited.
+            let _ = kill_process(process, signal);
+        }
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        self.signal(Signal::CONT);
+    }
+}
