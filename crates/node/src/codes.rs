@@ -135,8 +135,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          within seconds.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \
-         version covers each file's name, contents and executable bit. It excludes node_modules, \
-         .git and Python's virtual environments.";
+         version covers each file's name, contents and executable bit. It excludes .git, linked \
+         folders and Python's virtual environments, and a deployment never replaces its copies of \
+         those. To deploy new ones, change another file too.";
     "deploy-outdated":
         "The cluster decided on another version while this one was being accepted, or the files \
          changed meanwhile. Run `quorate deploy` again.";

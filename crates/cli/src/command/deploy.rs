@@ -151,7 +151,11 @@ impl Deploy {
         if !(is_local || is_running || sequencers.is_empty() || console.is_json()) {
             console.note("the sequencers need the version too: their operators run this command");
         }
-        if is_running && !console.is_json() && matches!(progress, Progress::Running(_)) {
+        if is_running
+            && !withdraws
+            && !console.is_json()
+            && matches!(progress, Progress::Running(_))
+        {
             console.note("this version was already deployed: a quorum had accepted it");
         }
         Ok(())
@@ -228,8 +232,10 @@ async fn propose(
         target.keys.is_some() || request.ready_output.is_some() || request.start_wait_ms.is_some();
     if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
         let message = format!("the service already runs this version, {}", staged.version);
-        return Err(Failure::failed("deploy-same-version", message)
-            .hint("the command line and the files are the same as in the last deployment"));
+        return Err(Failure::failed("deploy-same-version", message).hint(
+            "the command line and the hashed files are unchanged; to deploy another virtual \
+             environment or linked folder, change a file such as requirements.txt too",
+        ));
     }
     request.accept = true;
     for endpoint in &reached {

@@ -183,19 +183,20 @@ impl ProgramVersions {
 
     /// Stores a copy of a version. Returns its digest, and whether it is new.
     pub fn add(&self, command: &str, files: Option<&Path>) -> Result<(Digest, bool), FilesError> {
-        self.add_as(files, |_| Ok(command.to_owned()))
+        self.add_as(files, Unhashed::Keep, |_| Ok(command.to_owned()))
     }
 
     /// Like [`Self::add`], with the command line that `choose` returns for the copied files.
     fn add_as(
         &self,
         files: Option<&Path>,
+        unhashed: Unhashed,
         choose: impl FnOnce(&Path) -> io::Result<String>,
     ) -> Result<(Digest, bool), FilesError> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let name = format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed));
         let unfinished = self.0.join(name);
-        let added = self.add_via(&unfinished, choose, files);
+        let added = self.add_via(&unfinished, choose, files, unhashed);
         remove(&unfinished)?;
         added
     }
@@ -205,6 +206,7 @@ impl ProgramVersions {
         unfinished: &Path,
         choose: impl FnOnce(&Path) -> io::Result<String>,
         files: Option<&Path>,
+        unhashed: Unhashed,
     ) -> Result<(Digest, bool), FilesError> {
         let copy = unfinished.join("files");
         remove(unfinished)?;
@@ -218,7 +220,7 @@ impl ProgramVersions {
         let from = files.unwrap_or(&copy);
         let version = version_digest(command, &copy, from).map_err(&to_error)?;
         let to = self.folder(&version);
-        if Preamble::of(command).contained {
+        if Preamble::of(command).contained && (unhashed == Unhashed::Refresh || !to.exists()) {
             contain(command, &copy, from, (&to, version)).map_err(FilesError::at(from))?;
         }
         if to.exists() {
@@ -425,7 +427,8 @@ impl ProgramVersions {
             return Ok(known);
         }
         let path = self.0.join(FIRST_FILE);
-        let (version, _) = self.add(&plan.command, plan.files.as_deref())?;
+        let (version, _) =
+            self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
         // A kept state needs its version's files, to tell them from those that the program wrote.
         let is_fixed = known.is_some() && self.newest().is_some();
         if known != Some(version) && !is_fixed {
@@ -533,6 +536,15 @@ impl InheritedFiles {
         }
         time.map_or(Ok(()), |time| set_all_times(&work, time).map_err(&to_error))
     }
+}
+
+/// What happens to the unhashed parts of a version that is stored already.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Unhashed {
+    /// They stay, because the version may be running, and its log must replay.
+    Keep,
+    /// They follow the configured folder, like the rest of a first version that is about to start.
+    Refresh,
 }
 
 /// Adds what `copy`, a copy of the files `from`, links to. If the version is stored already and an

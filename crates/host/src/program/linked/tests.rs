@@ -54,19 +54,20 @@ fn a_version_outlives_its_release_folder_and_the_store_that_it_was_copied_from()
 }
 
 #[test]
-fn only_packages_are_hashed_and_deploying_again_refreshes_the_rest() {
+fn only_packages_are_hashed_and_deploying_again_never_swaps_the_rest() {
     let top = tempfile::tempdir().unwrap();
     let versions = store(top.path(), "data");
     for (rules, hashes) in [(Preamble::NEWEST, true), (Preamble::default(), false)] {
         let add = |it: &tempfile::TempDir| {
-            versions.add(&rules.join("run"), Some(&it.path().join("app"))).unwrap().0
+            versions.add_deployed(&rules.join("run"), Some(&it.path().join("app")), &[]).unwrap().0
         };
         let version = add(&release("one", "a"));
         let again = release("one", "other");
         assert_eq!(add(&again), version);
+        // Without the rule `contained`, the link's target is gone, and so the link is repaired.
         assert_eq!(
-            fs::read(versions.folder(&version).join("files/outside/text")).unwrap(),
-            b"other"
+            fs::read_to_string(versions.folder(&version).join("files/outside/text")).unwrap(),
+            if hashes { "a" } else { "other" }
         );
         assert_eq!(add(&release("two", "a")) != version, hashes);
     }

@@ -1,6 +1,6 @@
 //! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
 
-use super::{NOTICES_FILE, ProgramVersions, hash_files, hash_version};
+use super::{NOTICES_FILE, ProgramVersions, Unhashed, hash_files, hash_version};
 use crate::program::{FilesError, Mechanism, Preamble, notices::Notices};
 use quorate_gateway::{ProgramRules, ProgramWarning};
 use quorate_types::Digest;
@@ -35,7 +35,7 @@ impl ProgramVersions {
         files: Option<&Path>,
         decided: &[Digest],
     ) -> Result<(Digest, bool), FilesError> {
-        self.add_as(files, |copy| {
+        self.add_as(files, Unhashed::Keep, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
             let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
             let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
