@@ -349,8 +349,8 @@ codes! {
         "Exchanges contain the clients' requests and responses, so the operator shows them only to \
          selected callers. Everyone can still read the public log.";
     COPY_OWN_PATH = 403 "copy-own-path":
-        "Replicas use this path to control their service instances (`reset_url` in the \
-         configuration). Clients cannot call it.";
+        "Replicas use this path to control their service instances (`reset_url`, `save_url` or \
+         `load_url`). Clients cannot call it, or any path that a server could take for it.";
     FAULTS_REFUSED = 403 "faults-refused":
         "Faults can be injected only in development clusters, and never by a web page.";
     FAULT_MALFORMED = 400 "fault-malformed":

@@ -306,6 +306,9 @@ impl Curl {
         let failure = match self.changed_policy(url, trusted).await {
             Some(changed) => changed,
             None if failure.code == "field-unbound" => failure.hint(tolerance::HINT),
+            None if failure.code == "index-differs" && self.read.is_some() => failure.hint(
+                "has the log reached the entry that --read names? `quorate status` shows its size",
+            ),
             None => failure.hint(
                 "the response is not shown, because it has no valid proof; try another gateway, \
                  and check `quorate status`",

@@ -13,7 +13,7 @@ use crate::{Console, Failure};
 use quorate_host::{InstanceProblem, program::Mechanism, route};
 use quorate_replica::reads::is_eligible;
 use quorate_types::Call;
-use std::time::Duration;
+use std::{io::IsTerminal as _, time::Duration};
 
 /// How often the check is repeated with further settings.
 const ATTEMPTS_MAX: usize = 7;
@@ -58,7 +58,10 @@ impl Search<'_> {
                 }
                 Ok(next) => best = Some(next),
                 Err(failure) => {
-                    self.progress(&format!("that failed: {}", failure.message));
+                    self.console.warning(
+                        &failure.code,
+                        &format!("with further settings, {}", failure.message),
+                    );
                     break;
                 }
             }
@@ -67,7 +70,7 @@ impl Search<'_> {
     }
 
     fn progress(&self, text: &str) {
-        if !self.console.is_json() {
+        if !self.console.is_json() && std::io::stderr().is_terminal() {
             self.console.note(text);
         }
     }
