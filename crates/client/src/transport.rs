@@ -13,7 +13,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use quorate_proof::{ReceivedResponse, SentRequest};
-use std::{error::Error, fmt, time::Duration};
+use std::{error::Error, fmt, pin::Pin, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::time::{Instant, timeout};
 
@@ -22,6 +22,19 @@ use tokio::time::{Instant, timeout};
 pub(crate) struct Transport {
     pool: Pool<Connector, Full<Bytes>>,
     bytes_max: usize,
+    pub(crate) grace: Option<Grace>,
+}
+
+/// Returns a future for which an overdue response may still begin.
+#[derive(Clone)]
+pub(crate) struct Grace(pub(crate) Arc<dyn Fn(Endpoint) -> GraceFuture + Send + Sync>);
+
+type GraceFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+impl fmt::Debug for Grace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Grace")
+    }
 }
 
 /// The timeout of one exchange. It grows from `min` to `max` with the amount of data.
@@ -116,12 +129,12 @@ impl Transport {
             .pool_timer(TokioTimer::new())
             .http2_only(http2)
             .build(Connector::new(authorities.clone(), http2));
-        Self { pool, bytes_max }
+        Self { pool, bytes_max, grace: None }
     }
 
     /// Returns a transport with the same connections, and another limit for response bodies.
     pub(crate) fn limited_to(&self, bytes_max: usize) -> Self {
-        Self { pool: self.pool.clone(), bytes_max }
+        Self { bytes_max, ..self.clone() }
     }
 
     /// Sends a request and reads the whole response.
@@ -131,11 +144,21 @@ impl Transport {
         request: &SentRequest,
         limit: ExchangeTimeout,
     ) -> Result<ReceivedResponse, TransportError> {
-        let (message, started) = (build_request(endpoint, request)?, Instant::now());
-        let remaining = |bytes| limit.for_bytes(bytes).saturating_sub(started.elapsed());
+        let (mut pending, mut started) =
+            (self.pool.request(build_request(endpoint, request)?), Instant::now());
         let timed_out = |bytes| TransportError::TimedOut(limit.for_bytes(bytes));
-        let response =
-            timeout(remaining(0), self.pool.request(message)).await.map_err(|_| timed_out(0))?;
+        let response = match (timeout(limit.for_bytes(0), &mut pending).await, &self.grace) {
+            (Ok(response), _) => response,
+            (Err(_), None) => return Err(timed_out(0)),
+            (Err(_), Some(Grace(grace))) => tokio::select! {
+                () = grace(endpoint.clone()) => return Err(timed_out(0)),
+                response = pending => {
+                    started = Instant::now();
+                    response
+                }
+            },
+        };
+        let remaining = |bytes| limit.for_bytes(bytes).saturating_sub(started.elapsed());
         let (head, mut incoming) = response.map_err(|error| transport_error(&error))?.into_parts();
         let mut body = Vec::new();
         while let Some(frame) = timeout(remaining(body.len()), incoming.frame())

@@ -41,6 +41,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         resource: Resource,
     ) -> impl Future<Output = Result<ResourceBody, Refusal>> + Send;
 
+    /// Returns when the program's last restart for a checkpoint or a deployment ended, or when it
+    /// will at the latest. A request's timeout counts from then.
+    fn switch_end(&self) -> Option<std::time::Instant> {
+        None
+    }
+
     /// Returns the replica's status.
     fn status(&self) -> impl Future<Output = Status> + Send;
 
@@ -322,6 +328,9 @@ pub struct InstanceStatus {
     /// About how long the replay of a restoring instance will still take.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds_left: Option<u64>,
+    /// Whether the program is restarting for a checkpoint or a deployment, or has just done so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub switching: bool,
     /// The reason why the instance is not in step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,

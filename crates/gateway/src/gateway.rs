@@ -4,6 +4,7 @@ use crate::{
     backend::{Backend, ResourceBody, TimedResponse, Timing},
     codes,
     config::{ConfigError, GatewayConfig},
+    deadline::wait_for_response,
     frontend::Permits,
     listener::{Call, Forwarded, Handler, Listener},
     response::{ProofPreference, Reply},
@@ -168,10 +169,12 @@ async fn order<B: Backend>(
     {
         return Ok(TimedResponse { proven, timing: Timing::default() });
     }
-    timeout(limit, backend.submit(request)).await.map_err(|_| {
-        let detail = format!("no certified response within {} ms", limit.as_millis());
-        codes::CERTIFY_TIMEOUT.refusal(detail)
-    })?
+    wait_for_response(limit, || backend.switch_end(), backend.submit(request)).await.ok_or_else(
+        || {
+            let detail = format!("no certified response within {} ms", limit.as_millis());
+            codes::CERTIFY_TIMEOUT.refusal(detail)
+        },
+    )?
 }
 
 /// Returns the kind of read without ordering that a request asks for, if any.

@@ -16,6 +16,7 @@
 //! | `frontend` | checks a request's head, reads its body, and sends refusals |
 //! | `listener` | passes each request to one of the next three handlers |
 //! | [`gateway`] | gets the response from a replica |
+//! | `deadline` | limits the wait for that response |
 //! | [`relay`] | gets the response from other gateways, for `quorate proxy` |
 //! | `proxy_url` | translates between a relay's URL and the service's |
 //! | [`sequenced`] | gets the response from a sequencer of layer 2 |
@@ -43,6 +44,7 @@ mod connection;
 pub mod cost;
 pub mod counters;
 mod date;
+mod deadline;
 mod framing;
 mod frontend;
 pub mod gateway;
@@ -74,6 +76,7 @@ pub use codes::{Code, explain};
 pub use coding::decompress;
 pub use config::{ConfigError, GatewayConfig};
 pub use counters::Counters;
+pub use deadline::wait_for_response;
 pub use gateway::Gateway;
 pub use internal_paths::{is_internal_path, may_reach_internal_path};
 pub use limits::Limits;

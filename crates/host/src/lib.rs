@@ -34,6 +34,7 @@
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
+//! | `switch_time` | tells how long requests wait for a checkpoint or a deployment |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
 //! | `pacing` | slows a replay down where it has differed before |
 //! | `progress` | estimates how long a replay will still take |
@@ -81,6 +82,7 @@ mod sequencer_host;
 mod snapshot_store;
 mod snapshots;
 mod state_loss;
+mod switch_time;
 mod version_schedule;
 mod worker;
 
@@ -98,6 +100,7 @@ pub use review::ReviewPlan;
 pub use sequencer_host::{HostEvent, SequencerHost};
 pub use snapshots::{InstanceSnapshotPlan, InstanceSnapshots};
 pub use state_loss::DEPLOY_MISSING;
+pub use switch_time::SwitchTime;
 pub use worker::{AnswerCallback, Host, HostParts};
 
 use quorate_types::Index;

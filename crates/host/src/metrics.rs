@@ -1,8 +1,8 @@
 //! Publishes the instance's state for status pages and metrics.
 
 use super::{
-    FIRST_INDEX, findings::ReplayFindings, progress::ReplayProgress, read_host::FirstInstance,
-    state_loss::REPLAY_DIFFERS,
+    FIRST_INDEX, SwitchTime, findings::ReplayFindings, progress::ReplayProgress,
+    read_host::FirstInstance, state_loss::REPLAY_DIFFERS,
 };
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
@@ -67,6 +67,8 @@ pub struct InstanceMetrics {
     published: Mutex<Published>,
     /// What the read instance follows.
     pub(super) first: FirstInstance,
+    /// The last checkpoint or deployment.
+    pub switch: SwitchTime,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.

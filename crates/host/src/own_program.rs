@@ -124,6 +124,7 @@ impl OwnProgram {
             return Err(StateLoss::Program(exit));
         }
         self.end_outage().await;
+        self.metrics.switch.begin(self.process.plan().switch_timeout());
         self.schedule.stop_for_switch(&mut self.process).await?;
         self.has_exited_unused = false;
         self.schedule.switch(self.was_called, layer2).await

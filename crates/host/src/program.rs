@@ -196,6 +196,12 @@ impl ProgramPlan {
         period(next) > period(since)
     }
 
+    /// Returns how long the program may take to save and to start again.
+    #[must_use]
+    pub fn switch_timeout(&self) -> Duration {
+        IDLE_TIMEOUT + self.saving.timeout + self.start_timeout + self.readiness.wait
+    }
+
     /// Returns the rules under which the program runs.
     #[must_use]
     pub fn rules(&self) -> Preamble {
@@ -369,6 +375,10 @@ impl Program {
 
     pub(crate) fn body_rules(&self) -> BodyRules {
         self.running.as_ref().map(|it| it.body_rules.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn plan(&self) -> &ProgramPlan {
+        &self.plan
     }
 
     pub(crate) fn was_called(&self) -> bool {

@@ -259,6 +259,7 @@ impl<D: Disk> Restorer<D> {
     /// in time. If not, they may have been correct but late, so they are compared with the log.
     pub(super) fn on_agreed(&mut self, slot: Slot, kept_up: bool) {
         if self.served.as_ref().is_some_and(|served| served.slot == slot) {
+            self.metrics.switch.on_agreed();
             if kept_up {
                 self.holdback.reset();
             } else {
@@ -365,6 +366,7 @@ impl<D: Disk> Restorer<D> {
             let Some(program) = self.program.as_mut().filter(|it| it.schedule.is_switch_due())
             else {
                 self.review.caught_up();
+                self.metrics.switch.on_restarted();
                 self.holdback.cover_restore(began.elapsed());
                 return Ok(());
             };

@@ -4,8 +4,10 @@ mod sandbox;
 
 use crate::{
     binary::User,
+    layer2::clients::forward,
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
+use quorate_proof::SentRequest;
 use rustix::process::{Signal, kill_process, test_kill_process};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};
@@ -302,5 +304,26 @@ fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_g
     dev.event("ready");
     for (path, body) in [("", "0ms"), ("read/node_modules/part", "linked")] {
         assert_eq!(user.line(&format!("curl {url}/{path}")).exits(0).stdout, body);
+    }
+}
+
+#[test]
+fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router() {
+    let (user, _, run) = Fixture::prepare();
+    let (port, run) = (crate::layer2::free_ports(), format!("[ ! -e shop.db ] || sleep 7; {run}"));
+    let groups = ["--port", &port, "--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
+    let program = ["--run", &run, "--files", "shop", "--checkpoint-entries", "10"];
+    user.run(&[&["init", "--dir", "cluster"][..], &groups, &program].concat()).exits(0);
+    for name in (0..8).map(|it| format!("cluster/g{}/r{}/quorate.toml", it / 4, it % 4)) {
+        let config = fs::read_to_string(user.path(&name)).unwrap();
+        user.write(&name, config + "\n[limits]\ncertify_timeout_ms = 5000\n");
+    }
+    let dev = Dev::start(&user, &["--dir", "cluster"]);
+    // The first gateway belongs to g0, and g1 serves the shared routes.
+    let url = gateway(&dev.event("ready"), 0);
+    for orders in 1..=12 {
+        let (method, path, query) = ("POST".into(), "/order/x".into(), "?".into());
+        let response = forward(&url, &SentRequest { method, path, query, ..Default::default() });
+        assert_eq!(response.body, vec!["x"; orders].join(","));
     }
 }

@@ -26,7 +26,7 @@ use quorate_gateway::{
     AnswerStatus, Backend, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead,
     LogStatus, NewAcceptance, NewVersion, OperationsBackend, PeerStatus, ProgramWarning,
     RecordedAcceptance, Resource, ResourceBody, StagedVersion, Status, TimedResponse, Timing,
-    codes,
+    codes, wait_for_response,
 };
 use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
 use quorate_proof::{GroupId, ReadKind};
@@ -42,10 +42,7 @@ use std::{
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{info, warn};
 
 /// How often the replica checks which members are still missing at the first start.
@@ -272,7 +269,9 @@ impl Node {
         getrandom::fill(&mut salt)
             .map_err(|error| Refusal::new(503, "key-randomness", error.to_string()))?;
         let limit = self.config.file().limits.certify_timeout().max(OWN_REQUEST_TIMEOUT);
-        timeout(limit, self.submit(build(Salt(salt)))).await.ok().transpose()
+        wait_for_response(limit, || self.switch_end(), self.submit(build(Salt(salt))))
+            .await
+            .transpose()
     }
 
     fn current_status(&self) -> Status {
@@ -353,6 +352,7 @@ impl Node {
             url,
             state,
             next,
+            switching: instance.switch.is_recent(),
             seconds_left: instance.replay_time_left().map(|it| it.as_secs()),
             reason,
             code,
@@ -414,6 +414,10 @@ impl Drop for TicketGuard<'_> {
 }
 
 impl Backend for Node {
+    fn switch_end(&self) -> Option<std::time::Instant> {
+        self.status.instance()?.switch.end()
+    }
+
     async fn read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
         let (proven, metrics) = (self.try_read(request, kind).await, &self.status.metrics);
         if proven.is_some() { &metrics.reads_proven } else { &metrics.reads_ordered }.inc();

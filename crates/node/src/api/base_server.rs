@@ -10,7 +10,7 @@ use crate::{
     link::duplex::{LinkEvent, Outbox},
     peers::sequencers::{ServerEvent, ServerFeed},
 };
-use quorate_gateway::{Backend as _, codes};
+use quorate_gateway::{Backend as _, codes, wait_for_response};
 use quorate_host::{ResetMethod, agreed::read_program_secret, program::versions::ProgramVersions};
 use quorate_rollup::base::{
     server::{BaseServer, CHECKPOINT_PART_BYTES, ServerEffect, ServerInput, Work},
@@ -21,10 +21,7 @@ use std::{
     sync::mpsc::{Receiver, RecvTimeoutError},
     time::{Duration, Instant},
 };
-use tokio::{
-    runtime::Handle,
-    time::{sleep, timeout},
-};
+use tokio::{runtime::Handle, time::sleep};
 
 /// The interval of [`ServerInput::Timer`].
 const PERIOD: Duration = Duration::from_millis(50);
@@ -167,11 +164,14 @@ impl Node {
             );
         }
         let limit = self.config.file().limits.certify_timeout_for(request.body.len());
-        let late = |_| {
+        let late = || {
             let detail = format!("no certified response within {} ms", limit.as_millis());
             codes::CERTIFY_TIMEOUT.refusal(detail)
         };
-        Ok(timeout(limit, self.submit(request)).await.map_err(late)??.proven)
+        Ok(wait_for_response(limit, || self.switch_end(), self.submit(request))
+            .await
+            .ok_or_else(late)??
+            .proven)
     }
 
     /// Returns the store of the service's program, if the replica runs one.

@@ -3,6 +3,8 @@
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
 
+mod switching;
+
 use crate::{
     error::RunError,
     other_groups::{client, endpoints},
@@ -54,6 +56,7 @@ struct Gateways {
     /// The order in which they are tried.
     order: Mutex<Vec<Endpoint>>,
     waiting: Semaphore,
+    client: Client,
 }
 
 /// Returns how many connections the router may need.
@@ -80,9 +83,16 @@ impl Router {
             .filter_map(Policy::group)
             .filter(|it| ![shard.group, GroupId::ORDER].contains(it))
         {
-            let order = Mutex::new(endpoints(table, group)?);
-            let gateways =
-                Arc::new(Gateways { group, order, waiting: Semaphore::new(WAITING_MAX) });
+            let order = endpoints(table, group)?;
+            let patient = config
+                .program()
+                .map(|it| switching::waiting_client(&client, &order, it.switch_timeout()));
+            let gateways = Arc::new(Gateways {
+                group,
+                client: patient.unwrap_or_else(|| client.clone()),
+                order: Mutex::new(order),
+                waiting: Semaphore::new(WAITING_MAX),
+            });
             tokio::spawn(Arc::clone(&gateways).restore_preferred(client.clone()));
             others.insert(group, gateways);
         }
@@ -131,7 +141,7 @@ impl Router {
             // A gateway that hangs leaves time for the next.
             let left = if has_key && number == 0 && order.len() > 1 { left / 2 } else { left };
             let mut attempt = Attempt { gateways, endpoint, started: Some(Instant::now()) };
-            let result = self.client.forward(endpoint, call.clone(), hops, left).await;
+            let result = gateways.client.forward(endpoint, call.clone(), hops, left).await;
             attempt.started = None;
             let error = match result {
                 Ok(proven) => return Ok(proven),

@@ -1,0 +1,49 @@
+//! Tells how long requests have to wait for a checkpoint or a deployment. All instances restart at
+//! the same position, so none answers meanwhile.
+
+use quorate_system::locked;
+use std::{
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+/// How long after its restart an instance still counts as switching, for the requests that waited.
+const BACKLOG_TIME: Duration = Duration::from_secs(5);
+
+/// The times of the last switch.
+#[derive(Debug, Default)]
+pub struct SwitchTime(Mutex<Option<Ends>>);
+
+/// Each is a deadline until it has happened.
+#[derive(Clone, Copy, Debug)]
+struct Ends {
+    /// When this instance runs again.
+    own: Instant,
+    /// When enough instances do.
+    all: Instant,
+}
+
+impl SwitchTime {
+    /// Returns when the last switch ended, or when it will at the latest.
+    pub fn end(&self) -> Option<Instant> {
+        locked(&self.0).map(|it| it.all)
+    }
+
+    /// Whether this instance is switching, or has just done so.
+    pub fn is_recent(&self) -> bool {
+        locked(&self.0).is_some_and(|it| it.own.min(it.all).elapsed() < BACKLOG_TIME)
+    }
+
+    pub(crate) fn begin(&self, limit: Duration) {
+        let deadline = Instant::now() + limit;
+        *locked(&self.0) = Some(Ends { own: deadline, all: deadline });
+    }
+
+    pub(crate) fn on_restarted(&self) {
+        locked(&self.0).iter_mut().for_each(|it| it.own = it.own.min(Instant::now()));
+    }
+
+    pub(crate) fn on_agreed(&self) {
+        locked(&self.0).iter_mut().for_each(|it| it.all = it.all.min(Instant::now()));
+    }
+}
