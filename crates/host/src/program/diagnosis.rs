@@ -35,13 +35,12 @@ impl Program {
         delay: Duration,
     ) -> Result<Endpoint, ProgramError> {
         let port = self.launch().await?;
-        let (guard, is_traced) = (self.guard_id(), self.plan.rules().has(Mechanism::Trace));
+        let guard = self.guard_id();
         let slow_down = async {
             for _ in 0..FREEZES {
                 sleep(usual / (2 * FREEZES)).await;
-                // A frozen tracer holds up the program without signals that it could notice.
-                let _frozen = guard
-                    .map(|it| Frozen::new(if is_traced { vec![it] } else { process_tree(it) }));
+                // The guard keeps running, so that it can still stop the program.
+                let _frozen = guard.map(|it| Frozen::new(process_tree(it).split_off(1)));
                 sleep(delay / FREEZES).await;
             }
             std::future::pending::<Infallible>().await
