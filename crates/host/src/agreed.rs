@@ -56,6 +56,7 @@ const MODULES: &[(&str, &str)] = embedded! {
     "python/quorate_agreed/start.py"
     "python/quorate_agreed/traced.py"
     "node/agreed.cjs"
+    "node/attached.cjs"
     "node/clock.cjs"
     "node/context.cjs"
     "node/randomness.cjs"

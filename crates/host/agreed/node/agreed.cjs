@@ -9,7 +9,7 @@
  * | file | holds |
  * |---|---|
  * | `stream.cjs`, `start.cjs` | the clock and the streams of a request, and before the first |
- * | `context.cjs` | which request the running code belongs to |
+ * | `context.cjs`, `attached.cjs` | which request the running code belongs to |
  * | `clock.cjs`, `timers.cjs` | `Date` and other clocks, and how timers move them |
  * | `randomness.cjs` | `Math.random` and `crypto` |
  * | `servers.cjs` | where servers begin to handle a request |

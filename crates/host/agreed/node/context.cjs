@@ -29,8 +29,8 @@ const PARALLEL = new Map([
 /** The kind of stream for callbacks that run outside any request's context. */
 const STRAY = 0;
 
-/** @type {WeakMap<object, Stream | undefined>} */
-const streams = new WeakMap();
+/** The stream of each resource. Older versions of Node cannot parse the faster map. */
+const streams = parseInt(process.versions.node) > 16 ? require("./attached.cjs") : new WeakMap();
 
 /**
  * Maps the first stream of each unfinished request to its stream for stray callbacks.

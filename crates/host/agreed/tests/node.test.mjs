@@ -172,3 +172,20 @@ test("version 7 UUIDs agree in traced programs", { skip: !crypto.randomUUIDv7 },
   assert.match(id, /^018bcfe5-6800-7[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$/);
   assert.equal(run(code, TRACED), id);
 });
+
+test("promises keep their streams without a WeakMap, even frozen ones", () => {
+  const script = (prepare) => `
+    let sets = 0;
+    const { set } = WeakMap.prototype;
+    WeakMap.prototype.set = function (...args) { sets++; return set.apply(this, args); };
+    (async () => {
+      for (let left = 1000; left > 0; left--) await null;
+      const drawn = await ${prepare}(Promise.resolve().then(Math.random));
+      console.log(JSON.stringify([sets, drawn]));
+    })();`;
+  const run = (prepare) =>
+    JSON.parse(spawnSync(process.execPath, { input: script(prepare), env: environment() }).stdout);
+  const [[sets, drawn], [, ofFrozen]] = [run(""), run("Object.freeze")];
+  assert.ok(sets < 10, `${sets} entries`);
+  assert.equal(ofFrozen, drawn);
+});
