@@ -28,12 +28,14 @@
 //! | `supervisor` | waits in those processes for children, signals and messages |
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
 //! | `tracer` | answers the program's system calls with agreed values |
+//! | `clock_file`, `request_starts` | let it read the agreed clock without the tracer |
 //! | `descendants` | finds and kills every process that the program started |
 //! | `diagnosis` | finds its runtimes and slows its start, for the doctor |
 //! | `idle` | waits until the program has finished its work, before its files are kept |
 //! | `file_times` | gives written files the agreed time |
 //! | `sandbox` | limits what the program can reach |
 
+mod clock_file;
 mod descendants;
 mod diagnosis;
 mod environment;
@@ -52,6 +54,7 @@ mod packed;
 mod port;
 mod preamble;
 mod readiness;
+mod request_starts;
 mod sandbox;
 mod saving;
 pub mod states;
@@ -82,6 +85,7 @@ use super::{
     BodyRules,
     agreed::{self, AgreedError, AgreedValues, PreparedCommand},
 };
+use clock_file::ClockFile;
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
 use mechanism::{AGREED_HOME, AGREED_PORT};
@@ -287,6 +291,7 @@ struct RunningProgram {
     output: ProgramOutput,
     _ports: ProgramPorts,
     is_traced: bool,
+    clock_file: Option<ClockFile>,
     /// Whether the last announcement was that of unordered reads.
     is_reading: bool,
     body_rules: BodyRules,
@@ -447,6 +452,9 @@ impl Program {
         let port = if is_traced { AGREED_PORT } else { claimed.main.number() };
         let sandbox = Sandbox::of(plan, &claimed)?;
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
+        // The file's mapping would move fixed addresses, unless every machine allows it.
+        let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
+        let clock_file = is_fast.then(ClockFile::create).and_then(Result::ok);
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
             lock: files::lock(&plan.home),
@@ -458,6 +466,7 @@ impl Program {
                 own_ports: rules.own_ports.clone().unwrap_or_default(),
                 folders,
                 edition: rules.edition,
+                clock_file: clock_file.as_ref().map(ClockFile::path),
                 edits_go: rules.has(Mechanism::Go),
             }),
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
@@ -494,6 +503,7 @@ impl Program {
             output,
             _ports: claimed,
             is_traced,
+            clock_file,
             is_reading: false,
             body_rules,
             file_times,
@@ -551,9 +561,14 @@ impl Program {
 
 impl RunningProgram {
     async fn tell_tracer(&mut self, message: GuardMessage) {
+        self.clock_file.iter_mut().for_each(|it| it.follow(message));
         if self.is_traced {
             // The write fails only if the guard has exited, which the next call reports.
             let _ = self.guard.write_input(&message.encode()).await;
+        }
+        if self.clock_file.as_ref().is_some_and(|it| it.publish().is_err()) {
+            // The program would keep an old time.
+            self.guard.kill_group();
         }
     }
 

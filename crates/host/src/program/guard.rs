@@ -12,7 +12,7 @@
 //! shell exits at once, but its child may have something to save.
 
 use super::{
-    GUARD_COMMAND, THIS_BINARY,
+    GUARD_COMMAND, THIS_BINARY, clock_file,
     sandbox::{Probe, Sandbox},
     supervisor::{self, Ended, StopRules, TracedProgram, supervise},
     tracer,
@@ -118,6 +118,10 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     let is_clean = match (sandbox, job.traced.clone()) {
         (None, None) => run_shell(&job)? != Ended::Killed,
         (sandbox, traced) => {
+            // Without the file, the program is slower but gets the same times.
+            let clock =
+                traced.as_ref().and_then(|it| clock_file::inherit(it.clock_file.as_ref()?).ok());
+            let traced = traced.map(|it| (it, clock));
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
             let stop = StopRules { extra_grace: INIT_GRACE, ..StopRules::default() };
             let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;

@@ -19,6 +19,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
+    fs::File,
     io::{self, Write as _, stdin},
     os::{fd::AsFd as _, unix::process::ExitStatusExt as _},
     path::PathBuf,
@@ -58,6 +59,7 @@ pub(super) struct TracedProgram {
     pub(super) own_ports: BTreeSet<u16>,
     pub(super) gate_port: Option<u16>,
     pub(super) edits_go: bool,
+    pub(super) clock_file: Option<PathBuf>,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
     pub(super) folders: Vec<(PathBuf, String)>,
     /// The edition of its version.
@@ -109,11 +111,11 @@ pub(super) struct StopRules {
     pub(super) signals_daemons: bool,
 }
 
-/// Runs a command, and then kills all its descendants.
+/// Runs a command, and then kills all its descendants. A traced one may have a clock file.
 pub(super) fn supervise(
     command: Command,
     stop: StopRules,
-    traced: Option<TracedProgram>,
+    traced: Option<(TracedProgram, Option<File>)>,
 ) -> io::Result<Ended> {
     descendants::become_subreaper()?;
     let ended = Supervisor::start(command, traced).and_then(|it| it.run(stop));
@@ -133,7 +135,10 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start(mut command: Command, traced: Option<TracedProgram>) -> io::Result<Self> {
+    fn start(
+        mut command: Command,
+        traced: Option<(TracedProgram, Option<File>)>,
+    ) -> io::Result<Self> {
         ioctl_fionbio(stdin(), true)?;
         let child = command.spawn().map_err(|error| {
             let name = command.get_program().display();
@@ -144,7 +149,9 @@ impl Supervisor {
         let mask = SigSet::from_iter([SIGCHLD, SIGHUP, SIGINT, SIGTERM]);
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK)?;
-        let tracer = traced.map(|it| Tracer::seize(child.id().cast_signed(), it)).transpose()?;
+        let tracer = traced
+            .map(|(program, clock)| Tracer::seize(child.id().cast_signed(), program, clock))
+            .transpose()?;
         Ok(Self {
             child,
             status: None,

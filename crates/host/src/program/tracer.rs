@@ -11,6 +11,7 @@
 //! | `filter` | chooses the calls that stop |
 //! | `thread` | reads and writes a stopped thread's memory |
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
+//! | `vdso` | gives each process the clock file |
 //! | `go` | edits Go's runtime |
 //! | `network` | translates ports |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order |
@@ -24,6 +25,7 @@ mod identities;
 mod network;
 mod randomness;
 mod thread;
+mod vdso;
 
 pub(super) use filter::install;
 pub(super) use go::is_go;
@@ -45,6 +47,7 @@ use randomness::Streams;
 use rustix::process::{WaitOptions, wait};
 use std::{
     collections::BTreeMap,
+    fs::File,
     io::{self, Write as _},
     os::fd::IntoRawFd as _,
     process::{Command, Stdio},
@@ -98,7 +101,11 @@ pub(super) struct Tracer {
 
 impl Tracer {
     /// Traces init, and everything that it will start. They die with this process.
-    pub(super) fn seize(init: i32, program: TracedProgram) -> io::Result<Self> {
+    pub(super) fn seize(
+        init: i32,
+        program: TracedProgram,
+        clock_file: Option<File>,
+    ) -> io::Result<Self> {
         let options = Options::PTRACE_O_TRACESECCOMP
             | Options::PTRACE_O_TRACEEXEC
             | Options::PTRACE_O_TRACECLONE
@@ -111,7 +118,7 @@ impl Tracer {
         Ok(Self {
             init,
             is_running: false,
-            clock: Clock::new(program.edition),
+            clock: Clock::new(program.edition, clock_file),
             streams: Streams::default(),
             devices: Devices::new(program.edition),
             network: Network::new(&program),
@@ -160,6 +167,9 @@ impl Tracer {
             (0, signal) => delivered = signal,
             _ if id == self.init => {}
             (libc::PTRACE_EVENT_SECCOMP, _) if self.is_running => _ = self.start_call(thread),
+            (libc::PTRACE_EVENT_STOP, _) => {
+                self.clock.rows.iter_mut().for_each(|it| it.on_new_thread(thread))
+            }
             (libc::PTRACE_EVENT_EXEC, _) => _ = self.start_image(thread),
             _ => {}
         }
@@ -168,9 +178,14 @@ impl Tracer {
         let _ = resume(id, how, delivered);
     }
 
-    /// Edits the auxiliary vector of a new process image. Without the vDSO, clocks make calls.
+    /// Edits the auxiliary vector of a new process image. The kernel's vDSO has the real time.
     fn start_image(&mut self, thread: Thread) -> Option<()> {
         self.is_running = true;
+        // A thread that is not its process's first has just lost its former id.
+        let former = Thread(Pid::from_raw(ptrace::getevent(thread.0).ok()? as i32));
+        if former != thread {
+            self.clock.forget(former);
+        }
         let stack = ptrace::getregs(thread.0).ok()?.rsp;
         let [count] = thread.read_words(stack)?;
         let mut at = stack.checked_add(count.checked_add(2)?.checked_mul(8)?)?;
@@ -180,7 +195,12 @@ impl Tracer {
         for at in (at + 8..).step_by(16) {
             match thread.read_words(at)? {
                 [libc::AT_NULL, _] => break,
-                [libc::AT_SYSINFO_EHDR, _] => thread.write_words(at, [libc::AT_IGNORE, 0])?,
+                [libc::AT_SYSINFO_EHDR, address] => {
+                    thread.write_words(at, [libc::AT_IGNORE, 0])?;
+                    if self.clock.rows.as_ref().is_some_and(|it| it.is_open_in(thread)) {
+                        vdso::replace(thread, at, address);
+                    }
+                }
                 [libc::AT_ENTRY, entry] => _ = self.go.as_mut().map(|it| it.edit(thread, entry)),
                 [libc::AT_RANDOM, address] => _ = self.streams.seed_image(thread, address),
                 _ => {}
@@ -235,7 +255,7 @@ impl Tracer {
 /// Traces a child that runs [`check_from_inside`].
 pub(super) fn probe(mut child: Command) -> io::Result<()> {
     let mut child = child.stdout(Stdio::piped()).spawn()?;
-    let mut tracer = Tracer::seize(child.id().cast_signed(), TracedProgram::default())?;
+    let mut tracer = Tracer::seize(child.id().cast_signed(), TracedProgram::default(), None)?;
     (tracer.init, tracer.is_running) = (0, true);
     tracer.on_message(GuardMessage::Start(Some([0; 32])));
     tracer.on_message(GuardMessage::Begin(Digest::ZERO, UnixMillis(0)));
@@ -254,7 +274,7 @@ pub(super) fn probe(mut child: Command) -> io::Result<()> {
 pub(super) fn check_from_inside() -> io::Result<()> {
     let device = install(0)?.remove(0);
     // Only the tracer returns this descriptor.
-    let opened = std::fs::File::open(devices::RANDOM_PATH)?.into_raw_fd();
+    let opened = File::open(devices::RANDOM_PATH)?.into_raw_fd();
     // The draw makes it write to this process, for which a system call filter could kill it.
     let is_answered = opened == devices::RANDOM && rustix::io::read(&device, &mut [0])? == 1;
     if is_answered { Ok(()) } else { Err(io::Error::other("the tracer cannot reach its memory")) }

@@ -1,5 +1,6 @@
 //! Runs a real program at replicas and at sequencers of a chain with a layer 2.
 
+mod clock_file;
 mod replica;
 mod runtimes;
 mod sequencer;
@@ -50,6 +51,8 @@ fn main() {
         traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
         runtimes::javas_generators_and_sets_agree_and_repeat_nothing
         runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
+        clock_file::the_clock_file_gives_the_tracers_times_without_its_stops
+        clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version

@@ -20,7 +20,7 @@ const DRAW: u8 = b'd';
 const READ: u8 = b'r';
 const CLEAN_TMPDIR_AND_DRAW: u8 = b'c';
 
-fn ask(endpoint: &Endpoint, request: u8) -> String {
+pub(crate) fn ask(endpoint: &Endpoint, request: u8) -> String {
     let mut stream = TcpStream::connect(endpoint.to_string().replace("http://", "")).unwrap();
     stream.write_all(&[request]).unwrap();
     read_to_string(stream).unwrap()

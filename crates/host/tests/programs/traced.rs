@@ -16,7 +16,7 @@ pub(crate) fn run(site: &Site, rules: &Preamble, line: &str) -> Vec<String> {
     fs::read_to_string(site.path("data/program/tmp/out")).unwrap().lines().map(Into::into).collect()
 }
 
-fn compile(site: &Site, name: &str) {
+pub(crate) fn compile(site: &Site, name: &str) {
     let (source, binary) = (format!("{SOURCES}/{name}.c"), site.path(&format!("shop/{name}")));
     let compiled = Command::new("cc").args(["-pthread", &source, "-o"]).arg(binary).status();
     assert!(compiled.unwrap().success());

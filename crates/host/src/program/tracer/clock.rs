@@ -4,25 +4,35 @@
 //! a little with a thread's calls, follows the thread's sleeps, and runs on after [`LEASE`].
 //! From edition 1 on, a start has no lease, because a slow one must give the same values.
 
+mod rows;
+
 use super::{Action, AfterCall, SystemCall, Thread};
+use crate::program::request_starts::{LEASE, RequestStart, RequestStarts};
 use quorate_system::clock::since_epoch;
 use quorate_types::UnixMillis;
+use rows::Rows;
 use std::{
     collections::BTreeMap,
+    fs::File,
     time::{Duration, Instant},
 };
 
 pub(super) const WALL_CLOCKS: [i32; 3] =
     [libc::CLOCK_REALTIME, libc::CLOCK_REALTIME_COARSE, libc::CLOCK_TAI];
 
-const LEASE: Duration = Duration::from_secs(30);
+/// The calls that this module handles.
+const CALLS: [libc::c_long; 6] = [
+    libc::SYS_clock_gettime,
+    libc::SYS_gettimeofday,
+    libc::SYS_time,
+    libc::SYS_clock_nanosleep,
+    libc::SYS_timerfd_settime,
+    libc::SYS_futex,
+];
+
 /// This never ends in practice, and adding it to a time cannot overflow.
 const START_LEASE: Duration = Duration::from_secs(1 << 40);
 const CALLS_PER_MICROSECOND: u64 = 512;
-
-/// The requests of one batch have the same time. They begin this far apart, because programs make
-/// ids from the clock.
-const REQUEST_STEP: Duration = Duration::from_micros(10);
 
 /// Shorter sleeps do not move the clock. They poll for something, so their number varies.
 const SLEEP_MIN: Duration = Duration::from_millis(100);
@@ -32,13 +42,13 @@ const SLEEP_MIN: Duration = Duration::from_millis(100);
 pub(super) struct Clock {
     edition: u8,
     request: Option<RequestClock>,
-    /// The agreed time and the start of the last request that the log holds.
-    logged: Option<(Duration, Duration)>,
+    starts: RequestStarts,
+    /// `None` without a clock file.
+    pub(super) rows: Option<Rows>,
 }
 
 struct RequestClock {
-    agreed: Duration,
-    start: Duration,
+    start: RequestStart,
     began: Instant,
     lease: Duration,
     threads: BTreeMap<Thread, ThreadClock>,
@@ -54,13 +64,12 @@ struct ThreadClock {
 pub(super) struct PendingWait {
     address: u64,
     deadline: Duration,
-    /// When its request began.
-    began: Instant,
+    request: u64,
 }
 
 impl Clock {
-    pub(super) fn new(edition: u8) -> Self {
-        Self { edition, ..Self::default() }
+    pub(super) fn new(edition: u8, file: Option<File>) -> Self {
+        Self { edition, rows: file.map(Rows::new), ..Self::default() }
     }
 
     /// Notes that the program starts under the time that was announced last, if any.
@@ -71,23 +80,20 @@ impl Clock {
     }
 
     pub(super) fn end(&mut self) {
-        *self = Self::new(self.edition);
+        self.starts.end();
+        self.request = None;
     }
 
     pub(super) fn begin(&mut self, time: UnixMillis) {
-        let agreed = Duration::from_millis(time.0);
-        let previous = self.logged.filter(|it| it.0 <= agreed);
-        let start = previous.map_or(agreed, |it| agreed.max(it.1 + REQUEST_STEP));
-        (self.request, self.logged) =
-            (Some(RequestClock::new(agreed, start)), Some((agreed, start)));
+        self.request = Some(RequestClock::new(self.starts.begin(time)));
     }
 
     pub(super) fn begin_reads(&mut self, time: UnixMillis) {
-        let agreed = Duration::from_millis(time.0);
-        self.request = Some(RequestClock::new(agreed, agreed));
+        self.request = Some(RequestClock::new(self.starts.begin_reads(time)));
     }
 
     pub(super) fn forget(&mut self, thread: Thread) {
+        self.rows.iter_mut().for_each(|it| it.free(thread));
         if let Some(clock) = &mut self.request {
             clock.threads.remove(&thread);
         }
@@ -95,11 +101,34 @@ impl Clock {
 
     /// Returns the time that a file gets if it is written now.
     pub(super) fn file_time(&self) -> Option<Duration> {
-        self.request.as_ref().map(|it| it.agreed + it.overtime())
+        self.request.as_ref().map(|it| it.start.agreed + it.overtime())
     }
 
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
-        let (clock, thread) = (self.request.as_mut()?, call.thread);
+        if !CALLS.contains(&call.number) {
+            return None;
+        }
+        self.rows.iter_mut().for_each(|it| it.claim(call));
+        let edition = self.edition;
+        self.with_row(call.thread, |clock| Self::answer(clock, call, edition))?
+    }
+
+    /// Runs a step with what the thread has done in the vDSO, and leaves the result to the vDSO.
+    fn with_row<T>(
+        &mut self,
+        thread: Thread,
+        step: impl FnOnce(&mut RequestClock) -> T,
+    ) -> Option<T> {
+        let clock = self.request.as_mut()?;
+        let Some(rows) = &self.rows else { return Some(step(clock)) };
+        clock.threads.extend(rows.load(thread, clock.start.number).map(|it| (thread, it)));
+        let result = step(clock);
+        rows.store(thread, clock.start.number, clock.threads.entry(thread).or_default());
+        Some(result)
+    }
+
+    fn answer(clock: &mut RequestClock, call: &SystemCall, edition: u8) -> Option<Action> {
+        let thread = call.thread;
         let (is_absolute, written) =
             (|flags| flags as i32 & libc::TIMER_ABSTIME != 0, Action::Return(0));
         match (call.number, call.arguments) {
@@ -141,10 +170,10 @@ impl Clock {
                 }
                 Some(action)
             }
-            (libc::SYS_futex, [_, _, _, address, ..]) if self.edition > 0 => {
-                let (deadline, began) = (read_timespec(thread, address)?, clock.began);
+            (libc::SYS_futex, [_, _, _, address, ..]) if edition > 0 => {
+                let (deadline, request) = (read_timespec(thread, address)?, clock.start.number);
                 shift_deadline(thread, address, clock.now(thread))?;
-                Some(Action::Finish(AfterCall::Wait(PendingWait { address, deadline, began })))
+                Some(Action::Finish(AfterCall::Wait(PendingWait { address, deadline, request })))
             }
             (libc::SYS_futex, [_, _, _, address, ..]) => {
                 Some(shift_deadline(thread, address, clock.now(thread))?.1)
@@ -161,17 +190,18 @@ impl Clock {
         result: i64,
     ) -> Option<()> {
         thread.patch(wait.address, timespec(wait.deadline).map(u64::to_ne_bytes).as_flattened())?;
-        let clock = self.request.as_mut().filter(|it| it.began == wait.began)?;
-        if result == -i64::from(libc::ETIMEDOUT) {
-            clock.sleep(thread, wait.deadline.saturating_sub(clock.now(thread)));
-        }
-        Some(())
+        self.request.as_ref().filter(|it| {
+            it.start.number == wait.request && result == -i64::from(libc::ETIMEDOUT)
+        })?;
+        self.with_row(thread, |clock| {
+            clock.sleep(thread, wait.deadline.saturating_sub(clock.now(thread)))
+        })
     }
 }
 
 impl RequestClock {
-    fn new(agreed: Duration, start: Duration) -> Self {
-        Self { agreed, start, began: Instant::now(), lease: LEASE, threads: BTreeMap::new() }
+    fn new(start: RequestStart) -> Self {
+        Self { start, began: Instant::now(), lease: LEASE, threads: BTreeMap::new() }
     }
 
     fn overtime(&self) -> Duration {
@@ -182,11 +212,12 @@ impl RequestClock {
         let gained = self.threads.get(&thread).map_or(Duration::ZERO, |it| {
             it.slept + Duration::from_micros(it.calls / CALLS_PER_MICROSECOND)
         });
-        self.start + gained.max(self.overtime())
+        self.start.time + gained.max(self.overtime())
     }
 
     fn read(&mut self, thread: Thread) -> Duration {
-        self.threads.entry(thread).or_default().calls += 1;
+        let calls = &mut self.threads.entry(thread).or_default().calls;
+        *calls = calls.saturating_add(1);
         self.now(thread)
     }
 
@@ -251,7 +282,7 @@ mod tests {
             request.read(thread) > LEASE
         };
         for edition in [0, 1] {
-            let mut clock = Clock::new(edition);
+            let mut clock = Clock::new(edition, None);
             clock.begin(UnixMillis(7));
             clock.on_start();
             assert_eq!(runs_on(&mut clock), edition == 0);

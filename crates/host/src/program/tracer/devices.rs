@@ -4,6 +4,7 @@
 //! The program cannot close that descriptor by the usual means.
 
 use super::{Action, SystemCall, Thread, randomness::Streams};
+use crate::program::clock_file;
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
     collections::BTreeMap,
@@ -142,10 +143,11 @@ fn uuid(drawn: &[u8]) -> Vec<u8> {
     UUID_FORM.iter().zip(drawn).map(fill).collect()
 }
 
-/// Keeps the devices out of a range of descriptors that a parent closes for its child. One call
+/// Keeps the devices and the clock file out of a range that a parent closes for its child. One call
 /// cannot close both sides of them, so the higher descriptors then stay open.
 fn spare_devices(first: u32, last: u32) -> Option<Action> {
-    let [first, lowest, highest, last] = [first, RANDOM as u32, UUID as u32, last].map(u64::from);
+    let [first, lowest, highest, last] =
+        [first, clock_file::DESCRIPTOR as u32, UUID as u32, last].map(u64::from);
     (first <= highest && lowest <= last).then_some(match (first < lowest, highest < last) {
         (true, _) => Action::Rewrite([first, lowest - 1]),
         (false, true) => Action::Rewrite([highest + 1, last]),

@@ -31,15 +31,21 @@ impl Thread {
         self.entry(format_args!("fd/{}", argument as i32))
     }
 
-    /// Returns the number after `label` in one of the thread's entries.
+    /// Returns the last number after `label` in one of the thread's entries.
     pub(super) fn number_in(self, name: impl std::fmt::Display, label: &str) -> Option<i32> {
         let text = std::fs::read(self.entry(name)).ok()?;
         String::from_utf8_lossy(&text)
             .lines()
             .find_map(|it| it.strip_prefix(label))?
-            .trim()
+            .split_whitespace()
+            .next_back()?
             .parse()
             .ok()
+    }
+
+    /// Returns the thread's id in its own PID namespace.
+    pub(super) fn seen_id(self) -> Option<u64> {
+        self.number_in("status", "NSpid:")?.try_into().ok()
     }
 
     /// Returns the first thread of this one's process.

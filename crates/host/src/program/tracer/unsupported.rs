@@ -6,7 +6,11 @@ use std::{io, os::fd::OwnedFd, process::Command};
 pub(super) enum Tracer {}
 
 impl Tracer {
-    pub(super) fn seize(_init: i32, _program: TracedProgram) -> io::Result<Self> {
+    pub(super) fn seize(
+        _init: i32,
+        _program: TracedProgram,
+        _clock_file: Option<std::fs::File>,
+    ) -> io::Result<Self> {
         unsupported()
     }
 

@@ -1,0 +1,100 @@
+//! The file through which a traced program reads the agreed clock without a stop.
+//!
+//! It holds our vDSO, a header that the replica writes before each request, and one row for each
+//! thread; see `vdso/page.h`. Only the program maps it. The program can write all of it, so the
+//! replica never reads it, and the tracer takes nothing from it but that program's time.
+
+use super::{
+    request_starts::{LEASE, RequestStart, RequestStarts},
+    supervisor::GuardMessage,
+};
+use rustix::{
+    fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create},
+    io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd},
+    time::{ClockId, clock_gettime},
+};
+use std::{
+    fs::File,
+    io,
+    os::{fd::AsRawFd as _, unix::fs::FileExt as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The descriptor by which the program has the file.
+pub(super) const DESCRIPTOR: i32 = 999;
+
+const HEADER_AT: u64 = 4_096;
+pub(super) const ROWS_AT: u64 = 8_192;
+pub(super) const ROWS: u64 = 1_024;
+pub(super) const ROW_BYTES: u64 = 32;
+
+const IMAGE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/vdso.so"));
+const _: () = assert!(IMAGE.len() as u64 <= HEADER_AT, "the vDSO must fit into one page");
+
+/// The replica's side of the file.
+#[derive(Debug)]
+pub(super) struct ClockFile {
+    file: File,
+    starts: RequestStarts,
+    /// With the number 0, the tracer answers.
+    current: RequestStart,
+    /// When the clock runs on, by the monotonic clock.
+    lease_end: Duration,
+}
+
+impl ClockFile {
+    pub(super) fn create() -> io::Result<Self> {
+        let file =
+            File::from(memfd_create("clock", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
+        file.write_all_at(IMAGE, 0)?;
+        file.set_len(ROWS_AT + ROWS * ROW_BYTES)?;
+        fcntl_add_seals(&file, SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
+        let (starts, current, lease_end) = Default::default();
+        Ok(Self { file, starts, current, lease_end })
+    }
+
+    /// Returns the path by which the guard opens it.
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()).into()
+    }
+
+    /// Follows a message that the tracer is about to get. So this lease ends before the tracer's.
+    pub(super) fn follow(&mut self, message: GuardMessage) {
+        let lease_end =
+            Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default() + LEASE;
+        (self.current, self.lease_end) = match message {
+            GuardMessage::Begin(_, time) => (self.starts.begin(time), lease_end),
+            GuardMessage::BeginReads(_, time) => (self.starts.begin_reads(time), lease_end),
+            GuardMessage::Start(_) => (self.current, Duration::MAX),
+            GuardMessage::End => {
+                self.starts.end();
+                Default::default()
+            }
+            GuardMessage::Save { .. } => return,
+        };
+    }
+
+    /// Writes the header. The message must have been sent, or a row could be ahead of the tracer.
+    pub(super) fn publish(&self) -> io::Result<()> {
+        let words =
+            [self.current.number, nanoseconds(self.current.time), nanoseconds(self.lease_end)];
+        let check = words
+            .iter()
+            .fold(0, |sum, it| it.wrapping_add(sum).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let header = [words[0], words[1], words[2], check].map(u64::to_ne_bytes);
+        self.file.write_all_at(header.as_flattened(), HEADER_AT)
+    }
+}
+
+/// Opens the file in the guard, so that its children have it as [`DESCRIPTOR`].
+pub(super) fn inherit(path: &Path) -> io::Result<File> {
+    let moved =
+        fcntl_dupfd_cloexec(File::options().read(true).write(true).open(path)?, DESCRIPTOR)?;
+    fcntl_setfd(&moved, FdFlags::empty())?;
+    Ok(moved.into())
+}
+
+pub(super) fn nanoseconds(time: Duration) -> u64 {
+    time.as_nanos().try_into().unwrap_or(u64::MAX)
+}

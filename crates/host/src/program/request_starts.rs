@@ -1,0 +1,47 @@
+//! Decides at which time a traced program's clock stands when a request begins. The replica and the
+//! tracer each follow this rule, so the clock file and the tracer agree.
+
+use quorate_types::UnixMillis;
+use std::time::Duration;
+
+/// After this long in one request, the clock runs on.
+pub(super) const LEASE: Duration = Duration::from_secs(30);
+
+/// The requests of one batch have the same time. They begin this far apart, because programs make
+/// ids from the clock.
+const REQUEST_STEP: Duration = Duration::from_micros(10);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RequestStart {
+    /// Requests and batches of reads count from 1.
+    pub(super) number: u64,
+    pub(super) agreed: Duration,
+    pub(super) time: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RequestStarts {
+    count: u64,
+    /// The last request that the log holds.
+    logged: Option<RequestStart>,
+}
+
+impl RequestStarts {
+    pub(super) fn begin(&mut self, time: UnixMillis) -> RequestStart {
+        let mut start = self.begin_reads(time);
+        if let Some(previous) = self.logged.filter(|it| it.agreed <= start.agreed) {
+            start.time = start.agreed.max(previous.time + REQUEST_STEP);
+        }
+        *self.logged.insert(start)
+    }
+
+    pub(super) fn begin_reads(&mut self, time: UnixMillis) -> RequestStart {
+        self.count += 1;
+        let agreed = Duration::from_millis(time.0);
+        RequestStart { number: self.count, agreed, time: agreed }
+    }
+
+    pub(super) fn end(&mut self) {
+        self.logged = None;
+    }
+}
