@@ -217,7 +217,7 @@ impl Tracer {
         let action = (self.clock.handle(&call))
             .or_else(|| self.devices.handle(&call, &mut self.streams))
             .or_else(|| self.network.handle(&call))
-            .or_else(|| self.attributes.handle(&call))?;
+            .or_else(|| self.attributes.handle(&call, self.clock.file_time()))?;
         match action {
             Action::Return(value) => {
                 (registers.orig_rax, registers.rax) = (u64::MAX, value);

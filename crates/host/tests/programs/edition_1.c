@@ -7,6 +7,8 @@
 #include <semaphore.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/timerfd.h>
 #include <time.h>
@@ -73,6 +75,28 @@ static void files(void) {
   }
 }
 
+/* The tracer answers a plain path itself, and edits the kernel's answer for a link. */
+static void stats(void) {
+  struct stat direct, other;
+  assert(mkdir("d", 0700) == 0 && write(creat("d/f", 0640), "abc", 3) == 3);
+  const char *paths[] = {"d", "./d//f", realpath("d/f", NULL)};
+  for (int at = 0; at < 3; at++) {
+    assert(stat(paths[at], &direct) == 0 && symlink(paths[at], "l") == 0);
+    assert(stat("l", &other) == 0 && memcmp(&direct, &other, sizeof other) == 0);
+    assert(fstat(open("l", O_RDONLY), &other) == 0 && memcmp(&direct, &other, sizeof other) == 0);
+    assert(lstat("l", &other) == 0 && S_ISLNK(other.st_mode) && unlink("l") == 0);
+  }
+  assert(stat("d/f/", &other) && stat("d/f/.", &other) && stat("d/f/../f", &other));
+  assert(stat("", &other) && fstatat(open("d", O_RDONLY), "", &other, 0));
+  struct rusage before, after;
+  getrusage(RUSAGE_SELF, &before);
+  for (int round = 0; round < 300; round++) stat(paths[round % 3], &other);
+  getrusage(RUSAGE_SELF, &after);
+  assert(after.ru_nvcsw - before.ru_nvcsw < 390);
+  assert(chmod("d", 0600) == 0 && stat("d/f", &other) == access("d/f", F_OK));
+  assert(chmod("d", 0700) == 0);
+}
+
 static void devices(void) {
   assert(fflush(stdout) == 0 && fcntl(open("/dev/urandom", O_RDONLY), F_SETFD, FD_CLOEXEC) == 0);
   for (int round = 0; round < 2; round++)
@@ -84,5 +108,5 @@ static void devices(void) {
 
 int main(int count, char **arguments) {
   assert(count == 2);
-  waits(), files(), devices(), ports(atoi(arguments[1]));
+  waits(), files(), stats(), devices(), ports(atoi(arguments[1]));
 }

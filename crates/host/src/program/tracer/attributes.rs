@@ -3,24 +3,23 @@
 //! The replica dates written files only before the next request. Until then a file has the real
 //! time, which is no whole millisecond, and the tracer reports the agreed one instead.
 
+mod lookup;
+
 use super::{
     Action, AfterCall, SystemCall, Thread,
     clock::timespec,
     identities::{Identities, inode_for},
 };
 use crate::program::files::is_python;
+use lookup::{outside, plain_metadata, resolve};
 use rustix::fs::{Mode, OFlags};
 use std::{
     collections::HashMap,
-    fs::File,
-    io::ErrorKind,
+    fs::{File, Metadata},
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
     time::Duration,
 };
-
-/// How many links a path may have, as in Linux.
-const LINKS_MAX: usize = 40;
 
 /// For how many files the first path is remembered.
 const PATHS_MAX: usize = 100_000;
@@ -65,13 +64,13 @@ impl Attributes {
         Self { folders, paths: HashMap::new(), identities: (edition > 0).then(Identities::default) }
     }
 
-    pub(super) fn handle(&self, call: &SystemCall) -> Option<Action> {
+    pub(super) fn handle(&mut self, call: &SystemCall, now: Option<Duration>) -> Option<Action> {
         let (thread, current) = (call.thread, libc::AT_FDCWD as u64);
-        let no_follow = libc::AT_SYMLINK_NOFOLLOW as u64;
+        let (no_follow, empty) = (libc::AT_SYMLINK_NOFOLLOW as u64, libc::AT_EMPTY_PATH as u64);
         let (start, path, flags, address) = match (call.number, call.arguments) {
             (libc::SYS_stat, [path, address, ..]) => (current, path, 0, address),
             (libc::SYS_lstat, [path, address, ..]) => (current, path, no_follow, address),
-            (libc::SYS_fstat, [file, address, ..]) => (file, 0, 0, address),
+            (libc::SYS_fstat, [file, address, ..]) => (file, 0, empty, address),
             (libc::SYS_newfstatat, [start, path, address, flags, ..])
             | (libc::SYS_statx, [start, path, flags, _, address, _]) => {
                 (start, path, flags, address)
@@ -88,10 +87,25 @@ impl Attributes {
             libc::AT_FDCWD => thread.entry("cwd").read_link().ok()?,
             file => thread.entry(format_args!("fd/{file}")).read_link().ok()?,
         };
+        let is_statx = call.number == libc::SYS_statx;
+        let pending = |path| PendingStat { path, address, is_statx, descriptor };
+        let is_usual = flags & !(no_follow | empty) == 0 && !is_statx && self.identities.is_some();
+        let direct = pending(start.join(&path).components().collect());
+        let metadata = match descriptor {
+            _ if !is_usual || self.name(&direct.path).is_none() => None,
+            Some(file) if flags & empty != 0 => thread.descriptor(file).metadata().ok(),
+            _ if path.as_os_str().is_empty() => None,
+            _ => plain_metadata(thread, &start, &path),
+        };
+        // Making the call here saves the stop at its end.
+        if let Some(metadata) = metadata {
+            return self
+                .write(thread, direct, stat_words(&metadata), Some(&metadata), now)
+                .map(|()| Action::Return(0));
+        }
         let path = resolve(thread, start, &path, flags & no_follow == 0, &mut 0)?;
         self.name(&path)?;
-        let is_statx = call.number == libc::SYS_statx;
-        Some(Action::Finish(AfterCall::Stat(PendingStat { path, address, is_statx, descriptor })))
+        Some(Action::Finish(AfterCall::Stat(pending(path))))
     }
 
     /// Returns the name of a path at all instances, or `None` if it is not the program's own.
@@ -102,14 +116,26 @@ impl Attributes {
         })
     }
 
-    /// Edits a `struct stat` or a `struct statx`. Both are handled as 18 words.
+    /// Edits the kernel's answer.
     pub(super) fn edit(
         &mut self,
         thread: Thread,
         stat: PendingStat,
         now: Option<Duration>,
     ) -> Option<()> {
-        let mut words: [u64; 18] = thread.read_words(stat.address)?;
+        let words = thread.read_words(stat.address)?;
+        self.write(thread, stat, words, None, now)
+    }
+
+    /// Writes a `struct stat` or a `struct statx` with agreed values. Both are handled as 18 words.
+    fn write(
+        &mut self,
+        thread: Thread,
+        stat: PendingStat,
+        mut words: [u64; 18],
+        real: Option<&Metadata>,
+        now: Option<Duration>,
+    ) -> Option<()> {
         let (mode, links) = (words[3] >> if stat.is_statx { 32 } else { 0 }, words[2] as u32);
         let (inode, size, modified, times) =
             if stat.is_statx { (4, 5, 14, 8..16) } else { (1, 6, 11, 9..15) };
@@ -119,10 +145,10 @@ impl Attributes {
         let time = now.map_or([words[modified], words[modified + 1]], timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
         let name = self.name(&stat.path)?;
-        let identity = self
-            .identities
-            .as_mut()
-            .and_then(|all| all.of(stat.open(thread, words[inode])?, &name, time));
+        let identity = self.identities.as_mut().and_then(|all| {
+            real.and_then(|it| all.known(it))
+                .or_else(|| all.of(stat.open(thread, words[inode])?, &name, time))
+        });
         if let Some(identity) = identity.filter(|_| stat.is_statx) {
             words[10..12].copy_from_slice(&identity.birth);
         }
@@ -155,47 +181,17 @@ impl Attributes {
     }
 }
 
-/// Returns the path by which the tracer reaches one of the thread's paths that has no links.
-fn outside(thread: Thread, path: &Path) -> PathBuf {
-    let mut outside = thread.entry("root");
-    outside.as_mut_os_string().push(path);
-    outside
-}
-
-/// Resolves a path inside the thread's root, from the folder `at`. Returns `None` if it is missing.
-fn resolve(
-    thread: Thread,
-    mut at: PathBuf,
-    path: &Path,
-    follows: bool,
-    links: &mut usize,
-) -> Option<PathBuf> {
-    let mut components = path.components().peekable();
-    while let Some(component) = components.next() {
-        match component {
-            Component::CurDir => {}
-            Component::ParentDir => _ = at.pop(),
-            component => at.push(component),
-        }
-        if !matches!(component, Component::Normal(_)) || !follows && components.peek().is_none() {
-            continue;
-        }
-        match outside(thread, &at).read_link() {
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {}
-            target => {
-                *links += 1;
-                at.pop();
-                at = resolve(
-                    thread,
-                    at,
-                    &target.ok().filter(|_| *links <= LINKS_MAX)?,
-                    true,
-                    links,
-                )?;
-            }
-        }
-    }
-    Some(at)
+/// Returns a `struct stat`.
+fn stat_words(it: &Metadata) -> [u64; 18] {
+    let mode_and_owner = u64::from(it.mode()) | u64::from(it.uid()) << 32;
+    let head = [it.dev(), it.ino(), it.nlink(), mode_and_owner, it.gid().into(), it.rdev()];
+    let times =
+        [it.atime(), it.atime_nsec(), it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec()];
+    let mut words = [0; 18];
+    words[..6].copy_from_slice(&head);
+    words[6..9].copy_from_slice(&[it.size(), it.blksize(), it.blocks()]);
+    words[9..15].copy_from_slice(&times.map(i64::cast_unsigned));
+    words
 }
 
 /// Sorts the entries that one `getdents64` returned, since each file system has its own order.

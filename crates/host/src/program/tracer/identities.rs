@@ -6,7 +6,7 @@
 use quorate_proof::sha256;
 use std::{
     collections::{HashMap, VecDeque},
-    fs::File,
+    fs::{File, Metadata},
     hash::Hash,
     os::unix::fs::MetadataExt as _,
     time::{Duration, Instant, SystemTime},
@@ -36,6 +36,11 @@ pub(super) struct Identities {
 }
 
 impl Identities {
+    /// Returns the identity of a file that was seen recently.
+    pub(super) fn known(&self, real: &Metadata) -> Option<Identity> {
+        self.files.newer.get(&(real.dev(), real.ino(), real.created().ok())).copied()
+    }
+
     /// Returns the identity of a file that has this agreed name and time now.
     pub(super) fn of(&mut self, file: File, name: &[u8], time: [u64; 2]) -> Option<Identity> {
         while self.held.len() >= HELD_MAX
