@@ -81,6 +81,7 @@ pub(super) struct Sandbox {
     exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
     is_equal: bool,
+    edition: u8,
 }
 
 /// Returns the paths at which a program sees the folders that it writes to, each with a name.
@@ -113,6 +114,7 @@ impl Sandbox {
         Ok(Some(Self {
             kernel: KernelFeatures { pids: kernel.pids || is_equal, ..kernel.clone() },
             is_equal,
+            edition: plan.rules().edition,
             home: absolute(&plan.home)?,
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
@@ -137,7 +139,8 @@ impl Sandbox {
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
         let access = AccessList::of(self, line, |name| env::var_os(name))?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
-        let filters = self.kernel.seccomp.then(|| filter::compile(fallbacks)).transpose()?;
+        let filters =
+            self.kernel.seccomp.then(|| filter::compile(fallbacks, self.edition)).transpose()?;
         if self.kernel.has_mounts() {
             let alias = self.is_equal.then_some(Path::new(AGREED_HOME));
             alias.iter().try_for_each(|_| mounts::name_host())?;

@@ -102,3 +102,14 @@ pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
     assert_eq!(call(offline.clone(), "pass"), (libc::EACCES, noticed));
     assert_eq!(call(offline.with_own_ports([address.port()].into()), listen), (0, Vec::new()));
 }
+
+pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
+    let Some(rules) = rules_with(&[Mechanism::Namespaces]) else { return };
+    let line = "python3 -c 'import ctypes; print(ctypes.CDLL(None).fsync(-1))'";
+    for (edition, result) in [(0, "-1"), (1, "0")] {
+        assert_eq!(
+            run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line),
+            [result]
+        );
+    }
+}

@@ -20,6 +20,13 @@ use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _};
 /// The errno that makes a system call succeed without any effect.
 const NO_EFFECT: i32 = 0;
 
+/// A program's syncs protect nothing: each start discards its folder, and the replica syncs the
+/// files that it keeps.
+const SYNCS: [c_long; 5] =
+    [libc::SYS_fsync, libc::SYS_fdatasync, SYS_SYNC_FILE_RANGE, libc::SYS_syncfs, libc::SYS_sync];
+/// `libc` lacks this on some targets.
+const SYS_SYNC_FILE_RANGE: c_long = if cfg!(target_arch = "x86_64") { 277 } else { 84 };
+
 /// The maximum number of process and thread ids that are protected from signals.
 const PROTECTED_MAX: usize = 96;
 
@@ -79,9 +86,12 @@ type ArgumentTest = (u8, Length, Operator, u64);
 struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<ArgumentTest>>>>);
 
 /// Compiles the filters for a process that is about to start a program.
-pub(super) fn compile(fallbacks: Fallbacks) -> io::Result<Vec<BpfProgram>> {
+pub(super) fn compile(fallbacks: Fallbacks, edition: u8) -> io::Result<Vec<BpfProgram>> {
     let mut denials = Denials::default();
     denials.deny_landlock_bypasses();
+    if edition > 0 {
+        denials.deny_all(NO_EFFECT, &SYNCS);
+    }
     if fallbacks.truncation {
         denials.deny_truncation();
     }

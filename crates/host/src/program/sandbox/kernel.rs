@@ -147,7 +147,7 @@ impl Probe {
         match self {
             Self::Landlock => landlock_abi().map(|abi| abi.to_string()),
             Self::Seccomp => {
-                filter::compile(Fallbacks::default())?.iter().try_for_each(filter::apply)?;
+                filter::compile(Fallbacks::default(), 0)?.iter().try_for_each(filter::apply)?;
                 Ok(String::new())
             }
             Self::Namespaces { pids } => {
