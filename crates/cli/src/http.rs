@@ -5,6 +5,11 @@ use quorate_client::{Authorities, Call, Endpoint, plain_with};
 use quorate_proof::ReceivedResponse;
 use std::time::Duration;
 
+/// Returns how long a command waits for a program's restart. `--max-time` leaves no room for that.
+pub(crate) fn restart_wait(max_time: Option<u64>) -> Duration {
+    max_time.map_or(Duration::from_secs(120), |_| Duration::ZERO)
+}
+
 /// The extra time that a gateway gets per MiB of body: one second for the transfer, and one that it
 /// waits for its quorum.
 pub(crate) const TIMEOUT_PER_MEBIBYTE: Duration = Duration::from_secs(2);

@@ -14,6 +14,7 @@ use crate::{
         parse_refusal,
     },
     key::{RequestSigner, idempotency_key},
+    restarts::Restarts,
     tls::Authorities,
     transport::{ExchangeTimeout, Transport, TransportError},
     url::Endpoint,
@@ -145,6 +146,20 @@ impl Client {
     #[must_use]
     pub fn allowing_per_mebibyte(mut self, extra: Duration) -> Self {
         self.per_mebibyte = extra;
+        self
+    }
+
+    /// Waits up to `limit` longer for a response while these gateways say that the service's
+    /// program is restarting for a checkpoint or a deployment. That can pass the deadline.
+    #[must_use]
+    pub fn waiting_for_restarts(mut self, gateways: &[Endpoint], limit: Duration) -> Self {
+        self.transport.restarts = None;
+        let restarts = Restarts {
+            transport: self.transport.limited_to(1 << 20),
+            gateways: gateways.to_vec(),
+            limit,
+        };
+        self.transport.restarts = (!limit.is_zero()).then(|| restarts.into());
         self
     }
 

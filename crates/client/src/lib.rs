@@ -20,6 +20,7 @@
 //! | [`answer`] | the results: [`Answer`], [`Refused`], [`NotVerified`] |
 //! | [`receipt`] | the results on a chain with layer 2, where [`Assurance`] tells a promise from a proof |
 //! | [`transport`] | plain HTTP, without retries or verification |
+//! | `restarts` | waiting while the service's program restarts |
 //! | [`mod@line`], [`tls`] | connections, and trusted certificate authorities |
 //! | `certificate` | descriptions of TLS certificate errors |
 //! | [`key`] | idempotency keys and signing keys |
@@ -33,7 +34,8 @@ pub mod key;
 pub mod line;
 pub mod pins;
 pub mod receipt;
-pub mod tls;
+pub mod restarts;
+mod tls;
 pub mod transport;
 pub mod trust;
 pub mod url;

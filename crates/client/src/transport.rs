@@ -2,6 +2,7 @@
 
 use crate::{
     line::Connector,
+    restarts::Restarts,
     tls::Authorities,
     url::{Endpoint, target},
 };
@@ -13,7 +14,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use quorate_proof::{ReceivedResponse, SentRequest};
-use std::{error::Error, fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{error::Error, fmt, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::time::{Instant, timeout};
 
@@ -22,19 +23,7 @@ use tokio::time::{Instant, timeout};
 pub(crate) struct Transport {
     pool: Pool<Connector, Full<Bytes>>,
     bytes_max: usize,
-    pub(crate) grace: Option<Grace>,
-}
-
-/// Returns a future for which an overdue response may still begin.
-#[derive(Clone)]
-pub(crate) struct Grace(pub(crate) Arc<dyn Fn(Endpoint) -> GraceFuture + Send + Sync>);
-
-type GraceFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-impl fmt::Debug for Grace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Grace")
-    }
+    pub(crate) restarts: Option<Arc<Restarts>>,
 }
 
 /// The timeout of one exchange. It grows from `min` to `max` with the amount of data.
@@ -129,7 +118,7 @@ impl Transport {
             .pool_timer(TokioTimer::new())
             .http2_only(http2)
             .build(Connector::new(authorities.clone(), http2));
-        Self { pool, bytes_max, grace: None }
+        Self { pool, bytes_max, restarts: None }
     }
 
     /// Returns a transport with the same connections, and another limit for response bodies.
@@ -147,11 +136,11 @@ impl Transport {
         let (mut pending, mut started) =
             (self.pool.request(build_request(endpoint, request)?), Instant::now());
         let timed_out = |bytes| TransportError::TimedOut(limit.for_bytes(bytes));
-        let response = match (timeout(limit.for_bytes(0), &mut pending).await, &self.grace) {
+        let response = match (timeout(limit.for_bytes(0), &mut pending).await, &self.restarts) {
             (Ok(response), _) => response,
             (Err(_), None) => return Err(timed_out(0)),
-            (Err(_), Some(Grace(grace))) => tokio::select! {
-                () = grace(endpoint.clone()) => return Err(timed_out(0)),
+            (Err(_), Some(restarts)) => tokio::select! {
+                () = restarts.wait(endpoint) => return Err(timed_out(0)),
                 response = pending => {
                     started = Instant::now();
                     response

@@ -7,7 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long after its restart an instance still counts as switching, for the requests that waited.
+/// An instance counts as switching until its first slot is agreed, but at most this long after its
+/// restart. It does so a little longer, for the other requests that waited.
+const FIRST_SLOT_TIME: Duration = Duration::from_secs(30);
 const BACKLOG_TIME: Duration = Duration::from_secs(5);
 
 /// The times of the last switch.
@@ -31,7 +33,8 @@ impl SwitchTime {
 
     /// Whether this instance is switching, or has just done so.
     pub fn is_recent(&self) -> bool {
-        locked(&self.0).is_some_and(|it| it.own.min(it.all).elapsed() < BACKLOG_TIME)
+        locked(&self.0)
+            .is_some_and(|it| (it.own + FIRST_SLOT_TIME).min(it.all).elapsed() < BACKLOG_TIME)
     }
 
     pub(crate) fn begin(&self, limit: Duration) {

@@ -81,7 +81,8 @@ pub(crate) struct Curl {
     /// Use HTTP/2
     #[arg(long)]
     http2: bool,
-    /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
+    /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent, plus
+    /// up to 120 while the service's program restarts]
     #[arg(long, value_name = "SECONDS")]
     max_time: Option<u64>,
     /// The receipt to wait for, if a sequencer answers
@@ -131,6 +132,7 @@ impl Curl {
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
         let policy = trusted.policy.clone().into();
         let mut client = Client::new(policy, endpoints.clone(), options)
+            .waiting_for_restarts(&endpoints, crate::http::restart_wait(self.max_time))
             .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
             .tolerating(self.tolerance.tolerance());
         if let Some(path) = &self.sign {

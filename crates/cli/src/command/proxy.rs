@@ -71,7 +71,8 @@ pub(crate) struct Proxy {
     read: Option<reads::ReadMode>,
     #[command(flatten)]
     tolerance: ToleranceArguments,
-    /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent]
+    /// Give up after this many seconds, including retries [default: 25, plus 4 per MiB sent, plus
+    /// up to 120 while the service's program restarts]
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     max_time: Option<u64>,
@@ -131,6 +132,7 @@ impl Proxy {
         };
         let health = Arc::new(GatewayHealth::new(endpoints.clone(), options.attempt));
         let client = Client::new(policy.clone(), endpoints.clone(), options)
+            .waiting_for_restarts(&endpoints, crate::http::restart_wait(self.max_time))
             .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
             .tolerating(self.tolerance.tolerance());
         // Without `--max-time`, allow enough time for two attempts with a large body.

@@ -4,7 +4,7 @@ use super::{Call, Client};
 use crate::{
     answer::{NotVerified, SendError, Unsendable},
     key::idempotency_key,
-    transport::{ExchangeTimeout, Grace},
+    transport::ExchangeTimeout,
     url::Endpoint,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -12,7 +12,7 @@ use quorate_proof::{
     SentRequest, VerifyError, idempotency, public_url::FORWARDED, request_rules::SIGNER,
 };
 use quorate_types::{Proven, Request};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 impl Call {
     /// Turns an admitted request back into the one that its client sent to `authority`.
@@ -31,16 +31,6 @@ impl Call {
 }
 
 impl Client {
-    /// If a gateway's response has not begun in time, keeps waiting until `grace` has ended.
-    #[must_use]
-    pub fn with_grace<F>(mut self, grace: impl Fn(Endpoint) -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        self.transport.grace = Some(Grace(Arc::new(move |gateway| Box::pin(grace(gateway)))));
-        self
-    }
-
     /// Sends another client's request once, as its hop number `hops`, and verifies the response.
     ///
     /// It adds no idempotency key, because the proof must fit that client's request. Without a key,

@@ -3,8 +3,6 @@
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
 
-mod switching;
-
 use crate::{
     error::RunError,
     other_groups::{client, endpoints},
@@ -84,12 +82,10 @@ impl Router {
             .filter(|it| ![shard.group, GroupId::ORDER].contains(it))
         {
             let order = endpoints(table, group)?;
-            let patient = config
-                .program()
-                .map(|it| switching::waiting_client(&client, &order, it.switch_timeout()));
+            let restart = config.program().map(|it| it.switch_timeout()).unwrap_or_default();
             let gateways = Arc::new(Gateways {
                 group,
-                client: patient.unwrap_or_else(|| client.clone()),
+                client: client.clone().waiting_for_restarts(&order, restart),
                 order: Mutex::new(order),
                 waiting: Semaphore::new(WAITING_MAX),
             });
