@@ -226,7 +226,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "program-not-listening":
         "The service's program runs, but did not listen on its port within \
          `copy.start_timeout_ms`. Write `{port}` where its command line takes the port, or have it \
-         read the variable PORT.";
+         read the variable PORT. The wall clock stands during a start, so a start must not wait \
+         for it with sleeps of less than 100 ms.";
     "program-not-ready":
         "The service's program listens, but has not printed the text of `copy.ready_output` within \
          `copy.start_timeout_ms`. Compare that text with its output, letter case included. If a \

@@ -88,6 +88,7 @@ enum AfterCall {
 
 pub(super) struct Tracer {
     init: i32,
+    edition: u8,
     /// Whether init has started the program. What init does is not the same in all releases.
     is_running: bool,
     clock: Clock,
@@ -117,6 +118,7 @@ impl Tracer {
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
         Ok(Self {
             init,
+            edition: program.edition,
             is_running: false,
             clock: Clock::new(program.edition, clock_file),
             streams: Streams::default(),
@@ -202,7 +204,9 @@ impl Tracer {
                     }
                 }
                 [libc::AT_ENTRY, entry] => _ = self.go.as_mut().map(|it| it.edit(thread, entry)),
-                [libc::AT_RANDOM, address] => _ = self.streams.seed_image(thread, address),
+                [libc::AT_RANDOM, address] => {
+                    _ = self.streams.seed_image(thread, address, self.edition)
+                }
                 _ => {}
             }
         }

@@ -15,6 +15,12 @@ import (
 //go:linkname fastrand runtime.fastrand
 func fastrand() uint32
 
+//go:linkname linked runtime.rand
+func linked() uint64
+
+//go:linkname cheaprand runtime.cheaprand
+func cheaprand() uint32
+
 func order(size int) (keys []int) {
 	set := map[int]bool{}
 	for key := 0; key < size; key++ {
@@ -27,6 +33,12 @@ func order(size int) (keys []int) {
 }
 
 func main() {
+	if os.Args[1] == "cheap" {
+		for round := 0; round < 100; round++ {
+			fmt.Println(cheaprand())
+		}
+		return
+	}
 	// As background work does, this draws from the runtime's generator a varying number of times.
 	for range os.Args[1] {
 		order(20)
@@ -39,6 +51,7 @@ func main() {
 		fmt.Println("maphash", maphash.String(maphash.MakeSeed(), "a"))
 		fmt.Println("maphash-zero", new(maphash.Hash).Sum64())
 		fmt.Println("fastrand", fastrand())
+		fmt.Println("linked", linked())
 	}
 	fmt.Println("map-order", order(5), order(50))
 	now := time.Now()

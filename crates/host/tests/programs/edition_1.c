@@ -56,6 +56,12 @@ static void ports(int own) {
   call_own(INADDR_LOOPBACK, 0, 40001);
   call_own(INADDR_ANY, 80, 80);
   assert(call_own(INADDR_LOOPBACK, 40000, 40000) == 39999);
+  struct sockaddr_in6 both = {.sin6_family = AF_INET6, .sin6_port = htons(81)};
+  int server = socket(AF_INET6, SOCK_STREAM, 0);
+  if (server < 0) return;
+  assert(bind(server, &both, sizeof both) == 0 && listen(server, 9) == 0);
+  both.sin6_addr = in6addr_loopback;
+  assert(connect(socket(AF_INET6, SOCK_STREAM, 0), &both, sizeof both) == 0);
 }
 
 static unsigned long inode(int file) {
@@ -69,6 +75,7 @@ static void files(void) {
   unsigned long first = inode(file);
   assert(rename("a", "b") == 0 && inode(file) == first && inode(creat("a", 0644)) != first);
   assert(unlink("b") == 0 && inode(file) == first);
+  if ((file = open(".", O_TMPFILE | O_RDWR, 0600)) >= 0) printf("%lu ", inode(file));
   for (int round = 0; round < 10; round++) {
     printf("%lu\n", inode(file = creat("brief", 0644)));
     assert(close(file) == 0 && unlink("brief") == 0);

@@ -57,15 +57,20 @@ pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told() {
                 .arg(format!("{SOURCES}/draws.go")),
         );
         let Some(lines) = check_draws(&site, Mechanism::Go, "./draws") else { return };
-        assert_eq!(lines[13..], ["has-monotonic false"]);
+        assert_eq!(lines[15..], ["has-monotonic false"]);
     }
     assert_eq!(site.plan().notices.all(), [].into());
+    let rules = rules_with(&[Mechanism::Trace, Mechanism::Go]).unwrap();
+    let cheap = run(&site, &rules, "sh -c './draws cheap; ./draws cheap'");
+    assert!(BTreeSet::from_iter(&cheap).len() > 195, "{cheap:?}");
+    // Other commands may start in any order, and must not change the hash key.
+    assert_eq!(run(&site, &rules, "env ./draws 0"), run(&site, &rules, "./draws 0"));
 
     let mut bytes = fs::read(&binary).unwrap();
     let build_info = bytes.windows(14).position(|it| it == b"\xff Go buildinf:").unwrap();
     bytes[build_info + 33..][..6].copy_from_slice(b"go1.99");
     fs::write(&binary, bytes).unwrap();
-    let lines = run(&site, &rules_with(&[Mechanism::Trace, Mechanism::Go]).unwrap(), "./draws 0");
-    assert_eq!(lines[13..], ["has-monotonic true"]);
+    let lines = run(&site, &rules, "./draws 0");
+    assert_eq!(lines[15..], ["has-monotonic true"]);
     assert_eq!(site.plan().notices.all(), [Notice::GoUnedited].into());
 }

@@ -3,7 +3,7 @@
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::ProgramRules;
-use quorate_host::program::Preamble;
+use quorate_host::program::{Mechanism, Preamble};
 use std::collections::BTreeSet;
 
 /// Checks the replicas and their sequencers, as far as they can be reached.
@@ -50,8 +50,12 @@ fn check(
         return Err(Failure::failed("program-old-folder-rules", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    if rules.as_ref().is_some_and(|it| it.edition_max < asked.edition) {
-        let message = format!("{member} runs a release without edition {}", asked.edition);
+    // These came with the release that brought edition 1.
+    let is_newer = asked.own_ports.is_some()
+        || [Mechanism::Java, Mechanism::Go, Mechanism::Offline].iter().any(|it| asked.has(*it));
+    let needed = asked.edition.max(is_newer.into());
+    if rules.as_ref().is_some_and(|it| it.edition_max < needed) {
+        let message = format!("{member} runs a release without edition {needed}");
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }

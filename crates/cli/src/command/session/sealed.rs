@@ -62,6 +62,9 @@ pub(super) struct SealedArguments {
     #[arg(requires_all = ["run", "workers"])]
     #[arg(value_parser = ["trace", "namespaces", "java", "go", "fixed-addresses", "offline"])]
     agree: Option<Vec<String>>,
+    /// With --workers: a loopback port of a server that the program starts, as for `quorate dev`
+    #[arg(long, value_name = "PORT", requires_all = ["run", "workers"])]
+    own_port: Vec<u16>,
     /// The database URL that the gate printed for this instance
     #[arg(long, value_name = "URL", requires = "key")]
     database: Option<String>,
@@ -204,6 +207,7 @@ impl SealedArguments {
             run: run.to_owned(),
             files: Some(files),
             mechanisms,
+            own_ports: self.own_port.iter().copied().collect(),
             ..ProgramSpec::default()
         };
         spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))?;

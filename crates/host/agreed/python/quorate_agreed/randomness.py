@@ -5,7 +5,7 @@ import os
 from typing import Any, Optional
 
 from .replace import Function, replace, when_imported
-from .request import agreed
+from .request import Stream, agreed
 
 
 def install() -> None:
@@ -34,7 +34,7 @@ def _change_random(module: Any) -> None:
         if not stream:
             return shared
         if stream.generator is None:
-            stream.generator = module.Random(stream.draw(32))
+            stream.generator = module.Random(_seed_of_generator(stream))
         return stream.generator
 
     def drawing(name: str) -> Function:
@@ -95,3 +95,11 @@ def _without_past(module: Any, real: Function) -> Function:
         return real()
 
     return uuid7
+
+
+_HAS_EDITION = bool(os.environ.get("QUORATE_EDITION"))
+
+
+def _seed_of_generator(stream: Stream) -> bytes:
+    """Caches call `random` when they fill. From edition 1 on, that changes no later token."""
+    return (stream.fork("random") if _HAS_EDITION else stream).draw(32)

@@ -8,7 +8,7 @@ mod lookup;
 use super::{
     Action, AfterCall, SystemCall, Thread,
     clock::timespec,
-    identities::{Identities, inode_for},
+    identities::{Identities, short_hash},
 };
 use crate::program::files::is_python;
 use lookup::{outside, plain_metadata, resolve};
@@ -172,7 +172,7 @@ impl Attributes {
             outside(thread, first).symlink_metadata().is_ok_and(|it| it.ino() == real)
         };
         let path = self.paths.remove(&real).filter(|it| is_linked && is_same(it)).unwrap_or(path);
-        let inode = inode_for(&self.name(&path)?);
+        let inode = short_hash(&self.name(&path)?);
         if self.paths.len() == PATHS_MAX {
             self.paths.clear();
         }

@@ -127,7 +127,12 @@ impl Devices {
                 None => fs::read(UUID_PATH).unwrap_or_default(),
             }
         });
-        unread.drain(..size.min(unread.len())).collect()
+        let bytes: Vec<_> = unread.drain(..size.min(unread.len())).collect();
+        if bytes.is_empty() {
+            // The process may have opened the file twice.
+            self.forget(process);
+        }
+        bytes
     }
 }
 

@@ -25,6 +25,8 @@ const BUILD_INFO: &str = ".go.buildinfo";
 /// The sections that may hold the table of functions. A C linker merges it into the last.
 const TABLE_SECTIONS: [&str; 3] = [".gopclntab", ".data.rel.ro.gopclntab", ".data.rel.ro"];
 
+/// Sections are read whole, so larger executables are left alone.
+const EXECUTABLE_BYTES_MAX: u64 = 1 << 30;
 const REMEMBERED_MAX: usize = 256;
 
 #[derive(Default)]
@@ -44,6 +46,9 @@ impl GoEditor {
             self.known.clear();
         }
         let edits = self.known.entry(key).or_insert_with(|| {
+            if facts.size() > EXECUTABLE_BYTES_MAX {
+                return None;
+            }
             let cache = ReadCache::new(file);
             let executable = Executable::parse(&cache).ok()?;
             let build = executable.section_by_name(BUILD_INFO)?.data().ok()?;

@@ -49,17 +49,20 @@ impl Identities {
             self.held.pop_front();
         }
         let real = file.metadata().ok()?;
+        // The kernel names a file that never had a path by its real inode number.
+        let name =
+            name.strip_suffix(format!("#{} (deleted)", real.ino()).as_bytes()).unwrap_or(name);
         Some(*self.files.entry((real.dev(), real.ino(), real.created().ok()), || {
             self.held.push_back((Instant::now(), file));
-            let count = self.counts.entry(inode_for(name), || 0);
+            let count = self.counts.entry(short_hash(name), || 0);
             *count += 1;
-            Identity { inode: inode_for(&[name, &count.to_be_bytes()].concat()), birth: time }
+            Identity { inode: short_hash(&[name, &count.to_be_bytes()].concat()), birth: time }
         }))
     }
 }
 
 /// Returns a hash of 52 bits, so that JavaScript holds it exactly.
-pub(super) fn inode_for(name: &[u8]) -> u64 {
+pub(super) fn short_hash(name: &[u8]) -> u64 {
     let hash = sha256(name).0;
     u64::from_be_bytes(std::array::from_fn(|at| hash[at])) >> 12
 }

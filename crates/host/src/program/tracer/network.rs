@@ -10,9 +10,13 @@ mod table;
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
 use crate::program::{AGREED_PORT, Notice, notices::Notices};
 use address::Address;
+use rustix::{
+    io::Errno,
+    net::{AddressFamily, SocketType, bind, socket},
+};
 use std::{
-    collections::VecDeque,
-    net::{Ipv4Addr, Ipv6Addr},
+    collections::{BTreeSet, VecDeque},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::MetadataExt as _,
 };
 use table::PortTable;
@@ -41,6 +45,8 @@ pub(super) struct Network {
     listeners: Sockets,
     connections: Sockets,
     ipv6_only: Sockets,
+    /// The real ports of listeners that asked for both families, and got only `127.0.0.1`.
+    dual_stack: BTreeSet<u16>,
 }
 
 /// The inode numbers of the newest sockets of one kind.
@@ -77,6 +83,7 @@ impl Network {
             listeners,
             connections,
             ipv6_only,
+            dual_stack: BTreeSet::new(),
         }
     }
 
@@ -120,7 +127,10 @@ impl Network {
             false => Ipv4Addr::LOCALHOST.into(),
         };
         let is_fixed = port != 0 && self.table.real(port).is_none();
-        let real = self.table.bind(port)?;
+        let real = self.table.bind(port, is_free)?;
+        if address.value.is_ipv6() && host.is_ipv4() {
+            self.dual_stack.insert(real);
+        }
         if is_fixed {
             self.notices.print(Notice::OwnPort(port));
         }
@@ -134,7 +144,11 @@ impl Network {
         if real.is_none() && !is_gate && is_tcp(thread, socket) {
             self.notices.print(Notice::OutsideCall(address.value));
         }
-        address.set_port(real.filter(|_| port == AGREED_PORT || is_tcp(thread, socket))?)
+        let real = real.filter(|_| port == AGREED_PORT || is_tcp(thread, socket))?;
+        match self.dual_stack.contains(&real) {
+            true => address.set(Ipv4Addr::LOCALHOST.into(), real),
+            false => address.set_port(real),
+        }
     }
 
     /// Hides the real port in the address that a call has returned with this result.
@@ -156,6 +170,15 @@ impl Network {
         let seen = if is_peer { PEER_PORT } else { self.table.seen(address.value.port())? };
         address.set_port(seen).map(drop)
     }
+}
+
+/// Whether no socket of either family has this port, not even a closing one.
+fn is_free(port: u16) -> bool {
+    let try_bind = |family, host: IpAddr| {
+        bind(socket(family, SocketType::STREAM, None)?, &SocketAddr::new(host, port))
+    };
+    try_bind(AddressFamily::INET, Ipv4Addr::UNSPECIFIED.into()).is_ok()
+        && try_bind(AddressFamily::INET6, Ipv6Addr::LOCALHOST.into()) != Err(Errno::ADDRINUSE)
 }
 
 /// Go listens with Multipath TCP where the kernel has it, so that counts too.

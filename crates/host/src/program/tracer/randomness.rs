@@ -1,10 +1,10 @@
 //! The random bytes of a traced program: HMAC-SHA-256 of the request's seed, under the secret that
 //! the instances share. No client can predict them.
 
-use super::Thread;
+use super::{Thread, identities::short_hash};
 use quorate_types::Digest;
 use ring::hmac::{self, HMAC_SHA256, Key};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs};
 
 const LABEL: &[u8] = b"quorate-trace/1";
 
@@ -47,8 +47,10 @@ impl Streams {
         Some(bytes)
     }
 
-    pub(super) fn seed_image(&mut self, thread: Thread, address: u64) -> Option<()> {
-        thread.write(address, &self.draw(IMAGE_STREAM, 16)?)
+    /// From edition 1 on, each command's name has a stream, because commands start in any order.
+    pub(super) fn seed_image(&mut self, thread: Thread, address: u64, edition: u8) -> Option<()> {
+        let name = if edition > 0 { short_hash(&fs::read(thread.entry("comm")).ok()?) } else { 0 };
+        thread.write(address, &self.draw(IMAGE_STREAM - name, 16)?)
     }
 
     /// Draws from the stream for this size.

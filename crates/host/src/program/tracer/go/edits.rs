@@ -9,18 +9,25 @@ const CONSTANT: [&[u8]; 2] = [
     b"\xc3",                                     // ret
 ];
 
-/// What follows it, for the callers that need fresh numbers. The odd size has its own stream.
-const FRESH: [&[u8]; 7] = [
-    b"\x48\x8d\x7c\x24\xf0", // lea rdi, [rsp - 16]
-    b"\xbe\x09\x00\x00\x00", // mov esi, 9
-    b"\x31\xd2",             // xor edx, edx
-    b"\xb8\x3e\x01\x00\x00", // mov eax, SYS_getrandom
-    b"\x0f\x05",             // syscall
-    b"\x48\x8b\x07",         // mov rax, [rdi]
-    b"\xc3",                 // ret
-];
+/// Code that draws from the stream of this size follows it twice. Threads start at any time, so the
+/// seeds of their cheap generators must not shift other callers' numbers.
+const FRESH_SIZE: u8 = 9;
+const THREAD_SEED_SIZE: u8 = 11;
 
-/// The sources of those callers. The others seed and walk maps.
+fn draw(size: u8) -> Vec<u8> {
+    let code: [&[u8]; 7] = [
+        b"\x48\x8d\x7c\x24\xf0", // lea rdi, [rsp - 16]
+        &[0xbe, size, 0, 0, 0],  // mov esi, size
+        b"\x31\xd2",             // xor edx, edx
+        b"\xb8\x3e\x01\x00\x00", // mov eax, SYS_getrandom
+        b"\x0f\x05",             // syscall
+        b"\x48\x8b\x07",         // mov rax, [rdi]
+        b"\xc3",                 // ret
+    ];
+    code.concat()
+}
+
+/// The sources of the standard library that need fresh numbers.
 const FRESH_FILES: [&str; 6] = [
     "math/rand/rand.go",
     "math/rand/v2/rand.go",
@@ -49,10 +56,10 @@ impl Edits {
     pub(super) fn find(table: &FunctionTable<'_>, text: &[u8], distance: u64) -> Option<Self> {
         let start = first_function(table, text)?;
         let (code, random) = (&text[start..], code_of(table, "runtime.rand")?);
-        let (constant, fresh) = (CONSTANT.concat(), FRESH.concat());
-        let fresh_at = random.start + constant.len();
-        code.get(random.clone()).filter(|it| it.len() >= constant.len() + fresh.len())?;
-        let mut changes = vec![(random.start, constant), (fresh_at, fresh)];
+        let parts = [CONSTANT.concat(), draw(FRESH_SIZE), draw(THREAD_SEED_SIZE)];
+        let (fresh_at, replaced) = (random.start + parts[0].len(), parts.concat());
+        code.get(random.clone()).filter(|it| it.len() >= replaced.len())?;
+        let mut changes = vec![(random.start, replaced)];
         // A program that never reads the clock lacks this function.
         if let Some(now) = code_of(table, "time.Now") {
             changes.push((now.start + monotonic_shift(code.get(now)?)?, vec![1]));
@@ -60,11 +67,14 @@ impl Edits {
         let calls = (0..table.functions.last()?.code.end)
             .filter(|at| call_target(code, *at) == Some(random.start));
         for at in calls {
-            if needs_fresh(table, at)? {
-                let distance =
-                    i32::try_from(fresh_at.wrapping_sub(at + CALL_BYTES).cast_signed()).ok()?;
-                changes.push((at + 1, distance.to_le_bytes().into()));
-            }
+            let target = match table.function_at(at)?.name {
+                b"runtime.mrandinit" => fresh_at + parts[1].len(),
+                name if needs_fresh(name, table.file_at(at)?, &code[at + CALL_BYTES..]) => fresh_at,
+                _ => continue,
+            };
+            let distance =
+                i32::try_from(target.wrapping_sub(at + CALL_BYTES).cast_signed()).ok()?;
+            changes.push((at + 1, distance.to_le_bytes().into()));
         }
         Some(Self { start: distance.wrapping_add(start as u64), changes })
     }
@@ -113,11 +123,14 @@ fn monotonic_shift(now: &[u8]) -> Option<usize> {
     shifts.next().filter(|_| shifts.next().is_none()).map(|it| it.0 + 3)
 }
 
-fn needs_fresh(table: &FunctionTable<'_>, call: usize) -> Option<bool> {
-    let (name, file) = (table.function_at(call)?.name, table.file_at(call)?);
+/// Judges a call of `runtime.rand` by its function, its source file and the code after it.
+fn needs_fresh(function: &[u8], file: &[u8], after: &[u8]) -> bool {
     let is_file = |it: &&str| matches!(file.strip_suffix(it.as_bytes()), Some([] | [.., b'/']));
-    Some(
-        FRESH_FILES.iter().any(is_file)
-            || FRESH_FUNCTIONS.iter().any(|it| name.starts_with(it.as_bytes())),
-    )
+    let is_in = |names: &[&str]| names.iter().any(|it| function.starts_with(it.as_bytes()));
+    // Any function may seed a map on its stack: `mov [rsp + N], rax` or `mov [REGISTER + 8], rax`.
+    let stores = |it: &[u8]| {
+        matches!(it, [0x48, 0x89, 0x44 | 0x84, 0x24] | [0x48 | 0x49, 0x89, 0x40..=0x47, 8])
+    };
+    let may_be_map = is_in(&["runtime.", "internal/"]) || after.windows(4).take(12).any(stores);
+    FRESH_FILES.iter().any(is_file) || is_in(&FRESH_FUNCTIONS) || !may_be_map
 }

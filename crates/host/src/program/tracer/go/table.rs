@@ -1,9 +1,13 @@
 //! Reads Go's table of functions. The runtime needs it, so stripped executables have it too.
 
-use std::{ffi::CStr, ops::Range};
+use std::ops::Range;
 
 /// How the table begins on x86-64, since Go 1.20.
 const MAGIC: &[u8] = b"\xf1\xff\xff\xff\0\0\x01\x08";
+
+/// These bound the work that a crafted table causes. Longer texts are cut.
+const CANDIDATES_MAX: usize = 4;
+const TEXT_BYTES_MAX: usize = 1_024;
 
 /// Where a function's record has its offsets into the other parts of the table.
 const NAME_AT: usize = 4;
@@ -31,7 +35,7 @@ impl<'a> FunctionTable<'a> {
     /// Finds the table in a section.
     pub(super) fn find(section: &'a [u8]) -> Option<Self> {
         let starts = (0..section.len()).step_by(8).map(|at| &section[at..]);
-        starts.filter(|it| it.starts_with(MAGIC)).find_map(Self::parse)
+        starts.filter(|it| it.starts_with(MAGIC)).take(CANDIDATES_MAX).find_map(Self::parse)
     }
 
     fn parse(table: &'a [u8]) -> Option<Self> {
@@ -79,7 +83,7 @@ fn number(bytes: &[u8], at: usize) -> Option<usize> {
 }
 
 fn text(bytes: &[u8], at: usize) -> Option<&[u8]> {
-    CStr::from_bytes_until_nul(bytes.get(at..)?).ok().map(CStr::to_bytes)
+    bytes.get(at..)?.chunks(TEXT_BYTES_MAX).next()?.split(|it| *it == 0).next()
 }
 
 fn varint(bytes: &mut &[u8]) -> Option<u32> {

@@ -10,6 +10,8 @@ pub(super) struct PortTable {
     /// How many more spares may go to port 0. Libraries bind it to probe the system, and a fixed
     /// port must still find a spare.
     choices_left: usize,
+    /// The seen ports that those got, oldest first.
+    chosen: Vec<u16>,
 }
 
 impl PortTable {
@@ -17,7 +19,7 @@ impl PortTable {
         let mut spares = program.spare_ports.clone();
         let named = program.own_ports.iter().filter_map(|seen| Some((*seen, spares.pop()?)));
         let real = named.chain([(AGREED_PORT, program.port)]).collect();
-        Self { real, choices_left: spares.len() / 2, spares }
+        Self { real, choices_left: spares.len() / 2, chosen: Vec::new(), spares }
     }
 
     pub(super) fn real(&self, seen: u16) -> Option<u16> {
@@ -29,10 +31,19 @@ impl PortTable {
     }
 
     /// Returns the real port for a new listener, or `None` if no spare is left.
-    pub(super) fn bind(&mut self, mut seen: u16) -> Option<u16> {
+    pub(super) fn bind(&mut self, mut seen: u16, is_free: fn(u16) -> bool) -> Option<u16> {
         if seen == 0 {
-            self.choices_left = self.choices_left.checked_sub(1)?;
-            seen = (AGREED_PORT..).find(|it| !self.real.contains_key(it))?;
+            // The seen port must not depend on which earlier ones have closed.
+            let last = self.chosen.last().copied().unwrap_or(AGREED_PORT);
+            seen =
+                (last..u16::MAX).chain(AGREED_PORT..last).find(|it| !self.real.contains_key(it))?;
+            if self.choices_left == 0 || self.spares.is_empty() {
+                let closed =
+                    self.chosen.iter().position(|it| self.real(*it).is_some_and(is_free))?;
+                self.spares.extend(self.real.remove(&self.chosen.remove(closed)));
+            }
+            self.choices_left = self.choices_left.saturating_sub(1);
+            self.chosen.push(seen);
         }
         let real = self.real(seen).or_else(|| self.spares.pop())?;
         self.real.insert(seen, real);
@@ -49,8 +60,9 @@ mod tests {
         let (spare_ports, own_ports) = (vec![5, 4, 3, 2, 1], [AGREED_PORT + 1].into());
         let mut table =
             PortTable::new(&TracedProgram { spare_ports, own_ports, ..TracedProgram::default() });
-        let bound = [0, 0, 0, 80, 81, 82, 80].map(|it| table.bind(it));
+        let bound = [0, 0, 0, 80, 81, 82, 80].map(|it| table.bind(it, |_| false));
         assert_eq!(bound, [Some(2), Some(3), None, Some(4), Some(5), None, Some(4)]);
         assert_eq!([1, 2, 4].map(|it| table.seen(it).unwrap()), [40_001, 40_002, 80]);
+        assert_eq!((table.bind(0, |it| it == 3), table.seen(3)), (Some(3), Some(40_004)));
     }
 }
