@@ -282,6 +282,7 @@ pub struct Program {
     /// Whether a request has begun since the last start.
     was_called: bool,
     is_worker: bool,
+    start_time: Duration,
 }
 
 #[derive(Debug)]
@@ -303,7 +304,13 @@ impl Program {
     /// Creates the handle without starting the program.
     #[must_use]
     pub fn new(plan: ProgramPlan) -> Self {
-        Self { plan, running: None, was_called: false, is_worker: false }
+        Self {
+            plan,
+            running: None,
+            was_called: false,
+            is_worker: false,
+            start_time: Duration::ZERO,
+        }
     }
 
     /// Creates the handle of a program whose requests are never replayed. Outside of requests, its
@@ -339,9 +346,11 @@ impl Program {
 
     /// Waits until a launched program is ready. Returns where it listens.
     pub(crate) async fn wait_until_started(&mut self, port: u16) -> Result<Endpoint, ProgramError> {
-        let deadline = Instant::now() + self.plan.start_timeout;
+        let began = Instant::now();
+        let deadline = began + self.plan.start_timeout;
         let endpoint = self.wait_for_port(port, deadline).await?;
         self.wait_until_ready(deadline).await?;
+        self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");
         Ok(endpoint)
     }

@@ -118,6 +118,7 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let mut settings = self.settings()?;
+        let has_checkpoints = settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
         let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
         if let Service::Managed(spec) = &mut settings.service {
             drop_missing_mechanisms(spec, console)?;
@@ -156,12 +157,15 @@ impl Determinism {
             }
             print_notes(last, file.is_some(), console);
         }
-        let has_checkpoints =
-            last.settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
         match (&last.checkpoints, first.report.failure_reason()) {
             (Some(Err(InstanceProblem { code, reason })), _) if has_checkpoints => {
                 Err(Failure::failed(*code, reason)
                     .hint("it must keep all state in files, and exit on SIGTERM"))
+            }
+            (_, Some(reason)) if last.report.is_clean() => {
+                Err(Failure::failed("answers-differ", reason).hint(
+                    "that is with your options; the printed command has none of these differences",
+                ))
             }
             (_, Some(reason)) => Err(Failure::failed("answers-differ", reason)),
             (_, None) => Ok(Exit::Done),

@@ -252,7 +252,7 @@ fn the_doctor_starts_a_program_as_replicas_do() {
         ["doctor", "determinism", "--pause=0", "--run", &run, "--files", "shop", "--replay"];
     user.run(&[&doctor[..], &["requests.jsonl"]].concat()).exits(0);
     // Each instance has a different pid.
-    user.write("requests.jsonl", "{\"path\": \"/read/pid\"}\n");
+    user.write("requests.jsonl", "{\"path\": \"/\"}\n{\"path\": \"/read/pid\"}\n");
     user.run(&[&doctor[..], &["requests.jsonl"], &REAL_PIDS].concat()).fails(1, "answers-differ");
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 use tokio::time::sleep;
 
-/// A delay is split into this many freezes, which fall into the first half of the usual start.
+/// A delay is split into this many freezes, which are spread over most of the usual start.
 const FREEZES: u32 = 10;
 
 impl Program {
@@ -28,6 +28,12 @@ impl Program {
         self.guard_id().into_iter().flat_map(process_tree).filter_map(runtime).collect()
     }
 
+    /// Returns how long the last start took, without the copying of files and the configured wait.
+    #[must_use]
+    pub fn start_time(&self) -> Duration {
+        self.start_time
+    }
+
     /// Like [`Self::restart`], but a start of about the `usual` length takes `delay` longer.
     pub async fn restart_slowly(
         &mut self,
@@ -38,7 +44,7 @@ impl Program {
         let guard = self.guard_id();
         let slow_down = async {
             for _ in 0..FREEZES {
-                sleep(usual / (2 * FREEZES)).await;
+                sleep(usual / (FREEZES + 3)).await;
                 // The guard keeps running, so that it can still stop the program.
                 let _frozen = guard.map(|it| Frozen::new(process_tree(it).split_off(1)));
                 sleep(delay / FREEZES).await;

@@ -187,7 +187,7 @@ impl Launcher {
         if number > 0 {
             tokio::time::sleep_until(self.created + SECOND_INSTANCE_DELAY).await;
         }
-        let (began, mut managed) = (Instant::now(), None);
+        let mut managed = None;
         let (endpoint, shell) = match &settings.service {
             Service::Managed(spec) => {
                 let mut plan = self.plan(spec, number, settings);
@@ -219,7 +219,7 @@ impl Launcher {
             endpoint.address().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(0);
         let mut instance = Instance {
             client: ServiceInstance::new(endpoint.clone(), settings.rules.clone()),
-            seen: Observations { start: began.elapsed(), ..Observations::default() },
+            seen: Observations::default(),
             port,
             shell,
             managed,
@@ -310,6 +310,7 @@ impl Instance {
     pub(super) async fn stop(mut self) -> Observations {
         self.seen.runtimes = self.runtimes();
         if let Some(program) = &mut self.managed {
+            self.seen.start = program.start_time();
             program.stop().await;
         }
         self.seen

@@ -150,6 +150,15 @@ impl Report {
         self.findings.iter().any(Finding::is_unexplained)
     }
 
+    /// Whether the program may have got requests before it was ready.
+    pub(super) fn may_be_early(&self) -> bool {
+        let is_early =
+            |it: &Finding| it.first == 1 && (it.is_unexplained() || it.cause == Cause::Silence);
+        self.findings.iter().any(|it| {
+            is_early(it) || it.location == Location::Status || it.cause == Cause::SlowStart
+        })
+    }
+
     pub(super) fn may_depend_on_addresses(&self) -> bool {
         let is_timed = |it: &Finding| matches!(it.cause, Cause::Pause | Cause::SlowStart);
         self.has_unexplained() && !self.has_other_status() && !self.findings.iter().any(is_timed)

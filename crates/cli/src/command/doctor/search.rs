@@ -16,7 +16,19 @@ use quorate_types::Call;
 use std::{io::IsTerminal as _, time::Duration};
 
 /// How often the check is repeated with further settings.
-const ATTEMPTS_MAX: usize = 7;
+const ATTEMPTS_MAX: usize = 9;
+
+/// How often a guess that removed all findings has to do so again.
+const CONFIRMATIONS: usize = 2;
+
+/// A setting that no finding calls for. It stays only if it helps.
+#[derive(Clone, Copy)]
+enum Guess {
+    /// Some programs listen before they are ready.
+    StartWait,
+    /// Generators may mix addresses into their seeds. This eases exploits, so it comes last.
+    FixedAddresses,
+}
 
 /// What the checks found under one choice of settings.
 pub(super) struct Attempt {
@@ -44,18 +56,14 @@ impl Search<'_> {
         settings: Settings,
     ) -> Result<(Attempt, Option<Attempt>), Failure> {
         let (first, mut best) = (self.attempt(settings).await?, None);
+        let mut guesses = vec![Guess::StartWait, Guess::FixedAddresses];
         for _ in 0..ATTEMPTS_MAX {
             let last = best.as_ref().unwrap_or(&first);
-            let Some(settings) = last.next_settings() else { break };
+            let Some((settings, guess)) = last.next_settings(&mut guesses) else { break };
             self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
             match self.attempt(settings).await {
-                Ok(next)
-                    if next.has_fixed_addresses()
-                        && !last.has_fixed_addresses()
-                        && next.report.is_like(&last.report) =>
-                {
-                    break;
-                }
+                Ok(next) if guess.is_some() && next.report.is_like(&last.report) => {}
+                Ok(next) if guess.is_some() && self.was_luck(&next).await? => {}
                 Ok(next) => best = Some(next),
                 Err(failure) => {
                     self.console.warning(
@@ -67,6 +75,21 @@ impl Search<'_> {
             }
         }
         Ok((first, best))
+    }
+
+    /// Whether an attempt without findings may only have won a race.
+    async fn was_luck(&self, attempt: &Attempt) -> Result<bool, Failure> {
+        let quick = Search { pause: Duration::ZERO, ..*self };
+        for _ in (0..CONFIRMATIONS).filter(|_| attempt.report.is_clean()) {
+            if !quick.attempt(attempt.settings.clone()).await?.report.is_clean() {
+                self.console.warning(
+                    "answers-differ",
+                    "only some runs differ, so threads or processes race",
+                );
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn progress(&self, text: &str) {
@@ -100,7 +123,7 @@ impl Search<'_> {
                     self.pause.as_secs()
                 ));
                 let check = TimingCheck::new(replay, &calls, self.pause);
-                report = check.run(&launcher, &settings, seen.start).await?;
+                report = check.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
             }
             if report.is_clean() {
                 let mut plan = launcher.plan(spec, 0, &settings);
@@ -112,6 +135,9 @@ impl Search<'_> {
                 checkpoints =
                     Some(checked).filter(|it| it.is_err() || checkpoint::is_meaningful(&calls));
             }
+        }
+        if let (Some(Err(_)), Service::Managed(spec)) = (&checkpoints, &mut settings.service) {
+            spec.checkpoint_entries = None;
         }
         Ok(Attempt { settings, report, checkpoints, seen, has_changed })
     }
@@ -138,22 +164,24 @@ async fn without_reads(
 }
 
 impl Attempt {
-    /// Returns the settings to try next, if any may remove findings.
-    fn next_settings(&self) -> Option<Settings> {
+    /// Returns the settings to try next, if any may remove findings. A guess is made only once.
+    fn next_settings(&self, guesses: &mut Vec<Guess>) -> Option<(Settings, Option<Guess>)> {
         let (mut next, report) = (self.settings.clone(), &self.report);
-        let Service::Managed(spec) = &mut next.service else { return None };
+        let (Service::Managed(spec), false) = (&mut next.service, report.is_clean()) else {
+            return None;
+        };
         let is_amended = report.amend(spec, &mut next.rules);
         let has_runtime = report.has_unexplained() && next.add_mechanisms(&self.seen.runtimes);
-        // Generators may mix addresses into their seeds. This eases exploits, so it comes last.
-        let is_new = self.has_changed
-            || is_amended
-            || has_runtime
-            || report.may_depend_on_addresses()
-                && next.add_mechanisms(&[Mechanism::FixedAddresses].into());
-        (is_new && !report.is_clean()).then_some(next)
-    }
-
-    fn has_fixed_addresses(&self) -> bool {
-        self.settings.spec().is_some_and(|it| it.rules().has(Mechanism::FixedAddresses))
+        if self.has_changed || is_amended || has_runtime {
+            return Some((next, None));
+        }
+        let made = guesses.iter().position(|guess| match guess {
+            Guess::StartWait => report.may_be_early() && next.add_start_wait(&self.seen),
+            Guess::FixedAddresses => {
+                report.may_depend_on_addresses()
+                    && next.add_mechanisms(&[Mechanism::FixedAddresses].into())
+            }
+        })?;
+        Some((next, Some(guesses.remove(made))))
     }
 }

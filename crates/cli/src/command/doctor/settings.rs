@@ -73,6 +73,16 @@ impl Settings {
         true
     }
 
+    /// Lets the program finish its start after it listens. Returns whether that is new.
+    pub(super) fn add_start_wait(&mut self, seen: &Observations) -> bool {
+        let Service::Managed(spec) = &mut self.service else { return false };
+        let is_new = spec.readiness.wait.is_zero();
+        if is_new {
+            spec.readiness.wait = Duration::from_millis(round_up_ms(seen.start.min(CALL_WAIT), 5));
+        }
+        is_new
+    }
+
     /// Adopts the ports and the times that the program needs. Returns whether that may change a
     /// response.
     pub(super) fn fit(&mut self, seen: &Observations) -> bool {

@@ -14,6 +14,7 @@ ROUTES = {
     "/issue": lambda: issued.append(time.monotonic()),
     "/expired": lambda: time.monotonic() - issued[-1] > 4,
     "/was-slow": lambda: was_slow,
+    "/ready": lambda: time.monotonic() - began > 1,
     "/page": lambda: f"report(cputime={time.process_time_ns()})",
     "/load": time.process_time_ns,
     "/listen": lambda: socket.create_server(("127.0.0.1", 6400)).close(),

@@ -54,3 +54,10 @@ fn a_program_whose_replay_differs_after_a_slow_start_is_not_approved_slow() {
     let Some(found) = check("LOADING=100", &["/was-slow"], "20") else { return };
     assert!(found["command"].is_null() && found["findings"][0]["cause"] == "slow-start", "{found}");
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_program_that_listens_before_it_is_ready_gets_a_wait_slow() {
+    let Some(found) = check("", &["/ready"], "12") else { return };
+    assert!(found["command"].to_string().contains("--start-wait-ms"), "{found}");
+}
