@@ -57,6 +57,8 @@ pub struct Limits {
     pub body_max: usize,
     /// The most requests in one batch.
     pub batch_items_max: usize,
+    /// The fewest requests to which a batch is cut so that distant instances stay busy.
+    pub even_batch_items_min: usize,
     /// The most bytes of requests in one batch. A larger request goes alone.
     pub batch_bytes_max: usize,
     /// With this many of its batches undecided, a replica proposes only full batches.
@@ -123,6 +125,7 @@ impl Default for Limits {
         Self {
             body_max: 1 << 20,
             batch_items_max: 512,
+            even_batch_items_min: 16,
             batch_bytes_max: 2 << 20,
             pipeline: 8,
             undecided_bytes_max: 96 << 20,

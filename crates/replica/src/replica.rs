@@ -529,7 +529,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     fn propose(&mut self, at: Moment, out: &mut Effects<P>) {
-        self.demand.follow_outcomes(&self.outcomes, &self.log);
+        self.demand.follow_outcomes(at.now, &self.outcomes, &self.log);
         while self.demand.is_proposer(self.voter.votes())
             && let is_crowded = self.judge.is_crowded(self.demand.view(), &self.log)
             && let Some(batch) = self.demand.next_batch(at, is_crowded)

@@ -67,6 +67,17 @@ pub struct FleetConfig {
     pub wan: Option<Wan>,
     /// The groups. With them, `replicas` counts those of one group.
     pub groups: Option<Groups>,
+    /// The program that serves instead of `kv`.
+    pub program: Option<Program>,
+}
+
+/// A program with one instance beside each replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Program {
+    /// How long it takes for each request.
+    pub call_time: Duration,
+    /// Whether batches are kept even, as in production.
+    pub has_even_batches: bool,
 }
 
 /// A fault of one replica during a load run.
@@ -160,6 +171,7 @@ impl FleetConfig {
             incidents: Vec::new(),
             wan: None,
             groups: None,
+            program: None,
         }
     }
 

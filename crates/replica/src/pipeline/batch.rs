@@ -19,6 +19,7 @@
 //! requests get their turn when the instances begin the last slot that was decided before them;
 //! they could not be executed sooner. Slots that are decided later do not delay that turn.
 
+mod even;
 mod id;
 
 use crate::{
@@ -26,6 +27,7 @@ use crate::{
     pipeline::{admit::Admitted, replay::ReplayKey},
     port::Ticket,
 };
+use even::EvenBatches;
 use id::WaitingId;
 use quorate_types::{
     Asked, Batch, Index, Item, Moment, Outcome, QueueUsage, Rejoin, ReplicaId, Request, Response,
@@ -174,6 +176,7 @@ pub(crate) struct Batcher {
     in_flight: usize,
     backlog: Option<Backlog>,
     turn: Turn,
+    even: EvenBatches,
     /// How many items and bytes the last batch had.
     last: usize,
     last_bytes: usize,
@@ -411,8 +414,9 @@ impl Batcher {
     }
 
     /// Sets the service instances' backlog. It is `None` if they are idle.
-    pub(crate) fn set_backlog(&mut self, backlog: Option<Backlog>) {
+    pub(crate) fn set_backlog(&mut self, now: Time, backlog: Option<Backlog>) {
         self.backlog = backlog;
+        self.even.follow(now, backlog.map(|it| it.first), self.waiting.len());
         self.turn = match (self.turn, backlog) {
             _ if self.queue.is_empty() => Turn::Open,
             (Turn::Open, Some(Backlog { first, last })) if first < last => Turn::After(last),
@@ -487,12 +491,18 @@ impl Batcher {
     pub(crate) fn on_answers(&mut self, answers: &[Response]) {
         let longest = answers.iter().map(|answer| answer.body.len()).max().unwrap_or(0);
         self.answer_bytes = longest.max(self.answer_bytes / 2);
+        self.even.on_answers(answers.len());
+    }
+
+    fn even_size(&self) -> Option<usize> {
+        self.even.items_max(self.decision_time, &self.limits)
     }
 
     /// How many requests the next batch may have.
     fn items_max(&self) -> usize {
         let fitting = ANSWERS_BYTES.checked_div(self.answer_bytes).unwrap_or(usize::MAX);
-        fitting.clamp(1, self.limits.batch_items_max)
+
+        fitting.min(self.even_size().unwrap_or(usize::MAX)).clamp(1, self.limits.batch_items_max)
     }
 
     /// Ends the pause, because its timer fired.
@@ -505,7 +515,10 @@ impl Batcher {
         let waiting = self.queue.len() + self.rejoins.len();
         let enough = self.in_flight == 0 && self.backlog.is_none() && waiting >= self.last;
         let has_turn = matches!(self.turn, Turn::After(_)) && !self.waits_for_turn();
-        let waited = has_turn || self.over.is_some() && self.over == self.pause();
+        // An even batch lingers for the clients that were just answered. Their number may be odd.
+        let is_ready =
+            self.even_size().map_or(has_turn, |it| waiting + 1 >= it && self.pause().is_some());
+        let waited = is_ready || self.over.is_some() && self.over == self.pause();
         let undecided = self.in_flight.saturating_mul(self.last_bytes);
         let is_usual =
             self.in_flight < self.limits.pipeline && self.last_bytes <= self.limits.batch_bytes_max;
@@ -550,7 +563,10 @@ impl Batcher {
             return None;
         }
         if may_fill {
-            self.turn = if self.queue.is_empty() { Turn::Open } else { Turn::Had };
+            // What an even batch leaves over waits for the next turn.
+            let is_open = self.queue.is_empty() || self.even_size() == Some(items.len());
+            self.turn = if is_open { Turn::Open } else { Turn::Had };
+            self.even.on_proposed(self.waiting.len());
         }
         self.in_flight = self.in_flight.saturating_add(1);
         self.room = self.room.saturating_sub(1);

@@ -86,6 +86,8 @@ impl Demand {
             // Every batch costs all replicas' votes, so more lanes must not mean more batches.
             let lanes = u32::try_from(n).unwrap_or(u32::MAX);
             limits.linger = limits.linger.saturating_mul(lanes) / LINGER_LANES;
+            // The lanes split the requests already.
+            limits.even_batch_items_min = usize::MAX;
         }
         Self {
             admission: Admission::new(&config),
@@ -368,9 +370,9 @@ impl Demand {
     // --- proposing -----------------------------------------------------------------------------
 
     /// Tells the batcher which slots the service instances still have to answer.
-    pub(crate) fn follow_outcomes(&mut self, outcomes: &Outcomes, log: &Log) {
+    pub(crate) fn follow_outcomes(&mut self, now: Time, outcomes: &Outcomes, log: &Log) {
         self.batcher.keep_outcome(outcomes.awaited());
-        self.batcher.set_backlog(outcomes.backlog(log));
+        self.batcher.set_backlog(now, outcomes.backlog(log));
     }
 
     pub(crate) fn arm_batch_timer<P: Protocol>(&mut self, out: &mut Effects<P>) {

@@ -149,12 +149,12 @@ fn requests_that_arrive_while_instances_execute_form_one_batch() {
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));
     batcher.on_decided(DECIDED);
-    batcher.set_backlog(backlog(1, 1));
+    batcher.set_backlog(START.now, backlog(1, 1));
     enqueue(&mut batcher, 2);
     assert_eq!(next(&mut batcher), None);
     assert_eq!(batcher.pause_timer(), Some(Some(linger)), "some requests take long");
     enqueue(&mut batcher, 3);
-    batcher.set_backlog(None);
+    batcher.set_backlog(START.now, None);
     assert_eq!(next(&mut batcher), Some(2));
 }
 
@@ -164,7 +164,7 @@ fn backlog(first: u64, last: u64) -> Option<Backlog> {
 
 /// The size of the batch that is proposed with this backlog, after any pause.
 fn behind(batcher: &mut Batcher, first: u64, last: u64) -> Option<usize> {
-    batcher.set_backlog(backlog(first, last));
+    batcher.set_backlog(START.now, backlog(first, last));
     batcher.pause_timer();
     batcher.end_pause();
     next(batcher)

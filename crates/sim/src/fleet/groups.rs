@@ -66,6 +66,12 @@ pub(super) fn clusters(config: &FleetConfig) -> Option<Vec<Arc<Cluster>>> {
     {
         (limits.clock_skew_max, limits.progress) = (view_timeout, view_timeout);
     }
+    for cluster in &mut all {
+        cluster.instances = config.program.is_some();
+        if config.program.is_some_and(|it| !it.has_even_batches) {
+            cluster.limits.even_batch_items_min = usize::MAX;
+        }
+    }
     let ordering = all.first()?.ordering.clone();
     Some(all.into_iter().map(Arc::new).chain(ordering).collect())
 }

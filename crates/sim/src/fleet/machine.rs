@@ -11,7 +11,7 @@ use quorate_crypto::{Claim, Claims as _, ProvenRecord};
 use quorate_ledger::MemoryDisk;
 use quorate_proof::GroupId;
 use quorate_replica::{Input as ReplicaInput, Ticket, reads::ReadSubmission};
-use quorate_types::{ReplicaId, Request, Time};
+use quorate_types::{ReplicaId, Request, Response, Slot, Time};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
@@ -54,6 +54,8 @@ pub(super) enum Input {
         armed: u64,
     },
     DiskDone,
+    /// The instance has executed this many calls of a slot.
+    Answered(Slot, usize),
     LinkDown(ReplicaId),
     Read(ReadSubmission),
     Submit {
@@ -156,6 +158,11 @@ impl Machine {
                 self.process.on_record(now, record, &mut actions);
             }
             Input::DiskDone => self.process.on_disk_done(&mut actions),
+            Input::Answered(slot, count) => {
+                *work += charge::step(None);
+                let answers = vec![Some(Response::new(204)); count];
+                self.process.handle(now, ReplicaInput::Answered { slot, answers }, &mut actions);
+            }
             Input::LinkDown(peer) => {
                 self.process.handle(now, ReplicaInput::Link { peer, up: false }, &mut actions)
             }

@@ -318,6 +318,14 @@ impl<'a> Fleet<'a> {
                     let request = quorate_groups::request(self.machines[index].group(), &request);
                     self.route(index, GroupId::ORDER, request);
                 }
+                Action::Call { slot, calls } => {
+                    let each = self.setting.program.map(|it| it.call_time).unwrap_or_default();
+                    let end = self.now.plus(each.mul_f64(calls.len() as f64));
+                    self.schedule(
+                        end,
+                        Event::Input { index, input: Input::Answered(slot, calls.len()) },
+                    );
+                }
                 Action::Halt(halt) => return Err(format!("a replica halted: {halt:?}")),
                 _ => {}
             }

@@ -94,3 +94,24 @@ fn a_primary_queues_no_more_proposals_than_arrive_in_time() {
     let load = FleetConfig { bits_per_s: 500_000_000, ..setting }.run().unwrap();
     assert_eq!(load.answers.len(), 130);
 }
+
+#[test]
+fn even_batches_keep_distant_instances_busy_and_slow_down_no_other_load() {
+    let rate = |(delay_ms, call_us, clients), has_even_batches, batch| {
+        let wan = Wan::even(vec![1; 4], Duration::from_millis(delay_ms), 1_000_000_000);
+        let program = Some(Program { call_time: Duration::from_micros(call_us), has_even_batches });
+        let base = FleetConfig::in_sites(EngineKind::Pbft, wan);
+        FleetConfig { clients, batch, program, requests: 30 * clients, ..base }
+            .run()
+            .unwrap()
+            .requests_per_s()
+    };
+    let distant = (10, 2_000, 48);
+    let [plain, even, fixed] =
+        [(false, 512), (true, 512), (false, 24)].map(|(is_on, batch)| rate(distant, is_on, batch));
+    assert!(even >= 0.95 * fixed && even >= 1.1 * plain, "{plain}, {even}, {fixed}");
+    for load in [(0, 2_000, 48), (10, 0, 48), (10, 2_000, 1), (10, 5_000, 48)] {
+        let [plain, even] = [false, true].map(|is_on| rate(load, is_on, 512));
+        assert!(even >= 0.97 * plain, "{load:?}: {plain}, {even}");
+    }
+}
