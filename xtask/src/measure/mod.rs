@@ -16,6 +16,7 @@
 //! | [`load`] | runs a load generator |
 //! | [`writers`] | writes until an event, and times each request |
 //! | [`table`], [`chart`] | print the results |
+//! | [`usage`] | counts processor time and context switches |
 //! | [`machine`] | reads the processor's name, the disk's speed and the use of resources |
 
 mod chart;
@@ -29,6 +30,7 @@ mod scenarios;
 mod sequencers;
 mod system;
 mod table;
+mod usage;
 mod writers;
 
 use options::{COMMON, Flag, Options};

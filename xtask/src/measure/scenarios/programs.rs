@@ -1,83 +1,174 @@
-//! Measures the counters in `bench/programs` behind four replicas. Each replica runs an instance.
+//! Measures the programs in `bench/programs` behind four replicas. Each replica runs an instance.
 
 use super::{Scenario, connection_rows, rounds, seconds};
 use crate::{
     find_program,
     measure::{
         load::{Load, Request},
+        machine::memory_mib,
+        options::{Flag, Kind},
         runner::{Report, Runner},
+        system::{System, fetch},
         table::{Column, P50, P99, THROUGHPUT, Table},
+        usage::Usage,
     },
-    path_error, stdout_of,
+    path_error, require_program, stdout_of,
 };
 use std::{fs, path::Path, process::Command};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "programs",
-    about: "HTTP programs in Go, Node and Python, where these are installed",
-    flags: &[connection_rows("1,50"), rounds("1"), seconds("5")],
+    about: "HTTP programs in Go, Node, Python and Flask with gunicorn, where these are installed",
+    flags: &[
+        Flag::new("baseline", Kind::Text, "", "a second `quorate` binary to compare with"),
+        connection_rows("1,50"),
+        rounds("1"),
+        seconds("5"),
+    ],
     run,
 };
 
+const FLASK: &str = "exec gunicorn -b 127.0.0.1:$PORT notes:app";
+
 /// Each program's name in the table, the tool that it needs, and the command that starts it.
-const PROGRAMS: [(&str, &str, &str); 3] = [
+const PROGRAMS: [(&str, &str, &str); 4] = [
     ("Go", "go", "./counter"),
     ("Node", "node", "exec node counter.mjs"),
     ("Python, which closes each connection", "python3", "exec python3 counter.py"),
+    ("Flask writes to SQLite", "gunicorn", FLASK),
 ];
 
 fn run(runner: &mut Runner) -> Result<Report, String> {
     let (sources, files) = (Path::new("bench/programs"), runner.dir.join("files"));
     fs::create_dir_all(&files).map_err(path_error(&files))?;
-    for name in ["counter.mjs", "counter.py"] {
+    for name in ["counter.mjs", "counter.py", "notes.py"] {
         fs::copy(sources.join(name), files.join(name)).map_err(path_error(sources))?;
     }
-    if let Some(go) = find_program("go") {
-        let mut build = Command::new(go);
-        stdout_of(
-            build.args(["build", "-o"]).args([files.join("counter"), sources.join("counter.go")]),
-        )?;
+    for (go, name) in
+        ["counter", "shop"].into_iter().filter_map(|it| Some((find_program("go")?, it)))
+    {
+        let paths = [files.join(name), sources.join(name).with_extension("go")];
+        stdout_of(Command::new(go).args(["build", "-o"]).args(paths))?;
     }
-    let mut table = Table::new(&["program", "connections"], &[THROUGHPUT, P50, P99]);
+    let costs = ["processor µs", "switches", "waits per instance"].map(|it| Column::Median(it, 0));
+    let mut table =
+        Table::new(&["program", "connections"], &[[THROUGHPUT, P50, P99], costs].concat());
+    let mut ratios = Table::new(
+        &["Go"],
+        &[Column::Median("this", 0), Column::Median("other", 0), Column::Ratio("ratio")],
+    );
+    let files = files.to_string_lossy();
     for _ in runner.rounds() {
         for (name, tool, command) in PROGRAMS {
             if find_program(tool).is_none() {
                 eprintln!("skipped {name}: {tool} is not installed");
                 continue;
             }
-            let arguments = ["--files", &files.to_string_lossy(), "--run", command];
-            let cluster = runner.start_cluster(&arguments)?;
-            for connections in runner.options.numbers("connections") {
-                let sample =
-                    runner.measure(&Load::new(&cluster.nodes, Request::get("/"), connections))?;
-                table.add(
-                    &[&name, &connections],
-                    &[sample.per_second, sample.p50_ms, sample.p99_ms],
-                );
+            let cluster = runner.start_cluster(&["--files", &files, "--run", command])?;
+            add_rows(runner, &mut table, name, cluster)?;
+            if command == FLASK {
+                add_rows(
+                    runner,
+                    &mut table,
+                    "the same, without Quorate",
+                    start_alone(runner, &files)?,
+                )?;
             }
         }
-    }
-    let mut ratios = Table::new(
-        &["Go, 100 connections"],
-        &[THROUGHPUT, Column::Median("other per second", 0), Column::Ratio("ratio")],
-    );
-    for _ in runner.rounds().filter(|_| find_program("go").is_some()) {
-        let mut rate = |options: &[&str], path, is_current| -> Result<f64, String> {
-            let cluster = runner.start_cluster(
-                &[&["--files", &files.to_string_lossy(), "--run", "./counter"], options].concat(),
-            )?;
-            Ok(runner
-                .measure(&Load::new(&cluster.nodes, Request::get(path), 100).reading(is_current))?
-                .per_second)
-        };
-        let tracer =
-            (rate(&["--agree", "trace"], "/", false)?, rate(&["--agree", "none"], "/", false)?);
-        let reads = (rate(&["--read-route", "/slow"], "/slow", true)?, rate(&[], "/slow", false)?);
-        for (name, (ours, other)) in
-            [("traced, to untraced", tracer), ("current reads of 20 ms, to ordered", reads)]
-        {
-            ratios.add(&[&name], &[ours, other, ours / other]);
+        if find_program("go").is_some() {
+            add_ratios(runner, &mut ratios, &files)?;
         }
     }
-    Ok(Report::new([table, ratios]))
+    let note = "Costs are per request. An instance's waits include each stop by the tracer.";
+    Ok(Report { notes: vec![note.to_owned()], ..Report::new([table, ratios]) })
+}
+
+fn start_alone(runner: &Runner, files: &str) -> Result<System, String> {
+    let (mut system, address) =
+        (System::new(&runner.dir.join("alone"))?, format!("127.0.0.1:{}", runner.port));
+    let mut command = Command::new("sh");
+    command.args(["-c", FLASK]).current_dir(&system.dir).env("PORT", runner.port.to_string());
+    system.spawn("flask", command.env("PYTHONPATH", files).env("PYTHONDONTWRITEBYTECODE", "1"))?;
+    system.wait_until_ready(|| fetch(&address, "GET", "/", ""))?;
+    system.nodes.push(address);
+    Ok(system)
+}
+
+/// Measures a system with each number of connections, and stops it.
+fn add_rows(
+    runner: &mut Runner,
+    table: &mut Table,
+    name: &str,
+    system: System,
+) -> Result<(), String> {
+    for connections in runner.options.numbers("connections") {
+        let load = Load::new(&system.nodes, Request::get("/"), connections);
+        runner.warm_up(&load)?;
+        let before = Usage::of(&system.pids);
+        let sample = runner.sample(&load)?;
+        let each = Usage::of(&system.pids).per_request(before, sample.responses);
+        let waits = each.program_waits / system.nodes.len() as f64;
+        table.add(
+            &[&name, &connections],
+            &[
+                sample.per_second,
+                sample.p50_ms,
+                sample.p99_ms,
+                each.processor_us,
+                each.switches,
+                waits,
+            ],
+        );
+    }
+    drop(system);
+    Ok(())
+}
+
+fn add_ratios(runner: &mut Runner, table: &mut Table, files: &str) -> Result<(), String> {
+    let (ours, baseline) =
+        (runner.quorate.clone(), runner.options.text("baseline").map(require_program).transpose()?);
+    // Returns the rate, and the largest replica's peak memory.
+    let mut measure = |binary: &Path, options: &[&[&str]], load: &Load| {
+        let cluster = System::start_cluster(
+            binary,
+            &runner.dir.join("quorate"),
+            runner.port,
+            &options.concat(),
+        )?;
+        let sample = runner.measure(&Load { targets: cluster.nodes.clone(), ..load.clone() })?;
+        let peak = cluster
+            .pids
+            .iter()
+            .try_fold(0.0, |peak, it| memory_mib(*it, "VmHWM").map(|it| it.max(peak)))?;
+        Ok::<_, String>((sample.per_second, peak))
+    };
+    let mut add =
+        |name: &str, this: f64, other: f64| table.add(&[&name], &[this, other, this / other]);
+    let get = |path, connections| Load::new(&[], Request::get(path), connections);
+    let (counter, count) = (&["--files", files, "--run", "./counter"][..], get("/", 50));
+    let (traced, peak) = measure(&ours, &[counter], &count)?;
+    add("traced, to untraced", traced, measure(&ours, &[counter, &["--agree=none"]], &count)?.0);
+    add(
+        "to writes of `kv`",
+        traced,
+        measure(&ours, &[], &Load::new(&[], Request::put(512), 50))?.0,
+    );
+    let current =
+        measure(&ours, &[counter, &["--read-route=/slow"]], &get("/slow", 100).reading(true))?.0;
+    add(
+        "current reads of 20 ms, to ordered",
+        current,
+        measure(&ours, &[counter], &get("/slow", 100).reading(false))?.0,
+    );
+    let Some(baseline) = baseline else { return Ok(()) };
+    let (old_rate, old_peak) = measure(&baseline, &[counter], &count)?;
+    add("to the baseline", traced, old_rate);
+    add("a replica's peak MiB, to the baseline", peak, old_peak);
+    let distant: &[&[&str]] = &[
+        &["--files", files, "--run", "./shop 2ms"],
+        &["--replicas=4", "--sites=4", "--wan-delay=10"],
+    ];
+    let [new, old] = [ours, baseline].map(|it| measure(&it, distant, &get("/shops/a", 48)));
+    add("2 ms per request and 10 ms between replicas, to the baseline", new?.0, old?.0);
+    Ok(())
 }

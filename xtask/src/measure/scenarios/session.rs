@@ -29,6 +29,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
             "",
             "the rough length of a turn, instead of --sessions",
         ),
+        Flag::new("waits", Kind::Text, "0,11", "the ms that the shop waits in each request"),
         Flag::new("python", Kind::Text, "python3", "the Python interpreter"),
         rounds("10"),
     ],
@@ -50,8 +51,7 @@ const CONFIGURATIONS: [(&str, u16); 3] =
     [("unmodified", UNMODIFIED), ("HMACs, no votes", HMAC_ONLY), ("session tier", SESSION_TIER)];
 
 /// The arguments with which Python serves the shop, up to the address.
-const GUNICORN: [&str; 8] =
-    ["-m", "gunicorn", "--log-level", "error", "--threads", "16", "shop:app", "-b"];
+const GUNICORN: [&str; 7] = ["-m", "gunicorn", "--log-level", "error", "--threads", "16", "-b"];
 
 /// Starts a private PostgreSQL at port `$1`, creates the databases, and runs until it is stopped.
 const POSTGRES_SCRIPT: &str = r#"
@@ -75,16 +75,37 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
         .spawn("postgres", Command::new("bash").args(["-ec", POSTGRES_SCRIPT, "-", &port]))?;
     let is_ready = || fs::read_to_string(&log).is_ok_and(|log| log.contains("databases created"));
     postgres.wait_until_ready(|| is_ready().then_some(()))?;
-    // This variable is dropped first, so the database outlives its clients.
-    let mut shops =
-        Shops { runner, python: &python, system: System::new(&runner.dir.join("shops"))? };
-    shops.start_without_votes()?;
-    shops.start_session_tier()?;
-    let sessions = measure_sessions(runner, &shoppers)?;
-    Ok(Report::new([sessions, shops.measure_statements()?]))
+    let columns = [
+        Column::Median("ms per session", 1),
+        Column::Median("sessions per minute", 0),
+        Column::Ratio("time / time in the row above"),
+        Column::Ratio("rate / rate in the row above"),
+    ];
+    let mut tables = vec![Table::new(&["configuration", "waits ms", "clients"], &columns)];
+    for wait in runner.options.list("waits") {
+        let wait_ms = wait.parse().map_err(|_| "--waits needs numbers")?;
+        let mut shops = Shops {
+            runner,
+            python: &python,
+            wait_ms,
+            system: System::new(&runner.dir.join("shops"))?,
+        };
+        shops.start_without_votes()?;
+        shops.start_session_tier()?;
+        measure_sessions(runner, &shoppers, wait_ms, &mut tables[0])?;
+        if tables.len() == 1 {
+            tables.push(shops.measure_statements()?);
+        }
+    }
+    Ok(Report::new(tables))
 }
 
-fn measure_sessions(runner: &Runner, shoppers: &Path) -> Result<Table, String> {
+fn measure_sessions(
+    runner: &Runner,
+    shoppers: &Path,
+    wait_ms: u16,
+    table: &mut Table,
+) -> Result<(), String> {
     // Returns the median time of a session in ms, and the sessions per minute.
     let shop = |offset: u16, clients: u64, sessions: u64| {
         let url = format!("http://127.0.0.1:{}", runner.port + offset);
@@ -103,24 +124,21 @@ fn measure_sessions(runner: &Runner, shoppers: &Path) -> Result<Table, String> {
         0 => options.number("sessions") / options.number("rounds"),
         seconds => (rate * seconds as f64) as u64,
     };
-    let columns = [
-        Column::Median("ms per session", 1),
-        Column::Median("sessions per minute", 0),
-        Column::Ratio("time / time in the row above"),
-    ];
-    let mut table = Table::new(&["configuration", "clients"], &columns);
     for _ in runner.rounds() {
         for clients in options.numbers("clients") {
-            let mut previous_ms = f64::NAN;
+            let mut previous = (f64::NAN, f64::NAN);
             for ((name, offset), rate) in CONFIGURATIONS.iter().zip(&warm_up_rates) {
                 let [ms, per_minute] =
                     shop(*offset, clients, sessions_per_turn(*rate).max(clients))?;
-                table.add(&[name, &clients], &[ms, per_minute, ms / previous_ms]);
-                previous_ms = ms;
+                table.add(
+                    &[name, &wait_ms, &clients],
+                    &[ms, per_minute, ms / previous.0, per_minute / previous.1],
+                );
+                previous = (ms, per_minute);
             }
         }
     }
-    Ok(table)
+    Ok(())
 }
 
 /// Parses a label and `N` numbers, which are separated by tabs.
@@ -136,12 +154,18 @@ fn parse_row<const N: usize>(line: &str) -> Result<(&str, [f64; N]), String> {
 struct Shops<'a> {
     runner: &'a Runner,
     python: &'a Path,
+    /// How long the shop waits in each request.
+    wait_ms: u16,
     system: System,
 }
 
 impl Shops<'_> {
     fn address(&self, offset: u16) -> String {
         format!("127.0.0.1:{}", self.runner.port + offset)
+    }
+
+    fn application(&self) -> String {
+        format!("waiting:app({})", self.wait_ms)
     }
 
     fn database_url(&self, name: &str) -> String {
@@ -164,7 +188,7 @@ impl Shops<'_> {
 
     fn start_instance(&mut self, offset: u16, database: &str) -> Result<(), String> {
         let mut command = Command::new(self.python);
-        command.args(GUNICORN).arg(self.address(offset));
+        command.args(GUNICORN).arg(self.address(offset)).arg(self.application());
         self.start(offset, command.env("DATABASE_URL", self.database_url(database)))
     }
 
@@ -188,8 +212,12 @@ impl Shops<'_> {
 
     /// Starts the session tier. Quorate starts the instances, so that they label their statements.
     fn start_session_tier(&mut self) -> Result<(), String> {
-        let program =
-            format!("'{}' {} 127.0.0.1:{{port}}", self.python.display(), GUNICORN.join(" "));
+        let program = format!(
+            "'{}' {} 127.0.0.1:{{port}} '{}'",
+            self.python.display(),
+            GUNICORN.join(" "),
+            self.application()
+        );
         let (database, port) = (self.database_url("shop"), self.runner.port + SESSION_TIER);
         let mut command = self.quorate(&["dev", "--session", "--sealed", "--run", &program]);
         command.args(["--database", &database, "--port", &port.to_string()]);

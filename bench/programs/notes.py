@@ -1,0 +1,20 @@
+"""A Flask and SQLite application of the usual shape: it opens its database in each request."""
+
+import sqlite3
+import time
+
+import flask
+
+app = flask.Flask(__name__)
+sqlite3.connect("notes.db").execute("create table if not exists notes (id integer primary key, at)")
+
+
+@app.get("/")
+def add_note() -> list[tuple[int, float]]:
+    """Writes a note, and returns the newest ones."""
+    database = sqlite3.connect("notes.db")
+    with database:
+        database.execute("insert into notes (at) values (?)", [time.time()])
+    rows = database.execute("select * from notes order by id desc limit 5").fetchall()
+    database.close()
+    return rows
