@@ -4,7 +4,7 @@ import { INCIDENTAL_HINT, checkAsSent, withoutIncidental } from "./as-sent.mjs";
 import { hasReadProof, verifyRead } from "./read.mjs";
 import { hasLayer2, hasReceipt, saltOfReceipt, verifyReceipt } from "./receipt.mjs";
 import { isBrowser, withBrowserHeaders } from "./request.mjs";
-import { NoResponse, Refused, ask, headerOf, resource } from "./transport.mjs";
+import { NoResponse, Refused, ask, deadlineOf, headerOf, resource } from "./transport.mjs";
 import { NotVerified, steps, verify } from "./verify.mjs";
 
 /** @import { FetchVerdict, Fields, ReceivedResponse, SentRequest } from "../types/index.mjs" */
@@ -59,9 +59,11 @@ export class Inconclusive extends Refused {
  * @param {boolean} isKeyGenerated
  */
 export async function accept(sending, attempt, isKeyGenerated) {
+  const start = performance.now();
   const received = await ask(sending, attempt);
   throwIfRefused(received);
-  const response = await withLinkedProof(sending, attempt, received);
+  const deadline = deadlineOf(sending, attempt, start, received.body.length);
+  const response = await withLinkedProof(sending, { ...attempt, deadline }, received);
   const covered = steps.coverageOf(response).request;
   const sent = withBrowserHeaders(attempt.request, attempt.server, covered);
   // The whole request selects the part, because the response decides which headers are essential.

@@ -138,10 +138,13 @@ export class Failover {
    * @param {string} server
    */
   async #ask(sending, server) {
-    const { outcome, signal, deadline } = sending;
+    const { outcome, signal } = sending;
+    const hasUntried = this.#servers.some((it) => !this.#asked.has(it));
+    // The repeats share this half, so that a server cannot gain time by causing them.
+    const deadline = hasUntried ? (performance.now() + sending.deadline) / 2 : sending.deadline;
     for (;;) {
       const request = await this.#outgoing.request(server);
-      const attempt = { server, request, rivals: this.#rounds.usable.size - 1 };
+      const attempt = { server, request, rivals: this.#rounds.usable.size - 1, deadline };
       signal?.throwIfAborted();
       outcome.deliveries += 1;
       try {

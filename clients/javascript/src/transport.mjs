@@ -118,28 +118,38 @@ export async function ask(sending, attempt) {
 }
 
 /**
- * Starts the timeout of an attempt. It grows with the amount of data, but a slow server leaves half
- * of the remaining time to the others.
+ * Returns when an attempt times out. Its time grows with the amount of data, but a slow server
+ * leaves half of the remaining time to the others.
  *
+ * @param {Sending} sending
+ * @param {Attempt} attempt
+ * @param {number} start
+ * @param {number} [received] The bytes of the body so far, once the headers have arrived.
+ */
+export function deadlineOf(sending, { request, rivals, deadline = Infinity }, start, received) {
+  const [{ attemptMs }, latest] = [sending, Math.min(sending.deadline, deadline)];
+  // The only server may take all the time for its body, because a retry would be no faster.
+  if (rivals <= 0 && received !== undefined) return latest;
+  const shareMs = rivals > 0 ? Math.max(attemptMs, (sending.deadline - start) / 2) : Infinity;
+  const extraMs = MS_PER_MEBIBYTE * ((request.body.length >> 20) + ((received ?? 0) >> 20));
+  return Math.min(start + Math.min(attemptMs + extraMs, shareMs), latest);
+}
+
+/**
  * @param {Sending} sending
  * @param {Attempt} attempt
  * @param {() => void} expire
  */
-function startTimer({ deadline, attemptMs }, { request, rivals }, expire) {
+function startTimer(sending, attempt, expire) {
   const start = performance.now();
-  const remaining = deadline - start;
-  const max = rivals > 0 ? Math.min(Math.max(attemptMs, remaining / 2), remaining) : remaining;
-  const limit = (/** @type {number} */ received) =>
-    attemptMs + MS_PER_MEBIBYTE * ((request.body.length >> 20) + (received >> 20));
-  const expireAfter = (/** @type {number} */ ms) =>
-    setTimeout(expire, Math.min(start + Math.min(ms, max) - performance.now(), TIMER_MS_MAX));
-  let timer = expireAfter(limit(0));
+  const expireAt = (/** @type {number} */ time) =>
+    setTimeout(expire, Math.max(0, Math.min(time - performance.now(), TIMER_MS_MAX)));
+  let timer = expireAt(deadlineOf(sending, attempt, start));
   return {
     cancel: () => clearTimeout(timer),
-    /** The only server may take all the time for its body, because a retry would be no faster. */
     extend(/** @type {number} */ received) {
       clearTimeout(timer);
-      timer = expireAfter(rivals > 0 ? limit(received) : max);
+      timer = expireAt(deadlineOf(sending, attempt, start, received));
     },
   };
 }

@@ -90,3 +90,44 @@ test("an invalid option is a TypeError", () => {
     assert.throws(() => createFetch({ policy, ...option }), { name: "TypeError", message });
   }
 });
+
+/**
+ * Returns the second of virtual time at which the next gateway is asked. The first one hangs, or
+ * sends this response after 4 s and hangs then.
+ */
+async function failoverTime({ mock }, maxTime, response) {
+  let [now, askedAt] = [0, undefined];
+  mock.method(performance, "now", () => now);
+  mock.timers.enable({ apis: ["setTimeout"] });
+  const tick = (ms) => {
+    now += ms;
+    mock.timers.tick(ms);
+  };
+  const [gateways, abort] = [[unusedUrl(), unusedUrl()], new AbortController()];
+  const fetch = async (url, { signal }) => {
+    if (url.startsWith(gateways[1])) {
+      askedAt = now / 1000;
+      abort.abort();
+    } else if (response && now === 0) {
+      tick(4000);
+      return response;
+    }
+    while (!signal.aborted) tick(1000);
+    throw signal.reason;
+  };
+  const options = { fetch, maxTime, attemptTime: 15 };
+  await assert.rejects(fetchAt(gateways, options)("/", { signal: abort.signal }));
+  mock.reset();
+  return askedAt;
+}
+
+test("a silent gateway leaves half of the time to an untried one", async (context) => {
+  assert.equal(await failoverTime(context, 12), 6);
+});
+
+test("a linked proof gets only the rest of its attempt's time", async (context) => {
+  const headers = { "quorate-index": "5", "link": '</>; rel="describedby"' };
+  for (const [maxTime, end] of [[12, 6], [100, 15]]) {
+    assert.equal(await failoverTime(context, maxTime, new Response("tea", { headers })), end);
+  }
+});

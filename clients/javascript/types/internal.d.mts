@@ -93,5 +93,12 @@ export interface Sending extends Context {
   tolerance: Tolerance;
 }
 
-/** One request to one server. `rivals` is the number of other servers that need time too. */
-export type Attempt = { server: string; request: SentRequest; rivals: number };
+/** One request to one server. */
+export interface Attempt {
+  server: string;
+  request: SentRequest;
+  /** The number of other servers that need time too. */
+  rivals: number;
+  /** The attempt ends by this time, even if the call has more. */
+  deadline?: number;
+}

@@ -13,7 +13,7 @@ from quorum import LAYER2, POLICY, TIME_MS, new_key, prove, public, refuse
 A, B = "http://a", "http://b"
 DOWN, BROKEN = NoResponse("connect", "refused"), NoResponse("connection-broken", "reset")
 STANDBY, BUSY = refuse(503, "layer2-not-leading", 1), refuse(503, "overloaded", 2)
-FORGED = Response(200, [], b"rum")
+FORGED, SILENT = Response(200, [], b"rum"), NoResponse("timed-out", "")
 
 
 class World:
@@ -76,7 +76,7 @@ def queue(request):
     (POLICY, [Response(400, [], b"[" * 60000)], [DOWN], "ab", "front-end"),
     (POLICY, [refuse(503, "no-quorum")], [DOWN], "ab", "no-quorum"),
     (POLICY, [refuse(503, "busy", 999)], [BUSY, prove], "abab", 200),
-    (POLICY, [NoResponse("timed-out", "")], [prove], "ab", 200),
+    (POLICY, [SILENT], [prove], "ab", 200),
     (LAYER2, [DOWN], [STANDBY] * 5 + [prove], "ab" * 6, 200),
     (LAYER2, [refuse(413, "body-too-large")], [STANDBY], "ab", "body-too-large"),
     (LAYER2, [queue], [STANDBY, prove], "abb", 200),
@@ -138,16 +138,22 @@ def test_an_old_response_is_refused():
     assert results == ["too-old", 200]
 
 
-def test_a_linked_proof_is_fetched_from_a_fixed_path():
+def linking(answer):
+    """Returns two answers: a response that only links to its proof, and that proof."""
     proofs = []
 
     def link(request):
-        response = prove(request, fields=[(b"link", b'<http://b/>; rel="describedby"')])
+        response = answer(request, fields=[(b"link", b'<http://b/>; rel="describedby"')])
         proofs.append(byte_sequence(header(response, b"quorate-proof")))
         without(response, b"quorate-proof")
         return response
 
-    world = World({A: [link, lambda _: Response(200, [], proofs[-1])]})
+    return [link, lambda _: Response(200, [], proofs[-1])]
+
+
+def test_a_linked_proof_is_fetched_from_a_fixed_path():
+    link, proof = linking(prove)
+    world = World({A: [link, proof]})
     assert (world.call(), world.sent[1].request.path) == (200, b"/.well-known/quorate/proof/0")
     for failure in BROKEN, Response(404, [], b""):
         assert World({A: [link, failure]}).call() == "proof-unavailable"
@@ -181,3 +187,28 @@ def test_a_front_end_is_not_asked_before_its_retry_after():
     late = Response(503, [(b"retry-after", b"Fri, 01 Jan 2100 00:00:00 GMT")])
     world = World({A: [late], B: [BUSY, prove]})
     assert (world.call(), world.order()) == (200, "abb")
+
+
+def test_a_silent_gateway_leaves_half_of_the_time_to_untried_ones():
+    world = World({A: [SILENT], B: [SILENT], "http://c": [prove]}, max_time=12)
+    assert (world.call(), [step.timeout_s_max for step in world.sent]) == (200, [6, 3, 3])
+
+
+@pytest.mark.parametrize(("max_time", "end"), [(12, 6), (100, 15)])
+def test_a_linked_proof_gets_only_the_rest_of_its_attempts_time(max_time, end):
+    def link_late(request):
+        world.now += 4
+        return linking(prove)[0](request)
+
+    world = World({A: [link_late, SILENT], B: [prove]}, max_time=max_time)
+    assert (world.call(), world.order(), world.now) == (200, "aab", end)
+
+
+def test_a_gateway_gains_no_time_by_causing_a_new_signature():
+    def refuse_late(request):
+        world.now += 4
+        return prove(request, 401, body=b'{"code":"signature-outside-window"}')
+
+    signer = Signer(public(new_key(1)), new_key(1).sign)
+    world = World({A: [refuse_late, SILENT], B: [prove]}, max_time=12, signer=signer)
+    assert (world.call(), world.order(), world.now) == (200, "aab", 6)

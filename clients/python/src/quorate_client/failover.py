@@ -86,6 +86,7 @@ class Failover:
 
     def start(self, server: str) -> Steps[None]:
         self.repeat_at.pop(server, None)
+        self.rounds.untried.discard(server)
         if server not in self.asked:
             self.asked.append(server)
         return self.race.start(server, self.ask(server))

@@ -18,6 +18,7 @@ class Rounds:
 
     def __init__(self, servers: list[str], has_layer2: bool) -> None:
         self.usable, self.has_layer2 = list(servers), has_layer2
+        self.untried = set(servers)
         self.errors: dict[str, QuorateError] = {}  # the temporary errors of this round
         self.number = 0
         self.failed_rounds = 0  # consecutive rounds in which no server was reached

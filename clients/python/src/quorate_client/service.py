@@ -45,7 +45,8 @@ class Service:
       `Quorate-Read` header can strengthen it, but not weaken it.
     - `max_age` refuses a response that is older than this many seconds.
     - `max_time` limits all attempts together. The default is 30 s, plus 4 s per MiB sent.
-    - `attempt_time` limits one attempt. Each MiB that is sent or received adds 2 s.
+    - `attempt_time` limits one attempt, including a linked proof. Each MiB that is sent or received
+      adds 2 s. While another gateway is untried, an attempt gets at most half the remaining time.
     - `hedge_after` is how long an attempt may stall before the next gateway is asked too. The
       default is 1 s, or 4 s with layer 2. Each MiB that is sent adds 2 s.
     - `response_bytes_max` limits the body of a response.
@@ -229,8 +230,12 @@ class Service:
         self, server: str, sending: Sending, deadline: float, rounds: Rounds, takeover: Takeover
     ) -> Steps[Exchange]:
         """Makes an attempt, and repeats it if a new signature or key can help."""
+        # The repeats share this half, so that a server cannot gain time by causing them.
+        if is_halved := bool(rounds.untried):
+            deadline = (self.clock.monotonic() + deadline) / 2
         while True:
-            send = self.step(server, sending.begin(server), deadline, len(rounds.usable))
+            sharing = 1 if is_halved else len(rounds.usable)
+            send = self.step(server, sending.begin(server), deadline, sharing)
             step, is_generated = takeover.watched(send, rounds.usable), sending.is_key_generated
             try:
                 return (yield from self.attempt(step, deadline, rounds.has_layer2, is_generated))
@@ -248,13 +253,14 @@ class Service:
         self, step: Send | Watched, deadline: float, allows_receipt: bool,
         is_key_generated: bool = False,
     ) -> Steps[Exchange]:
-        send = send_of(step)
+        send, started = send_of(step), self.clock.monotonic()
         response = yield from perform(step)
         if len(response.fields) > HEADERS_MAX:
             raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
         if refused := refusal_in(response):
             raise refused
         if (index := linked_index(response)) is not None:
+            deadline = min(deadline, started + send.timeout_s_after(len(response.body)))
             proof = yield from self.fetch_proof(send.server, index, deadline)
             response.fields.append((b"quorate-proof", wrapped(proof)))
         verdict, sent = check(

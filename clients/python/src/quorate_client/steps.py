@@ -44,6 +44,10 @@ class Send:
     is_background: bool = False
     on_progress: Callable[[], None] | None = None  # Download calls it after each PROGRESS_BYTES.
 
+    def timeout_s_after(self, received_bytes: int) -> float:
+        extra_s = EXTRA_S_PER_MEBIBYTE * (received_bytes >> 20)
+        return min(self.timeout_s + extra_s, self.timeout_s_max)
+
 
 @dataclass(frozen=True)
 class Sleep:
@@ -96,8 +100,7 @@ class Download:
 
     @property
     def timeout_s(self) -> float:
-        extra_s = EXTRA_S_PER_MEBIBYTE * (len(self.body) >> 20)
-        return min(self.step.timeout_s + extra_s, self.step.timeout_s_max)
+        return self.step.timeout_s_after(len(self.body))
 
     def remaining_s(self) -> float:
         return self.started + self.timeout_s - time.monotonic()
