@@ -17,6 +17,7 @@ const PROOF =
   /^quorate-read-proof\/1\nkind (.+)\nposition (.+)\nreads (.+)\n((?:.+\n){0,63})\n((?:.+\n)+)$/;
 const SIGNATURE_LINE = /^\u2014 ([^\p{White_Space}+\x00-\x1f]+) (.+)$/u;
 const PROOF_BYTES_MAX = 65536;
+const SIGNATURES_MAX = 256;
 const COSIGNER = 4;
 
 const malformed = (name = READ_PROOF) =>
@@ -188,7 +189,9 @@ function parseProof(value, read) {
   const [index, size] = [position, reads].map((it) => number(it) ?? malformed());
   const path = hashes.split("\n").slice(0, -1).map((line) => unbase64(line) ?? malformed());
   if (kind !== read || index >= size || path.some((hash) => hash.length !== 32)) malformed();
-  return { index, size, path, signatures: lines.split("\n").slice(0, -1) };
+  const signatures = lines.split("\n").slice(0, -1);
+  signatures.length <= SIGNATURES_MAX || malformed();
+  return { index, size, path, signatures };
 }
 
 /**

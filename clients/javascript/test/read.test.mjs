@@ -89,3 +89,10 @@ test("an unknown kind is refused at once", () => {
     assert.throws(() => createFetch({ policy: "", read }), /read must be/);
   }
 });
+
+test("a proof has at most 256 signature lines", async () => {
+  const [saved, unknown] = [await load("after"), "\xe2\x80\x94 unknown AAAAAAAA\n"];
+  const withLines = (count) => withProof(saved, proofOf(saved) + unknown.repeat(count - 2));
+  assert.equal((await verifyRead(withLines(256))).signers, 2);
+  await assert.rejects(verifyRead(withLines(257)), { code: "field-malformed" });
+});

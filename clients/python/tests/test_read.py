@@ -122,3 +122,14 @@ def test_only_plain_reads_of_a_valid_kind_ask():
         asked(policy, with_header(request, READ, b"after=01"), None)
     with pytest.raises(ValueError, match="read must be"):
         Service(policy, "http://127.0.0.1", read="after")
+
+
+def test_a_proof_has_at_most_256_signature_lines():
+    policy, request, response = load("after")
+
+    def with_lines(count):
+        unknown = "— unknown AAAAAAAA\n".encode() * (count - 2)
+        return with_header(response, READ_PROOF, wrapped(proof_of(response) + unknown))
+
+    assert verify_read(policy, request, with_lines(256)).signers == 2
+    assert code_of(policy, request, with_lines(257)) == "field-malformed"

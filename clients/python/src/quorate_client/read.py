@@ -44,6 +44,7 @@ READ_PROOF = b"quorate-read-proof"
 PROOF = re.compile(
     rb"quorate-read-proof/1\nkind (.+)\nposition (.+)\nreads (.+)\n((?:.+\n){0,63})\n((?:.+\n)+)"
 )
+SIGNATURES_MAX = 256
 SIGNATURE_LINE = re.compile("— ([^ ]+) (.+)".encode())
 MALFORMED = "field-malformed", "the header `quorate-read-proof` is malformed, or of another kind"
 
@@ -192,7 +193,7 @@ def parse_proof(value: bytes, kind: bytes) -> tuple[Inclusion, list[bytes]]:
     need(len(text) <= 65536, *MALFORMED)
     is_utf8(text, *MALFORMED)
     stated, position, reads, path, signatures = present(PROOF.fullmatch(text), *MALFORMED).groups()
-    need(stated == kind, *MALFORMED)
+    need(stated == kind and signatures.count(b"\n") <= SIGNATURES_MAX, *MALFORMED)
     index, size = (present(number(it), *MALFORMED) for it in (position, reads))
     hashes = [present(unbase64(line, 32), *MALFORMED) for line in path.split(b"\n")[:-1]]
     return Inclusion(index, size, hashes), signatures.split(b"\n")[:-1]
