@@ -13,7 +13,7 @@ import { reporting } from "./outcome.mjs";
 import { Outgoing } from "./outgoing.mjs";
 import { afterRedirect, freshnessOf, withFloor, withRead } from "./read.mjs";
 import { hasLayer2 } from "./receipt.mjs";
-import { prepare, sign, toCall, toUrl } from "./request.mjs";
+import { prefersInline, prepare, sign, toCall, toUrl } from "./request.mjs";
 import { pollFinal, pollForced } from "./settle.mjs";
 import { Refused, Unsendable } from "./transport.mjs";
 import { NotVerified } from "./verify.mjs";
@@ -71,7 +71,8 @@ export async function fetchVerified(url, options) {
  */
 export async function sendCall(call, servers, signer, options) {
   const sending = await startSending(options, call.body.length);
-  const prepared = prepare(call, options.wait === "final" && hasLayer2(sending.policy));
+  const waitsForFinal = options.wait === "final" && hasLayer2(sending.policy);
+  const prepared = prepare(call, waitsForFinal, await prefersInline(sending.policy));
   let freshness = freshnessOf(prepared, options.read);
   if (call.first) freshness = await afterRedirect(sending.policy, call.first, call, freshness);
   // Old signatures could fit the caller's key.

@@ -4,8 +4,10 @@ import { headersToSign } from "./as-sent.mjs";
 import { Unsendable, headerOf } from "./transport.mjs";
 import { steps } from "./verify.mjs";
 
-/** @import { Fields, SentRequest } from "../types/index.mjs" */
+/** @import { Fields, Policy, SentRequest } from "../types/index.mjs" */
 /** @import { Call, Sending, Signer } from "../types/internal.mjs" */
+
+const INLINE_WITNESSES_MAX = 10;
 
 /** The headers that the platform writes itself, whatever the caller says. */
 const PLATFORM_HEADERS = [
@@ -86,17 +88,30 @@ export function toUrl(url, base) {
 }
 
 /**
+ * Front ends refuse a large quorum's proof as a header, but a link names no group.
+ *
+ * @param {Policy} policy
+ */
+export async function prefersInline(policy) {
+  const [{ group = "", names }] = (await steps.toPolicy(policy)).parts;
+  const hasSeveralGroups = /^g[01]/.test(group);
+  const witnesses = [...names.values()].filter((it) => "key" in it);
+  return hasSeveralGroups || witnesses.length <= INLINE_WITNESSES_MAX;
+}
+
+/**
  * Adds an idempotency key, so that no older response can match, and the headers that the platform
  * would otherwise choose.
  *
  * @param {Call} call
  * @param {boolean} waitsForFinal
+ * @param {boolean} asksForInline
  * @returns {SentRequest}
  */
-export function prepare({ method, url, fields, body }, waitsForFinal) {
+export function prepare({ method, url, fields, body }, waitsForFinal, asksForInline = true) {
   steps.subtle(); // Without WebCrypto, the request would be executed but never verified.
   const preferences = [headerOf({ fields }, "prefer")].filter((value) => value !== "");
-  if (!/proof\s*=/i.test(preferences.join())) preferences.push("proof=inline");
+  if (asksForInline && !/proof\s*=/i.test(preferences.join())) preferences.push("proof=inline");
   // A front end may drop either form.
   if (waitsForFinal) preferences.push("proof=final, wait=final");
   const headers = {
@@ -105,7 +120,7 @@ export function prepare({ method, url, fields, body }, waitsForFinal) {
     "idempotency-key": newKey(),
     ...(isBrowser() ? {} : NODE_DEFAULTS),
     ...Object.fromEntries(fields),
-    "prefer": preferences.join(", "),
+    ...(preferences.length > 0 && { prefer: preferences.join(", ") }),
   };
   const target = { path: url.pathname, query: url.search || "?" };
   return { method, ...target, fields: Object.entries(headers), body };

@@ -6,7 +6,7 @@ import { startSending } from "./options.mjs";
 import { Outgoing } from "./outgoing.mjs";
 import { Race } from "./race.mjs";
 import { withFloor } from "./read.mjs";
-import { prepare, toCall } from "./request.mjs";
+import { prefersInline, prepare, toCall } from "./request.mjs";
 import { PAUSE_MS, mostRelevant } from "./rounds.mjs";
 import { Refused, ask, isFault, resource, sleep } from "./transport.mjs";
 import { NotVerified, steps } from "./verify.mjs";
@@ -85,9 +85,10 @@ export async function pollForced(exchange, settings) {
   if (forced === undefined) return exchange;
   const sending = await startSending(settings, 0, false);
   const call = toCall(new URL(forced, servers[0]), {});
+  const asksForInline = await prefersInline(sending.policy);
   for (;;) {
     // Each poll needs a new key, because a retry would get the first poll's response.
-    const poll = new Outgoing(prepare(call, false), call.isKeyGenerated);
+    const poll = new Outgoing(prepare(call, false, asksForInline), call.isKeyGenerated);
     const answer = await new Failover(sending, servers, poll).run();
     ({ servers } = answer);
     const { status, body } = answer.response;

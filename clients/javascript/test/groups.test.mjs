@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { NotVerified, createFetch, parsePolicy, verify, verifyCheckpoint } from "quorate-client";
 import { inCheckout } from "./checkout.mjs";
-import { ORIGIN, digestOf, makeQuorum, seal, signatures } from "./sealed.mjs";
+import { ORIGIN, digestOf, makeKey, makeQuorum, seal, signatures } from "./sealed.mjs";
 import { PACKAGE } from "./servers.mjs";
 
 const { steps } = await import(pathToFileURL(join(PACKAGE, "src/verify.mjs")));
@@ -165,4 +165,25 @@ test("a signature covers the tenant header, and follows the rules of a part", as
     await assert.rejects(fetch("http://g0/orders", { headers }), { code: "tenant-missing" });
   }
   assert.match(signed, /"x-colour" "x-shop"\).*"quorate-complete"$/);
+});
+
+test("only few witnesses or several groups ask for an inline proof", async () => {
+  const keys = await Promise.all([..."abcdefg"].map((name) => makeKey(name, 4)));
+  const lines = keys.map(({ name, text }) => `witness ${name} ${text}\n`);
+  const plain = (await makeQuorum()).policy;
+  for (const [text, witnesses, expected] of [
+    [plain, 10, "proof=inline"], [plain, 11, null], [await bundle(["g"]), 11, null],
+    [policy, 11, "proof=inline"], [await part("g0", BY_HEADER), 11, "proof=inline"],
+  ]) {
+    let prefer;
+    const fetch = createFetch({
+      policy: text.replace("witness ", `${lines.slice(0, witnesses - 4).join("")}witness `),
+      async fetch(_, { headers }) {
+        prefer = new Headers(headers).get("prefer");
+        return Response.json({ code: "bad", proven: false }, { status: 400 });
+      },
+    });
+    await assert.rejects(fetch("http://g0/"), { code: "bad" });
+    assert.equal(prefer, expected);
+  }
 });

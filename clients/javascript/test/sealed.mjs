@@ -21,7 +21,7 @@ export function example() {
 }
 
 /** Generates a key, and returns { name, id, text, sign }. */
-async function makeKey(name, kind) {
+export async function makeKey(name, kind) {
   const pair = await subtle.generateKey("Ed25519", true, ["sign", "verify"]);
   const material = concat([kind], new Uint8Array(await subtle.exportKey("raw", pair.publicKey)));
   return { ...(await named(name, material)), sign: (bytes) =>

@@ -34,11 +34,12 @@ from .request import (
 )
 from .service import MAX_TIME_S, Service
 from .steps import Download, Send, Steps, perform
-from .verifier import Policy, Request, Response, Verdict, every
+from .verifier import ORDER, Policy, Request, Response, Verdict, every
 
 Headers = Sequence[tuple[bytes, bytes]]
 
 NO_RESPONSE = (OSError, http.client.HTTPException)
+INLINE_WITNESSES_MAX = 10
 
 
 def send(
@@ -59,7 +60,7 @@ def send(
         )
         with preparing(next(iter(every(list(fields), KEY_HEADER)), None), None):
             body = body if isinstance(body, bytes) else collect(chunks_of(body))
-            request = prepare(url, method, fields, body, "soft")
+            request = prepare(url, method, fields, body, "soft", service.policy)
     return run(service.send([url, *also], request, not every(list(fields), KEY_HEADER)))
 
 
@@ -94,14 +95,26 @@ def fetch_forced(
     return run(service.fetch_forced(exchange, max_time))
 
 
-def prepare(url: str, method: str, fields: Headers, body: bytes, wait: str) -> Request:
+def prepare(
+    url: str, method: str, fields: Headers, body: bytes, wait: str, policy: Policy | None = None
+) -> Request:
     """Builds a request that no older response can match."""
     parts, headers = urllib.parse.urlsplit(url), list(fields)
-    for name, value in (b"Accept", b"*/*"), (b"Prefer", b"proof=inline"):
+    defaults = [(b"Accept", b"*/*")]
+    if policy is None or prefers_inline(policy):
+        defaults.append((b"Prefer", b"proof=inline"))
+    for name, value in defaults:
         if not every(headers, name.lower()):
             headers.append((name, value))
     path, query = (parts.path or "/").encode("ascii"), b"?" + parts.query.encode("ascii")
     return with_wait(with_key(Request(method.encode("ascii"), path, query, headers, body)), wait)
+
+
+def prefers_inline(policy: Policy) -> bool:
+    """Front ends refuse a large quorum's proof as a header, but a link names no group."""
+    part = policy.parts[0]
+    has_several_groups = part.group_name not in (None, b"g", ORDER)
+    return has_several_groups or len(part.cosigners) <= INLINE_WITNESSES_MAX
 
 
 def fail_over(
