@@ -199,7 +199,25 @@ async function withLinkedProof(sending, attempt, response) {
   const proof = await ask({ ...sending, bytesMax: PROOF_BYTES_MAX }, { ...attempt, request }).catch(
     (error) => (error instanceof NoResponse ? unavailable(error.message) : Promise.reject(error)));
   if (proof.status !== 200) unavailable(`status ${proof.status}`);
+  if (await isOfOtherGroup(sending, attempt.request, proof.body)) {
+    unavailable("another group's gateway answered");
+  }
   return withHeader(response, "quorate-proof", proof.body);
+}
+
+/**
+ * A link names no group, so a load balancer may take it to an honest gateway of another one.
+ *
+ * @param {Sending} sending
+ * @param {SentRequest} request
+ * @param {Uint8Array} proof
+ */
+async function isOfOtherGroup({ policy }, request, proof) {
+  const owner = await steps.findOwner(await steps.toPolicy(policy), request);
+  if (owner?.group === undefined) return false;
+  const origin = /\n\n(.*)/.exec(steps.utf8(proof) ?? "")?.[1] ?? "";
+  const chainOf = (/** @type {string} */ it) => it.split("/").slice(0, -2).join("/");
+  return origin !== owner.origin && chainOf(origin) === chainOf(owner.origin);
 }
 
 /** @type {(response: ReceivedResponse, name: string, bytes: Uint8Array) => ReceivedResponse} */

@@ -187,3 +187,24 @@ test("only few witnesses or several groups ask for an inline proof", async () =>
     assert.equal(prefer, expected);
   }
 });
+
+test("only another group's linked proof is unavailable", async () => {
+  for (const [origin, expected] of [
+    [`${ORIGIN}/g0`, "not-in-log"], [`${ORIGIN}/g1`, "proof-unavailable"],
+    ["shop.example/quorate/ffffffffffffffff/bft/g1", "not-in-log"],
+  ]) {
+    const quorum = await makeQuorum(origin);
+    const { head, proof } = await seal("another exchange", quorum);
+    const balance = async (url, init) => {
+      if (url.endsWith("/proof/5")) return new Response(proof(await signatures(quorum, head)));
+      const response = await answer(url, init);
+      response.headers.delete("quorate-proof");
+      response.headers.set("link", '</>; rel="describedby"');
+      return response;
+    };
+    for (const text of [policy, await part("g0", BY_HEADER)]) {
+      const fetch = createFetch({ policy: text, fetch: balance });
+      assert.equal(await errorOf(fetch("http://g0/", { headers: IN_G0 })), expected);
+    }
+  }
+});

@@ -2,6 +2,7 @@
 
 import json
 import random
+from functools import partial
 
 import pytest
 
@@ -10,8 +11,8 @@ from mocks import header
 from quorate_client import NotVerified, Policy, Signer, verify
 from quorate_client.request import with_header
 from quorate_client.verifier import parse_request, parse_response
-from quorum import new_key, public, refuse
-from test_service import A, B, World
+from quorum import new_key, prove, public, refuse
+from test_service import A, B, World, linking
 
 VECTORS = json.loads(groups.FILE.read_text())
 IN_G0 = groups.tenant_in("g0").encode()
@@ -30,7 +31,7 @@ def error_of(function, *arguments):
 
 
 def by(group):
-    return lambda request: groups.prove_in(group, request)
+    return partial(groups.prove_in, group)
 
 
 def test_the_shared_vectors_are_up_to_date():
@@ -128,3 +129,15 @@ def test_a_signature_covers_the_tenant_header_and_follows_the_rules_of_a_part():
     signed = header(world.service.completed(request, 0), b"signature-input")
     assert b'"x-colour" "x-shop")' in signed and signed.endswith(b'"quorate-complete"')
     assert world.call() == "tenant-missing"
+
+
+@pytest.mark.parametrize("policy", ["two groups", "g0 alone"])
+@pytest.mark.parametrize(("answer", "result"), [
+    (by("g0"), 200),
+    (by("g1"), "proof-unavailable"),
+    (partial(by("g0"), keys="g1"), "log-signature-missing"),
+    (partial(prove, origin=b"shop.example/quorate/ffffffffffffffff/bft/g1"), "origin-differs"),
+])
+def test_only_another_groups_linked_proof_is_unavailable(policy, answer, result):
+    world = World({A: linking(answer)}, policy_named(policy))
+    assert world.call(path=b"/shops/" + IN_G0) == result

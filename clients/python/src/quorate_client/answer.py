@@ -203,6 +203,17 @@ def linked_index(response: Response) -> int | None:
     return number(b",".join(every(response.fields, b"quorate-index")))
 
 
+def check_linked_group(policy: Policy, request: Request, proof: bytes) -> None:
+    """A link names no group, so a load balancer may take it to an honest gateway of another one."""
+    owner = policy.for_request(request)
+    if owner is None or owner.group_name is None:
+        return
+    origin = proof.partition(b"\n\n")[2].partition(b"\n")[0]
+    if origin != owner.origin and origin.split(b"/")[:-2] == owner.origin.split(b"/")[:-2]:
+        message = "the response's linked proof cannot be fetched: another group's gateway answered"
+        raise NotVerified("proof-unavailable", message)
+
+
 def problem_in(response: Response) -> dict[str, object]:
     """Returns the members of a problem document (RFC 9457). Any other body has none."""
     try:

@@ -8,7 +8,7 @@ import urllib.parse
 from collections.abc import Sequence
 from dataclasses import replace
 
-from .answer import Exchange, check, is_refusal, linked_index, refusal_in
+from .answer import Exchange, check, check_linked_group, is_refusal, linked_index, refusal_in
 from .as_sent import Tolerance, headers_to_sign
 from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
 from .failover import Failover
@@ -262,6 +262,7 @@ class Service:
         if (index := linked_index(response)) is not None:
             deadline = min(deadline, started + send.timeout_s_after(len(response.body)))
             proof = yield from self.fetch_proof(send.server, index, deadline)
+            check_linked_group(self.policy_for(response), send.request, proof)
             response.fields.append((b"quorate-proof", wrapped(proof)))
         verdict, sent = check(
             self.policy_for(response), send.request, response, allows_receipt, self.tolerance,
