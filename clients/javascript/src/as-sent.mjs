@@ -19,7 +19,6 @@ const INCIDENTAL = [
 ];
 const BROWSER_INCIDENTAL = ["sec-*", "referer", "priority", "dnt", "cache-control", "pragma"];
 const OWN_PREFERENCE = /^[ \t]*(proof=(inline|certificate|link|none|final)|wait=final)[ \t]*$/;
-const PROXY_FORMS = ["", "proof=inline", "proof=link"];
 const PROOF_FORMS = ["", "proof=inline", "proof=certificate", "proof=link", "proof=none"];
 const FINAL_FORMS = ["", "proof=final, wait=final", "proof=final", "wait=final"];
 
@@ -95,7 +94,7 @@ function* allowedValues(name, sent, { pageOrigin }) {
   // The proxy, or an earlier attempt, may have had other preferences about the proof.
   const core = servicePreferences(sent ?? "");
   if (core === "") yield undefined;
-  for (const start of PROXY_FORMS.flatMap((first) => [[first, sent], [first, core]])) {
+  for (const start of [[sent], [core], ["proof=inline", sent], ["proof=inline", core]]) {
     for (const proof of PROOF_FORMS) {
       for (const final of FINAL_FORMS) yield [...start, proof, final].filter(Boolean).join(", ");
     }

@@ -215,9 +215,3 @@ test("a response to an unsigned copy is refused", async () => {
   const { result, order, keys } = await call(answers, { policy: WITH_SIGNER, key });
   assert.deepEqual([result, order, keys.length], [200, "ab", 1]);
 });
-
-test("the proxy may put its preference for a link first", async () => {
-  const fetch = fetchFrom({ a: [{ added: { prefer: "proof=link, a, proof=inline" } }] });
-  const { verdict } = await send("http://a/", { policy: POLICY, fetch, fields: [["prefer", "a"]] });
-  assert.ok(verdict.verified);
-});

@@ -5,9 +5,7 @@ import pytest
 import group_vectors as groups
 from mocks import header
 from quorate_client import Policy, Refused, fetch
-from quorate_client.as_sent import Tolerance, check_as_sent
-from quorum import POLICY, new_key, public, refuse, vkey
-from test_as_sent import exchange_of
+from quorum import new_key, public, refuse, vkey
 
 
 def part(group, witnesses):
@@ -27,8 +25,3 @@ def test_only_few_witnesses_or_several_groups_ask_for_an_inline_proof(mock, text
     with pytest.raises(Refused):
         fetch.send(gateway.url, Policy(text.encode()))
     assert header(gateway.requests[0], b"prefer") == expected
-
-
-def test_the_proxy_may_put_its_preference_for_a_link_first():
-    case = {"sent": [("prefer", "a")], "bound": [("prefer", "proof=link, a")]}
-    check_as_sent(POLICY, *exchange_of(case), Tolerance())

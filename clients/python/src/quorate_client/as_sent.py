@@ -38,7 +38,6 @@ INCIDENTAL = (
 )
 INCIDENTAL_HINT = "; if that is harmless, list it in the option `incidental`"
 OWN_PREFERENCE = re.compile(rb"[ \t]*(proof=(inline|certificate|link|none|final)|wait=final)[ \t]*")
-PROXY_FORMS = b"", b"proof=inline", b"proof=link"
 PROOF_FORMS = b"", b"proof=inline", b"proof=certificate", b"proof=link", b"proof=none"
 FINAL_FORMS = b"", b"proof=final, wait=final", b"proof=final", b"wait=final"
 
@@ -101,7 +100,7 @@ def prefer_forms(sent: bytes) -> Iterator[bytes | None]:
     core = service_preferences(sent)
     if not core:
         yield None
-    for parts in itertools.product(PROXY_FORMS, (sent, core), PROOF_FORMS, FINAL_FORMS):
+    for parts in itertools.product((b"", b"proof=inline"), (sent, core), PROOF_FORMS, FINAL_FORMS):
         yield b", ".join(filter(None, parts))
 
 
