@@ -10,11 +10,11 @@ sqlite3.connect("notes.db").execute("create table if not exists notes (id intege
 
 
 @app.get("/")
-def add_note() -> list[tuple[int, float]]:
+def add_note() -> flask.Response:
     """Writes a note, and returns the newest ones."""
     database = sqlite3.connect("notes.db")
     with database:
         database.execute("insert into notes (at) values (?)", [time.time()])
     rows = database.execute("select * from notes order by id desc limit 5").fetchall()
     database.close()
-    return rows
+    return flask.jsonify(rows)

@@ -7,7 +7,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 began, issued = time.monotonic(), []
 # Short sleeps leave the agreed clock alone, and keep this loop's length apart from the load.
-for _ in range(int(os.environ.get("LOADING", 0))):
+for _ in range(int(os.environ.get("LOADING", "0"))):
     time.sleep(0.02)
 was_slow = time.monotonic() - began > 6
 ROUTES = {

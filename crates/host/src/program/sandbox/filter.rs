@@ -91,6 +91,8 @@ pub(super) fn compile(fallbacks: Fallbacks, edition: u8) -> io::Result<Vec<BpfPr
     denials.deny_landlock_bypasses();
     if edition > 0 {
         denials.deny_all(NO_EFFECT, &SYNCS);
+        // A write to the clock file that waits for a page would block the replica's next one.
+        denials.deny_all(ENOSYS, &[libc::SYS_userfaultfd]);
     }
     if fallbacks.truncation {
         denials.deny_truncation();

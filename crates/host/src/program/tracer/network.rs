@@ -32,8 +32,8 @@ pub(super) enum PendingAddress {
     Own(u64),
     /// The address is that of a client of the agreed port.
     Peer(u64),
-    /// Likewise, and the call returns that client's connection.
-    Accepted(u64),
+    /// Likewise, and the call returns that client's connection. The flag is for `on_loopback`.
+    Accepted(u64, bool),
 }
 
 pub(super) struct Network {
@@ -44,6 +44,8 @@ pub(super) struct Network {
     /// The listeners on the agreed port, and their connections.
     listeners: Sockets,
     connections: Sockets,
+    /// Those of them whose address is known to be `127.0.0.1`.
+    on_loopback: Sockets,
     ipv6_only: Sockets,
     /// The real ports of listeners that asked for both families, and got only `127.0.0.1`.
     dual_stack: BTreeSet<u16>,
@@ -83,17 +85,28 @@ impl Network {
             listeners,
             connections,
             ipv6_only,
+            on_loopback: Sockets::default(),
             dual_stack: BTreeSet::new(),
         }
     }
 
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
-        let (thread, [socket, at, _, option_at, ..]) = (call.thread, call.arguments);
+        let (thread, [socket, at, length_at, option_at, ..]) = (call.thread, call.arguments);
+        // Answering here saves the stop at the call's end.
+        if call.number == libc::SYS_getsockname
+            && self.on_loopback.has(thread, socket)
+            && Address::write_loopback(thread, at, length_at, AGREED_PORT).is_some()
+        {
+            return Some(Action::Return(0));
+        }
         Some(Action::Finish(match call.number {
             libc::SYS_bind => self.bind(thread, socket, Address::read(thread, at)?)?,
             libc::SYS_connect => self.connect(thread, socket, Address::read(thread, at)?)?,
             libc::SYS_accept | libc::SYS_accept4 if self.listeners.has(thread, socket) => {
-                AfterCall::Address(PendingAddress::Accepted(at))
+                AfterCall::Address(PendingAddress::Accepted(
+                    at,
+                    self.on_loopback.has(thread, socket),
+                ))
             }
             libc::SYS_getpeername if self.connections.has(thread, socket) => {
                 AfterCall::Address(PendingAddress::Peer(at))
@@ -111,6 +124,9 @@ impl Network {
     }
 
     fn bind(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
+        let is_usual =
+            address.is_ipv4() && address.value == (Ipv4Addr::LOCALHOST, AGREED_PORT).into();
+        self.on_loopback.set(thread, socket, is_usual && self.edition > 0);
         let (host, port) =
             address.is_local().then(|| (address.value.ip(), address.value.port()))?;
         if port == AGREED_PORT {
@@ -161,7 +177,8 @@ impl Network {
         let (at, is_peer) = match pending {
             PendingAddress::Own(at) => (at, false),
             PendingAddress::Peer(at) => (at, true),
-            PendingAddress::Accepted(at) => {
+            PendingAddress::Accepted(at, is_on_loopback) => {
+                self.on_loopback.set(thread, result, is_on_loopback);
                 self.connections.set(thread, result, true);
                 (at, true)
             }

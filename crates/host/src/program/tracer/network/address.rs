@@ -27,6 +27,20 @@ impl Address {
         Some(Self { thread, at, bytes, value })
     }
 
+    /// Answers with `127.0.0.1` and this port, if the length at `length_at` leaves room for that.
+    pub(super) fn write_loopback(thread: Thread, at: u64, length_at: u64, port: u16) -> Option<()> {
+        let room = i32::from_ne_bytes(*thread.read(length_at, 4)?.first_chunk()?);
+        let family = (libc::AF_INET as u16).to_ne_bytes();
+        let bytes = [&family[..], &port.to_be_bytes(), &[127, 0, 0, 1], &[0; 8]].concat();
+        thread.write(at, (room >= 16).then_some(&bytes)?)?;
+        thread.write(length_at, &16_i32.to_ne_bytes())
+    }
+
+    /// Whether its socket is of that family. One of IPv6 may have a mapped address.
+    pub(super) fn is_ipv4(&self) -> bool {
+        self.bytes.len() == 8
+    }
+
     pub(super) fn is_local(&self) -> bool {
         self.value.ip().is_loopback() || self.value.ip().is_unspecified()
     }
@@ -39,7 +53,7 @@ impl Address {
     /// Changes the address within its family. Returns how to undo that.
     pub(super) fn set(self, host: IpAddr, port: u16) -> Option<AfterCall> {
         let host = match host {
-            IpAddr::V4(host) if self.bytes.len() == 8 => host.octets().to_vec(),
+            IpAddr::V4(host) if self.is_ipv4() => host.octets().to_vec(),
             IpAddr::V4(host) => host.to_ipv6_mapped().octets().to_vec(),
             IpAddr::V6(host) => host.octets().to_vec(),
         };
