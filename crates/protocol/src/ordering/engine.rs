@@ -135,6 +135,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
             Input::Fill { through } => self.on_fill(through),
             Input::Renew { below } => restart::renew(&mut self.state, &self.voting, below),
         }
+        self.skip_silent_primary();
         bounds::drop_excess_slots(&mut self.state);
         self.settle();
         #[cfg(test)]
@@ -604,6 +605,21 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         }
     }
 
+    /// Leaves for the next view without a timeout, once f + 1 replicas find the primary silent.
+    fn skip_silent_primary(&mut self) {
+        let (state, voting) = (&mut self.state, &self.voting);
+        let wants_skip =
+            state.may_skip_primary() && voting.awaits_new_view(&state.config, state.view);
+        if !std::mem::replace(&mut state.progress.wants_skip, wants_skip) && wants_skip {
+            status::broadcast(state);
+        }
+        let skipping = || state.peers.skipping(state.view).chain([state.config.me]);
+        if wants_skip && voting.should_leave(state.view, tally(state.config.committee, skipping()))
+        {
+            self.leave(self.state.view.next());
+        }
+    }
+
     fn leave(&mut self, to: View) {
         let step = self.voting.leave(&mut self.state, to);
         self.apply(step);
@@ -705,7 +721,7 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
     // Restart.
 
     fn start(&mut self, records: Vec<Record<C>>, stable: Stable) {
-        self.state.started = true;
+        (self.state.started, self.state.started_at) = (true, self.state.now);
         self.state.window.raise_committed(stable.slot);
         self.state.window.learn(stable);
         self.state.window.settle();

@@ -34,6 +34,8 @@ struct Peer {
     heard_at: Time,
     view: View,
     suspects: bool,
+    /// The view that it waits for, if it has found that view's primary silent.
+    skips: Option<View>,
     committed: Slot,
     /// Since when it has waited for a view above this replica's.
     alone_since: Option<Time>,
@@ -81,6 +83,7 @@ impl Peers {
         let peer = self.peers.entry(from).or_default();
         peer.heard_at = now;
         peer.suspects = status.suspects && status.active;
+        peer.skips = (status.suspects && !status.active).then_some(status.view);
         peer.committed = status.committed;
         let proposed = status.stages.iter().rposition(|stage| *stage > Stage::Nothing);
         let proposed = proposed.map_or(0, |at| u64::try_from(at).unwrap_or(0).saturating_add(1));
@@ -117,6 +120,16 @@ impl Peers {
         period: Duration,
     ) -> impl Iterator<Item = ReplicaId> {
         self.matching(move |it| it.suspects && it.view == view && now.since(it.heard_at) <= period)
+    }
+
+    /// The peers that want to skip this view.
+    pub(super) fn skipping(&self, view: View) -> impl Iterator<Item = ReplicaId> {
+        self.matching(move |it| it.skips == Some(view))
+    }
+
+    /// When a peer's last status arrived.
+    pub(super) fn heard_at(&self, peer: ReplicaId) -> Time {
+        self.peers.get(&peer).map(|it| it.heard_at).unwrap_or_default()
     }
 
     /// The peers that have committed more than this slot.

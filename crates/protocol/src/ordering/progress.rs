@@ -18,6 +18,10 @@ pub(crate) struct Progress {
     suspects_until: Option<Time>,
     /// Whether this replica had a reason of its own to suspect the primary of this view.
     has_own_suspicion: bool,
+    /// Whether it waits for a view whose primary is silent.
+    pub(super) wants_skip: bool,
+    /// Whether this view's primary has run out of time. Leaving is no skip then.
+    has_timed_out: bool,
     committed_at: Time,
     /// How often this replica has asked for a state transfer without success.
     failed_transfers: u32,
@@ -53,6 +57,10 @@ impl Progress {
         self.waited(now).unwrap_or_default().saturating_mul(parts) >= self.timeout()
     }
 
+    pub(super) fn skips(&self) -> usize {
+        self.timeout.skips
+    }
+
     pub(crate) fn failed_transfers(&self) -> u32 {
         self.failed_transfers
     }
@@ -77,6 +85,7 @@ impl Progress {
             self.is_armed = true;
             return Expiry::Rearm(timeout.saturating_sub(waited));
         }
+        self.has_timed_out = true;
         Expiry::TimedOut
     }
 
@@ -133,14 +142,18 @@ impl Progress {
     }
 
     /// Ends the current view. `for_peer` says that the view is idle and that a peer waits in a
-    /// higher one.
-    pub(super) fn leave_view(&mut self, for_peer: bool) {
+    /// higher one. A skip of a silent primary says nothing about the timeout.
+    pub(super) fn leave_view(&mut self, for_peer: bool, is_skip: bool) {
         // Such a view has not failed. Otherwise a faulty replica that stays ahead of idle views
         // could raise the timeout to its maximum, and then stall its own view for that long.
         if for_peer && !self.has_own_suspicion {
             self.timeout.on_decision();
         }
-        self.timeout.on_leave();
+        match !std::mem::take(&mut self.has_timed_out) && is_skip {
+            true => self.timeout.skips = self.skips().saturating_add(1),
+            false => self.timeout.on_leave(),
+        }
+        self.wants_skip = false;
         self.has_own_suspicion = false;
         self.suspects_until = None;
         self.waiting_since = None;
@@ -149,6 +162,7 @@ impl Progress {
 
     /// Starts a view, which gets its full time.
     pub(super) fn enter_view(&mut self) {
+        self.wants_skip = false;
         self.waiting_since = None;
         self.is_armed = false;
         self.failed_transfers = 0;

@@ -39,6 +39,7 @@ pub struct OrderingState<C: Command, V: Voting> {
 
     /// `false` before the start, and after the replica has found its records rolled back.
     pub(super) started: bool,
+    pub(super) started_at: Time,
     /// The view that this replica is in or, if it is not `active`, waits for.
     pub(super) view: View,
     pub(super) active: bool,
@@ -70,6 +71,7 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
             progress: Progress::new(config.view_timeout),
             out: Outbox::new(),
             started: false,
+            started_at: Time::default(),
             view: View(0),
             active: true,
             may_vote: false,
@@ -282,6 +284,19 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
         }
     }
 
+    /// Whether this replica waits for a primary that has long been silent. After f skips without a
+    /// decision, the network is the likelier cause (rule `skip-silent-primary`).
+    pub(super) fn may_skip_primary(&self) -> bool {
+        if self.active || !V::SKIPS_SILENT_PRIMARY {
+            return false;
+        }
+        let primary = self.primary(self.view);
+        let silence = self.now.since(self.peers.heard_at(primary).max(self.started_at));
+        primary != self.config.me
+            && silence >= self.config.status_idle.saturating_mul(2)
+            && self.progress.skips() < self.config.committee.f()
+    }
+
     /// Leaves the current view and waits for the view `to`.
     pub(crate) fn leave_view(&mut self, to: View) {
         self.out.push(Effect::Leave { to, proposer: None });
@@ -292,7 +307,7 @@ impl<C: Command, V: Voting> OrderingState<C, V> {
             self.out.extend(unsent.map(|command| Effect::Returned(C::clone(command))));
         }
         let for_peer = self.active && self.peers.any_waits_alone(self.now) && !self.has_open_slot();
-        self.progress.leave_view(for_peer);
+        self.progress.leave_view(for_peer, self.may_skip_primary());
         self.peers.leave_view(to);
         self.accused.clear();
         self.fill = Slot(0);

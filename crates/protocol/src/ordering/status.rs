@@ -110,7 +110,7 @@ pub(crate) fn current<C: Command, V: Voting>(state: &OrderingState<C, V>, pull: 
     Status {
         view: state.view,
         active: state.active,
-        suspects: state.progress.suspects(state.now),
+        suspects: state.progress.suspects(state.now) || state.progress.wants_skip,
         pull,
         round: state.round,
         stable: state.window.known().slot,

@@ -9,6 +9,8 @@ pub(crate) struct ViewTimeout {
     base: Duration,
     failed: u32,
     has_decided: bool,
+    /// How many silent primaries were skipped since the last decision.
+    pub(super) skips: usize,
 }
 
 impl ViewTimeout {
@@ -18,7 +20,7 @@ impl ViewTimeout {
 
     /// A timeout that starts at `base`.
     pub(crate) fn new(base: Duration) -> Self {
-        Self { base, failed: 0, has_decided: true }
+        Self { base, failed: 0, has_decided: true, skips: 0 }
     }
 
     /// How long to wait now.
@@ -29,7 +31,7 @@ impl ViewTimeout {
     /// Notes that the current view has decided a slot.
     pub(crate) fn on_decision(&mut self) {
         self.has_decided = true;
-        self.failed = 0;
+        (self.failed, self.skips) = (0, 0);
     }
 
     /// Notes that this replica leaves the current view.

@@ -27,6 +27,9 @@ pub trait Voting: Clone + Debug {
     /// Through how many further views the replicas follow a peer that waits in a higher view.
     const VIEWS_TO_FOLLOW: u32;
 
+    /// Whether a silent primary is skipped. That needs every `Status` to reach all replicas.
+    const SKIPS_SILENT_PRIMARY: bool = true;
+
     /// Whether a replica that lost its disk is still unable to vote twice.
     const SURVIVES_DISK_LOSS: bool;
 

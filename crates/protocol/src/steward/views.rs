@@ -2,7 +2,9 @@
 //!
 //! A replica votes for its own view until it suspects the primary. A member of the leading site
 //! then votes for the next view. Any other replica gives that site one more view timeout, and then
-//! votes for the first view of the next site. A replica leaves for the highest of these views:
+//! votes for the first view of the next site. It does so at once after f + 1 views of the leading
+//! site have ended without a decision: one of them had a correct primary, so that site lacks a
+//! quorum. A replica leaves for the highest of these views:
 //!
 //! - the next one, if f + 1 members of the leading site vote for it or a higher one;
 //! - one that has such votes from f + 1 members in a majority of sites, so that a site that is cut
@@ -12,7 +14,7 @@
 use super::{State, leading_site, reached_by};
 use crate::wire::Command;
 use quorate_types::{
-    Committee, ReplicaId, SiteId, Tally, Time, View,
+    Committee, ReplicaId, SiteId, Slot, Tally, Time, View,
     bug::{Bug, seeded},
 };
 use std::collections::BTreeMap;
@@ -37,11 +39,21 @@ pub(super) struct ViewVotes {
     committee: Committee,
     positions: BTreeMap<ReplicaId, Position>,
     suspicion: Option<Suspicion>,
+    /// The last committed slot, and the view in which this replica got there.
+    progress: Option<(Slot, View)>,
+    /// Whether it has suspected any primary since then.
+    has_suspected: bool,
 }
 
 impl ViewVotes {
     pub(super) fn new(committee: Committee) -> Self {
-        Self { committee, positions: BTreeMap::new(), suspicion: None }
+        Self {
+            committee,
+            positions: BTreeMap::new(),
+            suspicion: None,
+            progress: None,
+            has_suspected: false,
+        }
     }
 
     /// Stores a replica's view and vote. A vote can be withdrawn, but a view never decreases.
@@ -66,22 +78,31 @@ impl ViewVotes {
     pub(super) fn suspect<C: Command>(&mut self, state: &State<C>) {
         let first = self.suspicion(state).map_or(state.now, |it| it.first);
         let of = (state.view(), state.is_active());
+        self.note_progress(state);
+        self.has_suspected = true;
         self.suspicion = Some(Suspicion { of, first, latest: state.now });
     }
 
     /// Returns the view that this replica wants.
     pub(super) fn own_vote<C: Command>(&self, state: &State<C>) -> View {
         let view = state.view();
+        let size = u64::try_from(self.committee.site().n()).unwrap_or(1);
+        let next_site = view.next().0.checked_next_multiple_of(size).map_or(view, View);
+        let (is_leading, first) = (state.judges(state.config.me), next_site.0.saturating_sub(size));
+        let failed = view.0.saturating_sub(first.max(self.progress.map_or(view, |it| it.1).0));
+        let is_exhausted = failed > self.committee.site().f() as u64 && self.is_reached(view);
         match self.suspicion(state) {
-            Some(_) if state.judges(state.config.me) && !seeded(Bug::NoLocalViewChange) => {
-                view.next()
-            }
-            Some(it) if it.latest.since(it.first) >= state.config.view_timeout => {
-                let size = u64::try_from(self.committee.site().n()).unwrap_or(1);
-                view.next().0.checked_next_multiple_of(size).map_or(view, View)
-            }
+            Some(_) if is_leading && !seeded(Bug::NoLocalViewChange) => view.next(),
+            Some(it) if it.latest.since(it.first) >= state.config.view_timeout => next_site,
+            _ if is_exhausted && self.has_suspected && !is_leading => next_site,
             _ => view,
         }
+    }
+
+    pub(super) fn note_progress<C: Command>(&mut self, state: &State<C>) {
+        let committed = state.window().committed();
+        self.has_suspected &= self.progress.take_if(|it| it.0 != committed).is_none();
+        self.progress.get_or_insert((committed, state.view()));
     }
 
     /// The highest value that f + 1 members of a site reach.

@@ -60,6 +60,7 @@ impl StewardVoting {
             state.out.push(Effect::Representatives(self.turns.representatives().collect()));
             self.send_status(state);
         }
+        self.view_votes.note_progress(state);
         let (me, votes) = (state.config.me, self.own_votes(state));
         self.view_votes.record(me, votes.view, votes.view_vote);
         if let Some(to) = self.view_votes.target(state.view()) {
@@ -162,6 +163,7 @@ impl Voting for StewardVoting {
     const NAME: &'static str = "Steward";
     /// A replica that left alone may wait for the first view of the next site.
     const VIEWS_TO_FOLLOW: u32 = 6;
+    const SKIPS_SILENT_PRIMARY: bool = false;
     const SURVIVES_DISK_LOSS: bool = false;
 
     fn for_instance(&self, config: &OrderingConfig) -> Self {

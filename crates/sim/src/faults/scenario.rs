@@ -51,6 +51,7 @@ impl Scenario {
         Self::swarm(Mix::Reads, "one seed with reads that are not ordered"),
         Self::fixed("calm", "nothing fails", calm),
         Self::fixed("view-change", "the primary is down for a while", view_change),
+        Self::fixed("neighbours-down", "the first f primaries are down", neighbours_down),
         Self::fixed("partition", "the primary is cut off", partition),
         Self::fixed("state-transfer", "a replica falls far behind", state_transfer),
         Self::fixed("lost-disk", "a replica rejoins without its disk", lost_disk),
@@ -138,6 +139,14 @@ pub(crate) fn calm(seed: u64, replicas: Option<u16>) -> Plan {
     plan.tuning.replay_signed_max = 10_000;
     (plan.clients, plan.requests) = (2, 3);
     heal_at(&mut plan, 1_500);
+    plan
+}
+
+fn neighbours_down(seed: u64, replicas: Option<u16>) -> Plan {
+    let mut plan = calm(seed, replicas.or(Some(7)));
+    plan.requests = 6;
+    heal_at(&mut plan, 12_000);
+    plan.faults = (0..(plan.n - 1) / 3).map(|it| (millis(400), crash(it, 11_000, false))).collect();
     plan
 }
 
