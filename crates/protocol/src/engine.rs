@@ -280,6 +280,10 @@ impl Protocol for Engine {
         each!(self, it => it.wants(from, message))
     }
 
+    fn highest_ordered(&self) -> Slot {
+        each!(self, it => it.highest_ordered())
+    }
+
     fn highest_proposed(&self) -> Slot {
         each!(self, it => it.highest_proposed())
     }

@@ -61,6 +61,11 @@ pub trait Protocol: Sized {
         Slot(0)
     }
 
+    /// The highest slot that another group has provably ordered. It affects only the status.
+    fn highest_ordered(&self) -> Slot {
+        Slot(0)
+    }
+
     /// Advances by one input. Effects are carried out in the order in which they are pushed.
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Outbox<Self>);
 }

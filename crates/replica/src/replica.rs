@@ -153,6 +153,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
         ReplicaStatus::new(&self.config, &self.demand, &self.recovery, &self.sites, facts!(self))
+            .behind_order(self.voter.engine().highest_ordered())
     }
 
     /// The size and the bound of each queue, map and set outside the engine. The bounds follow from

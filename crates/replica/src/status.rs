@@ -43,6 +43,14 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
+    /// Counts the slots that an ordering group knows. All members may have lost them.
+    pub(crate) fn behind_order(self, ordered: Slot) -> Self {
+        let lag = ordered.0.saturating_sub(self.executed.0);
+        let is_empty = lag > 0 && self.executed == Slot(0);
+        let behind = self.behind.filter(|_| !is_empty).map(|it| it.max(lag));
+        Self { behind, highest: self.highest.max(ordered), ..self }
+    }
+
     pub(crate) fn new(
         config: &Config,
         demand: &Demand,

@@ -87,6 +87,8 @@ pub enum Incident {
     Slowed(u32),
     /// It is killed, and its clients leave.
     Killed,
+    /// Likewise, but its links stay open.
+    Hangs,
     /// It sends no messages of these kinds, which spaces separate.
     Withholds(&'static str),
 }

@@ -223,6 +223,7 @@ impl<C: Command> Ring<C> {
         if !order.is_news(&record, window) {
             return;
         }
+        self.requests.on_news();
         let (leader, begins_term) = (record.leader, Some(record.term) > order.term());
         if has_asked || begins_term && leader == config.me {
             send(To::All, Body::GroupRecord(Arc::clone(&proof)), out);
@@ -323,6 +324,10 @@ impl<C: Command> Protocol for Ring<C> {
         }
     }
 
+    fn highest_ordered(&self) -> Slot {
+        self.member.order.height()
+    }
+
     fn handle(&mut self, at: Moment, input: Input<Self>, out: &mut Out<C>) {
         self.member.now = self.member.now.max(at.now);
         match input {
@@ -348,7 +353,7 @@ impl<C: Command> Protocol for Ring<C> {
                 self.on_stable(stable, out);
                 self.member.forget_if_due(out);
             }
-            Input::Suspect | Input::SuspectPrimary => self.requests.complain(&self.member, out),
+            Input::Suspect | Input::SuspectPrimary => self.requests.suspect(&self.member, out),
             Input::Change { to } if to > self.view() => self.requests.complain(&self.member, out),
             Input::Timer(Timer::Status) => self.on_status_timer(out),
             Input::Timer(Timer::Progress) => self.on_tick(out),

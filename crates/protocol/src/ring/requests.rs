@@ -10,6 +10,9 @@ use crate::{
 use quorate_types::{Slot, Time};
 use std::time::Duration;
 
+/// The pause between two questions grows to eight view timeouts.
+const PAUSE_DOUBLINGS_MAX: u32 = 5;
+
 /// This member's open business with the ordering group.
 #[derive(Default)]
 pub(super) struct Requests {
@@ -24,6 +27,10 @@ pub(super) struct Requests {
     /// Whether the ordering group has answered since this member last had a reason to read.
     is_answered: bool,
     asked_at: Time,
+    /// How many answers in a row had no news. Each doubles the pause, because all are logged.
+    stale_answers: u32,
+    /// Whether a request has waited too long in this term.
+    has_suspected: bool,
 }
 
 impl Requests {
@@ -33,6 +40,16 @@ impl Requests {
 
     pub(super) fn on_answer(&mut self) {
         self.is_answered = true;
+        self.stale_answers = self.stale_answers.saturating_add(1);
+    }
+
+    pub(super) fn on_news(&mut self) {
+        self.stale_answers = 0;
+    }
+
+    pub(super) fn suspect<C: Command>(&mut self, member: &Member<C>, out: &mut Out<C>) {
+        self.has_suspected = true;
+        self.complain(member, out);
     }
 
     pub(super) fn on_ordered(&mut self) {
@@ -41,7 +58,10 @@ impl Requests {
     }
 
     pub(super) fn on_new_term(&mut self) {
-        self.timeout.on_leave();
+        // A term in which nothing waited has not failed.
+        if std::mem::take(&mut self.has_suspected) || self.waits_since.is_some() {
+            self.timeout.on_leave();
+        }
         (self.waits_since, self.posted, self.complains) = (None, Slot(0), false);
     }
 
@@ -59,6 +79,7 @@ impl Requests {
     pub(super) fn complain<C: Command>(&mut self, member: &Member<C>, out: &mut Out<C>) {
         self.is_answered = false;
         if !std::mem::replace(&mut self.complains, true) {
+            self.stale_answers = 0;
             self.ask(member, out);
         }
     }
@@ -102,7 +123,10 @@ impl Requests {
         let (now, wait_time, extra) = (member.now, member.wait_time(), member.transfer_time());
         let waited = |since: Time| now.since(since).saturating_sub(extra);
         let total = self.waits_since.map_or(Duration::ZERO, waited);
-        let is_unanswered = now.since(self.asked_at) >= wait_time;
+        let has_news = self.posted > member.order.height() || self.owes_complaint(member);
+        let doublings = if has_news { 0 } else { self.stale_answers.min(PAUSE_DOUBLINGS_MAX) };
+        let pause = wait_time.saturating_mul(1 << doublings);
+        let is_unanswered = now.since(self.asked_at) >= pause;
         if total >= wait_time.saturating_mul(2) || member.order.height() < member.window.low() {
             self.is_answered = false;
         }

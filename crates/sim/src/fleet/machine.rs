@@ -122,7 +122,7 @@ impl Machine {
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        self.incident != Some(Incident::Killed)
+        !matches!(self.incident, Some(Incident::Killed | Incident::Hangs))
     }
 
     /// Starts a round with the waiting inputs that the replica wants, and verifies them together.

@@ -115,3 +115,54 @@ fn even_batches_keep_distant_instances_busy_and_slow_down_no_other_load() {
         assert!(even >= 0.97 * plain, "{load:?}: {plain}, {even}");
     }
 }
+
+/// Returns for how long nothing is answered after these replicas have failed.
+fn stall(config: FleetConfig, failed: std::ops::Range<u16>, incident: Incident) -> Duration {
+    let incidents = failed.map(|it| (Duration::from_millis(1), it, incident)).collect();
+    let load = FleetConfig { incidents, requests: 12, ..config }.run().unwrap();
+    assert_eq!(load.answers.len(), 12);
+    load.answers.iter().map(|it| it.latency).max().unwrap()
+}
+
+#[test]
+fn large_clusters_skip_crashed_and_hanging_neighbours_without_a_timeout() {
+    for (engine, n, seconds) in [
+        (EngineKind::Pbft, 19, 5),
+        (EngineKind::DqPbft, 19, 10),
+        (EngineKind::Hybster, 13, 5),
+        (EngineKind::Destiny, 13, 10),
+    ] {
+        for incident in [Incident::Killed, Incident::Hangs] {
+            let stall = stall(one_by_one(engine, n, 0), 0..6, incident);
+            println!("{engine:?}, {incident:?}: {stall:?}");
+            assert!(stall.as_secs() < seconds);
+        }
+    }
+}
+
+#[test]
+fn a_leading_site_without_a_quorum_is_replaced_before_it_has_tried_all_its_members() {
+    let wan = Wan::even(vec![7; 3], Duration::from_millis(10), 1_000_000_000);
+    let config = FleetConfig {
+        view_timeout: Duration::from_secs(1),
+        clients: 3,
+        ..FleetConfig::in_sites(EngineKind::Steward, wan)
+    };
+    let stall = stall(config, 4..7, Incident::Hangs);
+    println!("{stall:?}");
+    assert!(stall.as_secs() < 12);
+}
+
+#[test]
+fn a_stalled_ring_group_asks_the_ordering_group_ever_more_rarely() {
+    let load = FleetConfig {
+        incidents: [0, 1].map(|it| (Duration::from_millis(50), it, Incident::Hangs)).into(),
+        clients: 1,
+        view_timeout: Duration::from_secs(1),
+        time_max: Duration::from_secs(60),
+        ..FleetConfig::in_groups(EngineKind::Ring, 1, 3)
+    };
+    let load = load.run().unwrap();
+    let questions = load.messages["Request"] as usize;
+    assert!(questions < 3 * load.answers.len() + 30, "{questions}, {}", load.answers.len());
+}
