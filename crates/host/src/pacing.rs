@@ -11,7 +11,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 const ENTRIES_MAX: usize = 64;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Pacing {
     differed: BTreeSet<Index>,
     /// The last write of this attempt, unless a pause has followed it.

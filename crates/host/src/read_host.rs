@@ -5,18 +5,21 @@
 //! starts, follows it through the log, and stops at every slot that has reads.
 
 use crate::{
-    CallHistory, CallRules, InstanceMetrics, ServiceInstance,
+    CallHistory, CallRules, InstanceMetrics, InstanceState, ServiceInstance,
+    pacing::Pacing,
     program::{Program, ProgramPlan},
     route,
 };
 use quorate_ledger::Disk;
-use quorate_replica::answers::differing_answer;
+use quorate_replica::{answers::differing_answer, reads::BODIES_BYTES_MAX};
+use quorate_system::locked;
 use quorate_types::{Call, Index, Response};
 use std::{
+    collections::{BTreeSet, VecDeque},
     convert::Infallible,
     io,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     },
     thread,
@@ -24,7 +27,7 @@ use std::{
 };
 use tokio::{
     runtime::Builder,
-    sync::{Semaphore, mpsc, watch},
+    sync::{mpsc, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tracing::{info, warn};
@@ -35,6 +38,10 @@ pub const READ_ROUTE_WRITES: &str = "read-route-writes";
 const PARALLEL_READS: usize = 16;
 const JOBS_MAX: usize = 1_024;
 const DIFFERENCES_MAX: u8 = 2;
+
+/// Once a batch has run this long, other reads do not wait for it.
+const SLOW_BATCH: Duration = Duration::from_millis(250);
+const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// The shortest and the longest pause before a failed read instance starts again.
 const RESTART_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
@@ -50,14 +57,24 @@ struct Start {
 #[derive(Debug, Default)]
 pub(crate) struct FirstInstance {
     state: watch::Sender<(Option<Arc<Start>>, u64)>,
-    /// How often the read instance has answered a logged request differently.
+    /// How often the read instance has answered a logged request differently after a read.
     differences: AtomicU8,
+    pub(crate) lessons: Mutex<ReplayLessons>,
+}
+
+/// What replays from the current start have needed.
+#[derive(Debug, Default)]
+pub(crate) struct ReplayLessons {
+    pub(crate) pacing: Pacing,
+    /// The entries whose differences operators have accepted.
+    pub(crate) accepted: BTreeSet<Index>,
 }
 
 impl FirstInstance {
     pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index) {
         let start = Some(Arc::new(Start { plan: plan.clone(), next }));
         if self.state.borrow().0 != start {
+            *locked(&self.lessons) = ReplayLessons::default();
             self.state.send_replace((start, next.0));
         }
     }
@@ -156,6 +173,7 @@ struct Running<'a> {
     program: &'a mut Program,
     client: ServiceInstance,
     next: Index,
+    has_served: bool,
 }
 
 impl<D: Disk> Follower<D> {
@@ -178,8 +196,7 @@ impl<D: Disk> Follower<D> {
                 Err(reason) = following => Some(reason),
                 _ = state.wait_for(|it| !is_same(it.0.as_ref(), &start)) => None,
             };
-            let was_ready = self.is_ready.swap(false, Relaxed);
-            while self.jobs.try_recv().is_ok() {}
+            let was_ready = self.drop_reads();
             program.stop().await;
             if let Some(reason) = failure.filter(|_| !self.jobs.is_closed()) {
                 warn!(reason, "the read instance must be restored; reads are ordered meanwhile");
@@ -198,7 +215,11 @@ impl<D: Disk> Follower<D> {
     ) -> Result<Infallible, String> {
         let endpoint = program.wait_until_started(port).await.map_err(|it| it.to_string())?;
         let client = ServiceInstance::new(endpoint, self.rules.clone());
-        let mut running = Running { start, program, client, next: start.next };
+        let mut running = Running { start, program, client, next: start.next, has_served: false };
+        while !matches!(self.first.state(), InstanceState::InStep { .. }) && !self.jobs.is_closed()
+        {
+            sleep(POLL_PERIOD).await;
+        }
         self.replay(&mut running, self.history.end().0).await?;
         info!(next = running.next.0, "the read instance runs");
         loop {
@@ -227,11 +248,22 @@ impl<D: Disk> Follower<D> {
         for index in (running.next.0..size).map(Index) {
             let found = self.history.item(index).and_then(|it| self.history.call_at(index, &it));
             if let Some((call, logged)) = found.map_err(|it| it.to_string())? {
+                let FirstInstance { differences, lessons, .. } = &self.first.first;
+                let pause = locked(lessons).pacing.pause_before(&call);
+                if let Some(pause) = pause {
+                    sleep(pause).await;
+                }
                 running.client.announce(running.program, &call).await;
                 let answer =
                     running.client.call_scaled(&call, 2).await.map_err(|it| it.to_string())?;
-                if differing_answer(&self.history.rules, answer, &logged).is_some() {
-                    self.first.first.differences.fetch_add(1, Relaxed);
+                if differing_answer(&self.history.rules, answer, &logged).is_some()
+                    && !locked(lessons).accepted.contains(&index)
+                {
+                    // Before the first read, no read route can be the cause.
+                    match running.has_served {
+                        true => _ = differences.fetch_add(1, Relaxed),
+                        false => locked(lessons).pacing.note_difference(index),
+                    }
                     return Err(format!("it answers entry {index} differently"));
                 }
             }
@@ -240,25 +272,46 @@ impl<D: Disk> Follower<D> {
         Ok(())
     }
 
-    async fn read(&self, running: &mut Running<'_>, mut reads: Reads) {
+    async fn read(&mut self, running: &mut Running<'_>, mut reads: Reads) {
         let Some(first) = reads.calls.first().filter(|_| Instant::now() < reads.deadline) else {
             return;
         };
         running.program.begin_reads(first.time, first.seed).await;
         // Some servers serve one connection at a time, so none stays open.
         running.client.disconnect();
-        let permits = Arc::new(Semaphore::new(PARALLEL_READS));
-        let tasks = reads.calls.drain(..).map(|call| {
-            let is_allowed = route::is_read_path(&self.routes, &call.request.path);
-            let (mut client, permits) = (running.client.sibling(running.program), permits.clone());
-            tokio::spawn(timeout_at(reads.deadline, async move {
-                let _permit = permits.acquire().await.ok().filter(|_| is_allowed)?;
-                client.call(&call).await.ok()
-            }))
-        });
-        for task in tasks.collect::<Vec<_>>() {
-            reads.answers.push(task.await.ok().and_then(Result::ok).flatten());
+        running.has_served = true;
+        let (mut calls, mut tasks, mut bytes) = (reads.calls.drain(..), VecDeque::new(), 0);
+        let slow_at = Instant::now() + SLOW_BATCH;
+        loop {
+            let room = if bytes < BODIES_BYTES_MAX { PARALLEL_READS - tasks.len() } else { 0 };
+            tasks.extend(calls.by_ref().take(room).map(|call| {
+                let is_allowed = route::is_read_path(&self.routes, &call.request.path);
+                let client = is_allowed.then(|| running.client.sibling(running.program));
+                tokio::spawn(timeout_at(
+                    reads.deadline,
+                    async move { client?.call(&call).await.ok() },
+                ))
+            }));
+            let Some(mut task) = tasks.pop_front() else { return };
+            let joined = match timeout_at(slow_at, &mut task).await {
+                Ok(joined) => joined,
+                Err(_) => {
+                    self.drop_reads();
+                    task.await
+                }
+            };
+            let answer =
+                joined.ok().and_then(Result::ok).flatten().filter(|_| bytes < BODIES_BYTES_MAX);
+            bytes += answer.as_ref().map_or(0, |it| it.body.len());
+            reads.answers.push(answer);
         }
+    }
+
+    /// Lets gateways order the waiting reads and new ones. Returns whether reads were taken before.
+    fn drop_reads(&mut self) -> bool {
+        let was_ready = self.is_ready.swap(false, Relaxed);
+        while self.jobs.try_recv().is_ok() {}
+        was_ready
     }
 }
 

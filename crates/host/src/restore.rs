@@ -25,6 +25,7 @@ use quorate_replica::{
     difference::{Difference, Parts},
     differing_answer,
 };
+use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
@@ -475,8 +476,10 @@ impl<D: Disk> Restorer<D> {
             Err(loss) => return self.count_crash(call, logged, loss).await.map(Some),
         };
         if !self.review.is_accepted(index, logged, difference.parts, &self.history).await {
+            locked(&self.metrics.first.lessons).pacing.note_difference(index);
             return Ok(Some(difference));
         }
+        locked(&self.metrics.first.lessons).accepted.insert(index);
         // A program that is not ready may drop a write. An accepted difference could hide that, in
         // the write or in a later read. Only a read whose path operators named needs no check.
         if !(is_read && self.layer2.is_none() && self.review.is_named(index, logged)) {

@@ -24,6 +24,9 @@ use std::{
 const QUEUE_MAX: usize = 4_096;
 const ATTEMPTS_MAX: u32 = 5;
 
+/// While a peer starts, a batch that could still succeed waits this much longer for the others.
+const SILENT_AFTER: Duration = Duration::from_millis(200);
+
 /// For how long all reads are ordered after a timeout, and a route's after differing answers.
 const TIMEOUT_PAUSE: Duration = Duration::from_secs(1);
 const ROUTE_PAUSE: Duration = Duration::from_secs(60);
@@ -136,7 +139,7 @@ impl Asker {
         let gathering = self.queue.front().map(|_| self.gather.1);
         deadlines
             .chain(gathering)
-            .chain(starting.map(|it| it.retry_at))
+            .chain(starting.flat_map(|it| [it.retry_at, it.retry_at.plus(SILENT_AFTER)]))
             .filter(|it| *it > now)
             .min()
     }
@@ -202,10 +205,12 @@ impl Asker {
             && quorum.is_met(self.is_current, |it| {
                 u16::try_from(it).is_ok_and(|it| may_sign(ReplicaId(it)))
             });
+        let patience = if is_possible { SILENT_AFTER } else { Duration::ZERO };
         if now >= *until || !is_possible && !may_repeat {
             FlightState::Failed
         } else if may_repeat
-            && (is_starting && now >= *retry_at || !is_possible && is_past && newest > *slot)
+            && (is_starting && now >= retry_at.plus(patience)
+                || !is_possible && is_past && newest > *slot)
         {
             FlightState::Repeat
         } else {

@@ -13,6 +13,7 @@
 
 mod answer;
 mod ask;
+mod budget;
 mod collect;
 mod message;
 
@@ -32,6 +33,9 @@ use quorate_proof::{Frontier, Policy, ReadQuorum, leaf_hash, read::ReadStatement
 use quorate_protocol::{Protocol, To};
 use quorate_types::{Digest, Moment, QueueUsage, ReplicaId, Request, Response, Slot, Time};
 use std::{sync::Arc, time::Duration};
+
+/// Once a batch's bodies have this many bytes, its other reads are ordered.
+pub const BODIES_BYTES_MAX: usize = 4 << 20;
 
 /// The bounds of a batch, and how many batches of each kind a replica has in flight.
 const READS_MAX: usize = 256;
@@ -57,6 +61,7 @@ pub(crate) struct Reads {
     /// One for `after` and one for `current`, so that neither waits for the other.
     askers: [Asker; 2],
     answerer: Answerer,
+    budget: budget::ReadBudget,
     wake_at: Option<Time>,
 }
 
@@ -66,6 +71,7 @@ impl Reads {
             quorum: ReadQuorum::of(policy),
             askers: [false, true].map(|is_current| Asker::new(config.clone(), is_current)),
             answerer: Answerer::new(config.clone()),
+            budget: Default::default(),
             wake_at: None,
             config,
         }
@@ -108,6 +114,9 @@ impl Reads {
         match message {
             ReadMessage::Ask(batch) => {
                 let (id, votes) = (batch.id, facts.votes && self.quorum.is_some());
+                if !self.budget.has_room(at.now, from) && from != self.config.me {
+                    return self.reply(from, id, ReadReply::Unavailable, out);
+                }
                 if let Err(refusal) = self.answerer.hold(at, from, batch, Facts { votes, ..facts })
                 {
                     self.reply(from, id, refusal, out);
@@ -186,6 +195,7 @@ impl Reads {
         out: &mut Effects<P>,
     ) {
         let DueBatch { from, id, is_current, facts, .. } = *batch;
+        self.budget.charge(from, results.iter().flatten().map(|it| it.0.body.len()).sum());
         let Some(quorum) = self.quorum.as_ref().filter(|_| results.iter().any(Option::is_some))
         else {
             return self.reply(from, id, ReadReply::Unavailable, out);

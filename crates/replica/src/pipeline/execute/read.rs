@@ -2,10 +2,8 @@
 
 use super::Execution;
 use crate::outcomes::answers;
+use crate::reads::BODIES_BYTES_MAX;
 use quorate_types::{Call, Digest, Response};
-
-/// Once a batch's bodies have this many bytes, its other reads are ordered.
-const BODIES_BYTES_MAX: usize = 4 << 20;
 
 impl Execution {
     /// Returns the covered response and the exchange digest of each read, or `None` for one that
