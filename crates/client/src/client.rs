@@ -13,8 +13,10 @@ use crate::{
         Answer, FRONT_END, NO_QUORUM, NotVerified, Reason, SendError, Unsendable, header,
         parse_refusal,
     },
+    budget::Budget,
     key::{RequestSigner, idempotency_key},
     restarts::Restarts,
+    signatures::KnownSignatures,
     tls::Authorities,
     transport::{ExchangeTimeout, Transport, TransportError},
     url::Endpoint,
@@ -22,7 +24,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_proof::{
-    ChainRules, Policy, ReceivedResponse, RequestRules, SentRequest, Strict, Tolerance,
+    ChainRules, Policy, ReceivedResponse, RequestRules, SentRequest, Tolerance, VerifyError,
     as_sent::salt_of, check_as_sent, client_signature::signature_params_covering, content_digest,
     idempotency, receipt::layer_members, signature_base, verify,
 };
@@ -31,6 +33,9 @@ use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
+
+/// The time for a linked proof if its response came at the last moment.
+const LINKED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// The settings of a [`Client`].
 #[derive(Clone, Debug)]
@@ -104,6 +109,7 @@ pub struct Client {
     options: Options,
     per_mebibyte: Duration,
     has_layer2: bool,
+    signatures: Arc<KnownSignatures>,
     tolerance: Tolerance,
 }
 
@@ -123,6 +129,7 @@ impl Client {
             options,
             per_mebibyte,
             has_layer2,
+            signatures: Arc::default(),
             tolerance: Tolerance::default(),
         }
     }
@@ -160,6 +167,14 @@ impl Client {
             limit,
         };
         self.transport.restarts = (!limit.is_zero()).then(|| restarts.into());
+        self
+    }
+
+    /// Limits the total size of the large response bodies that this client and its clones have
+    /// received, until those are dropped. Further ones wait for room.
+    #[must_use]
+    pub fn holding_at_most(mut self, bytes: usize) -> Self {
+        self.transport.budget = Some(Budget::new(bytes));
         self
     }
 
@@ -248,12 +263,12 @@ impl Client {
         let mut endpoints = endpoints.to_vec();
         let mut round = Round::default();
         loop {
-            for endpoint in endpoints.clone() {
+            for (left, endpoint) in (1..=endpoints.len()).rev().zip(endpoints.clone()) {
                 let remaining = self.options.deadline.saturating_sub(start.elapsed());
                 if remaining.is_zero() {
                     return Err(passed_over);
                 }
-                let timeout = self.attempt_timeout(body_bytes, remaining, endpoints.len());
+                let timeout = self.attempt_timeout(body_bytes, remaining, left);
                 let error = match attempt(endpoint.clone(), timeout).await {
                     Ok(success) => return Ok((success, endpoint, passed_over)),
                     Err(error) => error,
@@ -312,8 +327,8 @@ impl Client {
             .await
     }
 
-    /// Returns the timeout of one attempt. If there are several gateways, one that stalls on a
-    /// large request or responds very slowly leaves half of the remaining time to the others.
+    /// Returns the timeout of one attempt. `gateways` counts this one and those that follow it in
+    /// this round. One that stalls leaves half of the remaining time to those.
     fn attempt_timeout(
         &self,
         request_bytes: usize,
@@ -321,7 +336,7 @@ impl Client {
         gateways: usize,
     ) -> ExchangeTimeout {
         let (min, per_mebibyte) = (self.options.attempt, self.per_mebibyte);
-        let max = if gateways > 1 { min.max(remaining / 2).min(remaining) } else { remaining };
+        let max = if gateways > 1 { remaining / 2 } else { remaining };
         let base = ExchangeTimeout { min, per_mebibyte, max };
         ExchangeTimeout { min: base.for_bytes(request_bytes), ..base }
     }
@@ -334,8 +349,9 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
+        let started = Instant::now();
         let response = self.transport.exchange(endpoint, sent, timeout).await?;
-        self.check_proof(endpoint, sent, response).await
+        self.check_proof(endpoint, sent, response, timeout.after(started.elapsed())).await
     }
 
     /// Verifies a gateway's response. The result is that of [`Self::attempt`].
@@ -344,16 +360,28 @@ impl Client {
         endpoint: &Endpoint,
         sent: &SentRequest,
         mut response: ReceivedResponse,
+        left: ExchangeTimeout,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
         if let Some(refused) = parse_refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
         }
-        let checked = self.add_linked_proof(endpoint, &mut response).await.and_then(|()| {
-            let verify = |sent: &SentRequest| verify(&self.policy, &Strict, sent, &response);
-            let (verdict, executed) = self.verify_any_form(sent, &response, verify)?;
-            self.check_as_sent(sent, &response, &verdict.facts.salt)?;
-            Ok((verdict, executed))
-        });
+        let checked =
+            self.add_linked_proof(endpoint, &mut response, left).await.and_then(|is_linked| {
+                let verify =
+                    |sent: &SentRequest| verify(&self.policy, &*self.signatures, sent, &response);
+                let (verdict, executed) =
+                    self.verify_any_form(sent, &response, verify).map_err(|error| match error {
+                        // A link names no group, and a load balancer may serve several.
+                        VerifyError::Origin if is_linked && self.policy.parts().len() > 1 => {
+                            Reason::Linked(TransportError::Broken(
+                                "another group answered".to_owned(),
+                            ))
+                        }
+                        error => error.into(),
+                    })?;
+                self.check_as_sent(sent, &response, &verdict.facts.salt)?;
+                Ok((verdict, executed))
+            });
         match checked {
             Ok((verdict, executed)) => Ok((verdict, response, executed)),
             Err(reason) => {
@@ -387,7 +415,7 @@ impl Client {
         sent: &SentRequest,
         response: &ReceivedResponse,
         salt: &Salt,
-    ) -> Result<(), quorate_proof::VerifyError> {
+    ) -> Result<(), VerifyError> {
         // This refusal names the first answer without repeating it.
         if one_key::proven_refusal(sent, response, self.has_layer2) == Some("answered-before") {
             return Ok(());
@@ -396,25 +424,30 @@ impl Client {
     }
 
     /// Fetches the proof that a response links to, and adds it to the response. The client uses a
-    /// fixed path instead of the link's target, so that a gateway cannot send it elsewhere.
+    /// fixed path instead of the link's target, so that a gateway cannot send it elsewhere. Returns
+    /// whether there was a link.
     async fn add_linked_proof(
         &self,
         endpoint: &Endpoint,
         response: &mut ReceivedResponse,
-    ) -> Result<(), Reason> {
+        left: ExchangeTimeout,
+    ) -> Result<bool, Reason> {
         let index = header(response, "quorate-index").and_then(|value| value.parse::<u64>().ok());
         let linked = header(response, "link").is_some_and(|link| link.contains("describedby"));
         let (Some(index), true, None) = (index, linked, header(response, "quorate-proof")) else {
-            return Ok(());
+            return Ok(false);
         };
-        let proof =
-            self.fetch(endpoint, &format!("proof/{index}")).await.map_err(Reason::Linked)?;
+        let path = format!("/.well-known/quorate/proof/{index}");
+        let limit = left.for_bytes(response.body.len()).max(LINKED_TIMEOUT_MIN);
+        let proof = fetch_from(&self.transport, endpoint, &path, limit.into())
+            .await
+            .map_err(Reason::Linked)?;
         if proof.status != 200 {
             return Err(Reason::NoLinked(proof.status));
         }
         let value = format!(":{}:", STANDARD.encode(&proof.body));
         response.fields.push(("quorate-proof".to_owned(), value));
-        Ok(())
+        Ok(true)
     }
 }
 

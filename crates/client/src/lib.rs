@@ -20,6 +20,7 @@
 //! | [`answer`] | the results: [`Answer`], [`Refused`], [`NotVerified`] |
 //! | [`receipt`] | the results on a chain with layer 2, where [`Assurance`] tells a promise from a proof |
 //! | [`transport`] | plain HTTP, without retries or verification |
+//! | `budget`, `signatures` | limiting the memory for responses; remembering valid signatures |
 //! | `restarts` | waiting while the service's program restarts |
 //! | [`mod@line`], [`tls`] | connections, and trusted certificate authorities |
 //! | `certificate` | descriptions of TLS certificate errors |
@@ -28,14 +29,16 @@
 //! | [`pins`] | stored policies that were trusted earlier |
 
 pub mod answer;
+mod budget;
 mod certificate;
 pub mod client;
 pub mod key;
 pub mod line;
 pub mod pins;
 pub mod receipt;
-pub mod restarts;
-mod tls;
+mod restarts;
+mod signatures;
+pub mod tls;
 pub mod transport;
 pub mod trust;
 pub mod url;

@@ -13,7 +13,8 @@ use rustls::{
 use std::{
     env, fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, PoisonError},
+    time::SystemTime,
 };
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -29,11 +30,18 @@ const SYSTEM_BUNDLES: [&str; 6] = [
 ];
 
 /// The trusted certificate authorities, from a file or from the operating system. The file is read
-/// once, at the first TLS connection, and all clones share the result.
+/// at the first TLS connection, and again after it has changed. All clones share the result.
 #[derive(Clone, Debug, Default)]
 pub struct Authorities {
     file: Option<PathBuf>,
-    cached: Arc<OnceLock<Result<Arc<ClientConfig>, TransportError>>>,
+    cached: Arc<Mutex<Option<Loaded>>>,
+}
+
+#[derive(Debug)]
+struct Loaded {
+    /// The file's size and modification time.
+    stamp: Option<(u64, SystemTime)>,
+    config: Arc<ClientConfig>,
 }
 
 impl Authorities {
@@ -79,7 +87,15 @@ impl Authorities {
     }
 
     fn config(&self) -> Result<Arc<ClientConfig>, TransportError> {
-        self.cached.get_or_init(|| self.load().map_err(TransportError::Authorities)).clone()
+        let file = self.path().and_then(|it| it.metadata().ok()).filter(fs::Metadata::is_file);
+        let stamp = file.and_then(|it| Some((it.len(), it.modified().ok()?)));
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        // A pipe can be read only once.
+        if let Some(loaded) = cached.as_ref().filter(|it| stamp.is_none() || it.stamp == stamp) {
+            return Ok(Arc::clone(&loaded.config));
+        }
+        let config = self.load().map_err(TransportError::Authorities)?;
+        Ok(Arc::clone(&cached.insert(Loaded { stamp, config }).config))
     }
 
     fn load(&self) -> Result<Arc<ClientConfig>, String> {
@@ -123,5 +139,23 @@ fn handshake_error(error: &io::Error) -> TransportError {
         }
         Some(other) => TransportError::Handshake(other.to_string()),
         None => TransportError::Handshake(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_changed_file_is_read_again_and_an_error_is_not_kept() {
+        let Some(system) = Authorities::of_system().path() else { return };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let authorities = Authorities::of_file(file.path());
+        for _ in 0..2 {
+            fs::write(&file, "").unwrap();
+            assert!(authorities.check().is_err());
+            fs::write(&file, fs::read(&system).unwrap()).unwrap();
+            assert_eq!(authorities.check(), Ok(()));
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Sends HTTP requests to a gateway, without retries or verification.
 
 use crate::{
+    budget::{Budget, ChargedBody},
     line::Connector,
     restarts::Restarts,
     tls::Authorities,
@@ -9,6 +10,7 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use http_body_util::{BodyExt as _, Full};
+use hyper::body::Body as _;
 use hyper_util::{
     client::legacy::Client as Pool,
     rt::{TokioExecutor, TokioTimer},
@@ -18,12 +20,16 @@ use std::{error::Error, fmt, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::time::{Instant, timeout};
 
+/// A service's response has up to 100 header lines. Its proof and front ends add more.
+const HEADER_LINES_MAX: usize = 200;
+
 /// Keep-alive connections to any number of gateways.
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     pool: Pool<Connector, Full<Bytes>>,
     bytes_max: usize,
     pub(crate) restarts: Option<Arc<Restarts>>,
+    pub(crate) budget: Option<Budget>,
 }
 
 /// The timeout of one exchange. It grows from `min` to `max` with the amount of data.
@@ -42,6 +48,11 @@ impl From<Duration> for ExchangeTimeout {
 }
 
 impl ExchangeTimeout {
+    /// Returns what is left of it after this time.
+    pub(crate) fn after(self, spent: Duration) -> Self {
+        Self { min: self.min.saturating_sub(spent), max: self.max.saturating_sub(spent), ..self }
+    }
+
     /// Returns the timeout for this many bytes.
     pub(crate) fn for_bytes(self, bytes: usize) -> Duration {
         let mebibytes = u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
@@ -116,9 +127,10 @@ impl Transport {
     pub(crate) fn new(authorities: &Authorities, http2: bool, bytes_max: usize) -> Self {
         let pool = Pool::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
+            .http1_max_headers(HEADER_LINES_MAX)
             .http2_only(http2)
             .build(Connector::new(authorities.clone(), http2));
-        Self { pool, bytes_max, restarts: None }
+        Self { pool, bytes_max, restarts: None, budget: None }
     }
 
     /// Returns a transport with the same connections, and another limit for response bodies.
@@ -149,24 +161,33 @@ impl Transport {
         };
         let remaining = |bytes| limit.for_bytes(bytes).saturating_sub(started.elapsed());
         let (head, mut incoming) = response.map_err(|error| transport_error(&error))?.into_parts();
-        let mut body = Vec::new();
-        while let Some(frame) = timeout(remaining(body.len()), incoming.frame())
-            .await
-            .map_err(|_| timed_out(body.len()))?
-        {
+        let declared = incoming.size_hint().upper().and_then(|it| usize::try_from(it).ok());
+        let (mut body, expected) =
+            (ChargedBody::default(), declared.unwrap_or(usize::MAX).min(self.bytes_max));
+        loop {
+            let received = body.bytes.len();
+            let next = async {
+                body.make_room(self.budget.as_ref(), expected).await;
+                incoming.frame().await
+            };
+            let Some(frame) =
+                timeout(remaining(received), next).await.map_err(|_| timed_out(received))?
+            else {
+                break;
+            };
             let frame = frame.map_err(|error| TransportError::Broken(error.to_string()))?;
             let data = frame.into_data().unwrap_or_default();
-            if data.len() > self.bytes_max - body.len() {
+            if data.len() > self.bytes_max - received {
                 return Err(TransportError::TooLarge(self.bytes_max));
             }
-            body.extend_from_slice(&data);
+            body.bytes.extend_from_slice(&data);
         }
         let fields = head
             .headers
             .iter()
             .map(|(name, value)| (name.as_str().to_owned(), decode_latin1(value.as_bytes())))
             .collect();
-        Ok(ReceivedResponse { status: head.status.as_u16(), fields, body: body.into() })
+        Ok(ReceivedResponse { status: head.status.as_u16(), fields, body: body.finish() })
     }
 }
 

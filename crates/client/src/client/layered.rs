@@ -117,11 +117,11 @@ impl Client {
         let (mut round, mut may_claim) = (Round::default(), endpoints.to_vec());
         loop {
             let mut standbys = Vec::new();
-            for endpoint in usable.clone() {
+            for (left, endpoint) in (1..=usable.len()).rev().zip(usable.clone()) {
                 if remaining().is_zero() {
                     return Err(passed_over);
                 }
-                let timeout = self.attempt_timeout(sent.body.len(), remaining(), usable.len());
+                let timeout = self.attempt_timeout(sent.body.len(), remaining(), left);
                 may_claim.retain(|other| usable.contains(other));
                 let result = tokio::select! {
                     biased;
@@ -214,6 +214,7 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<LayeredAnswer, LayeredError> {
+        let started = Instant::now();
         let exchange = self.transport.exchange(endpoint, sent, timeout);
         let response = exchange.await.map_err(SendError::from)?;
         let (assurance, response, first_form) = if has_receipt(&response) {
@@ -225,8 +226,9 @@ impl Client {
                 }
             }
         } else {
-            let (verdict, response, first_form) =
-                self.check_proof(endpoint, sent, response).await?;
+            let (verdict, response, first_form) = self
+                .check_proof(endpoint, sent, response, timeout.after(started.elapsed()))
+                .await?;
             (Assurance::Proof(verdict), response, first_form)
         };
         Ok(LayeredAnswer {

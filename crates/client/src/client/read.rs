@@ -163,13 +163,15 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<(AnyVerdict, ReceivedResponse, Option<SentRequest>), SendError> {
+        let started = Instant::now();
         let response = self.transport.exchange(endpoint, sent, timeout).await?;
         if !has_read_proof(&response) {
             // The caller checks the floor. An entry below it is not this gateway's fault.
             let mut ordered = sent.clone();
             take_read_header(&mut ordered.fields);
-            let (verdict, response, executed) =
-                self.check_proof(endpoint, &ordered, response).await?;
+            let (verdict, response, executed) = self
+                .check_proof(endpoint, &ordered, response, timeout.after(started.elapsed()))
+                .await?;
             return Ok((AnyVerdict::Ordered(verdict), response, executed));
         }
         let verify = |sent: &SentRequest| verify_read(&self.policy, &Strict, sent, &response);

@@ -67,3 +67,28 @@ async fn a_deadline_that_allows_no_attempt_is_a_timeout() {
     client.endpoints.push(Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap());
     assert_eq!(client.send(Call::get("/", "?")).await.unwrap_err().code(), "timed-out");
 }
+
+#[tokio::test]
+async fn a_gateway_that_withholds_its_linked_proof_leaves_time_for_the_next() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let mut client = client(Duration::from_secs(600));
+    client.options.deadline = Duration::from_secs(6);
+    let _server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept()?;
+        let _ = stream.read(&mut [0; 4096])?;
+        // A proof's headers come on top of those of the service.
+        write!(stream, "HTTP/1.1 204 OK\r\n{}", "a: b\r\n".repeat(120))?;
+        write!(stream, "quorate-index: 1\r\nlink: </>; rel=describedby\r\n\r\n")
+            .map(|()| (stream, listener))
+    });
+    let (method, path, query) = ("GET".into(), "/".into(), "?".into());
+    let sent = SentRequest { method, path, query, ..SentRequest::default() };
+    let failed = client
+        .attempt(&url.endpoint, &sent, client.attempt_timeout(0, client.options.deadline, 2))
+        .await;
+    let Err(SendError::NotVerified(failed)) = failed else { panic!("{failed:?}") };
+    assert!(
+        matches!(failed.reason, Reason::Linked(TransportError::TimedOut(it)) if it.as_secs() < 3)
+    );
+}
