@@ -22,6 +22,7 @@
 mod accept;
 pub(crate) mod addresses;
 mod blocked;
+mod directions;
 pub(crate) mod duplex;
 pub(crate) mod frame;
 mod handshakes;
@@ -33,6 +34,7 @@ pub(crate) mod tls;
 use accept::{Accepted, keep_accepting};
 use blocked::Blocked;
 use bytes::Bytes;
+use directions::{Direction, Directions};
 use duplex::Incoming;
 use frame::{put_frame, read_bytes, read_length};
 use queue::SendQueue;
@@ -109,6 +111,7 @@ pub(crate) struct Links {
 struct Outgoing {
     queue: SendQueue,
     up: AtomicBool,
+    directions: Directions,
     sent_bytes: AtomicU64,
     /// Whether the peer, when it was last reached, ran a release that accepts only quoted keys.
     needs_quoted_keys: AtomicBool,
@@ -122,7 +125,7 @@ struct Outgoing {
 #[derive(Clone, Debug)]
 pub(crate) struct LinkState {
     pub(crate) peer: ReplicaId,
-    /// Whether the peer can be reached now.
+    /// Whether the peer can be reached now, and reaches this replica.
     pub(crate) up: bool,
     /// The difference in policy or settings that prevents the link, if any.
     pub(crate) mismatch: Option<String>,
@@ -155,6 +158,7 @@ impl Links {
             let link = Arc::new(Outgoing {
                 queue: SendQueue::new(),
                 up,
+                directions: Directions::default(),
                 sent_bytes,
                 needs_quoted_keys,
                 lacks_reads: AtomicBool::default(),
@@ -171,7 +175,8 @@ impl Links {
             links[peer.id.position()] = Some(link);
         }
         let current = Mutex::new((0..size).map(|_| None).collect());
-        let incoming = IncomingLinks { receive, blocked: blocked.clone(), current };
+        let incoming =
+            IncomingLinks { receive, blocked: blocked.clone(), current, peers: links.clone() };
         tokio::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
             Dialler::Replica(replica) => incoming.begin(replica, accepted),
             Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
@@ -226,7 +231,7 @@ impl Links {
     pub(crate) fn states(&self) -> impl Iterator<Item = LinkState> + '_ {
         self.outgoing().map(|(peer, link)| LinkState {
             peer,
-            up: link.up.load(Relaxed),
+            up: link.directions.are_up(),
             mismatch: locked(&link.mismatch).clone(),
             waiting_bytes: link.queue.bytes(),
             dropped: link.queue.dropped(),
@@ -250,7 +255,6 @@ async fn keep_dialling(
     let set_up = |up| {
         outgoing.up.store(up, Relaxed);
         outgoing.queue.set_up(up);
-        receive.link(peer.id, up);
     };
     let mut backoff = BACKOFF.0;
     let mut last_reason = String::new();
@@ -262,6 +266,7 @@ async fn keep_dialling(
                 outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 set_up(true);
+                let _open = outgoing.directions.open(Direction::Outgoing, peer.id, &receive);
                 backoff = BACKOFF.0;
                 let (Ok(cause) | Err(cause)) =
                     blocked.guard(peer.id, send_all(link, &outgoing.queue)).await;
@@ -351,6 +356,7 @@ async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
 struct IncomingLinks<R> {
     receive: Arc<R>,
     blocked: Blocked,
+    peers: Vec<Option<Arc<Outgoing>>>,
     /// The newest link of each peer. A peer that dials again has lost the one before.
     current: Mutex<Vec<Option<IncomingLink>>>,
 }
@@ -365,7 +371,10 @@ struct IncomingLink {
 impl<R: Receive> IncomingLinks<R> {
     fn begin(&self, from: ReplicaId, Accepted { address, stream }: Accepted) {
         let (receive, blocked) = (Arc::clone(&self.receive), self.blocked.clone());
+        let Some(Some(peer)) = self.peers.get(from.position()) else { return };
+        let open = peer.directions.open(Direction::Incoming, from, &receive);
         let task = tokio::spawn(async move {
+            let _open = open;
             if let Ok(Err(error)) = blocked.guard(from, receive_all(from, stream, &*receive)).await
             {
                 warn!(peer = %from, %error, code = "link-broken", "a link was closed");

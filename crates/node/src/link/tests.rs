@@ -336,3 +336,13 @@ async fn a_key_without_quotes_is_refused_while_a_peer_runs_an_earlier_release() 
         assert!(a.links.check_understood(&request("\"a\"")).is_ok());
     }
 }
+
+#[tokio::test]
+async fn a_peer_is_not_up_while_only_one_direction_works() {
+    let ((a, _), (b, at_b)) = (listener().await, listener().await);
+    let a = node(a, ours(), &key(0), &[peer(1, &at_b, &key(1))]);
+    let mut b = node(b, ours(), &key(1), &[peer(0, &silent_address().await, &key(0))]);
+    a.links.send(ReplicaId(1), Bytes::from_static(b"heard"));
+    b.expect().await;
+    assert!(a.links.states().chain(b.links.states()).all(|state| !state.up));
+}
