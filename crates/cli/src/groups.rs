@@ -37,6 +37,21 @@ impl GroupArguments {
         GroupPlan { count: self.groups, by: self.by.clone(), shared: self.shared.clone() }
     }
 
+    /// Warns of shared routes that look like patterns or lists. They can never be corrected.
+    pub(crate) fn warn_of_patterns(&self, console: &crate::Console) {
+        for route in self
+            .shared
+            .iter()
+            .filter(|it| it.contains(['{', '<', '[', '(', '|', ',']) || it.contains("/:"))
+        {
+            let message = format!(
+                "--shared {route} is taken literally, and cannot change later; only a final * is a \
+                 pattern, and each route needs its own --shared"
+            );
+            console.warning("config-groups", &message);
+        }
+    }
+
     pub(crate) fn is_given(&self) -> bool {
         self.groups.is_some() || self.by.is_some() || !self.shared.is_empty()
     }
@@ -120,20 +135,28 @@ pub(crate) fn origin_for<'a>(policy: &'a Policy, sent: &SentRequest) -> &'a str 
     policy.for_request(sent).unwrap_or(policy).origin_text()
 }
 
-/// Asks all gateways of a group. Returns the first status that is ready, or else any.
-pub(crate) async fn status_of(authorities: &Authorities, group: &GroupGateways) -> Option<Status> {
-    let (mut asked, mut found) = (JoinSet::new(), None);
+/// Asks all gateways of a group. Returns the first status that is ready, or else any, or else an
+/// error code.
+pub(crate) async fn status_of(
+    authorities: &Authorities,
+    group: &GroupGateways,
+) -> Result<Status, String> {
+    let (mut asked, mut found) = (JoinSet::new(), Err("timed-out".to_owned()));
     for url in group.gateways.iter().filter_map(|it| parse_url(it).ok()) {
         let authorities = authorities.clone();
         asked.spawn(timeout(STATUS_TIMEOUT, async move {
             status::fetch(&authorities, &url.endpoint).await
         }));
     }
-    while found.as_ref().is_none_or(|it: &Status| !it.ready)
+    while !found.as_ref().is_ok_and(|it: &Status| it.ready)
         && let Some(answer) = asked.join_next().await
     {
-        let status = answer.ok().and_then(|it| it.ok()?.ok());
-        found = status.filter(|it| it.group.as_ref() == Some(&group.name)).or(found);
+        found = match answer {
+            Ok(Ok(Ok(status))) if status.group.as_ref() == Some(&group.name) => Ok(status),
+            Ok(Ok(Ok(_))) => found.or(Err("group-wrong".to_owned())),
+            Ok(Ok(Err(failure))) => found.or(Err(failure.code.to_string())),
+            _ => found,
+        };
     }
     found
 }
@@ -145,6 +168,8 @@ pub(crate) struct GroupSummary {
     group: GroupGateways,
     pub(crate) ready: bool,
     answers: bool,
+    /// The code for why it does not answer this machine.
+    error: Option<String>,
     /// The growth of its log.
     requests_per_second: Option<f64>,
     /// The version of its program.
@@ -164,11 +189,14 @@ pub(crate) async fn survey(
 
 async fn summarise(authorities: Authorities, group: GroupGateways) -> GroupSummary {
     let (first, since) = (status_of(&authorities, &group).await, Instant::now());
+    let (error, first) = (first.as_ref().err().cloned(), first.ok());
     let (mut rate, size) = (None, |it: &Status| it.last_head.as_ref().map_or(1, |it| it.size));
     if let Some(first) = first.as_ref().filter(|it| it.ready) {
         sleep(RATE_PERIOD).await;
-        let grown =
-            status_of(&authorities, &group).await.map(|it| size(&it).saturating_sub(size(first)));
+        let grown = status_of(&authorities, &group)
+            .await
+            .ok()
+            .map(|it| size(&it).saturating_sub(size(first)));
         rate = grown.map(|it| (it as f64 / since.elapsed().as_secs_f64()).round());
     }
     let (answers, ready) = (first.is_some(), first.as_ref().is_some_and(|it| it.ready));
@@ -176,6 +204,7 @@ async fn summarise(authorities: Authorities, group: GroupGateways) -> GroupSumma
         group,
         ready,
         answers,
+        error,
         requests_per_second: rate,
         version: first.and_then(|it| it.instance?.version),
     }
@@ -189,11 +218,20 @@ pub(crate) fn summary_text(all: &[GroupSummary]) -> String {
         let state = match (it.answers, it.ready) {
             (_, true) => format!("ready {}/s", it.requests_per_second.unwrap_or(0.0)),
             (true, false) => "NOT READY".to_owned(),
-            (false, false) => "UNREACHABLE".to_owned(),
+            (false, false) => {
+                format!("UNREACHABLE from here ({})", it.error.as_deref().unwrap_or_default())
+            }
         };
         let version =
             it.version.as_ref().filter(|_| differ).map(|it| format!(", program {it:.12}"));
-        format!("{} {state}{}", it.group.name, version.unwrap_or_default())
+        let forwarding =
+            it.group.forwarding_error.as_ref().map(|it| format!(", FORWARDING FAILS ({it})"));
+        format!(
+            "{} {state}{}{}",
+            it.group.name,
+            version.unwrap_or_default(),
+            forwarding.unwrap_or_default()
+        )
     };
     all.iter().map(describe).collect::<Vec<_>>().join("; ")
 }

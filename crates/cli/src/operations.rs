@@ -70,11 +70,14 @@ impl TargetArguments {
             .iter()
             .filter(|it| Some(&it.name) != status.group.as_ref() && serves(Some(&it.name)))
         {
-            let down = || {
-                Failure::failed("deploy-unanswered", format!("{} cannot be reached", group.name))
+            let down = |code| {
+                Failure::failed(
+                    "deploy-unanswered",
+                    format!("{} cannot be reached ({code})", group.name),
+                )
             };
             let status = groups::status_of(&self.cacert.authorities(), group).await;
-            all.push(status.ok_or_else(down).and_then(|it| TargetReplicas::from_cluster(&it)));
+            all.push(status.map_err(down).and_then(|it| TargetReplicas::from_cluster(&it)));
         }
         Ok(all)
     }

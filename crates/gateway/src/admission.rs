@@ -61,6 +61,9 @@ const RELAY_DROPPED_HEADERS: [&str; 16] = [
     "upgrade",
 ];
 
+/// The header in which a router names the host that its client used. Only a public URL counts.
+pub const CLIENT_HOST: &str = "quorate-host";
+
 /// The rules by which this gateway admits requests.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -216,6 +219,7 @@ impl Admission {
     /// Returns a `Forwarded` header if the client used another public URL than the default one.
     fn forwarded_header(&self, head: &Parts) -> Result<Option<(String, String)>, Refusal> {
         let Some(host) = self.host(head)? else { return Ok(None) };
+        let host = head.headers.get(CLIENT_HOST).and_then(|it| it.to_str().ok()).unwrap_or(host);
         let used = self.public_urls.iter().position(|url| url.is_host(host));
         let used = used.filter(|&used| used > 0 && self.chain >= ChainRules::V2);
         let url = used.and_then(|used| self.public_urls.get(used));

@@ -476,6 +476,9 @@ pub struct GroupGateways {
     pub name: String,
     /// The URLs of its gateways, the preferred one first.
     pub gateways: Vec<String>,
+    /// Why this replica could not pass the last request on to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarding_error: Option<String>,
 }
 
 /// A site, as one replica sees it.

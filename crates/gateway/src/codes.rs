@@ -248,6 +248,10 @@ codes! {
         "No quorum certified a response in time. The request may or may not have been ordered, and \
          nothing is proven. Retry with the same Idempotency-Key, here or at another gateway. The \
          request executes at most once, and the retry gets its response.";
+    RESPONSE_DROPPED = 504 "response-dropped" retry 1:
+        "The request was executed, but the gateway had no room for its large response, because \
+         other clients read theirs slowly. Retry with the same Idempotency-Key, here or at another \
+         gateway. Operators can raise `limits.in_flight_body_bytes_max`.";
     REQUEST_EXPIRED = 504 "request-expired":
         "The request waited longer than replicas remember responses: the log grew by more entries \
          than the table of keys covers. It can no longer take effect. Whether it already took \

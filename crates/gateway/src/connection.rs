@@ -90,7 +90,7 @@ impl Connection {
 #[derive(Debug)]
 pub(crate) struct InFlightRequest {
     connection: Arc<Connection>,
-    permit: RequestPermit,
+    pub(crate) permit: RequestPermit,
     generation: Option<usize>,
 }
 

@@ -117,6 +117,12 @@ impl Frontend {
         head: &Parts,
         body: &mut Incoming,
     ) -> Response<Full<Bytes>> {
+        let result = result.and_then(|(reply, mut in_flight)| {
+            if let Some(request) = in_flight.as_mut().filter(|_| head.method != Method::HEAD) {
+                request.permit.charge_response(reply.1.len(), &self.limits)?;
+            }
+            Ok((reply, in_flight))
+        });
         let ((mut response, mut bytes), in_flight) = match result {
             Ok(reply) => reply,
             Err(refusal) => (self.refuse(&refusal, head, body).await, None),
@@ -198,7 +204,7 @@ impl Frontend {
 pub(crate) struct Permits {
     pub(crate) version: Version,
     pub(crate) in_flight: InFlightRequest,
-    pub(crate) _body_permit: BodyPermit,
+    pub(crate) body_permit: BodyPermit,
 }
 
 impl Permits {

@@ -63,6 +63,9 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         // A link to the proof would name another entry at another group's gateway. The header
         // `Prefer` stays as the client sent it, because the proof binds it.
         let preference = match ProofPreference::from_headers(&call.head.headers) {
+            Some(ProofPreference::Link) if hops == 0 && other.is_none() && own != GroupId::ROOT => {
+                None
+            }
             asked if hops == 0 && other.is_none() => asked,
             asked @ Some(ProofPreference::None) if hops == 0 => asked,
             asked @ Some(ProofPreference::Certificate) => asked,
@@ -71,6 +74,7 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let (mut reply, in_flight) = match other {
             None => self.answer(call, request, permits, preference).await?,
             Some(group) => {
+                permits.in_flight.permit.check_may_forward(&permits.body_permit, call.limits)?;
                 let (proven, in_flight) = permits
                     .hold_during(relay(
                         self.backend.clone(),

@@ -65,6 +65,7 @@ pub mod tls;
 mod ui;
 mod well_known;
 
+pub use admission::CLIENT_HOST;
 pub use backend::{
     AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, DivergentReplica,
     GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status, LogStatus, NewAcceptance,

@@ -50,6 +50,7 @@ pub struct Limits {
     /// The maximum number of requests in progress per client address, or per /64 for IPv6 (429).
     pub in_flight_per_client_max: usize,
     /// The maximum total size of the request bodies in progress (503), at least `body_bytes_max`.
+    /// Unsent responses above 64 KiB may take as much again (504).
     /// If the chain's `rules` are 2, the default is 16 times `body_bytes_max`, which for this is
     /// first clamped to between 4 and 16 MiB. So that default is between 64 and 256 MiB.
     pub in_flight_body_bytes_max: usize,
@@ -82,6 +83,11 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the part of a limit that requests for other groups may use.
+    pub fn forwarded_share(limit: usize) -> usize {
+        limit - limit / 4
+    }
+
     /// Returns [`Self::header_timeout_ms`] as a duration.
     pub fn header_timeout(&self) -> Duration {
         Duration::from_millis(self.header_timeout_ms)

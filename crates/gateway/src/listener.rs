@@ -127,7 +127,7 @@ impl<H: Handler> Listener<H> {
         }
         let mut body_permit = in_flight.body_permit();
         let request = frontend.read_request(head, body, &mut body_permit).await?;
-        let permits = Permits { version: head.version, in_flight, _body_permit: body_permit };
+        let permits = Permits { version: head.version, in_flight, body_permit };
         let (reply, in_flight) = handler.forward(call, request, permits).await?;
         frontend.counters.count_proven();
         Ok((reply, Some(in_flight)))

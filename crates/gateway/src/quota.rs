@@ -19,6 +19,8 @@ pub(crate) struct Quota {
     connections: AtomicUsize,
     in_flight: AtomicUsize,
     body_bytes: AtomicUsize,
+    /// Responses are counted apart, so that slow downloads block no upload.
+    response_bytes: AtomicUsize,
     clients: Mutex<HashMap<IpAddr, Client>>,
 }
 
@@ -83,7 +85,11 @@ impl ConnectionPermit {
             self.in_flight.fetch_sub(1, Relaxed);
             return Err(codes::GATEWAY_BUSY.refusal("too many requests are in progress"));
         }
-        Ok(RequestPermit { quota: self.quota.clone(), client: self.in_flight.clone() })
+        Ok(RequestPermit {
+            quota: self.quota.clone(),
+            client: self.in_flight.clone(),
+            response_bytes: 0,
+        })
     }
 }
 
@@ -105,9 +111,42 @@ impl Drop for ConnectionPermit {
 pub(crate) struct RequestPermit {
     quota: Arc<Quota>,
     client: Arc<AtomicUsize>,
+    response_bytes: usize,
 }
 
 impl RequestPermit {
+    /// Counts a response's bytes until they are sent. A small one fits into the socket's buffer.
+    pub(crate) fn charge_response(&mut self, bytes: usize, limits: &Limits) -> Result<(), Refusal> {
+        let max = limits.in_flight_body_bytes_max;
+        if bytes > 64 << 10 {
+            if !try_add(&self.quota.response_bytes, bytes.min(max), max) {
+                let detail = "the response was ready, but too many bytes wait to be sent";
+                return Err(codes::RESPONSE_DROPPED.refusal(detail));
+            }
+            self.response_bytes += bytes.min(max);
+        }
+        Ok(())
+    }
+
+    /// Refuses a request for another group if three quarters of any limit are in use. Otherwise a
+    /// group that hangs would block the tenants of this one.
+    pub(crate) fn check_may_forward(
+        &self,
+        body: &BodyPermit,
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
+        let is_past = |used: &AtomicUsize, own: usize, max: usize| {
+            own > 0 && used.load(Relaxed) > own.max(Limits::forwarded_share(max))
+        };
+        if is_past(&self.quota.in_flight, 1, limits.in_flight_max)
+            || is_past(&self.client, 1, limits.in_flight_per_client_max)
+            || is_past(&self.quota.body_bytes, body.reserved, limits.in_flight_body_bytes_max)
+        {
+            return Err(codes::GATEWAY_BUSY.refusal("no room is left for requests to other groups"));
+        }
+        Ok(())
+    }
+
     /// Returns an empty permit for this request's body.
     pub(crate) fn body_permit(&self) -> BodyPermit {
         BodyPermit { quota: self.quota.clone(), reserved: 0 }
@@ -118,6 +157,7 @@ impl Drop for RequestPermit {
     fn drop(&mut self) {
         self.quota.in_flight.fetch_sub(1, Relaxed);
         self.client.fetch_sub(1, Relaxed);
+        self.quota.response_bytes.fetch_sub(self.response_bytes, Relaxed);
     }
 }
 
@@ -211,5 +251,21 @@ mod tests {
         assert!(one.start_request(&limits).is_err());
         drop(two);
         assert!(one.start_request(&limits).is_err());
+    }
+
+    #[test]
+    fn requests_for_other_groups_leave_a_quarter_of_each_limit() {
+        let limits = Limits { in_flight_max: 4, in_flight_per_client_max: 9, ..limits() };
+        for (bodies, expected) in [(&[0; 4][..], 3), (&[30; 3], 2), (&[100, 0], 2)] {
+            let connection = Arc::new(Quota::default()).connect_anyway([10, 0, 0, 1].into());
+            let forward = |bytes: &usize| {
+                let request = connection.start_request(&limits).unwrap();
+                let mut body = request.body_permit();
+                body.reserve(*bytes, &limits).unwrap();
+                request.check_may_forward(&body, &limits).ok().map(|()| (request, body))
+            };
+            let held: Vec<_> = bodies.iter().filter_map(forward).collect();
+            assert_eq!(held.len(), expected);
+        }
     }
 }

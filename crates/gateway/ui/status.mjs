@@ -93,11 +93,11 @@ export function describeSiteQuorums({ sites = [] }) {
 
 /** Describes each group as { name, tenants, gateways }. The list is empty without groups. */
 export function describeGroups({ group, groups = [] }) {
-  return groups.map(({ name, gateways }) => ({
+  return groups.map(({ name, gateways, forwarding_error: error }) => ({
     name: name === group ? `${name} (this group)` : name,
     // Each binary digit in a group's name halves its shard.
     tenants: name === "order" ? "none" : name === "g" ? "all" : `1/${2 ** (name.length - 1)}`,
-    gateways: gateways.join(", "),
+    gateways: gateways.join(", ") + (error ? `; forwarding fails (${error})` : ""),
   }));
 }
 

@@ -12,8 +12,11 @@ use quorate_protocol::{
     wire::{GroupRecord, RingRequest},
 };
 use quorate_service::{Context, Service, State};
-use quorate_types::{Request, Response, Wire as _};
+use quorate_types::{Refusal, Request, Response, Wire as _};
 use std::collections::BTreeMap;
+
+const FOREIGN: &str = "this gateway only orders blocks; send requests to one of another group";
+const UNSIGNED: &str = "a vote is not signed by a member of the group";
 
 /// What the ordering group knows of one group.
 pub type RingGroup = (GroupId, VoteKeys, RingSettings);
@@ -60,6 +63,24 @@ impl Rounds {
         let groups = RingLine::all(policy)?.into_iter().map(RingLine::into_group);
         Self::new(policy, &groups.collect::<Result<Vec<_>, _>>()?)
     }
+
+    /// Checks a request before a gateway orders it, because the log keeps even a refused one.
+    ///
+    /// # Errors
+    /// A [`Refusal`] unless it is a read without a body, or has only votes of a group's members.
+    pub fn admit(&self, request: &Request) -> Result<(), Refusal> {
+        if request.method == "GET" && request.path == ROUNDS_PATH && request.body.is_empty() {
+            return Ok(());
+        }
+        let refused = |detail| Refusal::new(400, "order-request", detail);
+        let (group, request) = self.parse(request).ok_or_else(|| refused(FOREIGN))?;
+        if group.has_signed(&request) { Ok(()) } else { Err(refused(UNSIGNED)) }
+    }
+
+    fn parse(&self, request: &Request) -> Option<(&Group, RingRequest)> {
+        let (group, request) = parse_request(request)?;
+        Some((self.groups.get(&group).filter(|it| it.settings.allows(&request))?, request))
+    }
 }
 
 impl Service for Rounds {
@@ -70,16 +91,20 @@ impl Service for Rounds {
             let list = serde_json::to_vec(&round.finished(state)).unwrap_or_default();
             return Response::new(200).with_body("application/json", list);
         }
-        match parse_request(request).and_then(|it| Some((self.groups.get(&it.0)?, it.1))) {
-            Some((group, request)) if group.settings.allows(&request) => {
-                group.handle(state, round, &request)
-            }
-            _ => refusal("this gateway only orders blocks; send requests to one of another group"),
+        match self.parse(request) {
+            Some((group, request)) => group.handle(state, round, &request),
+            None => refusal(FOREIGN),
         }
     }
 }
 
 impl Group {
+    fn has_signed(&self, request: &RingRequest) -> bool {
+        let mut claims = Vec::new();
+        request.claims(&self.domain, &mut claims);
+        self.verifier.check(&claims)
+    }
+
     fn handle(&self, state: &mut State, round: StoredRound, request: &RingRequest) -> Response {
         let key = format!("groups/{}", self.id);
         let before: GroupRecord =
@@ -88,10 +113,8 @@ impl Group {
         rules::apply(&mut record, request, &self.settings, round.seed());
         // Repeated posts are common, and need no signature check.
         if record != before {
-            let mut claims = Vec::new();
-            request.claims(&self.domain, &mut claims);
-            if !self.verifier.check(&claims) {
-                return refusal("a vote is not signed by a member of the group");
+            if !self.has_signed(request) {
+                return refusal(UNSIGNED);
             }
             state.put(key, record.to_wire());
             round.add(state, self.id, record.blocks().take_while(|it| it.0 > before.height));

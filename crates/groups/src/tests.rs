@@ -16,12 +16,16 @@ fn origin(group: &str) -> String {
 }
 
 fn rounds() -> Drive<Rounds> {
+    Drive::new(service())
+}
+
+fn service() -> Rounds {
     let (keys, committee) = (MacKeyring::new(1), Committee::new(3, FaultModel::Hybrid).unwrap());
     let origin = Origin::parse("shop.example/quorate/0123456789abcdef/hybrid").unwrap();
     let settings = RingSettings { committee, window: 4, term_blocks: 1_000 };
     let groups =
         ["g0", "g1"].map(|it| (GroupId::parse(it).unwrap(), VoteKeys::Mac(keys), settings));
-    Drive::new(Rounds::new(&keys.policy(&origin, committee).unwrap(), &groups).unwrap())
+    Rounds::new(&keys.policy(&origin, committee).unwrap(), &groups).unwrap()
 }
 
 fn key(replica: ReplicaId) -> VoteSigner {
@@ -100,4 +104,15 @@ proptest! {
         text.insert(at.index(text.len()), extra);
         prop_assert_ne!(RingLine::parse(&text), Some(line));
     }
+}
+
+#[test]
+fn a_gateway_orders_only_empty_reads_and_the_votes_of_members() {
+    let (post, read) = (poll("g0", 1), request(GroupId::parse("g0").unwrap(), &RingRequest::Read));
+    let admits = |like: &Request, path: &str| {
+        service().admit(&Request { path: path.into(), ..like.clone() }).is_ok()
+    };
+    assert!(admits(&post, &post.path) && admits(&read, &read.path) && admits(&read, ROUNDS_PATH));
+    assert!(!admits(&post, "/anything") && !admits(&post, "/groups/g1/polls"));
+    assert!(!admits(&Request { body: post.body, ..read }, ROUNDS_PATH));
 }

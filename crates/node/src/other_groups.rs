@@ -3,6 +3,7 @@
 use crate::error::RunError;
 use quorate_client::{Authorities, Client, Endpoint, Options, Url};
 use quorate_config::{Config, GroupsTable};
+use quorate_groups::Rounds;
 use quorate_proof::{GroupId, Policy, Tolerance};
 use std::sync::Arc;
 
@@ -13,12 +14,12 @@ pub(crate) fn client(
     policy: &Policy,
 ) -> Result<Client, RunError> {
     let path = table.cacert.as_ref().map(|it| config.folder().join(it));
-    if let Some(path) = &path {
-        std::fs::File::open(path).map_err(|error| {
-            RunError::new("tls-authorities", format!("groups.cacert: {}: {error}", path.display()))
-        })?;
-    }
     let authorities = path.as_ref().map_or_else(Authorities::of_system, Authorities::of_file);
+    if path.is_some() {
+        authorities
+            .check()
+            .map_err(|error| RunError::new("tls-authorities", format!("groups.cacert: {error}")))?;
+    }
     let tolerance =
         table.incidental.iter().fold(Tolerance::default(), |all, it| all.with_incidental(it));
     let client = Client::new(
@@ -38,4 +39,11 @@ pub(crate) fn endpoints(table: &GroupsTable, group: GroupId) -> Result<Vec<Endpo
         })
     })
     .collect()
+}
+
+/// Returns the rules for other groups' requests, if this replica belongs to the ordering group.
+pub(crate) fn rounds(config: &Config) -> Result<Option<Rounds>, RunError> {
+    let rounds =
+        (config.policy().group() == Some(GroupId::ORDER)).then(|| Rounds::of(config.policy()));
+    rounds.transpose().map_err(|error| RunError::new("config-groups", error.to_string()))
 }

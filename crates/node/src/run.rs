@@ -206,7 +206,6 @@ impl Assembled {
         status.recovered(recovered.certificate.as_deref());
         let PeerServices { links, faults, carrier, pages, checkpoints, server } =
             start_links(config, &membership, keys, listener, &inbox, &status, &reader)?;
-        let feed = server.as_ref().map(|(feed, _)| feed.clone());
         let log = Arc::new(LogWriter::new(log));
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, &log)?.unzip();
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
@@ -230,7 +229,7 @@ impl Assembled {
             ordering_group: ordering_group.clone(),
             metrics,
             voted_marker: config.voted_marker(),
-            sequencers: feed.clone(),
+            sequencers: server.as_ref().map(|(feed, _)| feed.clone()),
         };
         let driver = Driver::new(DriverParts {
             me,
@@ -242,7 +241,7 @@ impl Assembled {
             domain: trust.domain,
             status: Arc::clone(&status),
             filter: fault_filter(config, keys, Arc::clone(&faults)),
-            sequencers: feed,
+            sequencers: server.as_ref().map(|(feed, _)| feed.clone()),
         });
         let driver = fatal.spawn("replica", move || driver.run(recovered))?;
         let node = Node(Arc::new(NodeParts {
@@ -262,6 +261,7 @@ impl Assembled {
             counters: OnceLock::new(),
             disk_use: DiskUse::of(config.data()),
             router: Router::start(config)?,
+            rounds: crate::other_groups::rounds(config)?,
         }));
         server.map(|(feed, events)| base_server::start(&node, feed, events, fatal)).transpose()?;
         Ok(Self { node, log, driver, counter: trust.counter })

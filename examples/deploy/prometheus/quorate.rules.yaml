@@ -111,6 +111,14 @@ groups:
           summary: '{{ $labels.instance }} is not serving: its replay differs from the log at entry {{ $value | printf "%.0f" }} ({{ $labels.differs }})'
           description: '`quorate status` has details. Undo the change and restart the replica. If the difference is harmless, a quorum of operators can instead run `quorate accept-difference --config quorate.toml --entry {{ $value | printf "%.0f" }} --differs {{ $labels.differs }}`.'
 
+      - alert: QuorateForwardsFail
+        expr: rate(quorate_forwards_failed_total[2m]) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: '{{ $labels.instance }} cannot pass requests on to another group'
+          description: '`quorate status` names the group and the error.'
+
       - alert: QuorateCometBftDown
         expr: quorate_cometbft_down == 1
         for: 2m

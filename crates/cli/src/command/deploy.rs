@@ -102,7 +102,7 @@ impl Deploy {
                         unchanged = Some(failure);
                     }
                     Err(failure)
-                        if ["deploy-unanswered", "connect", "no-quorum"]
+                        if ["deploy-unanswered", "connect", "no-quorum", "timed-out"]
                             .contains(&&*failure.code) =>
                     {
                         missed = Some(failure.hint("repeat the command once that group is back"));

@@ -97,10 +97,14 @@ impl Init {
         }
         if self.groups.is_given() {
             print_conditions(console);
+            self.groups.warn_of_patterns(console);
         }
         Ok(Exit::Done)
     }
 }
+
+const BACKUP_ADVICE: &str = "back up keys/ again after the first start: from older copies, a \
+    cluster that\nhas lost its disks would start empty";
 
 fn print_created(program: &Program, console: &Console, created: &CreatedCluster) {
     if console.is_json() {
@@ -118,6 +122,7 @@ fn print_created(program: &Program, console: &Console, created: &CreatedCluster)
     if let Some(config) = created.configs.first() {
         console.note(format_args!("  {name} start --config {}", config.display()));
     }
+    console.note(BACKUP_ADVICE);
     if !created.exposed.is_empty() {
         print_tls_advice(program, console);
     }
@@ -178,6 +183,9 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
         program.name(),
         config.display()
     ));
+    if matches!(role, MemberRole::Replica(_)) {
+        console.note(BACKUP_ADVICE);
+    }
     if *exposed {
         print_tls_advice(program, console);
     }

@@ -189,6 +189,8 @@ impl<'a> Division<'a> {
             table.rings = self.serving().map(line).collect::<Result<_, ConfigError>>()?;
             (table.by, table.shared, file.instance) = Default::default();
             (file.engine, file.service) = (EngineKind::Pbft.name().into(), Rounds::NAME.into());
+            // Every member can add to this log, and a full disk here stops all groups.
+            file.log.keep_bytes.get_or_insert(1 << 30);
         } else if file.engine == EngineKind::Ring.name() {
             file.ordering.window = file.ordering.window.min(RingSettings::WINDOW);
         }

@@ -155,6 +155,7 @@ fn execute(map: &mut BTreeMap<String, Bytes>, request: &Request) -> Response {
             .with_field("x-runtime", "0.01")
             .with_field("access-control-allow-origin", "https://a.example")
             .with_body("text/plain", "a page"),
+        ("GET", "/huge") => Response::new(200).with_body("text/plain", vec![b'a'; 16 << 20]),
         ("GET", "/total") => Response::new(200).with_field("x-total", "17"),
         ("GET" | "HEAD", path) => match map.get(path) {
             Some(value) => Response::new(200)

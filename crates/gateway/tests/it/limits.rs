@@ -269,3 +269,17 @@ async fn limits_are_read_strictly_with_defaults() {
     assert_eq!((limits.head_bytes_max, limits.body_bytes_max), (16 << 10, 1 << 20));
     assert_eq!(limits.header_timeout(), Duration::from_secs(10));
 }
+
+#[tokio::test]
+async fn unread_responses_stay_within_the_budget() {
+    let gateway = TestGateway::with(|it| it.limits.in_flight_body_bytes_max = 20 << 20).await;
+    let mut slow = Client::connect(gateway.address).await;
+    slow.write(get("/huge")).await;
+    slow.socket.peek(&mut [0]).await.unwrap();
+    let mut other = Client::connect(gateway.address).await;
+    other.write(get("/huge")).await;
+    assert_eq!(problem(&other.read("GET").await), (504, "response-dropped".to_owned()));
+    assert_eq!(slow.read("GET").await.status, 200);
+    slow.write(get("/huge")).await;
+    assert_eq!(slow.read("GET").await.status, 200);
+}

@@ -75,6 +75,8 @@ pub(crate) struct NodeParts {
     pub(crate) counters: OnceLock<Counters>,
     pub(crate) disk_use: DiskUse,
     pub(crate) router: Option<Router>,
+    /// In the ordering group, this checks requests before they are ordered.
+    pub(crate) rounds: Option<quorate_groups::Rounds>,
     pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
 }
 
@@ -321,7 +323,13 @@ impl Node {
             lanes: latest.lanes.iter().map(lane).collect(),
             sites: self.sites(&latest),
             group: config.policy().group().map(|it| it.to_string()),
-            groups: groups.map(|(name, gateways)| GroupGateways { name, gateways }).collect(),
+            groups: groups
+                .map(|(name, gateways)| GroupGateways {
+                    forwarding_error: self.router.as_ref().and_then(|it| it.last_error(&name)),
+                    name,
+                    gateways,
+                })
+                .collect(),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
@@ -489,6 +497,7 @@ impl Backend for Node {
     }
 
     fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
+        self.rounds.iter().try_for_each(|it| it.admit(request))?;
         self.router.as_ref().map_or(Ok(None), |it| it.route(request))
     }
 

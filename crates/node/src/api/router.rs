@@ -9,7 +9,7 @@ use crate::{
 };
 use quorate_client::{Call, Client, Endpoint, SendError, TransportError};
 use quorate_config::Config;
-use quorate_gateway::{Limits, codes};
+use quorate_gateway::{CLIENT_HOST, Limits, codes};
 use quorate_proof::{
     GroupId, Policy, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED, read::READ,
 };
@@ -43,6 +43,7 @@ pub(crate) struct Router {
     is_program: bool,
     /// The authority of the first public URL.
     authority: String,
+    public_urls: Vec<PublicUrl>,
     limits: Limits,
     client: Client,
     others: BTreeMap<GroupId, Arc<Gateways>>,
@@ -54,13 +55,19 @@ struct Gateways {
     /// The order in which they are tried.
     order: Mutex<Vec<Endpoint>>,
     waiting: Semaphore,
+    /// Why the last attempt failed, until one succeeds.
+    error: Mutex<Option<String>>,
     client: Client,
 }
 
 /// Returns how many connections the router may need.
 pub(crate) fn connections(config: &Config) -> usize {
+    WAITING_MAX * other_count(config)
+}
+
+fn other_count(config: &Config) -> usize {
     let shards = config.pinned_policy().parts().iter().filter_map(Policy::shard);
-    config.policy().shard().map_or(0, |_| WAITING_MAX * (shards.count() - 1))
+    config.policy().shard().map_or(0, |_| shards.count() - 1)
 }
 
 impl Router {
@@ -74,6 +81,9 @@ impl Router {
             client(config, table, config.pinned_policy())?.allowing_per_mebibyte(MARGIN),
             BTreeMap::new(),
         );
+        // Each group has its own budget, so that one's gateways cannot block another's responses.
+        let bytes = Limits::forwarded_share(config.file().limits.in_flight_body_bytes_max);
+        let bytes_each = bytes / other_count(config).max(1);
         for group in config
             .pinned_policy()
             .parts()
@@ -85,9 +95,13 @@ impl Router {
             let restart = config.program().map(|it| it.switch_timeout()).unwrap_or_default();
             let gateways = Arc::new(Gateways {
                 group,
-                client: client.clone().waiting_for_restarts(&order, restart),
+                client: client
+                    .clone()
+                    .holding_at_most(bytes_each)
+                    .waiting_for_restarts(&order, restart),
                 order: Mutex::new(order),
                 waiting: Semaphore::new(WAITING_MAX),
+                error: Mutex::default(),
             });
             tokio::spawn(Arc::clone(&gateways).restore_preferred(client.clone()));
             others.insert(group, gateways);
@@ -100,6 +114,7 @@ impl Router {
                 .first()
                 .map_or(&config.file().name, |it| &it.authority)
                 .clone(),
+            public_urls: config.public_urls().to_vec(),
             limits: config.file().limits.clone(),
             client,
             others,
@@ -110,6 +125,10 @@ impl Router {
         let tenant = self.shard.rule.check(request, self.is_program)?;
         let owner = self.client.policy().for_tenant(&tenant).and_then(Policy::group);
         Ok(owner.filter(|it| *it != self.shard.group))
+    }
+
+    pub(crate) fn last_error(&self, group: &str) -> Option<String> {
+        locked(&self.others.get(&GroupId::parse(group)?)?.error).clone()
     }
 
     pub(crate) async fn forward(
@@ -137,10 +156,16 @@ impl Router {
             // A gateway that hangs leaves time for the next.
             let left = if has_key && number == 0 && order.len() > 1 { left / 2 } else { left };
             let mut attempt = Attempt { gateways, endpoint, started: Some(Instant::now()) };
-            let result = gateways.client.forward(endpoint, call.clone(), hops, left).await;
+            let result = gateways
+                .client
+                .forward(endpoint, addressed(&call, endpoint, &self.public_urls), hops, left)
+                .await;
             attempt.started = None;
             let error = match result {
-                Ok(proven) => return Ok(proven),
+                Ok(proven) => {
+                    *locked(&gateways.error) = None;
+                    return Ok(proven);
+                }
                 Err(error) => error,
             };
             gateways.note_failure(endpoint, &error);
@@ -155,6 +180,19 @@ impl Router {
         }
         Err(refusal)
     }
+}
+
+/// Names the gateway as the host, because its front end may select by that. A gateway would refuse
+/// an address that is no public URL.
+fn addressed(call: &Call, gateway: &Endpoint, public_urls: &[PublicUrl]) -> Call {
+    let mut call = call.clone();
+    if public_urls.iter().any(|it| it.is_host(gateway.authority()))
+        && let Some((name, _)) = call.fields.iter_mut().find(|it| it.0 == "host")
+    {
+        *name = CLIENT_HOST.to_owned();
+        call.fields.push(("host".to_owned(), gateway.authority().to_owned()));
+    }
+    call
 }
 
 /// Returns what a client is told of a failed attempt, unless the request never left. It omits the
@@ -205,6 +243,16 @@ impl Gateways {
     fn note_failure(&self, gateway: &Endpoint, error: &SendError) {
         self.put_last(gateway);
         let (group, code) = (self.group, error.code());
+        let reason = match error {
+            // The client has caused these.
+            SendError::Refused(it) if it.status < 500 && PASSED_ON.contains(&it.status) => None,
+            // The status must not repeat another gateway's text.
+            SendError::Refused(it) => Some(format!("status {}", it.status)),
+            _ => Some(code.to_owned()),
+        };
+        if let Some(reason) = reason {
+            *locked(&self.error) = Some(format!("{reason} at {gateway}"));
+        }
         match error.is_passing() || matches!(error, SendError::Refused(_)) {
             true => debug!(%group, %gateway, %error, "another group's gateway gave no response"),
             false => warn!(%group, %gateway, %error, code, "another group's gateway failed"),
@@ -240,5 +288,23 @@ impl Drop for Attempt<'_> {
         if self.started.is_some_and(|it| it.elapsed() >= MARGIN / 2) {
             self.gateways.put_last(self.endpoint);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_public_gateway_is_the_host_and_still_learns_the_clients() {
+        let (method, path, query, body) = Default::default();
+        let call = Call { method, path, query, fields: vec![("host".into(), "a".into())], body };
+        let urls = [PublicUrl::parse("http://b:81").unwrap()];
+        let fields = |to| addressed(&call, &Endpoint::parse(to).unwrap(), &urls).fields;
+        assert_eq!(
+            fields("b:81"),
+            [(CLIENT_HOST.into(), "a".into()), ("host".into(), "b:81".into())]
+        );
+        assert_eq!(fields("c:81"), call.fields);
     }
 }

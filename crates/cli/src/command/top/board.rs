@@ -221,7 +221,10 @@ impl Board {
         };
         let origin = self.origin.get_or_insert_with(|| status.origin.clone());
         if *origin != status.origin {
-            let message = format!("it belongs to another cluster, {}", status.origin);
+            let chain = |it: &str| it.rsplit_once('/').map(|it| it.0.to_owned());
+            let is_sibling = status.group.is_some() && chain(origin) == chain(&status.origin);
+            let kind = if is_sibling { "group" } else { "cluster" };
+            let message = format!("it belongs to another {kind}, {}", status.origin);
             listener.failure = Some(Failure::failed("cluster-other", message));
             listener.last_status = None;
             return Vec::new();
