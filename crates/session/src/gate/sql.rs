@@ -134,7 +134,7 @@ pub(crate) struct Script {
     pub(crate) sets: bool,
     /// Whether it may give a setting a value other than its default.
     pub(crate) assigns: bool,
-    /// Whether it may change a setting whose name it computes.
+    /// Whether it may change a setting whose name it computes, or whose value no query shows.
     pub(crate) sets_unknown: bool,
     /// Whether it sets the modes of a transaction.
     pub(crate) sets_modes: bool,
@@ -364,6 +364,7 @@ impl TokenReader<'_> {
         let value = self.argument(comma + 1).filter(|_| !self.is(comma + 2, "|"));
         let is_first = self.is(0, "select") && matches!(index, 1 | 3);
         script.only_names_request = is_first && value.is_some() && self.tokens.len() <= comma + 11;
+        script.sets_unknown |= matches!(&name, Argument::Text(name) if is_seed(name));
         script.settings.push((name, value));
     }
 
@@ -543,12 +544,16 @@ impl TokenReader<'_> {
             None => self.argument(index + 2),
         };
         script.only_names_request = value.is_some() && self.tokens.len() <= index + 3;
-        script.sets_unknown |= script.settings.len() == CUSTOM_MAX;
+        script.sets_unknown |= script.settings.len() == CUSTOM_MAX || is_seed(&name);
         if !script.sets_unknown {
             script.settings.push((Argument::Text(name), value));
         }
         SqlForm::Session
     }
+}
+
+fn is_seed(setting: &str) -> bool {
+    setting.eq_ignore_ascii_case("seed")
 }
 
 #[cfg(test)]

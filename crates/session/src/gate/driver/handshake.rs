@@ -179,22 +179,26 @@ async fn check_settings(
 }
 
 fn parse_startup(reader: &mut BodyReader) -> Result<Startup, Rejection> {
-    let mut startup = Startup::default();
+    let (mut startup, mut parameters) = (Startup::default(), Vec::<(String, String)>::new());
     loop {
         let name = reader.text()?;
         if name.is_empty() {
+            // As in PostgreSQL, these override `options`, whichever came first.
+            parameters.into_iter().try_for_each(|it| apply_parameter(&it.0, it.1, &mut startup))?;
             return Ok(startup);
         }
         let value = reader.text()?;
         match name.as_str() {
             "user" => startup.user = value,
             "database" => startup.database = Some(value),
+            "replication"
+                if ["false", "off", "no", "0"].contains(&&*value.to_ascii_lowercase()) => {}
             "replication" => {
                 let hint = "connect to the database directly";
                 return Err(Rejection::new("0A000", "the gate does not support replication", hint));
             }
             "options" => parse_options(&value, &mut startup)?,
-            _ => apply_parameter(&name, value, &mut startup)?,
+            _ => parameters.push((name, value)),
         }
     }
 }
@@ -373,5 +377,14 @@ mod tests {
         fn any_startup_message_is_parsed_or_refused(bytes in vec(any::<u8>(), 0..60)) {
             let _ = parse_startup(&mut BodyReader(bytes.into()));
         }
+    }
+
+    #[test]
+    fn a_parameter_overrides_later_options_and_replication_may_be_off() {
+        let settings = |text| parse(text).unwrap().settings;
+        assert_eq!(
+            settings("timezone\0UTC\0options\0-c timezone=CET\0replication\0false\0\0"),
+            settings("timezone\0UTC\0\0")
+        );
     }
 }

@@ -187,7 +187,10 @@ impl Connection {
             return is_unsynced && follows_code && controls_transaction(batch);
         }
         let names_mode = |it: &Script| it.text.to_ascii_lowercase().contains("transaction_");
-        !splits_exactly(batch) || batch.any(names_mode) || is_unsynced && !is_open
+        !splits_exactly(batch)
+            || batch.any(names_mode)
+            || batch.any(shows_guard)
+            || is_unsynced && !is_open
     }
 
     /// Whether a batch may run without a vote. Queries the catalog again for its names.
@@ -200,7 +203,10 @@ impl Connection {
                 || it.has_form(&[SqlForm::Show]) && it.has(&["all"])
         };
         // Without a vote, the query would show the level to which the gate lowered the isolation.
-        if is_lowered && batch.any(shows_level) || self.shows_login(batch) {
+        if is_lowered && batch.any(shows_level)
+            || self.request.is_some() && batch.any(shows_guard)
+            || self.shows_login(batch)
+        {
             return Ok(false);
         }
         let cached = self.core.catalog();
@@ -305,4 +311,9 @@ pub(crate) fn with_sync(batch: &Arc<Batch>) -> Arc<Batch> {
 pub(crate) fn without_sync(mut outcome: Outcome, batch: &Arc<Batch>) -> Outcome {
     outcome.parts.truncate(outcome.parts.len() - usize::from(!batch.is_synced()));
     Outcome { batch: Arc::clone(batch), ..outcome }
+}
+
+/// Whether a text may show the settings under which the gate runs a read without a vote.
+fn shows_guard(script: &Script) -> bool {
+    script.has(&["pg_settings", "pg_show_all_settings"])
 }

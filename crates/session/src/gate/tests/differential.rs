@@ -331,3 +331,19 @@ async fn nothing_that_one_instance_sends_alone_changes_the_database() {
     }
     assert_eq!(fixture.log().operations, 0);
 }
+
+#[tokio::test]
+async fn a_seed_and_the_list_of_settings_are_those_of_a_direct_connection() {
+    let Some((fixture, _)) = setup().await else { return };
+    let mut direct = Upstream::connect(&fixture.postgres.database()).await.unwrap();
+    let [mut r0, mut r1, _] = fixture.replicas("").await;
+    let case = [
+        "SET quorate.session TO 'one'",
+        "SELECT setting FROM pg_settings WHERE name LIKE '%read_only' ORDER BY name",
+        "SET seed TO 0.5",
+        "UPDATE t SET v = random() WHERE id = 1 RETURNING v",
+    ];
+    let case = case.map(|it| Group::Query(it.into()));
+    let (gated, _) = tokio::join!(replies(&mut r0, &case, ""), replies(&mut r1, &case, ""));
+    assert_eq!(gated, replies(&mut direct, &case, "").await);
+}
