@@ -199,6 +199,7 @@ impl SequencerNode {
                 Effect::Send(message) => out.push(NodeEffect::ToPeer(message)),
                 Effect::Instance(job) => out.push(NodeEffect::Instance(job)),
                 Effect::Final(position) => out.push(NodeEffect::Final(position)),
+                Effect::Warn(message) => out.push(NodeEffect::Warn(message)),
                 Effect::Log(message) => out.push(NodeEffect::Log(message)),
                 Effect::Convict(evidence) => {
                     questions.push(Question::Convict(evidence.to_wire().into()));

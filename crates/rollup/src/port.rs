@@ -125,6 +125,8 @@ pub enum Effect {
     ReadAcceptance(Index),
     /// Log a message for the operator.
     Log(String),
+    /// A line about something that an operator should fix.
+    Warn(String),
     /// The records before this position are final.
     Final(Position),
     /// Sync the write-ahead log, then save a checkpoint and drop the writes that it covers.

@@ -53,6 +53,10 @@ impl Context {
         self.effects.push(Effect::Log(message.into()));
     }
 
+    pub(crate) fn warn(&mut self, message: String) {
+        self.effects.push(Effect::Warn(message));
+    }
+
     pub(super) fn send(&mut self, message: PeerMessage) {
         self.effects.push(Effect::Send(message));
     }

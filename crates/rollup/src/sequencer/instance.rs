@@ -560,7 +560,15 @@ impl Instance {
                 if !tail.answers().is_unconfirmed(position) {
                     self.unconfirmed.end_run();
                 } else if leads {
+                    let was_suspect = self.unconfirmed.is_suspect(cx.now);
                     self.unconfirmed.add(cx.now);
+                    // Its status stops showing this soon after it has yielded.
+                    if let Some(it) = self.unconfirmed.problem(cx.now).filter(|_| !was_suspect) {
+                        cx.warn(format!(
+                            "{}; check its program's version ({})",
+                            it.reason, it.code
+                        ));
+                    }
                 }
             }
         }

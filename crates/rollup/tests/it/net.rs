@@ -456,7 +456,9 @@ impl Network {
                     let (answer, _) = self.base.post(self.now, "convict", &evidence.to_wire());
                     self.convicted += usize::from(answer.skipped.is_none());
                 }
-                Effect::Log(line) => self.logs.push(format!("{} s{number}: {line}", self.now)),
+                Effect::Log(line) | Effect::Warn(line) => {
+                    self.logs.push(format!("{} s{number}: {line}", self.now))
+                }
                 Effect::Checkpoint(checkpoint) | Effect::Installed(checkpoint) => {
                     let machine = &mut self.machines[number];
                     machine.wal.extend(machine.unsynced.drain(..).map(|(_, record)| record));

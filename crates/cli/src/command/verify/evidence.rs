@@ -113,6 +113,16 @@ fn check_all(
 ) -> Result<Vec<Conviction>, Failure> {
     let documents = match serde_json::from_slice::<Document>(bytes) {
         Ok(document) => vec![document],
+        Err(_)
+            if serde_json::from_slice(bytes)
+                .is_ok_and(|it: serde_json::Value| it["sequencer"].is_string()) =>
+        {
+            return Err(Failure::not_verified(
+                "evidence-none",
+                "a sequencer's status has no evidence",
+            )
+            .hint("a sequencer keeps any evidence in data/evidence.json"));
+        }
         Err(error) => {
             let status = serde_json::from_slice::<Status>(bytes).map_err(|_| {
                 malformed(format!("expected a status or an element of `divergent`: {error}"))

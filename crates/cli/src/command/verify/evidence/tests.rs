@@ -278,6 +278,7 @@ fn a_status_document_convicts_all_accused_replicas_or_none() {
     assert_eq!(cluster.check(&status), refused("evidence-wrong"));
     status["divergent"] = json!([]);
     assert_eq!(cluster.check(&status), refused("evidence-none"));
+    assert_eq!(cluster.check(&json!({ "sequencer": "s0" })), refused("evidence-none"));
 }
 
 #[test]
