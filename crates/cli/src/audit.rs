@@ -41,6 +41,10 @@ use walk::LogWalk;
 
 const PROGRESS_TEMPLATE: &str = "{bar:40} {pos}/{len} entries, {per_sec}, {eta} left";
 
+fn nothing_certified() -> Failure {
+    Failure::failed("audit-empty", "nothing is certified yet")
+}
+
 /// A defect that an audit found in the log.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Finding {

@@ -294,7 +294,7 @@ impl<D: Disk> ArchiveReader<D> {
         }
         verify(certificate).map_err(|error| ArchiveError::NotCertified {
             file: file.clone(),
-            reason: error.to_string(),
+            reason: format!("{error}; with groups, each group needs its own folder"),
         })?;
         Ok(Self { disk, part, file, offset, description })
     }

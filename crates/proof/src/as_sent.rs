@@ -161,7 +161,8 @@ impl<'a> Comparison<'a> {
 }
 
 /// Removes Quorate's preferences from both ends, which is where clients and proxies add them.
-fn service_preferences(prefer: &str) -> String {
+#[must_use]
+pub fn service_preferences(prefer: &str) -> String {
     let is_own =
         |it: &&str| PROOF_FORMS[1..].iter().chain(&FINAL_FORMS[1..]).any(|own| *own == trimmed(it));
     let mut members: Vec<_> = prefer.split(',').skip_while(is_own).collect();

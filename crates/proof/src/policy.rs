@@ -70,8 +70,9 @@ pub enum PolicyError {
     /// The text has no final newline, or has a control character.
     #[error("the policy has a control character or no final newline")]
     Text,
-    /// The line is not a well-formed `log`, `witness`, `group` or `quorum` line.
-    #[error("line {0} is not a valid log, witness, group or quorum line")]
+    /// The line is not a well-formed `log`, `witness`, `group` or `quorum` line. With 0, the
+    /// policies of several groups do not begin with their first line.
+    #[error("{}", describe_line(*.0))]
     Line(usize),
     /// The verifier key is invalid.
     #[error("line {0}: {1}")]
@@ -117,6 +118,13 @@ pub enum PolicyError {
     NoQuorum,
 }
 
+fn describe_line(number: usize) -> String {
+    match number {
+        0 => "`quorate-groups/1` must be the first line, without spaces".to_owned(),
+        _ => format!("line {number} is not a valid log, witness, group or quorum line"),
+    }
+}
+
 impl PolicyError {
     /// The stable error code.
     #[must_use]
@@ -154,7 +162,13 @@ impl Policy {
         if text.contains(control) || !text.ends_with('\n') {
             return Err(PolicyError::Text);
         }
-        if bundle::is_bundle(text) { bundle::parse(text) } else { Parser::parse(text, 0) }
+        if bundle::is_bundle(text) {
+            bundle::parse(text)
+        } else {
+            let is_misplaced = || text.lines().any(|it| it.trim() == bundle::FIRST_LINE.trim());
+            Parser::parse(text, 0)
+                .map_err(|it| if is_misplaced() { PolicyError::Line(0) } else { it })
+        }
     }
 
     /// The text that was parsed.

@@ -91,6 +91,9 @@ impl DataFolder {
     pub(super) fn head(&mut self, policy: &Policy) -> AuditResult<Witnessed> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
+            if self.reader.size() <= 1 {
+                return Err(super::nothing_certified().into());
+            }
             return Err(Finding::new("audit-head", "the folder holds no certified head").into());
         };
         let size = self.reader.size();

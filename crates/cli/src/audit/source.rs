@@ -189,6 +189,9 @@ impl GatewaySource {
             let hint = "audit a replica's gateway, or the sequencer's data folder";
             return Err(Failure::usage("audit-folder", message).hint(hint).into());
         }
+        if matches!(published, Err(AuditError::Finding(_))) && self.is_unused().await {
+            return Err(super::nothing_certified().into());
+        }
         let bytes = published?;
         let invalid = |code: &'static str, reason: &dyn std::fmt::Display| {
             Finding::new(code, format!("the newest head: {reason}"))
@@ -197,6 +200,13 @@ impl GatewaySource {
         let checkpoint = Checkpoint::parse(&text).map_err(|error| invalid(error.code(), &error))?;
         verify_checkpoint(policy, &Strict, &checkpoint)
             .map_err(|error| invalid(error.code(), &error).into())
+    }
+
+    /// Whether the gateway's status admits to no certified head.
+    async fn is_unused(&self) -> bool {
+        let page = fetch_with_retries(&self.client, &self.endpoint, "status").await;
+        let status = page.ok().and_then(|page| serde_json::from_slice(&page.body).ok());
+        status.is_some_and(|it: quorate_gateway::Status| it.last_head.is_none())
     }
 
     async fn is_sequencer(&self) -> bool {

@@ -133,7 +133,31 @@ impl Audit {
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
         let replayer = self.replayer(&policy, console).await?;
-        audit(&policy, &mut source, self.from, services, replayer, console).await
+        let result = audit(&policy, &mut source, self.from, services, replayer, console).await;
+        if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
+            self.check_is_one_group(&policy).await?;
+        }
+        result
+    }
+
+    /// A load balancer before several groups mixes their logs, which proves nothing against any.
+    async fn check_is_one_group(&self, policy: &Policy) -> Result<(), Failure> {
+        let (endpoint, own) =
+            (parse_url(&self.source)?.endpoint, policy.group().map(|it| it.to_string()));
+        for _ in 0..16 {
+            let Ok(status) = status::fetch(&self.policy.authorities(), &endpoint).await else {
+                break;
+            };
+            if status.group != own {
+                return Err(self.other_group());
+            }
+        }
+        Ok(())
+    }
+
+    fn other_group(&self) -> Failure {
+        Failure::usage("group-needed", format!("{} answers for another group", self.source))
+            .hint("audit the URL of one of the group's gateways, not that of a load balancer")
     }
 
     /// Chooses the service or instance that executes the requests again.
@@ -196,7 +220,14 @@ impl Audit {
             true => Some(status::fetch(&self.policy.authorities(), &endpoint).await?.origin),
             false => None,
         };
-        let policy = self.group.select(&trusted.policy, origin.as_deref())?;
+        let policy = self.group.select(&trusted.policy, origin.as_deref()).map_err(|failure| {
+            let is_sibling = origin.is_some_and(|it| trusted.policy.for_origin(&it).is_some());
+            if is_sibling && failure.code == "origin-differs" {
+                self.other_group()
+            } else {
+                failure
+            }
+        })?;
         let source = LogSource::gateway(endpoint, &policy, self.policy.authorities());
         Ok((policy, source))
     }

@@ -81,14 +81,16 @@ impl Roster {
     /// Names each organisation that has more replicas in a group than may be faulty.
     pub(super) fn warnings(&self, model: FaultModel) -> Vec<String> {
         let mut warnings = Vec::new();
-        for group in self.replicas.chunk_by(|a, b| a.group == b.group) {
+        for group in self.replicas.chunk_by(|a, b| (&a.group, &a.site) == (&b.group, &b.site)) {
             let orders = group.iter().any(|it| matches!(it.group(), Ok(Some(GroupId::ORDER))));
             let model = if orders { FaultModel::Bft } else { model };
             let committee =
                 u16::try_from(group.len()).ok().and_then(|n| Committee::new(n, model).ok());
             let f = committee.map_or(0, |it| it.f());
             for own in group.chunk_by(|a, b| organisation(&a.name) == organisation(&b.name)) {
-                if let [PublicMember { name, group: Some(group), .. }, ..] = own
+                if let [PublicMember { name, group, site, .. }, ..] = own
+                    && let Some(group) =
+                        group.clone().or(site.as_ref().map(|it| format!("site {it}")))
                     && own.len() > f
                 {
                     let (name, count) = (organisation(name), own.len());

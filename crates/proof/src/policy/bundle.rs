@@ -20,7 +20,7 @@ use crate::{
 use quorate_types::FaultModel;
 use std::{collections::BTreeSet, fmt::Write as _};
 
-const FIRST_LINE: &str = "quorate-groups/1\n";
+pub(super) const FIRST_LINE: &str = "quorate-groups/1\n";
 const PART_LINE: &str = "policy ";
 
 pub(super) fn is_bundle(text: &str) -> bool {

@@ -27,7 +27,8 @@ impl ReadQuorum {
             return None;
         }
         let (declared, top) = (policy.sites_line(), policy.groups.get(top)?);
-        let site_count: u16 = declared.map_or(Some(1), |it| it.parse().ok())?;
+        let site_count: u16 = declared
+            .map_or(Some(1), |it| it.parse().ok().filter(|_| !it.starts_with(['0', '+'])))?;
         let is_any_site = declared.is_some() && top.threshold == 1;
         let trusted = if is_any_site { &top.members[..] } else { &[policy.quorum] };
         let (mut sites, mut common) = (Vec::new(), None);

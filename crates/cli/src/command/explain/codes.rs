@@ -175,6 +175,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "audit-sequencer":
         "A sequencer's folder has a false proof or seal, or lacks records that a quorum has \
          proven. Stop the sequencer, keep the folder as evidence, and start it with an empty one.";
+    "audit-empty":
+        "The log has no certified head, as before the first request. If you hold a proof from this \
+         chain or group, the replica has lost its log or hides it.";
     "audit-head":
         "The head that should prove a slot is missing, or does not include the slot. Audit \
          another replica's log.";

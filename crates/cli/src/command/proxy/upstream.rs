@@ -17,7 +17,8 @@ use quorate_client::{
 };
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
 use quorate_proof::{
-    PublicUrl, ReadKind, RequestRules, SentRequest, Strict, Tolerance,
+    GroupId, Policy, PublicUrl, ReadKind, RequestRules, SentRequest, Strict, Tolerance,
+    as_sent::service_preferences,
     client_signature::{complete_components, signs_header},
     read::READ,
     receipt::{FinalReceipt, ReceiptError, verify_final, verify_soft},
@@ -137,7 +138,7 @@ impl Inner {
         rule.map(|it| it.check(&request, false)).transpose()?;
         let ambiguous = rule.and_then(|it| it.check(&request, true).err());
         let is_write = !matches!(request.method.as_str(), "GET" | "HEAD");
-        let call = call(request, &policy.origin().name, self.wait);
+        let call = call(request, &policy.origin().name, self.wait, prefers_link(policy));
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0)
@@ -314,16 +315,27 @@ fn drop_forbidden_headers(request: &mut Request) {
     }
 }
 
+/// An inline proof saves a round trip, but front ends refuse that of a large cluster. A link names
+/// no group, so it suits only a single one.
+fn prefers_link(policy: &Policy) -> bool {
+    let is_whole = |it: &Policy| it.group().is_none_or(|it| it == GroupId::ROOT);
+    policy.parts().iter().any(|it| is_whole(it) && it.witnesses().len() > 10)
+}
+
 /// Builds the request for the gateways. `Host` is the service's name, which every gateway accepts.
-/// The request asks for an inline proof, so that one round trip is enough. A signed `Prefer` has to
-/// stay as it is.
-fn call(mut request: Request, authority: &str, wait: Wait) -> Call {
+/// A signed `Prefer` has to stay as it is.
+fn call(mut request: Request, authority: &str, wait: Wait, prefers_link: bool) -> Call {
     if request.signature.as_ref().is_some_and(|it| signs_header(it, "prefer")) {
         return Call::from_request(request, authority);
     }
     // The first `proof` preference wins.
     let given = request.fields.extract_if(.., |it| it.0 == "prefer").map(|it| it.1);
-    let preferences: Vec<_> = ["proof=inline".to_owned()].into_iter().chain(given).collect();
+    let mut preferences: Vec<String> = match prefers_link {
+        // Verifiers behind the proxy allow a link only after the service's preferences.
+        true => given.map(|it| service_preferences(&it)).chain(["proof=link".into()]).collect(),
+        false => ["proof=inline".into()].into_iter().chain(given).collect(),
+    };
+    preferences.retain(|it| !it.is_empty());
     request.fields.push(("prefer".to_owned(), preferences.join(", ")));
     wait.apply(Call::from_request(request, authority))
 }
@@ -449,7 +461,9 @@ mod tests {
                 signature: quorate_types::Signature([0; 64]),
             }),
         };
-        let headers = call(request, "shop.example", Wait::Soft).fields;
+        let linking = call(request.clone(), "shop.example", Wait::Soft, true);
+        assert!(linking.fields.contains(&("prefer".into(), "proof=link".into())));
+        let headers = call(request, "shop.example", Wait::Soft, false).fields;
         let value = |name: &str| {
             let mut same = headers.iter().filter(|(header, _)| header == name);
             let value = same.next().map(|(_, value)| value.as_str());
