@@ -96,6 +96,7 @@ fn a_leader_yields_after_three_unconfirmed_answers_in_a_row_and_says_why() {
         net.run(4_000);
         let problem = net.sequencer(0).status().instance.unwrap().problem;
         assert_eq!((net.leader(), problem.map(|it| it.code)), (Some(leader), code));
+        assert_eq!(net.logs.iter().any(|it| it.contains("layer2-unconfirmed")), code.is_some());
     }
     assert_eq!(call(&mut net, "GET", "/kv/a", ""), "confirmed");
     net.run(2_000);
