@@ -94,13 +94,22 @@ export async function accept(sending, attempt, isKeyGenerated) {
  * @param {ReceivedResponse} response
  */
 async function verifyEssential(sending, sent, response) {
-  const verifyAs = async (/** @type {SentRequest} */ request) => {
+  const verifyAs = async (/** @type {SentRequest} */ request, /** @type {Fields} */ fields) => {
     const essential = await withoutIncidental(request, response, sending.tolerance);
-    return { request, verdict: await verifyExchange(sending, essential, response) };
+    return { request, verdict: await verifyExchange(sending, essential, { ...response, fields }) };
   };
   // A retry gets the first response, which covers the key in the form of the first attempt.
-  return await verifyAs(sent).catch((error) => verifyAs(withOtherKeyForm(sent)).catch((other) =>
-    Promise.reject(withHint(other.code === "field-unbound" ? other : error))));
+  const verifyWith = (/** @type {Fields} */ fields) => verifyAs(sent, fields).catch((error) =>
+    verifyAs(withOtherKeyForm(sent), fields).catch((other) =>
+      Promise.reject(withHint(other.code === "field-unbound" ? other : error))));
+  return await verifyWith(response.fields).catch(async (error) => {
+    // The response is refused either way. This only finds the cause.
+    const untyped = response.fields.filter(([name]) => name !== "content-type");
+    await verifyWith(untyped).catch(() => Promise.reject(error));
+    const message = "the replicas agreed on this response without its Content-Type: a front end " +
+      "such as Caddy has guessed one, so let the service set it";
+    throw new NotVerified("not-in-log", message);
+  });
 }
 
 /**

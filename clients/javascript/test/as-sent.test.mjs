@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { pathToFileURL } from "node:url";
 import { Refused, createFetch, send, verify } from "quorate-client";
 import { inCheckout } from "./checkout.mjs";
-import { TIME_S, digestOf, makeQuorum, seal, signatures } from "./sealed.mjs";
+import { TIME_S, digestOf, makeQuorum, proveRoot, seal, signatures } from "./sealed.mjs";
 import { PACKAGE } from "./servers.mjs";
 
 const source = (name) => import(pathToFileURL(join(PACKAGE, "src", name)));
@@ -214,4 +214,20 @@ test("a response to an unsigned copy is refused", async () => {
   const answers = { a: [{}], b: [{ added: { "quorate-signer": keyId } }] };
   const { result, order, keys } = await call(answers, { policy: WITH_SIGNER, key });
   assert.deepEqual([result, order, keys.length], [200, "ab", 1]);
+});
+
+test("a guessed Content-Type is named if nothing else changed", async () => {
+  const [guessed, other] = [["Content-Type", "text/plain"], ["ETag", '"1"']];
+  const [named, old] = [/without its Content-Type: a front end/, /^the entry is not in the log/];
+  for (const [added, message] of [[[guessed], named], [[other], old], [[guessed, other], old]]) {
+    for (const form of ["mine", '"mine"']) {
+      const fetch = async (_, init) => {
+        const headers = { ...Object.fromEntries(init.headers), "idempotency-key": form };
+        const response = await proveRoot(quorum, { headers });
+        return new Response(response.body, { headers: [...response.headers, ...added] });
+      };
+      const verifying = createFetch({ policy: quorum.policy, gateways: ["http://a"], fetch });
+      await assert.rejects(verifying("/", { headers: OWN_KEY }), { code: "not-in-log", message });
+    }
+  }
 });

@@ -12,7 +12,7 @@ from quorate_client import NotVerified, Policy, Refused, Request, Response, Serv
 from quorate_client.answer import check
 from quorate_client.as_sent import Tolerance, check_as_sent
 from quorate_client.request import with_header
-from quorate_client.verifier import check_bound_headers, signer_of
+from quorate_client.verifier import NOT_IN_LOG, check_bound_headers, signer_of
 from quorum import LAYER2, POLICY, SALT, TEXT, digests, new_key, prove, public
 from test_service import BROKEN, A, B, World, queue
 
@@ -163,3 +163,18 @@ def test_a_response_to_an_unsigned_copy_is_refused():
 
     world = World({A: [prove], B: [honest]}, WITH_SIGNER, signer=SIGNER)
     assert (world.call(), world.order(), len(set(world.keys()))) == (200, "ab", 1)
+
+
+def test_a_guessed_content_type_is_named_if_nothing_else_changed() -> None:
+    def message_of(key: bytes, *added: tuple[bytes, bytes]) -> str:
+        request = Request(b"GET", b"/", b"?", OWN_KEY)
+        response = prove(with_header(request, b"idempotency-key", key))
+        with pytest.raises(NotVerified) as raised:
+            check(POLICY, request, replace(response, fields=[*response.fields, *added]), False)
+        assert raised.value.code == "not-in-log"
+        return raised.value.message
+
+    guessed, other = (b"Content-Type", b"text/plain"), (b"ETag", b'"1"')
+    for key in b"mine", b'"mine"':
+        assert "without its Content-Type: a front end" in message_of(key, guessed)
+        assert message_of(key, other) == message_of(key, guessed, other) == NOT_IN_LOG

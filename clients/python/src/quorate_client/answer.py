@@ -7,6 +7,7 @@ import json
 import math
 import re
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
@@ -132,6 +133,7 @@ def check(
         try:
             verdict = verifier(policy, with_other_key_form(essential), response)
         except NotVerified as other:
+            check_guessed_type(verifier, policy, essential, response)
             is_closer = other.code == "field-unbound" and error.code != other.code
             raise (other if is_closer else error) from None
     code = None if is_read else inconclusive_code(policy, request, response)
@@ -145,6 +147,24 @@ def check(
         message = "the response has only a soft receipt, but the request asked for a final one"
         raise NotVerified(NOT_FINAL, message)
     return verdict, without_incidental(request, response, tolerance, salt)
+
+
+def check_guessed_type(
+    verifier: Callable[[Policy, Request, Response], object],
+    policy: Policy, request: Request, response: Response,
+) -> None:
+    """Names the cause if a response that failed verifies without its `Content-Type`."""
+    headers = [it for it in response.fields if it[0].lower() != b"content-type"]
+    for form in request, with_other_key_form(request):
+        try:
+            verifier(policy, form, replace(response, fields=headers))
+        except NotVerified:
+            continue
+        message = (
+            "the replicas agreed on this response without its Content-Type: a front end such as "
+            "Caddy has guessed one, so let the service set it"
+        )
+        raise NotVerified("not-in-log", message) from None
 
 
 def salt_of_proof(response: Response) -> bytes:
