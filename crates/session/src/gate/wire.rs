@@ -233,6 +233,8 @@ pub(crate) enum PgMessage {
     Signature(Bytes),
     /// The name of the request that the next statements belong to. It is empty for none.
     Request(String),
+    /// A Query, Parse or Bind for which PostgreSQL gives an error, but keeps the connection.
+    Invalid { is_query: bool, code: &'static str, reason: &'static str },
     /// A FunctionCall, or a message of an unknown type.
     Other(u8),
 }
@@ -270,6 +272,25 @@ impl PgMessage {
             other => Self::Other(other),
         })
     }
+
+    /// Names the mistake in a Query, Parse or Bind that [`Self::parse`] has refused.
+    pub(crate) fn invalid(frame: &Frame) -> Self {
+        let (is_query, body) = (frame.tag() == b'Q', frame.body());
+        let mut texts = body.split(|&byte| byte == 0).take(if is_query { 1 } else { 2 });
+        let (code, reason) = if texts.any(|it| str::from_utf8(it).is_err()) {
+            ("22021", "invalid byte sequence for encoding \"UTF8\"")
+        } else if frame.tag() == b'B' && has_unknown_format(BodyReader(body)) == Ok(true) {
+            ("22023", "unsupported format code")
+        } else {
+            ("08P01", "invalid message format: its lengths or counts do not match")
+        };
+        Self::Invalid { is_query, code, reason }
+    }
+
+    /// Whether ReadyForQuery follows its reply, without a Sync.
+    pub(crate) fn is_simple(&self) -> bool {
+        matches!(self, Self::Query(_) | Self::Other(_) | Self::Invalid { is_query: true, .. })
+    }
 }
 
 /// Returns the format of a value or a column. A list has no format, one for all, or one for each.
@@ -281,10 +302,21 @@ pub(crate) fn format_at(formats: &[i16], index: usize) -> Result<i16, Malformed>
     }
 }
 
+fn has_unknown_format(mut bind: BodyReader) -> Result<bool, Malformed> {
+    let _names = (bind.text()?, bind.text()?);
+    let of_values = bind.list(BodyReader::read_u16)?;
+    bind.list(BodyReader::value)?;
+    let of_columns = bind.list(BodyReader::read_u16)?;
+    Ok(of_values.into_iter().chain(of_columns).any(|format| format > 1))
+}
+
 fn parse_bind(reader: &mut BodyReader) -> Result<PgMessage, Malformed> {
     let (portal, statement) = (reader.text()?, reader.text()?);
     let formats = reader.list(BodyReader::format)?;
     let values = reader.list(BodyReader::value)?;
+    if formats.len() > 1 && formats.len() != values.len() {
+        return Err(Malformed);
+    }
     let values = values.into_iter().enumerate();
     let values =
         values.map(|(index, bytes)| Ok(Value { format: format_at(&formats, index)?, bytes }));

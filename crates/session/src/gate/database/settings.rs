@@ -16,6 +16,8 @@ use tokio::time::sleep;
 /// The one setting that may differ between instances.
 pub(crate) const APPLICATION: &str = "application_name";
 
+pub(crate) const IDLE_TIMEOUT: &str = "idle_in_transaction_session_timeout";
+
 /// Values by the lower-case names of their settings.
 pub(crate) type SettingValues = BTreeMap<String, String>;
 
@@ -38,6 +40,30 @@ impl Settings {
             voted.flat_map(|(name, value)| [name.as_str(), value])
         }
         pairs(&self.startup).chain([""]).chain(pairs(&self.values))
+    }
+
+    /// Returns how long a transaction may be idle, given the defaults of the database.
+    pub(crate) fn idle_timeout(&self, database: &SettingValues) -> Option<Duration> {
+        let sources = [&self.values, &self.startup, database];
+        let value = sources.into_iter().find_map(|it| it.get(IDLE_TIMEOUT))?.trim();
+        let number = value.trim_end_matches(char::is_alphabetic);
+        let unit_s = match &value[number.len()..] {
+            "us" => 1e-6,
+            "" | "ms" => 1e-3,
+            "s" => 1.0,
+            "min" => 60.0,
+            "h" => 3_600.0,
+            "d" => 86_400.0,
+            _ => return None,
+        };
+        let timeout = Duration::try_from_secs_f64(number.trim().parse::<f64>().ok()? * unit_s);
+        timeout.ok().filter(|it| it.as_millis() > 0)
+    }
+
+    /// Returns a setting that gives literals another meaning than they had under `earlier`.
+    pub(crate) fn changes_literals(&self, earlier: &Self) -> Option<&'static str> {
+        let differs = |name: &&str| self.values.get(*name) != earlier.values.get(*name);
+        ["datestyle", "intervalstyle", "timezone"].into_iter().find(differs)
     }
 
     /// Keeps only the settings that `other` has too.

@@ -28,6 +28,9 @@ const STATE: &str = "\
     AND relnamespace = pg_catalog.pg_my_temp_schema() AND relkind <> 'i' \
     UNION ALL SELECT 't', proname::text, 'false' FROM pg_catalog.pg_proc \
     WHERE pg_catalog.pg_my_temp_schema() <> 0 AND pronamespace = pg_catalog.pg_my_temp_schema() \
+    UNION ALL SELECT 't', typname::text, 'false' FROM pg_catalog.pg_type \
+    WHERE pg_catalog.pg_my_temp_schema() <> 0 AND typnamespace = pg_catalog.pg_my_temp_schema() \
+    AND typtype IN ('d', 'e', 'r') \
     UNION ALL SELECT 'l', '', '' FROM pg_catalog.pg_locks \
     WHERE locktype = 'advisory' AND pid = pg_catalog.pg_backend_pid() \
     UNION ALL SELECT 'n', name, '' FROM pg_catalog.pg_cursors WHERE is_holdable \

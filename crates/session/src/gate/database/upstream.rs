@@ -47,6 +47,7 @@ const PORTAL: &str = "quorate";
 
 const SERVER_INFO: &str = "SELECT extract(epoch FROM pg_catalog.pg_postmaster_start_time())\
     ::numeric(20, 3)::text, pg_catalog.current_setting('role'), \
+    pg_catalog.current_setting('idle_in_transaction_session_timeout'), \
     pg_catalog.current_setting($1), pg_catalog.current_setting($2), pg_catalog.current_setting($3)";
 
 /// `RESET ALL` does not reset the user or the role.
@@ -135,9 +136,11 @@ impl Upstream {
         let connected = timeout(CONNECT_TIMEOUT, async {
             let mut it = Self::log_in(database, startup).await?;
             let row = it.query(SERVER_INFO, &MODES.map(Some)).await?.pop().unwrap_or_default();
-            let [server_start, role, modes @ ..]: [String; 5] = row.try_into().unwrap_or_default();
+            let [server_start, role, idle, modes @ ..]: [String; 6] =
+                row.try_into().unwrap_or_default();
             (it.server_start, it.role) = (server_start, role);
             it.modes = MODES.map(str::to_owned).into_iter().zip(modes).collect();
+            it.modes.insert(super::settings::IDLE_TIMEOUT.to_owned(), idle);
             Ok(it)
         });
         connected.await.map_err(|_| io::Error::other("it does not answer"))?

@@ -13,7 +13,7 @@ use crate::gate::{
     audit::signed::{CopyChunks, SignedStatements},
     core::Core,
     database::{
-        settings::{Settings, StartupSettings},
+        settings::{IDLE_TIMEOUT, Settings, StartupSettings},
         state::LocalState,
     },
     run::{private::PrivateConnection, transaction::Transaction},
@@ -23,7 +23,7 @@ use crate::gate::{
 };
 use bytes::{Bytes, BytesMut};
 use quorate_types::ReplicaId;
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 use tokio::{io::AsyncWriteExt as _, time::sleep};
 
 /// A batch ends without a Sync after this many executions, or this many messages.
@@ -147,11 +147,24 @@ impl Connection {
         Ok(())
     }
 
+    /// PostgreSQL sees no transaction before its first vote, so the gate applies this timeout too.
+    /// If the transaction may have changed the setting, only PostgreSQL knows its value.
+    fn transaction_idle_timeout(&self) -> Option<Duration> {
+        let Transaction { status, phase, history, has_hidden_change, .. } = &self.transaction;
+        if *status == b'I' || *phase != Phase::Ready || *has_hidden_change {
+            return None;
+        }
+        let timeout = self.settings.idle_timeout(&self.core.modes)?;
+        let may_set = |it: &Script| it.has(&[IDLE_TIMEOUT, "set_config", "reset"]);
+        (!history.iter().any(|batch| batch.any(may_set))).then_some(timeout)
+    }
+
     async fn next(&mut self) -> Result<PgMessage, Disconnect> {
         if let Some(message) = self.peeked.take() {
             return Ok(message);
         }
         loop {
+            let idle_timeout = self.transaction_idle_timeout();
             let frame = tokio::select! {
                 biased;
                 frame = self.frames.next() => frame?.ok_or(Disconnect::Socket)?,
@@ -162,6 +175,10 @@ impl Connection {
                     self.out.extend_from_slice(&notification.ok_or_else(lost)?);
                     self.flush().await?;
                     continue;
+                }
+                () = sleep(idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => {
+                    let reason = "terminating connection due to idle-in-transaction timeout";
+                    return Err(Disconnect::fatal("25P03", reason, ""));
                 }
                 () = sleep(self.core.idle_timeout), if self.private.is_some() => {
                     let reason = "the transaction or cursor was idle for too long";
@@ -179,6 +196,7 @@ impl Connection {
                 }
                 Ok(PgMessage::Other(tag)) if tag != b'F' => return Err(invalid("")),
                 Ok(message) => return Ok(message),
+                Err(_) if b"QPB".contains(&frame.tag()) => return Ok(PgMessage::invalid(&frame)),
                 Err(_) => return Err(invalid("strings must be valid UTF-8")),
             }
         }
@@ -377,11 +395,11 @@ impl Connection {
             match &message {
                 _ if self.is_skipping => continue,
                 PgMessage::CopyData(_) | PgMessage::CopyEnd(_) => continue,
-                PgMessage::Query(_) | PgMessage::Other(_) if !plan.steps.is_empty() => {
+                _ if message.is_simple() && !plan.steps.is_empty() => {
                     self.peeked = Some(message);
                     break;
                 }
-                PgMessage::Query(_) | PgMessage::Other(_) => {
+                _ if message.is_simple() => {
                     return Ok(self.plan_query(message).await);
                 }
                 PgMessage::Flush => break,
@@ -423,6 +441,11 @@ impl Connection {
 
     async fn plan_query(&mut self, message: PgMessage) -> BatchPlan {
         let mut plan = BatchPlan::default();
+        if let PgMessage::Invalid { code, reason, .. } = message {
+            plan.refuse(code, reason, "");
+            plan.push_plain(Action::Sync, StepKind::Plain);
+            return plan;
+        }
         let text = if let PgMessage::Query(text) = message {
             text
         } else {

@@ -6,6 +6,7 @@
 
 use super::format::parameter_types;
 use crate::gate::{
+    database::settings::Settings,
     sql::{Effect, Namespace, Script, SqlForm, truncate_name},
     vote::operation::{Action, Batch, Sql},
     wire::{PgMessage, Value, error},
@@ -25,12 +26,14 @@ const STATEMENT_BYTES_MAX: usize = 64 << 20;
 const CLOSE_COMPLETE: Bytes = Bytes::from_static(b"3\0\0\0\x04");
 
 /// A statement that the driver prepared.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct PreparedStatement {
     pub(crate) script: Arc<Script>,
     pub(crate) types: Vec<u32>,
     /// Its parameters and columns, as PostgreSQL described them at the Parse.
     pub(crate) description: Option<Bytes>,
+    /// The settings at the Parse, if its text has a quoted literal.
+    pub(crate) literal_settings: Option<Arc<Settings>>,
 }
 
 /// A portal that the driver bound.
@@ -174,6 +177,10 @@ impl DriverNames {
         )
     }
 
+    fn is_prepared_in_sql(&self, name: &str) -> bool {
+        self.aliases.contains_key(&(Namespace::Statement, truncate_name(name).to_owned()))
+    }
+
     pub(crate) fn end_transaction(&mut self) {
         self.portals.clear();
         self.aliases.retain(|_, it| it.1);
@@ -215,7 +222,29 @@ impl BatchPlan {
         self.statements.get(name).cloned().unwrap_or_else(|| names.statements.get(name).cloned())
     }
 
-    fn missing_statement(&mut self, name: &str) {
+    fn duplicate_statement(&mut self, name: &str) {
+        self.refuse("42P05", &format!("prepared statement \"{name}\" already exists"), "");
+    }
+
+    /// Refuses `PREPARE` and `EXECUTE` of a name from Parse, which the database never saw.
+    fn check_statement_names(&mut self, names: &DriverNames, script: &Script) {
+        for it in script.names.iter().filter(|it| it.space == Namespace::Statement) {
+            let is_removed = script.statements.iter().any(|statement| match &statement.effect {
+                Effect::Deallocate(name) => name.as_ref().is_none_or(|name| *name == it.name),
+                _ => false,
+            });
+            match self.statement(names, &it.name).filter(|_| !is_removed) {
+                Some(_) if it.is_new => self.duplicate_statement(&it.name),
+                Some(_) => self.refuse_feature("EXECUTE of a statement that the driver prepared"),
+                None => {}
+            }
+        }
+    }
+
+    fn missing_statement(&mut self, names: &DriverNames, name: &str) {
+        if names.is_prepared_in_sql(name) {
+            return self.refuse_feature("a driver's use of a statement from PREPARE: use EXECUTE");
+        }
         let message = match name {
             "" => "unnamed prepared statement does not exist".to_owned(),
             _ => format!("prepared statement \"{name}\" does not exist"),
@@ -268,11 +297,12 @@ impl BatchPlan {
         if let Some(what) = names.refusal(&script) {
             self.refuse_feature(what);
         }
+        self.check_statement_names(names, &script);
         if self.is_refused {
             return self.push_plain(Action::Sync, StepKind::Plain);
         }
         let prepared =
-            PreparedStatement { script: Arc::new(script), types: Vec::new(), description: None };
+            PreparedStatement { script: Arc::new(script), ..PreparedStatement::default() };
         let (sql, edits) = self.sql(names, &prepared, true);
         let part = self.push(Action::Query(sql), &edits);
         self.step(part, StepKind::Query);
@@ -287,6 +317,7 @@ impl BatchPlan {
         match message {
             PgMessage::Sync => self.push_plain(Action::Sync, StepKind::Plain),
             _ if self.is_refused => {}
+            PgMessage::Invalid { code, reason, .. } => self.refuse(code, reason, ""),
             PgMessage::Parse { name, sql, types } => self.parse(names, &name, &sql, types),
             PgMessage::Bind { portal, statement, values, formats } => {
                 self.bind(names, &portal, &statement, values, formats);
@@ -364,16 +395,17 @@ impl BatchPlan {
             let message = "the connection has too many prepared statements";
             return self.refuse("54000", message, "close statements that are no longer used");
         }
-        let prepared = PreparedStatement { script, types, description: None };
+        let prepared = PreparedStatement { script, types, ..PreparedStatement::default() };
         let (sql, edits) = self.sql(names, &prepared, false);
         if name.is_empty() {
             self.step(self.parts.len(), StepKind::CloseStatement(String::new()));
         }
         let part = self.push(Action::Prepare(sql), &edits);
-        if !name.is_empty() && self.statement(names, name).is_some() {
+        if !name.is_empty()
+            && (self.statement(names, name).is_some() || names.is_prepared_in_sql(name))
+        {
             self.step(part, StepKind::Hidden);
-            let message = format!("prepared statement \"{name}\" already exists");
-            return self.refuse("42P05", &message, "");
+            return self.duplicate_statement(name);
         }
         let name = truncate_name(name).to_owned();
         self.statements.insert(name.clone(), Some(prepared.clone()));
@@ -386,7 +418,7 @@ impl BatchPlan {
             return self.step(part + 1, StepKind::Plain);
         }
         let Some(prepared) = self.statement(names, name) else {
-            return self.missing_statement(name);
+            return self.missing_statement(names, name);
         };
         // PostgreSQL describes a statement without columns even in a failed transaction.
         let has_no_columns = |it: &Bytes| it.ends_with(b"n\0\0\0\x04");
@@ -408,13 +440,17 @@ impl BatchPlan {
         formats: Vec<i16>,
     ) {
         let Some(prepared) = self.statement(names, statement) else {
-            return self.missing_statement(statement);
+            return self.missing_statement(names, statement);
         };
         if names.portals.len() + self.portals.len() >= ENTRIES_MAX {
             return self.refuse("54000", "the connection has too many portals", "");
         }
         if let Some(what) = names.refusal(&prepared.script) {
             return self.refuse_feature(what);
+        }
+        self.check_statement_names(names, &prepared.script);
+        if self.is_refused {
+            return;
         }
         let (sql, edits) = self.sql(names, &prepared, true);
         // Drop the Prepare, so that the batch is the same as if the statement had been cached.

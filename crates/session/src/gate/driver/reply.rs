@@ -58,14 +58,13 @@ impl Connection {
                 StepKind::CloseStatement(name) => drop(self.names.statements.remove(name)),
                 StepKind::ClosePortal(name) => drop(self.names.portals.remove(name)),
                 StepKind::Parse(name, prepared) => {
-                    let description = Some(part(step.part + 1));
-                    let prepared = PreparedStatement { description, ..prepared.clone() };
-                    self.names.statements.insert(name.clone(), prepared);
+                    self.keep_statement(name, prepared.clone(), part(step.part + 1));
                     self.forward_reply(plan, outcome, step, step.part);
                 }
                 StepKind::Bind { portal, statement, bound } => {
                     if outcome.failed.is_none() {
                         self.check_columns(statement, &part(step.part - 1))?;
+                        self.warn_of_literals(statement);
                     }
                     let columns = frames(&part(step.part + 1)).find(|it| it.tag() == b'T');
                     let columns = columns.map(|it| it.bytes().clone());
@@ -87,6 +86,29 @@ impl Connection {
             self.track_statements(step, &part(step.part), false);
         }
         Ok(outcome.failed.is_some())
+    }
+
+    fn keep_statement(&mut self, name: &str, mut prepared: PreparedStatement, description: Bytes) {
+        let has_literal = prepared.script.text[prepared.script.core.clone()].contains('\'');
+        prepared.description = Some(description);
+        prepared.literal_settings = has_literal.then(|| self.settings.clone());
+        self.names.statements.insert(name.to_owned(), prepared);
+    }
+
+    /// Warns once per statement. PostgreSQL reads literals at the Parse, and the gate at each Bind.
+    fn warn_of_literals(&mut self, name: &str) {
+        let Some(prepared) = self.names.statements.get_mut(name) else { return };
+        let earlier = prepared.literal_settings.as_ref();
+        if let Some(setting) = earlier.and_then(|it| self.settings.changes_literals(it)) {
+            prepared.literal_settings = None;
+            tracing::warn!(
+                replica = %self.replica,
+                statement = name,
+                setting,
+                "a setting changed after this statement was prepared, so its dates and times may \
+                 have other values now; pass them as parameters"
+            );
+        }
     }
 
     /// Returns a portal's columns in the driver's formats, if the batch ran with others.

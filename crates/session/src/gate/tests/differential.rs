@@ -88,6 +88,8 @@ enum Group {
     Query(String),
     Copy(&'static str),
     Extended(Vec<Message>),
+    /// A tag and a body, after a Parse with one parameter.
+    Raw(u8, &'static [u8]),
 }
 
 #[derive(Clone, Debug)]
@@ -185,6 +187,14 @@ fn encode(group: &Group, letter: &str, out: &mut BytesMut) {
             let (first, second) = data.split_at(if letter == "x" { 1 } else { 3 });
             [first, second].iter().for_each(|it| put(out, b'd', |out| out.extend(it.bytes())));
             return frontend::copy_done(out);
+        }
+        Group::Raw(tag, body) => {
+            frontend::parse("", "SELECT $1::int", [], out).unwrap();
+            put(out, *tag, |out| out.extend_from_slice(body));
+            if *tag != b'Q' {
+                frontend::sync(out);
+            }
+            return;
         }
         Group::Extended(messages) => messages,
     };
@@ -346,4 +356,61 @@ async fn a_seed_and_the_list_of_settings_are_those_of_a_direct_connection() {
     let case = case.map(|it| Group::Query(it.into()));
     let (gated, _) = tokio::join!(replies(&mut r0, &case, ""), replies(&mut r1, &case, ""));
     assert_eq!(gated, replies(&mut direct, &case, "").await);
+}
+
+/// Returns the rows, error codes and statuses of a case: through the gate, and directly.
+async fn results(fixture: &Fixture, request: &str, case: &[Group]) -> [Vec<String>; 2] {
+    let mut direct = Upstream::connect(&fixture.postgres.database()).await.unwrap();
+    let [mut r0, mut r1, _] = fixture.replicas("").await;
+    let case = [&[Group::Query(format!("SET quorate.session TO '{request}'"))], case].concat();
+    let (gated, _) = tokio::join!(replies(&mut r0, &case, "x"), replies(&mut r1, &case, "y"));
+    [gated, replies(&mut direct, &case, "x").await].map(|replies| {
+        replies.iter().map(|it| it.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect()
+    })
+}
+
+#[tokio::test]
+async fn invalid_messages_repeated_names_and_temporary_types_give_the_direct_results() {
+    let Some((fixture, _)) = setup().await else { return };
+    let query = |sql: &str| Group::Query(sql.into());
+    let parse = Group::Extended(vec![Message::Parse("p@", "SELECT 1".into())]);
+    let prepare = query("PREPARE p@ AS SELECT 2");
+    let invalid = [
+        Group::Raw(b'Q', b"SELECT '\xff'\0"),
+        Group::Raw(b'P', b"\0SELECT '\xff'\0\0\0"),
+        Group::Raw(b'B', b"\0\0\0\x01\0\x02\0\x01\0\0\0\x011\0\0"),
+        Group::Raw(b'B', b"\0\0\0\x02\0\0\0\0\0\x01\0\0\0\x011\0\0"),
+    ];
+    let around =
+        |it: Group| vec![it.clone(), query("BEGIN"), it, query("COMMIT"), query("TABLE t")];
+    let domain = ["CREATE DOMAIN pg_temp.d AS int", "SELECT 1::d", "DISCARD TEMP", "SELECT 2::d"];
+    let others = [
+        vec![
+            parse.clone(),
+            prepare.clone(),
+            query("DEALLOCATE p@"),
+            prepare.clone(),
+            parse.clone(),
+        ],
+        domain.map(query).into(),
+    ];
+    for (number, case) in invalid.map(around).iter().chain(&others).enumerate() {
+        let [gated, direct] = results(&fixture, &format!("case-{number}"), case).await;
+        assert_eq!(gated, direct, "{case:?}");
+    }
+    let bind = Group::Extended(vec![Message::Bind("", "p@", false, 0)]);
+    for (name, case) in [("sql", [parse, query("EXECUTE p@")]), ("driver", [prepare, bind])] {
+        let [gated, _] = results(&fixture, name, &case).await;
+        assert!(gated.ends_with(&["E ERROR 0A000".into(), "Z I".into()]), "{gated:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_idle_transaction_times_out_before_its_first_vote() {
+    let Some((fixture, _)) = setup().await else { return };
+    let mut alone = fixture.replica(0, "").await;
+    alone.query_text("SET idle_in_transaction_session_timeout TO '0.5s'").await.unwrap();
+    alone.query_text("BEGIN").await.unwrap();
+    let error = timeout(TIMEOUT, alone.next()).await.unwrap().unwrap();
+    assert!(error_fields(&error.body()).contains(&(b'C', "25P03".into())), "{error:?}");
 }
