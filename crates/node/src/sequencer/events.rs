@@ -3,6 +3,7 @@
 //! The queue is bounded by its senders. Each link has a budget of bytes, and the clients share one.
 //! The disk reports once per sync, and the program's host once per job.
 
+use super::waiters::Awaited;
 use crate::link::duplex::{Charge, LinkEvent};
 use quorate_rollup::{
     accusation::QuorumOutcome,
@@ -41,7 +42,7 @@ pub(super) enum Event {
 pub(super) enum Query {
     Request(Box<Request>, oneshot::Sender<Answer>),
     RequestStatus(RequestId, oneshot::Sender<RequestStatus>),
-    WaitFinal(RequestId, oneshot::Sender<RequestStatus>),
+    WaitFinal(Awaited, oneshot::Sender<RequestStatus>),
     QuorumOutcome(u64, oneshot::Sender<Option<QuorumOutcome>>),
     Status(oneshot::Sender<NodeStatus>),
 }
@@ -95,8 +96,8 @@ impl Events {
     }
 
     /// Waits until the quorum has executed a request that got a soft answer.
-    pub(super) async fn wait_final(&self, id: RequestId) -> Option<RequestStatus> {
-        self.query(0, |reply| Query::WaitFinal(id, reply)).await
+    pub(super) async fn wait_final(&self, awaited: Awaited) -> Option<RequestStatus> {
+        self.query(0, |reply| Query::WaitFinal(awaited, reply)).await
     }
 
     /// Returns the quorum's outcome at a position, if the sequencer has it.

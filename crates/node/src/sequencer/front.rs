@@ -3,6 +3,7 @@
 use super::{
     events::{Events, NodeStatus},
     report::{self, role_name},
+    waiters::Awaited,
 };
 use crate::{
     api::{backend::blocking, deploy},
@@ -172,7 +173,8 @@ impl Sequencer for Front {
         let mut answer = self.events.submit(request).await?;
         let mut headers = Vec::new();
         if let Some(request) = retry {
-            let waited = timeout(FINAL_TIMEOUT, self.events.wait_final(answer.id)).await;
+            let awaited = Awaited { id: answer.id, position: answer.receipt.place };
+            let waited = timeout(FINAL_TIMEOUT, self.events.wait_final(awaited)).await;
             let status = waited.ok().flatten().ok_or_else(|| {
                 let detail = format!(
                     "answered by the sequencer, and not yet proven; ask for receipt/{} later",

@@ -180,8 +180,8 @@ impl Driver {
                 self.feed(NodeInput::Request { ticket: self.last_ticket, request: *request });
             }
             Query::RequestStatus(id, reply) => _ = reply.send(sequencer.request_status(&id)),
-            Query::WaitFinal(id, reply) => {
-                self.waiters.add(id, sequencer.request_status(&id), reply);
+            Query::WaitFinal(it, reply) => {
+                self.waiters.add(it, sequencer.answer_status(&it.id, it.position), reply);
             }
             Query::QuorumOutcome(position, reply) => {
                 let _ = reply.send(sequencer.quorum_outcome(position));
@@ -254,7 +254,7 @@ impl Driver {
 
     fn check_waiters(&mut self, next: u64) {
         let sequencer = self.parts.node.sequencer();
-        self.waiters.check_before(next, |id| sequencer.request_status(id));
+        self.waiters.check_before(next, |it| sequencer.answer_status(&it.id, it.position));
     }
 
     /// The replicas are asked for the secret only once per start, so a failure ends the process.

@@ -4,15 +4,22 @@ use quorate_rollup::{record::RequestId, sequencer::RequestStatus};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot::Sender;
 
+/// A request, and the position of its soft answer.
+#[derive(Clone, Copy)]
+pub(super) struct Awaited {
+    pub(super) id: RequestId,
+    pub(super) position: u64,
+}
+
 /// The waiting clients. The gateway bounds their number.
 #[derive(Default)]
-pub(super) struct Waiters(BTreeMap<u64, Vec<(RequestId, Sender<RequestStatus>)>>);
+pub(super) struct Waiters(BTreeMap<u64, Vec<(Awaited, Sender<RequestStatus>)>>);
 
 impl Waiters {
     /// Replies at once if the request is final, and otherwise keeps the client.
     pub(super) fn add(
         &mut self,
-        id: RequestId,
+        awaited: Awaited,
         status: RequestStatus,
         reply: Sender<RequestStatus>,
     ) {
@@ -24,15 +31,15 @@ impl Waiters {
             // The request was rolled back, and may get any position when it is ordered again.
             RequestStatus::Unknown => 0,
         };
-        self.0.entry(position).or_default().push((id, reply));
+        self.0.entry(position).or_default().push((awaited, reply));
     }
 
     /// Looks again at the requests before position `next`, and drops clients that have left.
-    pub(super) fn check_before(&mut self, next: u64, status: impl Fn(&RequestId) -> RequestStatus) {
+    pub(super) fn check_before(&mut self, next: u64, status: impl Fn(&Awaited) -> RequestStatus) {
         let later = self.0.split_off(&next);
-        for (id, reply) in std::mem::replace(&mut self.0, later).into_values().flatten() {
+        for (awaited, reply) in std::mem::replace(&mut self.0, later).into_values().flatten() {
             if !reply.is_closed() {
-                self.add(id, status(&id), reply);
+                self.add(awaited, status(&awaited), reply);
             }
         }
     }
@@ -50,13 +57,13 @@ mod tests {
         let mut waiters = Waiters::default();
         let mut wait = |status| {
             let (reply, receiver) = channel();
-            waiters.add(id, status, reply);
+            waiters.add(Awaited { id, position: 0 }, status, reply);
             receiver
         };
         let mut pending: Vec<_> = (0..100).map(RequestStatus::Pending).map(&mut wait).collect();
         let mut rolled_back = wait(RequestStatus::Unknown);
         let looks = Cell::new(0);
-        let look = |_: &RequestId| {
+        let look = |_: &Awaited| {
             looks.set(looks.get() + 1);
             RequestStatus::Unconfirmed
         };

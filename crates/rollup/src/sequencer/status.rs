@@ -59,9 +59,20 @@ pub struct SequencerStatus {
 impl Sequencer {
     /// Returns the progress of a request.
     pub fn request_status(&self, id: &RequestId) -> RequestStatus {
-        let Some((position, _)) = self.tail.lookup(id, &self.base, &self.cx) else {
-            return RequestStatus::Unknown;
-        };
+        let found = self.tail.lookup(id, &self.base, &self.cx);
+        found.map_or(RequestStatus::Unknown, |(position, _)| self.status_at(position))
+    }
+
+    /// Returns the progress of a request that was answered at `position`. A refused request has a
+    /// position too, but spends no key, so its id alone does not find it.
+    pub fn answer_status(&self, id: &RequestId, position: u64) -> RequestStatus {
+        match self.tail.answers().get(Position(position)) {
+            Some(answer) if answer.id == *id => self.status_at(Position(position)),
+            _ => self.request_status(id),
+        }
+    }
+
+    fn status_at(&self, position: Position) -> RequestStatus {
         match self.tail.answers().final_receipt(position) {
             _ if self.tail.answers().is_unconfirmed(position) => RequestStatus::Unconfirmed,
             Some(receipt) => RequestStatus::Final(Box::new(receipt)),

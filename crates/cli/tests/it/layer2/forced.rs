@@ -5,8 +5,9 @@ use crate::{
     binary::User,
     running::{Dev, EVENT_TIMEOUT, gateway, pid, wait_for},
 };
-use quorate_client::{Call, Url, plain};
-use quorate_proof::ReceivedResponse;
+use quorate_client::{Call, Client, Options, RequestSigner, Url, plain};
+use quorate_proof::{Policy, ReceivedResponse};
+use quorate_types::Signature;
 use rustix::process::{Signal, kill_process};
 
 fn send(gateway: &str, call: Call) -> ReceivedResponse {
@@ -19,6 +20,13 @@ fn put(name: &str) -> Call {
         [("prefer", "proof=final".to_owned()), ("idempotency-key", format!("\"{name:x<32}\""))];
     let headers = headers.map(|(name, value)| (name.to_owned(), value)).to_vec();
     Call { method: "PUT".to_owned(), fields: headers, ..Call::get(format!("/kv/{name}"), "?") }
+}
+
+fn wrongly_signed(user: &User, policy: &str) -> Call {
+    let policy = Policy::parse(&std::fs::read_to_string(user.path(policy)).unwrap()).unwrap();
+    let signer = RequestSigner::new(policy.logs()[0].key, |_| Signature([1; 64]));
+    let client = Client::new(policy.into(), Vec::new(), Options::default()).signing_as(signer);
+    Call { fields: client.prepare(put("signed")).unwrap().fields, ..put("signed") }
 }
 
 fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
@@ -45,6 +53,8 @@ fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
     kill_process(pid(sequencers[leader]), Signal::KILL).unwrap();
     let other = sequencer(&ready, 1 - leader);
     wait_for("a final answer", || header(&send(&other, put("a")), "quorate-final").is_some());
+    let refusal = send(&other, wrongly_signed(&user, ready["policy"].as_str().unwrap()));
+    assert!(refusal.status == 401 && header(&refusal, "quorate-final").is_some(), "{refusal:?}");
 
     kill_process(pid(sequencers[1 - leader]), Signal::KILL).unwrap();
     let (replica, mut queued) = (gateway(&ready, 1), None);
