@@ -367,8 +367,9 @@ impl Client {
         }
         let checked =
             self.add_linked_proof(endpoint, &mut response, left).await.and_then(|is_linked| {
-                let verify =
-                    |sent: &SentRequest| verify(&self.policy, &*self.signatures, sent, &response);
+                let verify = |sent: &_, response: &_| {
+                    verify(&self.policy, &*self.signatures, sent, response)
+                };
                 let (verdict, executed) =
                     self.verify_any_form(sent, &response, verify).map_err(|error| match error {
                         // A link names no group, and a load balancer may serve several.
@@ -393,21 +394,27 @@ impl Client {
 
     /// Verifies a response for the request, or for a form of it that differs only in incidental
     /// headers and in the quotes of its key. The second value is that form.
-    fn verify_any_form<T, E>(
+    fn verify_any_form<T, E: From<VerifyError>>(
         &self,
         sent: &SentRequest,
         response: &ReceivedResponse,
-        verify: impl Fn(&SentRequest) -> Result<T, E>,
+        verify: impl Fn(&SentRequest, &ReceivedResponse) -> Result<T, E>,
     ) -> Result<(T, Option<SentRequest>), E> {
         let executed =
             salt_of(response).and_then(|it| self.tolerance.as_executed(sent, response, &it));
         let sent = executed.as_ref().unwrap_or(sent);
-        match verify(sent) {
-            Ok(verdict) => Ok((verdict, executed)),
-            Err(error) => with_other_key_form(sent)
-                .and_then(|first| Some((verify(&first).ok()?, Some(first))))
-                .ok_or(error),
+        let error = match verify(sent, response) {
+            Ok(verdict) => return Ok((verdict, executed)),
+            Err(error) => error,
+        };
+        if let Some(first) = with_other_key_form(sent)
+            && let Ok(verdict) = verify(&first, response)
+        {
+            return Ok((verdict, Some(first)));
         }
+        let mut untyped = response.clone();
+        untyped.fields.retain(|(name, _)| !name.eq_ignore_ascii_case("content-type"));
+        Err(verify(sent, &untyped).map_or(error, |_| VerifyError::added_content_type().into()))
     }
 
     fn check_as_sent(

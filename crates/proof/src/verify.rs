@@ -164,11 +164,17 @@ pub enum VerifyError {
     Certificate(&'static str),
 }
 
+/// No request header can have this name.
+const ADDED_TYPE: &str = "response content-type";
+
 fn describe_unbound(name: &str) -> String {
     match name {
         passing::FIRST_ANSWER => {
             format!("the response has `{name}`: it answers a request with other credentials")
         }
+        ADDED_TYPE => "the replicas agreed on this response without its Content-Type: a front end \
+            such as Caddy has guessed one, so let the service set it"
+            .to_owned(),
         SIGNER => format!("the service saw another `{name}` than the request's signer"),
         _ => {
             format!("the request header `{name}` did not reach the service unchanged, or was added")
@@ -177,6 +183,12 @@ fn describe_unbound(name: &str) -> String {
 }
 
 impl VerifyError {
+    /// The error for a response that verifies only without its `Content-Type`.
+    #[must_use]
+    pub fn added_content_type() -> Self {
+        Self::Unbound(ADDED_TYPE.to_owned())
+    }
+
     /// The stable error code.
     #[must_use]
     pub fn code(&self) -> &'static str {
@@ -189,6 +201,7 @@ impl VerifyError {
             Self::Partial => "content-partial",
             Self::Content => "content-unexpected",
             Self::RequestDigest | Self::ResponseDigest => "content-digest-wrong",
+            Self::Unbound(name) if name == ADDED_TYPE => "not-in-log",
             Self::Unbound(_) => "field-unbound",
             Self::Coverage(error) => error.code(),
             Self::Exchange(error) => error.code(),

@@ -247,7 +247,7 @@ impl Client {
         sent: &SentRequest,
         response: &ReceivedResponse,
     ) -> Result<(Assurance, Option<SentRequest>), Rejection> {
-        let verify = |sent: &SentRequest| Assurance::of_receipt(&self.policy, sent, response);
+        let verify = |sent: &_, response: &_| Assurance::of_receipt(&self.policy, sent, response);
         let (assurance, first_form) = self.verify_any_form(sent, response, verify)?;
         let salt = salt_of(response).ok_or(VerifyError::Malformed("quorate-soft"));
         salt.and_then(|it| self.check_as_sent(sent, response, &it)).map_err(ReceiptError::from)?;

@@ -174,7 +174,7 @@ impl Client {
                 .await?;
             return Ok((AnyVerdict::Ordered(verdict), response, executed));
         }
-        let verify = |sent: &SentRequest| verify_read(&self.policy, &Strict, sent, &response);
+        let verify = |sent: &_, response: &_| verify_read(&self.policy, &Strict, sent, response);
         let checked = self.verify_any_form(sent, &response, verify).and_then(|verified| {
             check_as_sent(&self.policy, sent, &response, &verified.0.facts.salt, &self.tolerance)
                 .and(Ok(verified))

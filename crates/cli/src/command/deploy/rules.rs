@@ -6,7 +6,7 @@ use quorate_gateway::ProgramRules;
 use quorate_host::program::{Mechanism, Preamble};
 use std::collections::BTreeSet;
 
-/// Checks the replicas and their sequencers, as far as they can be reached.
+/// Checks the replicas and their sequencers, and warns of those that cannot be reached.
 pub(super) async fn check_replicas(
     replicas: &[Endpoint],
     authorities: &Authorities,
@@ -15,14 +15,19 @@ pub(super) async fn check_replicas(
 ) -> Result<(), Failure> {
     let (mut notes, mut sequencers) = (BTreeSet::new(), BTreeSet::new());
     for endpoint in replicas {
-        let Ok(status) = status::fetch(authorities, endpoint).await else { continue };
+        let Ok(status) = status::fetch(authorities, endpoint).await else {
+            notes.extend(unchecked(endpoint, asked));
+            continue;
+        };
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
             notes.extend(check(endpoint, instance.rules, asked)?);
         }
     }
-    for url in sequencers.iter().filter(|_| asked.folder).filter_map(|url| parse_url(url).ok()) {
-        check_sequencer(&url.endpoint, authorities, asked).await?;
+    for url in
+        sequencers.iter().filter(|_| needs_check(asked)).filter_map(|url| parse_url(url).ok())
+    {
+        notes.extend(check_sequencer(&url.endpoint, authorities, asked).await?);
     }
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
@@ -30,14 +35,37 @@ pub(super) async fn check_replicas(
     Ok(())
 }
 
-/// Checks a sequencer, if it can be reached. Returns the notes for its operator.
+/// Checks a sequencer. Returns the notes for its operator.
 pub(super) async fn check_sequencer(
     endpoint: &Endpoint,
     authorities: &Authorities,
     asked: &Preamble,
 ) -> Result<Vec<String>, Failure> {
-    let report = status::fetch_sequencer(authorities, endpoint).await.ok();
-    report.and_then(|it| it.instance).map_or(Ok(Vec::new()), |it| check(endpoint, it.rules, asked))
+    let Ok(report) = status::fetch_sequencer(authorities, endpoint).await else {
+        return Ok(unchecked(endpoint, asked).into_iter().collect());
+    };
+    report.instance.map_or(Ok(Vec::new()), |it| check(endpoint, it.rules, asked))
+}
+
+/// A member that is down must not block a deployment, so this is only a warning.
+fn unchecked(member: &Endpoint, asked: &Preamble) -> Option<String> {
+    needs_check(asked).then(|| {
+        format!(
+            "warning: {member} cannot be reached, so its release may not know this version's \
+             `--agree` or `--edition`; upgrade it before it gets the version"
+        )
+    })
+}
+
+fn needs_check(asked: &Preamble) -> bool {
+    asked.folder || needed_edition(asked) > 0
+}
+
+fn needed_edition(asked: &Preamble) -> u8 {
+    // These came with the release that brought edition 1.
+    let is_newer = asked.own_ports.is_some()
+        || [Mechanism::Java, Mechanism::Go, Mechanism::Offline].iter().any(|it| asked.has(*it));
+    asked.edition.max(is_newer.into())
 }
 
 fn check(
@@ -50,10 +78,7 @@ fn check(
         return Err(Failure::failed("program-old-folder-rules", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    // These came with the release that brought edition 1.
-    let is_newer = asked.own_ports.is_some()
-        || [Mechanism::Java, Mechanism::Go, Mechanism::Offline].iter().any(|it| asked.has(*it));
-    let needed = asked.edition.max(is_newer.into());
+    let needed = needed_edition(asked);
     if rules.as_ref().is_some_and(|it| it.edition_max < needed) {
         let message = format!("{member} runs a release without edition {needed}");
         return Err(Failure::failed("program-old-edition", message)
@@ -91,4 +116,22 @@ pub(super) async fn check_none_pending(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_member_that_gives_no_status_is_named_if_its_release_matters() {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        let member = parse_url(&format!("http://{address}")).unwrap().endpoint;
+        for folder in [false, true] {
+            let asked = Preamble { folder, ..Preamble::of("app") };
+            let notes = check_sequencer(&member, &Authorities::of_system(), &asked).await.unwrap();
+            assert_eq!(notes.concat().contains(&address), folder);
+        }
+    }
 }

@@ -145,6 +145,13 @@ fn forged_swapped_and_withheld_receipts_are_rejected() {
     let proxy = start_proxy(&user, &ready, &[&forging.url, &standby.url]);
     assert_refused(&proxy.get("/kv/a"), 502, "answer-unverified");
 
+    let guessing = altering(&leader, |_, response| {
+        response.fields.push(("content-type".to_owned(), "text/plain".to_owned()));
+    });
+    let url = format!("{}/kv/b", guessing.url);
+    let run = user.run(&["curl", "--policy", policy, "-X", "PUT", &url]).fails(3, "not-in-log");
+    assert!(run.stderr.contains("without its Content-Type"), "{run:?}");
+
     let withholding = altering(&leader, |_, response| {
         remove_header(response, "quorate-final");
         response.fields.push(("quorate-verdict".to_owned(), "verified".to_owned()));
