@@ -481,6 +481,10 @@ linear-hybster swarm 60
 destiny swarm 100
 steward swarm 100
 ring swarm 300
+dqpbft reads 20
+hybster reads 20
+steward reads 8
+ring reads 20
 PLANS
     executed $count "seeds"
 }

@@ -406,6 +406,7 @@ impl World {
                 machine.process = Some(process);
                 self.check_unseen_entries(id);
                 self.perform(id, &mut actions);
+                self.invent_read(id);
             }
             Err((halt, watch)) => {
                 machine.watch = watch;
@@ -535,6 +536,7 @@ impl World {
                 }
                 Action::Order(request) => self.post(id, request),
                 Action::Call { slot, calls } => self.call_instance(id, slot, &calls),
+                Action::ReadCalls(batch) => self.call_read_instance(id, batch),
                 Action::Agreed { slot, kept_up } => self.on_agreed(id, slot, &kept_up),
                 Action::Heard { slot, replica, heard } => self.on_heard(id, slot, replica, heard),
                 Action::Appended { from, items } => self.check_append(id, from, &items),
@@ -650,6 +652,9 @@ impl World {
     /// Checks a certificate that a correct replica stores against the reference log.
     fn check_certificate(&mut self, id: MachineId, certificate: &StableCertificate) {
         if self.is_correct(id) {
+            if let Some(group) = &mut self.ordering_group {
+                group.on_certified(certificate.slot());
+            }
             let result = self.reference_log.check_certificate(certificate);
             self.report(id, result);
         }
@@ -696,12 +701,16 @@ impl World {
     fn send_message(&mut self, id: MachineId, to: &To, message: PeerMessage) {
         let from = self.replica_of(id);
         match &message {
-            Message::Sync(Sync::Page(_)) => self.outcome.pages += 1,
+            Message::Sync(Sync::Page(page)) => {
+                self.outcome.pages += 1;
+                page.items.iter().for_each(|_| self.outcome.count_checked("entries-fetched"));
+            }
             Message::Sync(Sync::Entries(_)) => self.outcome.count_checked("entries-alone"),
             Message::Sync(Sync::State { .. }) => self.outcome.pieces += 1,
             _ => {}
         }
         self.observe_for_order(id, &message);
+        self.observe_for_reads(id, &message);
         let receivers = self.cluster.receivers(from, to);
         let intent = self.intent(&message, &receivers);
         let misbehaves = self.is_adversary_active();

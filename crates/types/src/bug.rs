@@ -227,6 +227,10 @@ bugs! {
     ReadQuorumSmall = "read-quorum-small",
     /// Nobody compares the index of an `after` read with the one that was asked for.
     ReadIndexUnchecked = "read-index-unchecked",
+    /// A replica signs a read for a slot that it has passed.
+    ReadAtPastSlot = "read-at-past-slot",
+    /// A replica signs a `current` read right after its start.
+    ReadRightAfterStart = "read-right-after-start",
 }
 
 impl fmt::Display for Bug {

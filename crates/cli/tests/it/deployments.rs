@@ -242,3 +242,18 @@ fn an_acceptance_that_was_rolled_back_no_longer_counts() {
     }
     assert_eq!(fixture.count(0).exits(0).stdout, "third 1");
 }
+
+#[test]
+fn an_audit_restarts_the_program_at_each_checkpoint() {
+    let program = COUNTER.replace("format(count)", "format(SECRET)");
+    let program = format!("import os; SECRET = os.urandom(8).hex(){program}");
+    let Some((fixture, _dev)) = Fixture::start_with(&program, &["--checkpoint-entries", "10"])
+    else {
+        return;
+    };
+    let secrets: Vec<_> = (0..12).map(|_| fixture.count(0).exits(0).stdout).collect();
+    assert_ne!(secrets[0], secrets[11], "each start draws its own secret");
+    let audit = "audit --output json --policy cluster/policy.txt --config cluster/r0/quorate.toml";
+    let audit: Vec<_> = audit.split(' ').chain(["cluster/r0/data"]).collect();
+    assert_eq!(fixture.user.run(&audit).exits(0).json()["re_executed"], true);
+}

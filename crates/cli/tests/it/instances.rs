@@ -325,6 +325,7 @@ fn replay_restores_the_instance_of_a_restarted_replica_and_a_byzantine_instance(
         *fixture.instances.all[1].resets.lock().unwrap() >= 1
     });
     wait_for("it to be in step", || fixture.instance_status(1) == "in-step");
+    assert!(*fixture.instances.all[1].resets.lock().unwrap() <= 2);
     assert_eq!(fixture.post(1, "/count"), "9");
     wait_for("it to agree again", || fixture.evidence(0, 1).is_none());
     assert_eq!(fixture.instances.executed(1), fixture.instances.executed(0));

@@ -59,11 +59,7 @@ impl Node {
             return Err(Refusal::new(409, "difference-needs-upgrade", detail));
         }
         let malformed = |detail| Refusal::new(400, "difference-malformed", detail);
-        let covers_batches = new.methods.iter().any(|it| it == "POST")
-            && (new.path == "/"
-                || new.path.starts_with("/.well-known/quorate")
-                || new.path == "/.well-known");
-        if !config.layer2().is_empty() && !new.methods.is_empty() && !covers_batches {
+        if !config.layer2().is_empty() && is_too_narrow_for_batches(&new.methods, &new.path) {
             return Err(malformed(
                 "with layer 2, the log holds batches, so an acceptance cannot name the methods or \
                  paths inside them; accept each entry that differs, or all with `--later POST`"
@@ -83,5 +79,25 @@ impl Node {
                 Refusal::new(504, "difference-unanswered", detail)
             })?;
         Ok(RecordedAcceptance { entry: submitted.proven.facts.index.0 })
+    }
+}
+
+/// Whether an acceptance names later requests, but would match none of layer 2's batches.
+fn is_too_narrow_for_batches(methods: &[String], path: &str) -> bool {
+    let covers_path =
+        matches!(path, "/" | "/.well-known") || path.starts_with("/.well-known/quorate");
+    !(methods.is_empty() || covers_path && methods.iter().any(|it| it == "POST"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn with_layer_2_an_acceptance_names_one_entry_or_all_batches() {
+        assert!(!is_too_narrow_for_batches(&[], "/about"));
+        assert!(!is_too_narrow_for_batches(&["GET".into(), "POST".into()], "/"));
+        assert!(is_too_narrow_for_batches(&["GET".into()], "/"));
+        assert!(is_too_narrow_for_batches(&["POST".into()], "/about"));
     }
 }

@@ -15,6 +15,7 @@ use quorate_protocol::Protocol;
 use quorate_types::{
     Call, Digest, EntryFacts, Index, Moment, QueueUsage, ReplicaId, Request, Response, Salt,
     StateRecord, Time,
+    bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -113,14 +114,19 @@ impl Answerer {
         &mut self,
         at: Moment,
         from: ReplicaId,
-        batch: ReadBatch,
+        mut batch: ReadBatch,
         facts: Facts<'_>,
     ) -> Result<(), ReadReply> {
+        if seeded(Bug::ReadAtPastSlot) {
+            batch.slot = batch.slot.max(facts.log.executed());
+        }
         let (requests, is_own) = (&batch.requests, from == self.config.me);
         if !facts.votes || batch.time.distance(at.clock) > self.config.limits.clock_skew_max {
             return Err(ReadReply::Unavailable);
         }
-        if let Some(probe) = self.probe.as_mut().filter(|_| batch.is_current) {
+        if let Some(probe) = self.probe.as_mut().filter(|_| batch.is_current)
+            && !seeded(Bug::ReadRightAfterStart)
+        {
             probe.is_wanted = true;
             return Err(ReadReply::Starting);
         }

@@ -155,14 +155,17 @@ fn a_leading_site_without_a_quorum_is_replaced_before_it_has_tried_all_its_membe
 
 #[test]
 fn a_stalled_ring_group_asks_the_ordering_group_ever_more_rarely() {
-    let load = FleetConfig {
-        incidents: [0, 1].map(|it| (Duration::from_millis(50), it, Incident::Hangs)).into(),
-        clients: 1,
-        view_timeout: Duration::from_secs(1),
-        time_max: Duration::from_secs(60),
-        ..FleetConfig::in_groups(EngineKind::Ring, 1, 3)
+    let questions = |survivor: u16, seconds| {
+        let others = (0..3).filter(|it| *it != survivor);
+        let load = FleetConfig {
+            incidents: others.map(|it| (Duration::ZERO, it, Incident::Hangs)).collect(),
+            clients: 3,
+            view_timeout: Duration::from_secs(1),
+            time_max: Duration::from_secs(seconds),
+            ..FleetConfig::in_groups(EngineKind::Ring, 1, 3)
+        };
+        load.run().unwrap().messages["Request"]
     };
-    let load = load.run().unwrap();
-    let questions = load.messages["Request"] as usize;
-    assert!(questions < 3 * load.answers.len() + 30, "{questions}, {}", load.answers.len());
+    let in_second_minute = [0, 1, 2].map(|it| questions(it, 120) - questions(it, 60));
+    assert!(in_second_minute.iter().all(|it| (1..=10).contains(it)), "{in_second_minute:?}");
 }

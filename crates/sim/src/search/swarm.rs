@@ -108,7 +108,11 @@ impl Mix {
             Self::Counters => Plan::draw_counters(seed, size),
             Self::Leaders => Plan::draw_leaders(seed, size),
             Self::Reads => {
-                let faults = if seed.is_multiple_of(2) { Self::Swarm } else { Self::Twins };
+                let faults = match seed % 4 {
+                    0 => Self::Swarm,
+                    2 => Self::Instances,
+                    _ => Self::Twins,
+                };
                 Plan { has_readers: true, ..faults.draw(seed, size) }
             }
         }

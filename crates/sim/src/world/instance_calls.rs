@@ -2,10 +2,25 @@
 
 use crate::{
     checks::violation::Check,
-    world::{Event, World, instance::LogLookup, machine::Input, machine_id::MachineId},
+    world::{
+        Event, World,
+        instance::{LogLookup, SimulatedInstance},
+        machine::Input,
+        machine_id::MachineId,
+        process::{Process, ReadCalls},
+    },
 };
+use quorate_ledger::{LogReader, MemoryDisk};
 use quorate_replica::Comparison;
-use quorate_types::{Call, ReplicaId, Slot};
+use quorate_types::{Call, Index, ReplicaId, Slot};
+
+fn look_up(log: &LogReader<MemoryDisk>, index: Index) -> LogLookup {
+    match log.item(index).ok().flatten() {
+        Some(item) => LogLookup::Item(Box::new(item)),
+        None if index.0 >= log.size() => LogLookup::PastEnd,
+        None => LogLookup::Unreadable,
+    }
+}
 
 impl World {
     /// Passes a slot's calls to the machine's instance, and schedules its answers.
@@ -15,14 +30,7 @@ impl World {
             return;
         };
         let (log, incarnation) = (process.log(), machine.incarnation);
-        let size = log.size();
-        let result = instance.call(&self.cluster, self.now, slot, calls, |index| {
-            match log.item(index).ok().flatten() {
-                Some(item) => LogLookup::Item(Box::new(item)),
-                None if index.0 >= size => LogLookup::PastEnd,
-                None => LogLookup::Unreadable,
-            }
-        });
+        let result = instance.call(&self.cluster, self.now, slot, calls, |at| look_up(&log, at));
         for name in result.injected {
             self.outcome.count_injected(name);
         }
@@ -33,6 +41,20 @@ impl World {
         }
         let input = Input::Answered { slot, answers: result.answers };
         self.schedule(result.at, Event::Input { id, incarnation, input });
+    }
+
+    /// Answers reads from a new instance that replays the log. Slots go on in the meantime.
+    pub(crate) fn call_read_instance(&mut self, id: MachineId, batch: ReadCalls) {
+        let machine = &self.machines[id.position()];
+        let Some(log) = machine.process.as_ref().map(Process::log) else { return };
+        let numbered = batch.calls.into_iter().zip(batch.size..);
+        let calls: Vec<_> = numbered.map(|(call, at)| Call { index: Index(at), ..call }).collect();
+        let mut instance = SimulatedInstance::new(None, self.rng.fork());
+        let result =
+            instance.call(&self.cluster, self.now, Slot(0), &calls, |at| look_up(&log, at));
+        let input = Input::ReadsAnswered { id: batch.id, answers: result.answers };
+        self.schedule(result.at, Event::Input { id, incarnation: machine.incarnation, input });
+        self.outcome.count_checked("reads-at-instances");
     }
 
     /// Tells the machine's instance whether it matched a slot's outcome.

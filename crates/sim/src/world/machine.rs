@@ -18,7 +18,10 @@ use crate::{
 };
 use quorate_crypto::ProvenRecord;
 use quorate_ledger::MemoryDisk;
-use quorate_replica::{Input as ReplicaInput, Ticket, reads::ReadSubmission};
+use quorate_replica::{
+    Input as ReplicaInput, Ticket,
+    reads::{ReadInput, ReadSubmission},
+};
 use quorate_types::{ReplicaId, Request, Response, Slot};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -69,6 +72,7 @@ pub(crate) enum Input {
     Link { peer: ReplicaId, up: bool },
     Submit { ticket: Ticket, request: Box<Request>, operation: usize },
     Read(ReadSubmission),
+    ReadsAnswered { id: u64, answers: Vec<Option<Response>> },
     Abandon { ticket: Ticket },
     Answered { slot: Slot, answers: Vec<Option<Response>> },
 }
@@ -243,6 +247,11 @@ impl World {
             Input::Answered { slot, answers } => {
                 process.handle(now, ReplicaInput::Answered { slot, answers }, actions)
             }
+            Input::ReadsAnswered { id, answers } => process.handle(
+                now,
+                ReplicaInput::Read(ReadInput::Answered { id, answers }),
+                actions,
+            ),
             Input::Read(read) => process.read(now, read, actions),
             Input::Abandon { ticket } => {
                 self.outcome.count_injected("client-abandons");

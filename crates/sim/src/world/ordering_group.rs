@@ -132,6 +132,11 @@ impl OrderingGroup {
         Ok(())
     }
 
+    /// A correct member has stored the certificate of this block.
+    pub(crate) fn on_certified(&mut self, slot: Slot) {
+        self.certified = self.certified.max(slot);
+    }
+
     /// Rule `ring-window`: ordering this block pushes another out of the record, and a majority
     /// must have executed that one.
     fn check_proposal(&self, slot: Slot, group: &Cluster) -> Result<(), Violation> {
@@ -232,9 +237,7 @@ impl World {
                 group.executed[sender] = group.executed[sender].max(it.slot)
             }
             (Some(group), Message::Engine(it)) if is_correct => {
-                if let Body::Status(status) = &it.body {
-                    group.certified = group.certified.max(status.stable);
-                } else if let Body::PrePrepare(block) = &it.body
+                if let Body::PrePrepare(block) = &it.body
                     && let Err(violation) =
                         group.check_proposal(block.vote.header.slot, &self.cluster)
                 {

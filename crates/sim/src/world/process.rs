@@ -77,6 +77,8 @@ pub(crate) enum Action {
     Reply { ticket: Ticket, reply: Reply },
     /// Have the service instance execute these calls, in order.
     Call { slot: Slot, calls: Arc<Vec<Call>> },
+    /// Have the read instance answer these calls.
+    ReadCalls(ReadCalls),
     /// A slot's outcome is agreed. `kept_up` says for each call whether the instance matched it.
     Agreed { slot: Slot, kept_up: Vec<bool> },
     /// The replica learned how the instance of `replica` compares with a slot's outcome.
@@ -97,6 +99,14 @@ pub(crate) enum Action {
     Halt(Halt),
     /// The process crashes here, because its [`CrashWatch`] says so.
     Die,
+}
+
+/// A batch of reads from the state after `size` entries.
+#[derive(Debug)]
+pub(crate) struct ReadCalls {
+    pub(crate) id: u64,
+    pub(crate) size: u64,
+    pub(crate) calls: Vec<Call>,
 }
 
 /// A disk operation that takes time.
@@ -630,6 +640,9 @@ impl Process {
             }
             Effect::ToOrderer(ToOrderer::Ring(request)) => actions.push(Action::Order(request)),
             Effect::Call { slot, calls } => actions.push(Action::Call { slot, calls }),
+            Effect::ReadCalls { id, size, calls } => {
+                actions.push(Action::ReadCalls(ReadCalls { id, size, calls }))
+            }
             Effect::Agreed { slot, matched: kept_up } => {
                 actions.push(Action::Agreed { slot, kept_up })
             }

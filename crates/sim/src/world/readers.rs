@@ -3,6 +3,8 @@
 //! A `current` read is linearizable if its index is at least that of everything that finished
 //! before it was sent, and if its answer is the model's at that index.
 
+mod invented;
+
 use crate::{
     checks::{
         check::{RunRecord, common_log},
@@ -23,6 +25,7 @@ pub(crate) struct Readers {
     /// The paths and responses of the accepted ones, by their index.
     accepted: BTreeMap<u64, Vec<(String, Response)>>,
     highest_current: u64,
+    invented: invented::InventedReads,
 }
 
 /// Returns a read whose key and salt are made from `number`.
@@ -58,6 +61,7 @@ impl World {
         self.readers.open.insert(read.ticket, (read.clone(), floor));
         self.outcome.count_checked("reads-sent");
         self.submit_input(gateway, Input::Read(read));
+        self.invent_read(gateway);
         if self.now < self.plan.healed {
             let pause = Duration::from_millis(self.rng.range(1, 100));
             self.schedule(self.now.plus(pause), Event::Read);
@@ -102,6 +106,7 @@ impl Readers {
     pub(crate) fn check(&self, run: &RunRecord) -> Result<(), Violation> {
         let Some((&last, _)) = self.accepted.last_key_value() else { return Ok(()) };
         let (log, mut model) = (common_log(&run.logs)?, Model::new(run.tuning));
+        model.set_tolerance(run.tolerance);
         if last >= log.len() as u64 {
             return Err(Check::Durability.broken(format!("entry {last} was read, and is lost")));
         }

@@ -76,6 +76,13 @@ fn a_representative_that_withholds_is_replaced_in_the_same_view() {
 }
 
 #[test]
+fn a_representative_that_withholds_only_accepts_costs_less_than_a_view_timeout() {
+    let load = killing(8..12, Some((4, Incident::Withholds("SiteAccept"))));
+    assert_eq!(load.statuses[1].view.0, 0);
+    assert!(slowest(&load) < VIEW_TIMEOUT, "{:?}", slowest(&load));
+}
+
+#[test]
 fn a_site_replaces_its_dead_primary_and_goes_on_leading() {
     let load = killing(0..1, None);
     assert_eq!(load.statuses[5].view.0, 1);
@@ -110,6 +117,8 @@ fn a_site_that_is_cut_off_for_many_windows_catches_up_and_deposes_nobody() {
     let outcome =
         passes(Plan { healed: plan.healed.plus(duration), end: plan.end.plus(duration), ..plan });
     assert!(outcome.views == 0 && outcome.transfers >= 4, "{outcome:?}");
+    let (fetched, lacked) = (outcome.checked["entries-fetched"], 4 * outcome.entries);
+    assert!(fetched <= lacked, "its four replicas fetch {fetched} entries, and lack {lacked}");
 }
 
 #[test]
