@@ -163,6 +163,9 @@ pub(crate) fn receipt_cause<T>(
     let (mut rest, mut cause) = (sent.clone(), error.clone());
     for _ in &sent.fields {
         let ReceiptError::Verify(VerifyError::Unbound(name)) = &cause else { break };
+        if cause.code() != "field-unbound" {
+            break;
+        }
         rest.fields.retain(|(other, _)| !other.eq_ignore_ascii_case(name));
         match verify(&rest) {
             Ok(_) => return error,

@@ -293,9 +293,10 @@ impl Curl {
                 if let Err(failure) = self.save(&failed.sent, &failed.response, &url.endpoint) {
                     return failure;
                 }
-                // A second check names the cause. It passes if the receipt is merely not final.
+                // Headers may only look changed, and then a second check names the cause.
                 AnyReport::verify_receipt(&trusted.policy, &failed.sent, &failed.response, false)
                     .err()
+                    .filter(|_| code == "field-unbound")
                     .unwrap_or_else(|| Failure::not_verified(code, &failed.reason))
             }
             LayeredError::Send(SendError::NotVerified(failed)) => {
