@@ -10,6 +10,7 @@ use crate::{
     framing,
     integrity::{Digests, client_signature},
     internal_paths::may_reach_internal_path,
+    limits::{HOPS, ROUTER_BYTES, ROUTER_LINES},
     well_known::{PREFIX, READY},
 };
 use bytes::Bytes;
@@ -183,8 +184,10 @@ impl Admission {
         let line =
             |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 4;
         let length = target + head.headers.iter().map(line).sum::<usize>();
-        framing::check_head_length(target, length, self.head_bytes_max)?;
-        if head.headers.len() > self.header_lines_max {
+        let (bytes, lines) =
+            if head.headers.contains_key(HOPS) { (ROUTER_BYTES, ROUTER_LINES) } else { (0, 0) };
+        framing::check_head_length(target, length, self.head_bytes_max + bytes)?;
+        if head.headers.len() > self.header_lines_max + lines {
             return Err(framing::too_many_headers(self.header_lines_max));
         }
         Ok(())

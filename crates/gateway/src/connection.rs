@@ -3,7 +3,7 @@
 use crate::{
     date,
     guard::{GuardedSocket, PendingRefusal},
-    limits::{Limits, transfer_time},
+    limits::{HEADER_LINES_MAX, Limits, ROUTER_LINES, transfer_time},
     quota::{BodyPermit, ConnectionPermit, RequestPermit},
     tls::Tls,
 };
@@ -171,6 +171,7 @@ pub(crate) fn builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
         // timeout would cost a timer per request, and close connections without a response.
         .header_read_timeout(None)
         .half_close(true)
+        .max_headers(HEADER_LINES_MAX + ROUTER_LINES)
         .max_buf_size(limits.head_bytes_max.max(64 << 10));
     builder
         .http2()

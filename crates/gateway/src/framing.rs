@@ -7,7 +7,7 @@
 
 use crate::{
     codes,
-    limits::{HEADER_LINES_MAX, Limits},
+    limits::{HEADER_LINES_MAX, HOPS, Limits, ROUTER_BYTES, ROUTER_LINES},
 };
 use httparse::{Error as ParseError, Status};
 use quorate_types::Refusal;
@@ -29,6 +29,7 @@ pub(crate) struct HeadScanner {
     line_start: usize,
     /// The offset of the end of the request line, once it is found.
     start_line_end: Option<usize>,
+    is_forwarded: bool,
 }
 
 impl HeadScanner {
@@ -52,6 +53,8 @@ impl HeadScanner {
             if !line.is_empty() {
                 self.start_line_end.get_or_insert(self.scanned);
             }
+            let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
+            self.is_forwarded |= name.eq_ignore_ascii_case(HOPS.as_bytes());
             self.line_start = self.scanned;
         }
         self.scanned = bytes.len();
@@ -60,7 +63,8 @@ impl HeadScanner {
 
     fn check_length(&self, length: usize, limits: &Limits) -> Result<(), Refusal> {
         let start_line = self.start_line_end.unwrap_or(length);
-        check_head_length(start_line, length, limits.head_bytes_max)
+        let room = if self.is_forwarded { ROUTER_BYTES } else { 0 };
+        check_head_length(start_line, length, limits.head_bytes_max + room)
     }
 }
 
@@ -84,14 +88,16 @@ pub(crate) fn too_many_headers(lines_max: usize) -> Refusal {
 
 /// Validates a complete head, including its empty line, and returns the body's framing.
 pub(crate) fn check_head(head: &[u8], limits: &Limits) -> Result<BodyFraming, Refusal> {
-    let mut lines = [const { MaybeUninit::uninit() }; HEADER_LINES_MAX];
+    let mut lines = [const { MaybeUninit::uninit() }; HEADER_LINES_MAX + ROUTER_LINES];
     let mut request = httparse::Request::new(&mut []);
     match request.parse_with_uninit_headers(head, &mut lines) {
         Ok(Status::Complete(_)) => {}
         Ok(Status::Partial) => return Err(codes::HEAD_MALFORMED.refusal("the head is incomplete")),
         Err(error) => return Err(parse_refusal(head, error, limits)),
     }
-    if request.headers.len() > limits.header_lines_max {
+    let is_forwarded = request.headers.iter().any(|it| it.name.eq_ignore_ascii_case(HOPS));
+    let room = if is_forwarded { ROUTER_LINES } else { 0 };
+    if request.headers.len() > limits.header_lines_max + room {
         return Err(too_many_headers(limits.header_lines_max));
     }
     check_target(request.method.unwrap_or_default(), request.path.unwrap_or_default())?;

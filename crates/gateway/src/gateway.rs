@@ -6,6 +6,7 @@ use crate::{
     config::{ConfigError, GatewayConfig},
     deadline::wait_for_response,
     frontend::Permits,
+    limits::HOPS,
     listener::{Call, Forwarded, Handler, Listener},
     response::{ProofPreference, Reply},
     well_known::{self, PLAIN_TEXT, Page},
@@ -129,7 +130,7 @@ impl<B: Backend> ReplicaHandler<B> {
 
 /// Returns how many gateways have passed a request on.
 fn hops(headers: &HeaderMap) -> Result<u8, Refusal> {
-    let mut values = headers.get_all("quorate-forwarded").iter();
+    let mut values = headers.get_all(HOPS).iter();
     let Some(first) = values.next() else { return Ok(0) };
     let hops =
         first.to_str().ok().and_then(|it| it.parse().ok()).filter(|_| values.next().is_none());

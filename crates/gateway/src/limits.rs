@@ -6,6 +6,13 @@ use std::time::Duration;
 /// The highest configurable number of header lines. hyper reserves space for this many.
 pub const HEADER_LINES_MAX: usize = 100;
 
+/// The header that counts the hops of a request between groups.
+pub(crate) const HOPS: &str = "quorate-forwarded";
+/// How many lines a request with [`HOPS`] may have beyond the limit. Routers add them.
+pub(crate) const ROUTER_LINES: usize = 8;
+/// The same allowance in bytes.
+pub(crate) const ROUTER_BYTES: usize = 1024;
+
 /// The minimum transfer rate for a large body.
 const BYTES_PER_S_MIN: u64 = 32 << 10;
 

@@ -54,6 +54,16 @@ fn check_any_gateway_answers(user: &User, ready: &Value) {
         assert_eq!(header(&response.fields, "quorate-group"), Some("g1"));
         assert_eq!(response.body, if method == "GET" { "x" } else { "" });
     }
+    // What a router adds does not count against the owner's limits.
+    let names: Vec<_> = (0..98).map(|it| format!("x-{it}")).collect();
+    let (many, long): (Vec<_>, _) =
+        (names.iter().map(|it| (&**it, "1")).collect(), "a".repeat(16_310));
+    for headers in [&many[..], &[("x-a", &long)]] {
+        for path in ["/kv/b", "/kv/a"] {
+            let response = forward(&first, &request("GET", path, headers));
+            assert_eq!(response.status, 200, "{path}: {:?}", response.body);
+        }
+    }
     for (path, hops, expected) in [
         ("/kv/", "0", "400 tenant-missing"),
         ("/kv/a", "x", "400 forwarded-malformed"),

@@ -59,7 +59,8 @@ impl Client {
             fields.retain(|it| !it.0.eq_ignore_ascii_case(&nonce));
             fields.push((nonce.clone(), idempotency_key().map_err(Unsendable::Randomness)?));
         }
-        fields.push(("quorate-forwarded".to_owned(), hops.to_string()));
+        // It comes first, so that the owner allows for our additions while it reads the head.
+        fields.insert(0, ("quorate-forwarded".to_owned(), hops.to_string()));
         let sent = SentRequest { method, path, query, fields, body };
         let timeout =
             ExchangeTimeout { min: limit, per_mebibyte: self.per_mebibyte, max: Duration::MAX };
