@@ -40,6 +40,7 @@ mod keys;
 mod log;
 mod notices;
 mod operations;
+mod policies;
 mod program;
 mod runtime;
 mod session;

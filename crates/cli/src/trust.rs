@@ -113,6 +113,9 @@ pub(crate) fn pin_failure(error: PinError) -> Failure {
         PinError::NoText { .. } | PinError::Malformed { .. } | PinError::Changed { .. } => {
             Failure::not_verified(error.code(), &error)
         }
+        PinError::Io { .. } if error.code() != "policy-file" => {
+            Failure::not_verified(error.code(), &error)
+        }
         PinError::NoHome | PinError::Io { .. } => Failure::failed(error.code(), &error),
     };
     match error {

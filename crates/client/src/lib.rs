@@ -50,7 +50,7 @@ pub use client::{
 };
 pub use key::{RequestSigner, idempotency_key, quoted_key};
 pub use line::{Stream, connect};
-pub use pins::{HeldPin, PinError, Pins, read_policy};
+pub use pins::{HeldPin, PinError, Pins, read_chain, read_policy};
 pub use quorate_proof::Tolerance;
 pub use receipt::{Assurance, LayeredAnswer, LayeredError, RejectedReceipt, Rejection};
 pub use tls::Authorities;

@@ -1,7 +1,10 @@
 //! Pins: the policies that the user has trusted, stored in one file per host and port.
 
 use crate::url::Endpoint;
-use quorate_proof::{Policy, PolicyError, policy::POLICY_BYTES_MOST};
+use quorate_proof::{
+    Policy, PolicyChain, PolicyChainError, PolicyError, Strict, epochs::CHAIN_BYTES_MAX,
+    policy::POLICY_BYTES_MOST,
+};
 use quorate_types::{TextError, plain_text};
 use std::{
     env, fs, io,
@@ -13,7 +16,7 @@ use thiserror::Error;
 
 /// The size limit of a policy file. It exceeds that of a policy, because an editor may save a line
 /// feed as six bytes: in UTF-16, after two carriage returns.
-const FILE_BYTES_MAX: usize = 8 * POLICY_BYTES_MOST;
+const FILE_BYTES_MAX: usize = 2 * CHAIN_BYTES_MAX + POLICY_BYTES_MOST;
 
 /// A directory of pinned policies.
 ///
@@ -91,7 +94,10 @@ impl PinError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::NoHome => "no-home",
-            Self::Io { .. } => "policy-file",
+            Self::Io { source, .. } => {
+                let of_chain = source.get_ref().and_then(|it| it.downcast_ref());
+                of_chain.map_or("policy-file", PolicyChainError::code)
+            }
             Self::NoText { .. } => "file-encoding",
             Self::Malformed { source, .. } => source.code(),
             Self::Changed { .. } => "policy-changed",
@@ -252,6 +258,14 @@ fn is_held(path: &Path) -> bool {
 /// [`PinError::Io`], [`PinError::NoText`] or [`PinError::Malformed`] if the file is unreadable, is
 /// not text, or is not a valid policy.
 pub fn read_policy(path: &Path) -> Result<Policy, PinError> {
+    Ok(read_chain(path)?.newest().clone())
+}
+
+/// Reads a file with a policy chain, or with one policy.
+///
+/// # Errors
+/// As [`read_policy`]. For an invalid chain, [`PinError::Io`] wraps the [`PolicyChainError`].
+pub fn read_chain(path: &Path) -> Result<PolicyChain, PinError> {
     let io_error = |source| PinError::Io { path: path.to_owned(), source };
     let malformed = |source| PinError::Malformed { path: path.to_owned(), source };
     let mut bytes = Vec::new();
@@ -262,7 +276,10 @@ pub fn read_policy(path: &Path) -> Result<Policy, PinError> {
     }
     let text =
         plain_text(&bytes).map_err(|source| PinError::NoText { path: path.to_owned(), source })?;
-    Policy::parse(&text).map_err(malformed)
+    PolicyChain::parse(&text, &Strict).map_err(|error| match error {
+        PolicyChainError::Policy(source) => malformed(source),
+        error => io_error(io::Error::new(io::ErrorKind::InvalidData, error)),
+    })
 }
 
 #[cfg(test)]

@@ -45,7 +45,9 @@ use quorate_host::{
     program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_ledger::Owner;
-use quorate_proof::{ChainRules, Hardening, Policy, PublicUrl, RequestRules, receipt::LayerMember};
+use quorate_proof::{
+    ChainRules, Hardening, Policy, PolicyChain, PublicUrl, RequestRules, receipt::LayerMember,
+};
 use quorate_protocol::EngineKind;
 use quorate_replica::bodies::BODY_BYTES_MAX;
 use quorate_rollup::thresholds::Thresholds;
@@ -55,6 +57,7 @@ use std::{
     fmt,
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
@@ -359,6 +362,7 @@ pub struct Config {
     committee: Committee,
     members: Vec<Member>,
     policy: Policy,
+    policies: Arc<PolicyChain>,
     /// The policies of all groups, once their file is read.
     bundle: Option<Policy>,
     layer2: Vec<LayerMember>,
@@ -458,6 +462,7 @@ impl Config {
         let layer2 = layer2::parse_sequencers(&file)?;
         let policy = build_policy(&file, chain, rules, committee, &members, &layer2)?;
         Ok(Self {
+            policies: Arc::new(PolicyChain::of(policy.clone())?),
             counter_identities: counter::parse_identities(&file, engine)?,
             sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,
@@ -534,6 +539,19 @@ impl Config {
     /// Returns the policy of this cluster, which with groups is only this group's.
     pub fn policy(&self) -> &Policy {
         &self.policy
+    }
+
+    /// The policies from the first epoch to the current one.
+    #[must_use]
+    pub fn policies(&self) -> &Arc<PolicyChain> {
+        &self.policies
+    }
+
+    /// The chain that clients follow. With groups, it starts at their bundle.
+    #[must_use]
+    pub fn pinned_chain(&self) -> PolicyChain {
+        let of_groups = self.bundle.clone().and_then(|it| PolicyChain::of(it).ok());
+        of_groups.unwrap_or_else(|| PolicyChain::clone(&self.policies))
     }
 
     /// Returns layer 2's sequencers. The list is empty if the chain has no layer 2.

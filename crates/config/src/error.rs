@@ -160,6 +160,9 @@ pub enum ConfigError {
     /// A sequencer's key is not the one that the others expect.
     #[error("{0}")]
     SequencerKey(String),
+    /// A policy chain is invalid.
+    #[error(transparent)]
+    Chain(#[from] quorate_proof::PolicyChainError),
     /// A key, policy, URL or configuration that a sequencer's file names cannot be used.
     #[error("{message}")]
     Referenced {
@@ -211,6 +214,7 @@ impl ConfigError {
             Self::Sequencer(_) | Self::SequencerData(_) => "sequencer-config",
             Self::SequencerKey(_) => "sequencer-key",
             Self::Referenced { code, .. } => code,
+            Self::Chain(error) => error.code(),
         }
     }
 

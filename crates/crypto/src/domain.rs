@@ -2,6 +2,7 @@
 
 use crate::{Claim, CounterKeys};
 use borsh::BorshSerialize;
+use quorate_proof::{MembershipLine, Policy};
 use quorate_types::{PublicKey, ReplicaId, Signature};
 use std::sync::Arc;
 
@@ -12,6 +13,8 @@ const PAYLOAD_BYTES_TYPICAL: usize = 96;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Domain {
     origin: String,
+    /// What statements name: the origin, and from epoch 1 on the policy.
+    scope: String,
     authority: String,
     counters: Option<CounterKeys>,
     identities: Arc<[PublicKey]>,
@@ -22,7 +25,23 @@ impl Domain {
     #[must_use]
     pub fn new(origin: &str) -> Self {
         let authority = origin.split('/').next().unwrap_or_default().to_owned();
-        Self { origin: origin.to_owned(), authority, counters: None, identities: Arc::default() }
+        Self {
+            origin: origin.to_owned(),
+            scope: origin.to_owned(),
+            authority,
+            counters: None,
+            identities: Arc::default(),
+        }
+    }
+
+    /// The domain of an epoch's votes. They count in no other epoch.
+    #[must_use]
+    pub fn of(policy: &Policy) -> Self {
+        let mut domain = Self::new(policy.origin_text());
+        if MembershipLine::of(policy) != Ok(None) {
+            domain.scope = format!("{} {}", domain.origin, policy.digest());
+        }
+        domain
     }
 
     /// Adds the table in which an engine keeps the keys of the trusted counters that sign votes.
@@ -46,7 +65,7 @@ impl Domain {
     /// Returns the bytes that an identity signs to attest that its counter generated `key`.
     #[must_use]
     pub fn endorsement(&self, key: &PublicKey) -> Vec<u8> {
-        self.statement("quorate-counter-key/1", key)
+        Self::new(&self.origin).statement("quorate-counter-key/1", key)
     }
 
     /// Returns the claim that `key` belongs to the counter of `signer`, or `None` without
@@ -83,9 +102,9 @@ impl Domain {
     /// are the wire format of (kind, origin, payload).
     #[must_use]
     pub fn statement(&self, kind: &str, payload: &impl BorshSerialize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(kind.len() + self.origin.len() + PAYLOAD_BYTES_TYPICAL);
+        let mut bytes = Vec::with_capacity(kind.len() + self.scope.len() + PAYLOAD_BYTES_TYPICAL);
         // Appending to a Vec cannot fail; see `Wire::to_wire`.
-        let _ = (kind, &self.origin, payload).serialize(&mut bytes);
+        let _ = (kind, &self.scope, payload).serialize(&mut bytes);
         bytes
     }
 }

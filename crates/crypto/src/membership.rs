@@ -1,20 +1,19 @@
 //! The members of a cluster during one epoch.
 
 use crate::{MacKeyring, Verifier, VerifierError};
-use quorate_proof::Policy;
-use quorate_types::{Committee, Epoch, PublicKey};
+use quorate_proof::{Policy, PolicyChain};
+use quorate_types::{Committee, PublicKey};
+use std::sync::Arc;
 
 /// The replicas and their public keys. All replicas hold the same value.
 #[derive(Clone, Debug)]
 pub struct Membership {
-    /// The epoch in which this membership applies.
-    pub epoch: Epoch,
     /// The number of replicas, and how many of them may be faulty.
     pub committee: Committee,
     /// The keys that verify the replicas' votes.
     pub vote_keys: VoteKeys,
-    /// The keys that verify certificates, and the quorum that a certificate needs.
-    pub policy: Policy,
+    /// The policies from the first epoch to this one.
+    pub policies: Arc<PolicyChain>,
     /// Under the engine `ring`, the policy of the ordering group.
     pub ordering: Option<Policy>,
 }
@@ -34,11 +33,11 @@ impl Membership {
     /// # Errors
     /// [`VerifierError`] unless each replica has one valid key of each kind.
     pub fn verifier(&self) -> Result<Verifier, VerifierError> {
-        let policy = self.policy.clone();
+        let policy = self.policies.newest().clone();
         let verifier = match &self.vote_keys {
             VoteKeys::Ed25519(keys) => Verifier::new(self.committee, keys, policy)?,
             VoteKeys::Mac(keyring) => Verifier::mac(self.committee, *keyring, policy),
         };
-        Ok(verifier.with_ordering(self.ordering.clone()))
+        Ok(verifier.with_ordering(self.ordering.clone()).with_policies(self.policies.clone()))
     }
 }

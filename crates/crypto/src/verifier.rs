@@ -6,12 +6,14 @@ use crate::{
     recent::{Fingerprint, RecentSet},
 };
 use ed25519_zebra::VerificationKey;
-use quorate_proof::{Policy, SignatureCheck, SoundKey, Strict, is_sound_key, verify_stable};
+use quorate_proof::{
+    Policy, PolicyChain, SignatureCheck, SoundKey, Strict, VerifyError, is_sound_key, verify_stable,
+};
 use quorate_types::{Committee, PublicKey, ReplicaId, Signature, StableCertificate, Wire as _};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// The reason why a message is refused.
@@ -80,6 +82,8 @@ pub struct Verifier {
     committee: Committee,
     policy: Policy,
     ordering: Option<Policy>,
+    /// The chain that leads to `policy`.
+    policies: Option<Arc<PolicyChain>>,
     scheme: Scheme,
 }
 
@@ -163,18 +167,46 @@ impl Verifier {
             policy_keys: valid_keys.collect(),
             recent: Mutex::default(),
         };
-        Ok(Self { committee, policy, ordering: None, scheme })
+        Ok(Self { committee, policy, ordering: None, policies: None, scheme })
     }
 
     /// Creates a verifier for simulations. It uses MACs for all claims, and no randomness.
     #[must_use]
     pub fn mac(committee: Committee, keyring: MacKeyring, policy: Policy) -> Self {
-        Self { committee, policy, ordering: None, scheme: Scheme::Mac(keyring) }
+        Self { committee, policy, ordering: None, policies: None, scheme: Scheme::Mac(keyring) }
     }
 
     /// Accepts the answers of the ordering group with this policy.
     pub(crate) fn with_ordering(self, ordering: Option<Policy>) -> Self {
         Self { ordering, ..self }
+    }
+
+    pub(crate) fn with_policies(self, policies: Arc<PolicyChain>) -> Self {
+        Self { policies: Some(policies), ..self }
+    }
+
+    /// Verifies a peer's certificate. Of earlier epochs, only the last end head counts.
+    ///
+    /// # Errors
+    /// If the certificate is invalid.
+    pub fn check_certificate(&self, certificate: &StableCertificate) -> Result<(), VerifyError> {
+        let end = self.policies.as_ref().and_then(|it| it.end());
+        match end.is_some_and(|end| end.head == certificate.head) {
+            true => self.check_stored_certificate(certificate),
+            false => verify_stable(&self.policy, self, certificate),
+        }
+    }
+
+    /// Verifies a certificate from this replica's disk, under the policy of its own epoch.
+    ///
+    /// # Errors
+    /// If the certificate is invalid.
+    pub fn check_stored_certificate(
+        &self,
+        certificate: &StableCertificate,
+    ) -> Result<(), VerifyError> {
+        let policy = self.policies.as_ref().and_then(|it| it.at(certificate.record.epoch));
+        verify_stable(policy.unwrap_or(&self.policy), self, certificate)
     }
 
     /// Returns the committee.
@@ -253,13 +285,13 @@ impl Verifier {
     /// Returns whether a certificate proves that its slot is stable.
     fn is_valid_certificate(&self, certificate: &StableCertificate) -> bool {
         let Scheme::Ed25519 { recent, .. } = &self.scheme else {
-            return verify_stable(&self.policy, self, certificate).is_ok();
+            return self.check_certificate(certificate).is_ok();
         };
         let cache_key = fingerprint(b"quorate-mark-certificate/1", &[&certificate.to_wire()]);
         if lock_recent(recent).contains(&cache_key) {
             return true;
         }
-        let valid = verify_stable(&self.policy, self, certificate).is_ok();
+        let valid = self.check_certificate(certificate).is_ok();
         if valid {
             lock_recent(recent).insert(cache_key);
         }

@@ -107,6 +107,8 @@ pub struct Timing {
 pub enum Resource {
     /// The text of the policy, which is the root of trust.
     Policy,
+    /// The policies of all epochs, with the proofs between them.
+    Policies,
     /// The signed list of the replicas' link addresses and TLS keys, for sequencers.
     Peers,
     /// The C2SP tlog-proof text of an entry, with a head that covers it.

@@ -51,6 +51,7 @@ impl Page {
             ("status", _) => return Ok(Self::Status),
             (READY, _) => return Ok(Self::Ready),
             ("policy", _) => Some(Resource::Policy),
+            ("policies", _) => Some(Resource::Policies),
             ("peers", _) => Some(Resource::Peers),
             ("log/checkpoint", _) => Some(Resource::Checkpoint),
             (_, Some(("proof", index))) => parse_index(index).map(Resource::Proof),

@@ -38,6 +38,7 @@ pub mod file_disk;
 mod format;
 pub mod log;
 pub mod memory_disk;
+pub mod policies;
 pub mod snapshots;
 pub mod tile;
 pub mod wal;

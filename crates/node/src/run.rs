@@ -318,7 +318,7 @@ fn fault_filter(config: &Config, keys: &ReplicaKeys, faults: Arc<Faults>) -> Fau
     FaultFilter {
         me: config.me(),
         committee: config.committee(),
-        domain: Domain::new(config.policy().origin_text()),
+        domain: Domain::of(config.policy()),
         signer: keys.vote_signer(),
         cosigner: keys.cosigner(),
         faults,
@@ -404,7 +404,7 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
     quorate_replica::Config {
         me: config.me(),
         committee: config.committee(),
-        domain: Domain::new(config.policy().origin_text()),
+        domain: Domain::of(config.policy()),
         chain: config.chain(),
         policy: config.policy().digest(),
         genesis: UnixMillis(config.file().genesis_ms),
@@ -450,8 +450,7 @@ struct VoteTrust {
 
 impl VoteTrust {
     fn of(config: &Config) -> Result<Self, RunError> {
-        let origin = config.policy().origin_text();
-        let domain = Domain::new(origin);
+        let domain = Domain::of(config.policy());
         if !config.engine().has_counters() {
             return Ok(Self { domain, counter: None, key: None, endorsement: None });
         }
@@ -506,7 +505,7 @@ fn start_links(
     log: &LogReader<FileDisk>,
 ) -> Result<PeerServices, RunError> {
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
-    let (committee, policy) = (membership.committee, membership.policy.digest());
+    let (committee, policy) = (membership.committee, config.policy().digest());
     let bundle = config.policy().group().map(|_| config.pinned_policy().digest().to_string());
     let settings =
         SharedSettings::from_config(config.file()).with(bundle.map(|it| ("policy".to_owned(), it)));

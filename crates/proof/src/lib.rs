@@ -41,6 +41,8 @@ pub mod client_signature;
 pub mod cosignature;
 pub mod coverage;
 pub mod entry;
+#[doc(hidden)]
+pub mod epochs;
 pub mod exchange;
 pub mod hardening;
 pub mod head;
@@ -75,6 +77,10 @@ pub use client_signature::{
 pub use cosignature::cosignature_message;
 pub use coverage::{Coverage, CoverageError, REQUEST_FIELDS, RESPONSE_FIELDS};
 pub use entry::{Entry, EntryError, EntryKind};
+#[doc(hidden)]
+pub use epochs::{
+    EpochKind, EpochProof, MembershipLine, NextEpoch, PolicyChain, PolicyChainError, Successor,
+};
 pub use exchange::{
     ExchangeError, content_digest, exchange_base, exchange_digest, response_content, with_defaults,
 };

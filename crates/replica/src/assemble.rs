@@ -61,8 +61,8 @@ pub fn assemble(
     let (me, committee) = (config.me, membership.committee);
     let mut config = Config {
         committee,
-        policy: membership.policy.digest(),
-        shard: membership.policy.shard().cloned(),
+        policy: membership.policies.first().digest(),
+        shard: membership.policies.newest().shard().cloned(),
         has_lanes: kind.has_lanes(),
         has_collectors: kind.collects_cosignatures(committee.n()),
         has_counters: kind.has_counters(),

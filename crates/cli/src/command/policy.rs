@@ -1,5 +1,6 @@
 //! `quorate policy`: shows, pins and forgets trusted policies, and derives one for a gateway.
 
+mod chain;
 mod for_gateway;
 
 use crate::{
@@ -27,6 +28,9 @@ pub(crate) enum PolicyCommand {
     Forget(Forget),
     /// Print the policy with only one gateway's log key, for C2SP tools that require all log keys
     ForGateway(for_gateway::ForGateway),
+    /// Print the policies of all epochs, verified from the one that you trust
+    #[command(hide = true)]
+    Chain(chain::Chain),
 }
 
 #[derive(clap::Args)]
@@ -102,6 +106,7 @@ impl PolicyCommand {
             Self::Pin(pin) => pin.run(console),
             Self::Forget(forget) => forget.run(console),
             Self::ForGateway(command) => command.run(console),
+            Self::Chain(command) => command.run(console),
         }
     }
 }

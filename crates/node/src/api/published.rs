@@ -29,6 +29,7 @@ pub(crate) struct PublishedLog {
     policy: Policy,
     /// The text of the policy that clients pin.
     pinned: Bytes,
+    chain_text: Bytes,
     cosigner: Cosigner,
     reader: LogReader<FileDisk>,
     /// Whether everybody may read exchanges.
@@ -46,7 +47,8 @@ impl PublishedLog {
             json!(signed).to_string().into()
         });
         let pinned = config.pinned_policy().text().to_owned().into();
-        Self { me, policy, pinned, cosigner, reader, shows_exchanges, peers }
+        let chain_text = config.pinned_chain().text().into();
+        Self { me, policy, pinned, chain_text, cosigner, reader, shows_exchanges, peers }
     }
 
     /// Builds the proven response to a request whose entry was just certified.
@@ -124,6 +126,7 @@ impl PublishedLog {
         let fetched = |content_type, body: Bytes| ResourceBody { content_type, body };
         Ok(match resource {
             Resource::Policy => fetched(TEXT, self.pinned.clone()),
+            Resource::Policies => fetched(TEXT, self.chain_text.clone()),
             Resource::Peers => {
                 let peers = self.peers.clone();
                 fetched(JSON, peers.ok_or_else(|| not_found("this chain has no layer 2"))?)

@@ -3,7 +3,6 @@
 use crate::error::RunError;
 use quorate_config::{Config, SequencerConfig};
 use quorate_crypto::{KeyError, KeyLock, Membership, ReplicaKeys, SecretKey, Verifier, VoteKeys};
-use quorate_types::Epoch;
 use std::fs::File;
 
 /// Loads the replica's keys. No other process on this host can use them while the lock is held.
@@ -51,10 +50,9 @@ pub(crate) fn lock_seal_key(
 pub(crate) fn membership(config: &Config) -> Membership {
     let votes = config.members().iter().map(|member| member.keys.vote).collect();
     Membership {
-        epoch: Epoch(0),
         committee: config.committee(),
         vote_keys: VoteKeys::Ed25519(votes),
-        policy: config.policy().clone(),
+        policies: config.policies().clone(),
         ordering: config.ordering_policy().cloned(),
     }
 }

@@ -3,6 +3,7 @@
 mod certificate;
 mod client_signing;
 mod decoders;
+mod epochs;
 mod example;
 mod groups;
 mod invalid_files;

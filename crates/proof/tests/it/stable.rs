@@ -58,7 +58,7 @@ fn fixture_with(engine: &str) -> Fixture {
     Fixture { quorum, policy, certificate }
 }
 
-fn cosign(quorum: &Quorum, certificate: &mut StableCertificate, signers: &[u16]) {
+pub(crate) fn cosign(quorum: &Quorum, certificate: &mut StableCertificate, signers: &[u16]) {
     let text = head_text(ORIGIN, &certificate.head);
     let time_s = certificate.record.time.seconds();
     let cosignature = |&signer: &u16| Cosignature {

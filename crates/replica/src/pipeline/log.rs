@@ -20,7 +20,7 @@ use crate::{
     recovery::{snapshot::Snapshot, sync::by_slot},
 };
 use quorate_crypto::{Cosigner, Verifier};
-use quorate_proof::{Entry, Frontier, leaf_hash, verify_stable};
+use quorate_proof::{Entry, Frontier, leaf_hash};
 use quorate_protocol::Protocol;
 use quorate_service::Service;
 use quorate_types::{
@@ -74,9 +74,11 @@ impl Log {
 
     /// Verifies a certificate's cosignatures, and its path to the state record.
     pub(crate) fn verify(&self, certificate: &StableCertificate) -> Result<(), String> {
-        let verifier = self.certifier.verifier();
-        let verified = verify_stable(verifier.policy(), verifier, certificate);
-        verified.map(drop).map_err(|error| error.to_string())
+        self.certifier.verifier().check_certificate(certificate).map_err(|error| error.to_string())
+    }
+
+    fn verify_stored(&self, certificate: &StableCertificate) -> Result<(), String> {
+        self.certifier.verifier().check_stored_certificate(certificate).map_err(|it| it.to_string())
     }
 
     /// The right edge of the Merkle log.
@@ -355,7 +357,7 @@ impl Log {
         if certificate.head.size > self.frontier().size() {
             return Err("this replica's log is shorter than its certified head".to_owned());
         }
-        self.verify(&certificate)
+        self.verify_stored(&certificate)
             .map_err(|error| format!("invalid stored certificate: {error}"))?;
         // No gateway waits yet.
         self.certifier.restart(certificate);
@@ -379,7 +381,7 @@ impl Log {
     }
 
     fn restore_snapshot(&mut self, snapshot: &Snapshot) -> Result<(), String> {
-        self.verify(&snapshot.certificate)?;
+        self.verify_stored(&snapshot.certificate)?;
         let head = snapshot.certificate.head;
         if snapshot.frontier.size() != head.size || snapshot.frontier.root() != head.root {
             return Err("its frontier does not match its head".to_owned());

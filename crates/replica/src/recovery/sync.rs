@@ -18,7 +18,7 @@ use crate::{
     recovery::{entries::unseal, snapshot::Snapshot},
 };
 use quorate_crypto::Verifier;
-use quorate_proof::{Entry, Frontier, leaf_hash, root_from_path, verify_stable};
+use quorate_proof::{Entry, Frontier, leaf_hash, root_from_path};
 use quorate_service::{Assembly, Cursor};
 use quorate_types::{
     Committee, Digest, Head, Index, LogItem, ReplicaId, Slot, StableCertificate, Tally, Wire,
@@ -455,7 +455,7 @@ impl Syncer {
         if !matches!(session.phase, Phase::Manifest) {
             return Step::Idle;
         }
-        if verify_stable(verifier.policy(), verifier, &manifest.certificate).is_err() {
+        if verifier.check_certificate(&manifest.certificate).is_err() {
             return self.reject(from, "wrong-state");
         }
         if session.stored.is_none() {

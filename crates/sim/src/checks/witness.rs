@@ -159,16 +159,14 @@ fn verify_evidence(
             Some(is_valid_wrong_result(&policy, &Strict, accused, &first, &second))
         }
         ("equivocation" | "double-vote", _) => {
-            let verifier =
-                cluster.keys.membership(cluster.committee, policy.clone()).verifier().ok()?;
-            let domain = Domain::new(policy.origin_text());
+            let verifier = cluster.verifier();
+            let domain = Domain::of(&policy);
             let read = Accusation { evidence: vec![first, second], ..accusation.clone() };
             Some(is_valid_evidence(&read, &domain, |claims| verifier.check(claims)))
         }
         ("double-report", _) => {
-            let verifier =
-                cluster.keys.membership(cluster.committee, policy.clone()).verifier().ok()?;
-            let domain = Domain::new(policy.origin_text());
+            let verifier = cluster.verifier();
+            let domain = Domain::of(&policy);
             let check = |claims: &[Claim]| verifier.check(claims);
             Some(is_valid_double_report(&domain, accused, (&first, &second), check))
         }

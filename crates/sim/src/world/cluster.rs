@@ -11,8 +11,8 @@ use quorate_crypto::{Counter, CounterKeys, Domain, Membership, Verifier};
 use quorate_groups::{RingGroup, Rounds};
 use quorate_ledger::Owner;
 use quorate_proof::{
-    ChainRules, Coverage, GroupId, GroupOrigin, Hardening, Origin, Policy, RequestRules,
-    TenantRule, group_policy,
+    ChainRules, Coverage, GroupId, GroupOrigin, Hardening, Origin, Policy, PolicyChain,
+    RequestRules, TenantRule, group_policy,
 };
 use quorate_protocol::{Engine, EngineKind, To, ring::rules::RingSettings};
 use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
@@ -151,6 +151,8 @@ pub struct Cluster {
     pub keys: Keys,
     /// The trust root of clients.
     pub policy: Policy,
+    /// The policies from the first epoch to this one.
+    pub policies: Arc<PolicyChain>,
     /// The domain that all signatures are bound to.
     pub domain: Domain,
     /// The chain.
@@ -249,7 +251,8 @@ impl Cluster {
                     .ok()?
             }
         };
-        keys.membership(committee, policy.clone()).verifier().ok()?;
+        let policies = Arc::new(PolicyChain::of(policy.clone()).ok()?);
+        keys.membership(committee, policies.clone()).verifier().ok()?;
         let limits = Limits {
             request_timeout: tuning.view_timeout * 4 / 3,
             snapshot_bytes: tuning.snapshot_bytes,
@@ -259,12 +262,13 @@ impl Cluster {
             replay_signed_max: tuning.replay_signed_max,
             ..Limits::default()
         };
-        let domain = Domain::new(policy.origin_text());
+        let domain = Domain::of(&policy);
         let (executes_wrongly, wrong_results) = (BTreeSet::new(), Arc::default());
         Some(Self {
             committee,
             keys,
             policy,
+            policies,
             domain,
             chain,
             limits,
@@ -354,7 +358,7 @@ impl Cluster {
 
     fn membership(&self) -> Membership {
         let ordering = self.ordering.as_ref().map(|it| it.policy.clone());
-        Membership { ordering, ..self.keys.membership(self.committee, self.policy.clone()) }
+        Membership { ordering, ..self.keys.membership(self.committee, self.policies.clone()) }
     }
 
     /// Returns the time on a wall clock that is off by `skew_ms`.

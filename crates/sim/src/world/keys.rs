@@ -3,9 +3,10 @@
 use quorate_crypto::{
     CosignKeys, Cosigner, Counter, MacKeyring, Membership, Role, SecretKey, VoteKeys, VoteSigner,
 };
-use quorate_proof::{Origin, Policy, PolicyError, sha256};
-use quorate_types::{Committee, Epoch, PublicKey, ReplicaId, Signature};
+use quorate_proof::{Origin, Policy, PolicyChain, PolicyError, sha256};
+use quorate_types::{Committee, PublicKey, ReplicaId, Signature};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The signature scheme of a run.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -114,7 +115,7 @@ impl Keys {
 
     /// Builds the membership of the first epoch.
     #[must_use]
-    pub fn membership(&self, committee: Committee, policy: Policy) -> Membership {
+    pub fn membership(&self, committee: Committee, policies: Arc<PolicyChain>) -> Membership {
         let key = |(vote, _): &(VoteSigner, Cosigner)| match vote {
             VoteSigner::Ed25519(key) => Some(key.public()),
             VoteSigner::Mac { .. } => None,
@@ -123,7 +124,7 @@ impl Keys {
             Some(keys) => VoteKeys::Ed25519(keys),
             None => VoteKeys::Mac(MacKeyring::new(self.seed)),
         };
-        Membership { epoch: Epoch(0), committee, vote_keys, policy, ordering: None }
+        Membership { committee, vote_keys, policies, ordering: None }
     }
 }
 

@@ -232,6 +232,17 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Other machines can reach this address, and plain HTTP can be read and changed on the \
          way. Listen on loopback, use TLS, or pass --insecure-http if something else protects the \
          connection.";
+    "policy-chain-malformed":
+        "The text is not a policy chain that this release can read. An editor may have wrapped \
+         its long lines, or a later release wrote it. Fetch it again with `quorate policy \
+         chain`.";
+    "policy-chain-invalid":
+        "A change of members in the policy chain lacks the signatures of a quorum, or does not \
+         follow from the policy before it. Do not trust its source; ask another gateway.";
+    "policy-fork":
+        "Two gateways prove different ends of one epoch, so more than f keys of that epoch are \
+         compromised. Keep both chains as evidence, and get the current policy from the \
+         operators.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

@@ -221,7 +221,7 @@ fn check_two_votes(
     config: Option<&Config>,
 ) -> Result<String, Failure> {
     let verifier = vote_verifier(policy, config)?;
-    let domain = Domain::new(policy.origin_text());
+    let domain = Domain::of(policy);
     let holds = is_valid_evidence(&accusation, &domain, |claims| verifier.check(claims));
     let first = accusation.evidence.first();
     let vote = first.and_then(|it| SignedVote::from_wire(it, SignedVote::BYTES_MAX).ok());
@@ -250,7 +250,7 @@ fn check_two_reports(
     config: Option<&Config>,
 ) -> Result<String, Failure> {
     let verifier = vote_verifier(policy, config)?;
-    let domain = Domain::new(policy.origin_text());
+    let domain = Domain::of(policy);
     let holds =
         is_valid_double_report(&domain, accused, (first, second), |claims| verifier.check(claims));
     let (true, Ok(report)) = (holds, Report::from_wire(first, 1 << 20)) else {

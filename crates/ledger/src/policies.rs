@@ -1,0 +1,34 @@
+//! The policy chain, which is stored beside the log from the first change of members on.
+//!
+//! The file has no checksum, because its signatures and digests cover every byte.
+
+use crate::{
+    Disk, DiskError, LogError,
+    disk::{read_exactly, replace_atomically},
+};
+use quorate_proof::{PolicyChain, epochs::CHAIN_BYTES_MAX};
+
+/// The file's name in the log's folder.
+pub const FILE: &str = "policies";
+
+/// Reads the stored chain's text, if there is one.
+///
+/// # Errors
+/// If the disk fails.
+pub fn read(disk: &impl Disk) -> Result<Option<String>, DiskError> {
+    let Some((_, length)) = disk.list()?.into_iter().find(|(name, _)| name == FILE) else {
+        return Ok(None);
+    };
+    let length = usize::try_from(length).unwrap_or(usize::MAX).min(CHAIN_BYTES_MAX + 1);
+    let bytes = read_exactly(disk, FILE, 0, length)?.unwrap_or_default();
+    Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+/// Replaces the stored chain durably. A crash leaves the old one or the new one.
+///
+/// # Errors
+/// If the disk fails.
+pub fn write(disk: &impl Disk, chain: &PolicyChain) -> Result<(), LogError> {
+    let unsynced = |error: DiskError| LogError::FsyncFailed { reason: error.to_string() };
+    replace_atomically(disk, "policies.new", FILE, chain.text().as_bytes(), unsynced)
+}

@@ -1,0 +1,113 @@
+//! Epochs: the periods in which one policy is in force, and the proofs that link them.
+//!
+//! An epoch's last entry names the next policy, and a quorum of the old members cosigns it. So a
+//! client that trusts one policy can follow all later changes of members: see [`PolicyChain`].
+
+mod chain;
+mod error;
+mod line;
+mod text;
+
+pub use chain::PolicyChain;
+pub use error::PolicyChainError;
+pub use line::MembershipLine;
+pub use text::CHAIN_BYTES_MAX;
+
+use crate::{Policy, sha256};
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_types::{Digest, StableCertificate};
+
+/// How an epoch follows from the one before.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum EpochKind {
+    /// A quorum of the previous members has decided on it.
+    Next,
+}
+
+impl EpochKind {
+    /// The kind's word in policies and chains.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Next => "next",
+        }
+    }
+
+    fn parse(word: &str) -> Option<Self> {
+        [Self::Next].into_iter().find(|kind| kind.word() == word)
+    }
+}
+
+/// The texts that define an epoch.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct Successor {
+    /// The policy.
+    pub policy: String,
+    /// The membership config from which the policy follows. Verifiers only hash it.
+    pub config: String,
+}
+
+/// A proposal for what follows the current epoch.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct NextEpoch {
+    /// How it follows.
+    pub kind: EpochKind,
+    /// The epochs that begin.
+    pub successors: Vec<Successor>,
+}
+
+impl NextEpoch {
+    /// The digest that approvals sign, and that the epoch's last entry names.
+    #[must_use]
+    pub fn digest(&self) -> Digest {
+        let digest = |it: &Successor| sha256(it.policy.as_bytes());
+        if let [only] = &self.successors[..] {
+            return digest(only);
+        }
+        let mut bytes = b"quorate-split/1".to_vec();
+        bytes.extend(self.successors.iter().flat_map(|it| digest(it).0));
+        sha256(&bytes)
+    }
+
+    /// Checks that the proposal follows `current`, and returns its policy.
+    ///
+    /// # Errors
+    /// [`PolicyChainError`] names the first condition that fails.
+    pub fn check(&self, current: &Policy) -> Result<Policy, PolicyChainError> {
+        let epoch = MembershipLine::epoch_of(current)?;
+        let broken = |reason| Err(PolicyChainError::Link { epoch, reason });
+        let [successor] = &self.successors[..] else {
+            return broken("it must have exactly one successor");
+        };
+        let policy = Policy::parse(&successor.policy)?;
+        let Some(line) = MembershipLine::of(&policy)? else {
+            return broken("the next policy names no epoch");
+        };
+        if line.previous != current.digest() || line.epoch != epoch.next() {
+            return broken("the next policy follows another one");
+        }
+        if line.kind != self.kind || line.config != sha256(successor.config.as_bytes()) {
+            return broken("the next policy names another kind or config");
+        }
+        let is_same_log = policy.origin_text() == current.origin_text()
+            && policy.shard() == current.shard()
+            && !policy.witnesses().is_empty();
+        if !is_same_log {
+            return broken("the next policy has another origin, or other tenants");
+        }
+        if line.exempt.iter().any(|it| it.position() >= policy.witnesses().len()) {
+            return broken("the next policy exempts a replica that it does not list");
+        }
+        Ok(policy)
+    }
+}
+
+/// The proof that an epoch has ended, and of what follows it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct EpochProof {
+    /// The certificate of the epoch's last slot. Replicas may hold different cosignatures for it.
+    pub certificate: StableCertificate,
+    /// What the certified entry names.
+    pub next: NextEpoch,
+}

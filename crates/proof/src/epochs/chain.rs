@@ -1,0 +1,169 @@
+//! A verified sequence of policies.
+
+use super::{EpochProof, MembershipLine, PolicyChainError};
+use crate::{Entry, EntryKind, Policy, SignatureCheck, verify_stable};
+use quorate_types::{Epoch, Index, StableCertificate};
+use std::sync::Arc;
+
+/// The policies of consecutive epochs, with the proofs between them. A clone shares them.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct PolicyChain {
+    first: Arc<Policy>,
+    first_epoch: Epoch,
+    links: Vec<Link>,
+    /// The newest epoch that the user vouched for. Earlier keys cannot contradict it.
+    pub(super) given: Epoch,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Link {
+    proof: Arc<EpochProof>,
+    /// The policy that the proof leads to.
+    policy: Arc<Policy>,
+}
+
+impl PolicyChain {
+    /// Starts a chain at a trusted policy of any epoch.
+    ///
+    /// # Errors
+    /// If the policy's membership line is invalid.
+    pub fn of(policy: Policy) -> Result<Self, PolicyChainError> {
+        let epoch = MembershipLine::epoch_of(&policy)?;
+        Ok(Self { first: Arc::new(policy), first_epoch: epoch, links: Vec::new(), given: epoch })
+    }
+
+    /// The oldest known policy.
+    #[must_use]
+    pub fn first(&self) -> &Policy {
+        &self.first
+    }
+
+    /// The newest known policy. Live answers count only under this one.
+    #[must_use]
+    pub fn newest(&self) -> &Policy {
+        self.links.last().map_or(&self.first, |link| &link.policy)
+    }
+
+    /// The newest policy's epoch.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.first_epoch.0 + self.links.len() as u64)
+    }
+
+    /// The policy of an epoch.
+    #[must_use]
+    pub fn at(&self, epoch: Epoch) -> Option<&Policy> {
+        self.shared_at(epoch).map(Arc::as_ref)
+    }
+
+    /// The policy whose members sign a head of this size.
+    #[must_use]
+    pub fn covering(&self, size: u64) -> &Policy {
+        let begun = self.links.iter().rfind(|it| it.proof.certificate.head.size < size);
+        begun.map_or(&self.first, |link| &link.policy)
+    }
+
+    /// The epoch proofs, oldest first.
+    pub fn proofs(&self) -> impl DoubleEndedIterator<Item = &EpochProof> {
+        self.links.iter().map(|link| &*link.proof)
+    }
+
+    /// The proof that an epoch has ended.
+    #[must_use]
+    pub fn end_of(&self, epoch: Epoch) -> Option<&EpochProof> {
+        Some(&self.links.get(self.position(epoch)?)?.proof)
+    }
+
+    /// The certificate that ended the previous epoch.
+    #[must_use]
+    pub fn end(&self) -> Option<&StableCertificate> {
+        self.links.last().map(|link| &link.proof.certificate)
+    }
+
+    /// The newest epoch's first index, as far as the chain tells. Live proofs have a head that
+    /// covers it, also for older entries.
+    #[must_use]
+    pub fn first_index(&self) -> Index {
+        Index(self.end().map_or(0, |end| end.head.size))
+    }
+
+    /// The part that somebody in an earlier epoch needs to reach the newest one.
+    #[must_use]
+    pub fn since(&self, epoch: Epoch) -> Option<Self> {
+        let links = self.links.get(self.position(epoch)?..).filter(|it| !it.is_empty())?.to_vec();
+        Some(Self {
+            first: self.shared_at(epoch)?.clone(),
+            first_epoch: epoch,
+            links,
+            given: epoch,
+        })
+    }
+
+    /// Appends the proof that the newest epoch has ended.
+    ///
+    /// # Errors
+    /// If the proof is invalid. The chain then stays as it was.
+    pub fn push(
+        &mut self,
+        proof: EpochProof,
+        check: &impl SignatureCheck,
+    ) -> Result<(), PolicyChainError> {
+        let (epoch, certificate) = (self.epoch(), &proof.certificate);
+        verify_stable(self.newest(), check, certificate)
+            .map_err(|source| PolicyChainError::Certificate { epoch, source })?;
+        let is_end = Entry::parse(&certificate.last_entry).is_ok_and(|entry| {
+            entry.kind == EntryKind::Policy(proof.next.digest())
+                && entry.epoch == epoch
+                && entry.index >= self.first_index()
+        });
+        if !is_end {
+            let reason = "the certified entry does not name the next policy";
+            return Err(PolicyChainError::Link { epoch, reason });
+        }
+        let policy = Arc::new(proof.next.check(self.newest())?);
+        self.links.push(Link { proof: Arc::new(proof), policy });
+        Ok(())
+    }
+
+    /// Adds the earlier and later epochs of a chain that shares a policy with this one.
+    ///
+    /// # Errors
+    /// [`PolicyChainError::Unrelated`] or [`PolicyChainError::Fork`]. A rival from before the policy
+    /// that the user gave is ignored instead, or old keys could stop every client.
+    pub fn merge(&mut self, other: &Self) -> Result<(), PolicyChainError> {
+        let (from, through) =
+            (self.first_epoch.max(other.first_epoch), self.epoch().min(other.epoch()));
+        let is_shared =
+            |epoch| self.at(epoch).map(Policy::text) == other.at(epoch).map(Policy::text);
+        if from > through || !is_shared(from) {
+            return Err(PolicyChainError::Unrelated);
+        }
+        for epoch in (from.max(self.given).0..through.0).map(Epoch) {
+            let head = |chain: &Self| chain.end_of(epoch).map(|it| it.certificate.head);
+            if is_shared(epoch) && head(self) != head(other) {
+                return Err(PolicyChainError::Fork(epoch));
+            }
+        }
+        if !is_shared(through) {
+            return Ok(());
+        }
+        let later = other.links.iter().skip(other.position(through).unwrap_or(0));
+        self.links.extend(later.cloned());
+        if let Some(earlier) = other.position(self.first_epoch) {
+            self.links.splice(..0, other.links.iter().take(earlier).cloned());
+            (self.first, self.first_epoch) = (other.first.clone(), other.first_epoch);
+        }
+        Ok(())
+    }
+
+    fn position(&self, epoch: Epoch) -> Option<usize> {
+        epoch.0.checked_sub(self.first_epoch.0)?.try_into().ok()
+    }
+
+    fn shared_at(&self, epoch: Epoch) -> Option<&Arc<Policy>> {
+        match self.position(epoch)?.checked_sub(1) {
+            None => Some(&self.first),
+            Some(link) => Some(&self.links.get(link)?.policy),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Policy chains.
+
+use crate::{sealed::Quorum, stable::cosign};
+use ed25519_dalek::SigningKey;
+use proptest::{prelude::*, test_runner::RngSeed};
+use quorate_proof::{
+    Entry, EntryKind, EpochKind, EpochProof, Frontier, MembershipLine, NextEpoch, Policy,
+    PolicyChain, PolicyChainError, Strict, Successor, engine_digest, leaf_hash, sha256,
+    state_digest,
+};
+use quorate_types::{
+    Digest, Epoch, Head, Index, ReplicaId, Slot, StableCertificate, StateRecord, UnixMillis,
+    text::plain_text,
+};
+
+/// The members of an epoch. Each epoch replaces one more of the first four.
+pub(crate) fn members(epoch: Epoch) -> Quorum {
+    let mut quorum = Quorum::new(4);
+    for replica in 0..u8::try_from(epoch.0).unwrap() {
+        quorum.cosigners[usize::from(replica)] = SigningKey::from_bytes(&[50 + replica; 32]);
+        quorum.logs[usize::from(replica)] = SigningKey::from_bytes(&[150 + replica; 32]);
+    }
+    quorum
+}
+
+fn proposal(chain: &PolicyChain, config: &str) -> NextEpoch {
+    let line = MembershipLine {
+        epoch: chain.epoch().next(),
+        kind: EpochKind::Next,
+        previous: chain.newest().digest(),
+        config: sha256(config.as_bytes()),
+        exempt: vec![ReplicaId(2)],
+    };
+    let policy = line.text() + &members(line.epoch).policy(3);
+    NextEpoch { kind: line.kind, successors: vec![Successor { policy, config: config.to_owned() }] }
+}
+
+/// Ends the newest epoch after ten entries.
+fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof {
+    let (epoch, size) = (chain.epoch(), 10 * chain.epoch().next().0);
+    let record = StateRecord {
+        slot: Slot(size / 2),
+        next_index: Index(size),
+        epoch,
+        time: UnixMillis(1_763_658_000_000 + size),
+        service: Digest([1; 32]),
+        replay: Digest([2; 32]),
+        engine: engine_digest(&chain.newest().digest(), ""),
+    };
+    let (state, kind) = (state_digest(&record), EntryKind::Policy(next.digest()));
+    let entry = Entry { index: Index(size - 1), epoch, time: record.time, state, kind };
+    let mut frontier = Frontier::new();
+    (1..size).for_each(|number| frontier.push(leaf_hash(&number.to_be_bytes())));
+    let path = frontier.append(&[entry.leaf()]).swap_remove(0);
+    let (head, last_entry) = (Head { size, root: frontier.root() }, entry.text());
+    let mut certificate =
+        StableCertificate { head, cosignatures: Vec::new(), last_entry, path, record };
+    cosign(&members(epoch), &mut certificate, signers);
+    EpochProof { certificate, next }
+}
+
+/// A chain that has followed one change for each config, from the first policy.
+pub(crate) fn chain(configs: &[&str]) -> PolicyChain {
+    let mut chain = PolicyChain::parse(&members(Epoch(0)).policy(3), &Strict).unwrap();
+    for config in configs {
+        chain.push(certify(&chain, proposal(&chain, config), &[0, 1, 3]), &Strict).unwrap();
+    }
+    chain
+}
+
+#[test]
+fn a_heads_size_selects_its_policy() {
+    let chain = chain(&["a", "b"]);
+    for (size, epoch) in [(1, 0), (10, 0), (11, 1), (20, 1), (21, 2)] {
+        assert_eq!(Some(chain.covering(size)), chain.at(Epoch(epoch)), "{size}");
+    }
+    assert_eq!((chain.epoch(), chain.first_index()), (Epoch(2), Index(20)));
+    assert_eq!((chain.at(Epoch(3)), chain.since(Epoch(2))), (None, None));
+}
+
+#[test]
+fn every_changed_byte_of_a_saved_chain_is_refused() {
+    let text = chain(&["a"]).text();
+    for at in 0..text.len() {
+        let mut bytes = text.clone().into_bytes();
+        bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
+        assert!(PolicyChain::parse(str::from_utf8(&bytes).unwrap(), &Strict).is_err(), "{at}");
+    }
+}
+
+/// Proofs for the end of epoch 1 that are signed, but break one rule each.
+pub(crate) fn invalid_proofs() -> Vec<(&'static str, EpochProof)> {
+    let chain = chain(&["a"]);
+    let good = proposal(&chain, "b");
+    let edited = |from: &str, to: &str| {
+        let mut next = good.clone();
+        next.successors[0].policy = next.successors[0].policy.replacen(from, to, 1);
+        certify(&chain, next, &[0, 1, 2])
+    };
+    let line = good.successors[0].policy.split_inclusive('\n').next().unwrap();
+    let mut strangers = members(Epoch(2));
+    let keys = strangers.policy(3);
+    strangers.origin.name = "other.example".to_owned();
+    let mut other_config = good.clone();
+    other_config.successors[0].config.push('!');
+    let mut removed_key = edited("", "");
+    cosign(&members(Epoch(0)), &mut removed_key.certificate, &[0, 1, 2]);
+    vec![
+        ("no-quorum", certify(&chain, good.clone(), &[0, 1])),
+        ("removed-key", removed_key),
+        ("other-entry", EpochProof { next: proposal(&chain, "c"), ..edited("", "") }),
+        ("other-config", certify(&chain, other_config, &[0, 1, 2])),
+        ("other-previous", certify(&chain, proposal(&self::chain(&["z"]), "b"), &[0, 1, 2])),
+        ("other-origin", edited(&keys, &strangers.policy(3))),
+        ("skipped-epoch", edited("/1 2 ", "/1 3 ")),
+        ("unknown-version", edited("/1 2 ", "/2 2 ")),
+        ("unknown-kind", edited(" next ", " merge ")),
+        ("unknown-exempt", edited(" r2\n", " r4\n")),
+        ("no-line", edited(line, "")),
+        ("two-lines", edited(line, &line.repeat(2))),
+    ]
+}
+
+#[test]
+fn a_proof_must_follow_the_newest_policy() {
+    for (name, proof) in invalid_proofs() {
+        let mut chain = chain(&["a"]);
+        assert!(chain.push(proof, &Strict).is_err(), "{name}");
+        assert_eq!(chain.epoch(), Epoch(1));
+    }
+    let unknown = format!("# quorate-membership/2 x\n{}", members(Epoch(0)).policy(3));
+    assert_eq!(
+        PolicyChain::of(Policy::parse(&unknown).unwrap()),
+        Err(PolicyChainError::Membership)
+    );
+}
+
+#[test]
+fn any_policy_leads_to_the_whole_chain() {
+    let whole = chain(&["a", "b", "c"]);
+    for epoch in (0..=3).map(Epoch) {
+        let mut known = PolicyChain::of(whole.at(epoch).unwrap().clone()).unwrap();
+        known.merge(&whole).unwrap();
+        known.merge(&chain(&["a"])).unwrap();
+        assert_eq!(known.text(), whole.text());
+    }
+    let tail = whole.since(Epoch(1)).unwrap();
+    assert_eq!(chain(&[]).merge(&tail), Err(PolicyChainError::Unrelated));
+    assert_eq!(chain(&["z"]).merge(&tail), Err(PolicyChainError::Unrelated));
+}
+
+#[test]
+fn a_fork_stops_only_those_who_relied_on_its_keys() {
+    let (mut followed, rival) = (chain(&["a", "b"]), chain(&["a", "x", "y"]));
+    assert_eq!(followed.merge(&rival), Err(PolicyChainError::Fork(Epoch(1))));
+    let mut given = PolicyChain::parse(&followed.text(), &Strict).unwrap();
+    assert_eq!(given.merge(&rival), Ok(()));
+    assert_eq!(given.text(), chain(&["a", "b"]).text());
+
+    let mut other_signers = chain(&[]);
+    let proof = certify(&other_signers, proposal(&other_signers, "a"), &[1, 2, 3]);
+    other_signers.push(proof, &Strict).unwrap();
+    assert_eq!(other_signers.merge(&followed), Ok(()));
+}
+
+#[test]
+fn a_chain_survives_an_editor_or_the_error_names_it() {
+    let text = chain(&["a"]).text();
+    let read = |file: String| PolicyChain::parse(&plain_text(file.as_bytes()).unwrap(), &Strict);
+    assert_eq!(
+        read(format!("\u{feff}{}", text.trim_end().replace('\n', "\r\n"))).unwrap().text(),
+        text
+    );
+    let wrapped = (90..94).map(|at| format!("{}\n{}", &text[..at], &text[at..]));
+    for file in wrapped.chain([format!("\n{text}"), text.replace('\n', " \n")]) {
+        assert!(read(file).unwrap_err().to_string().contains("an editor"));
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(64)
+    })]
+
+    #[test]
+    fn a_chain_is_read_as_it_was_written(configs in prop::collection::vec("(?s).{0,40}", 0..4)) {
+        let text = chain(&configs.iter().map(String::as_str).collect::<Vec<_>>()).text();
+        prop_assert_eq!(PolicyChain::parse(&text, &Strict).unwrap().text(), text);
+    }
+
+    #[test]
+    fn only_a_prefix_of_a_chain_is_valid(from in 2..10_usize, to in 2..10_usize, junk in ".{0,9}") {
+        let whole = chain(&["a", "b"]).text();
+        let lines: Vec<_> = whole.split_inclusive('\n').collect();
+        for middle in ["", &junk] {
+            let text = [&lines[..from], &[middle], &lines[to..]].concat().concat();
+            prop_assert!(PolicyChain::parse(&text, &Strict).is_err() || whole.starts_with(&text));
+        }
+    }
+}
