@@ -172,6 +172,9 @@ pub(crate) struct GroupSummary {
     error: Option<String>,
     /// The growth of its log.
     requests_per_second: Option<f64>,
+    /// Why it is not ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
     /// The version of its program.
     version: Option<String>,
 }
@@ -206,6 +209,7 @@ async fn summarise(authorities: Authorities, group: GroupGateways) -> GroupSumma
         answers,
         error,
         requests_per_second: rate,
+        reason: first.as_ref().and_then(|it| it.reason.clone()),
         version: first.and_then(|it| it.instance?.version),
     }
 }
@@ -217,7 +221,9 @@ pub(crate) fn summary_text(all: &[GroupSummary]) -> String {
     let describe = |it: &GroupSummary| {
         let state = match (it.answers, it.ready) {
             (_, true) => format!("ready {}/s", it.requests_per_second.unwrap_or(0.0)),
-            (true, false) => "NOT READY".to_owned(),
+            (true, false) => {
+                format!("NOT READY ({})", it.reason.as_deref().unwrap_or_default().escape_debug())
+            }
             (false, false) => {
                 format!("UNREACHABLE from here ({})", it.error.as_deref().unwrap_or_default())
             }

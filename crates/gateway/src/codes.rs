@@ -102,7 +102,8 @@ codes! {
     HOST_FOREIGN = 421 "host-foreign":
         "The request is for a host that this gateway does not serve. A proof names the service's \
          own authority, so a request for another host must not get one. Use one of the gateway's \
-         names, or ask the operator to add the name as an alias.";
+         names, or ask the operator to add the name as an alias. A front end must keep the port \
+         too: in nginx, pass `$http_host`, not `$host`.";
     FIELD_REPEATED = 400 "field-repeated":
         "A header that the proof covers occurs more than once. An exchange has one value per \
          header. Join the values yourself, if the header allows that.";

@@ -11,11 +11,15 @@ use crate::{
     route,
 };
 use quorate_ledger::Disk;
-use quorate_replica::{answers::differing_answer, reads::BODIES_BYTES_MAX};
+use quorate_replica::{
+    answers::differing_answer,
+    difference::{Difference, Parts},
+    reads::BODIES_BYTES_MAX,
+};
 use quorate_system::locked;
 use quorate_types::{Call, Index, Response};
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     convert::Infallible,
     io,
     sync::{
@@ -67,7 +71,11 @@ pub(crate) struct FirstInstance {
 pub(crate) struct ReplayLessons {
     pub(crate) pacing: Pacing,
     /// The entries whose differences operators have accepted.
-    pub(crate) accepted: BTreeSet<Index>,
+    pub(crate) accepted: BTreeMap<Index, Parts>,
+    /// The entries that the first instance did not execute, because they crash it.
+    pub(crate) skipped: BTreeSet<Index>,
+    /// How long it waited after its start. Both kinds of entry could hide that it was not ready.
+    pub(crate) wait: Duration,
 }
 
 impl FirstInstance {
@@ -135,7 +143,7 @@ impl ReadHost {
             is_ready: Arc::clone(&is_ready),
             call_timeout: rules.call_timeout,
         };
-        let follower = Follower { history, rules, routes, first, jobs, is_ready };
+        let follower = Follower { history, rules, routes, first, jobs, dropped_size: 0, is_ready };
         thread::Builder::new()
             .name("read-instance".into())
             .spawn(move || runtime.block_on(follower.run()))?;
@@ -164,6 +172,8 @@ struct Follower<D: Disk> {
     routes: Vec<String>,
     first: Arc<InstanceMetrics>,
     jobs: mpsc::Receiver<Job>,
+    /// The size that the last dropped job named. An idle log sends no further one.
+    dropped_size: u64,
     is_ready: Arc<AtomicBool>,
 }
 
@@ -215,11 +225,14 @@ impl<D: Disk> Follower<D> {
     ) -> Result<Infallible, String> {
         let endpoint = program.wait_until_started(port).await.map_err(|it| it.to_string())?;
         let client = ServiceInstance::new(endpoint, self.rules.clone());
+        let started = Instant::now();
         let mut running = Running { start, program, client, next: start.next, has_served: false };
         while !matches!(self.first.state(), InstanceState::InStep { .. }) && !self.jobs.is_closed()
         {
             sleep(POLL_PERIOD).await;
         }
+        let wait = locked(&self.first.first.lessons).wait;
+        sleep(wait.saturating_sub(started.elapsed())).await;
         self.replay(&mut running, self.history.end().0).await?;
         info!(next = running.next.0, "the read instance runs");
         loop {
@@ -231,6 +244,7 @@ impl<D: Disk> Follower<D> {
             self.replay(&mut running, size).await?;
             if let Some(reads) = reads.filter(|_| running.next.0 == size) {
                 self.read(&mut running, reads).await;
+                self.replay(&mut running, self.dropped_size).await?;
             }
         }
     }
@@ -247,8 +261,11 @@ impl<D: Disk> Follower<D> {
         }
         for index in (running.next.0..size).map(Index) {
             let found = self.history.item(index).and_then(|it| self.history.call_at(index, &it));
-            if let Some((call, logged)) = found.map_err(|it| it.to_string())? {
-                let FirstInstance { differences, lessons, .. } = &self.first.first;
+            let FirstInstance { differences, lessons, .. } = &self.first.first;
+            let is_skipped = locked(lessons).skipped.contains(&index);
+            if let Some((call, logged)) = found.map_err(|it| it.to_string())?
+                && !is_skipped
+            {
                 let pause = locked(lessons).pacing.pause_before(&call);
                 if let Some(pause) = pause {
                     sleep(pause).await;
@@ -256,8 +273,9 @@ impl<D: Disk> Follower<D> {
                 running.client.announce(running.program, &call).await;
                 let answer =
                     running.client.call_scaled(&call, 2).await.map_err(|it| it.to_string())?;
-                if differing_answer(&self.history.rules, answer, &logged).is_some()
-                    && !locked(lessons).accepted.contains(&index)
+                if let Some(answer) = differing_answer(&self.history.rules, answer, &logged)
+                    && let parts = Difference::between(index, &logged, &answer).parts
+                    && !locked(lessons).accepted.get(&index).is_some_and(|it| it.contains(parts))
                 {
                     // Before the first read, no read route can be the cause.
                     match running.has_served {
@@ -310,7 +328,9 @@ impl<D: Disk> Follower<D> {
     /// Lets gateways order the waiting reads and new ones. Returns whether reads were taken before.
     fn drop_reads(&mut self) -> bool {
         let was_ready = self.is_ready.swap(false, Relaxed);
-        while self.jobs.try_recv().is_ok() {}
+        while let Ok((size, _)) = self.jobs.try_recv() {
+            self.dropped_size = size;
+        }
         was_ready
     }
 }

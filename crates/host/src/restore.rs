@@ -448,9 +448,11 @@ impl<D: Disk> Restorer<D> {
         let (index, is_read) = (call.index, is_read_only(&call.request));
         if self.crashing.is_skipped(index) {
             if is_read {
+                self.note_passed(index, None);
                 return self.check_may_skip(index, origin).map(|()| None);
             }
             if self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.history).await {
+                self.note_passed(index, None);
                 return Ok(None);
             }
         }
@@ -479,13 +481,23 @@ impl<D: Disk> Restorer<D> {
             locked(&self.metrics.first.lessons).pacing.note_difference(index);
             return Ok(Some(difference));
         }
-        locked(&self.metrics.first.lessons).accepted.insert(index);
+        self.note_passed(index, Some(difference.parts));
         // A program that is not ready may drop a write. An accepted difference could hide that, in
         // the write or in a later read. Only a read whose path operators named needs no check.
         if !(is_read && self.layer2.is_none() && self.review.is_named(index, logged)) {
             self.check_may_skip(index, origin)?;
         }
         Ok(None)
+    }
+
+    /// Lets the read instance pass an entry in the same way: with differing parts, or unexecuted.
+    fn note_passed(&self, index: Index, parts: Option<Parts>) {
+        let mut lessons = locked(&self.metrics.first.lessons);
+        lessons.wait = lessons.wait.max(self.review.wait());
+        match parts {
+            Some(parts) => _ = lessons.accepted.insert(index, parts),
+            None => _ = lessons.skipped.insert(index),
+        }
     }
 
     /// Lets a restore skip an entry only if the program was given the maximum start-up time.

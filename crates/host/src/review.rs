@@ -122,6 +122,11 @@ impl ReplayReview {
         self.retries.failed() == LIST_ALL_AFTER || self.retries.is_last()
     }
 
+    /// How long the current attempt waits between the start and the replay.
+    pub(super) fn wait(&self) -> Duration {
+        self.retries.wait()
+    }
+
     /// Gives the instance more time in the next attempt.
     pub(super) fn wait_longer(&mut self) {
         self.retries.wait_longer();

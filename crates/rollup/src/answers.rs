@@ -128,6 +128,8 @@ impl FinalBatch {
 pub struct AnswerCache {
     thresholds: Thresholds,
     answers: BTreeMap<Position, CachedAnswer>,
+    /// The cached answers that may be refusals, by id. Those spend no key.
+    errors: BTreeSet<([u8; 16], Position)>,
     bytes: usize,
     batches: VecDeque<FinalBatch>,
     position_count: u64,
@@ -162,8 +164,23 @@ impl AnswerCache {
 
     /// Adds an answer. [`Self::trim`] must follow.
     pub fn insert(&mut self, position: Position, answer: CachedAnswer) {
+        if let Some(old) = self.answers.remove(&position) {
+            self.forget(position, &old);
+        }
         self.bytes += answer.bytes();
-        self.bytes -= self.answers.insert(position, answer).map_or(0, |old| old.bytes());
+        self.errors.extend((answer.response.status >= 400).then_some((answer.id.0, position)));
+        self.answers.insert(position, answer);
+    }
+
+    /// Returns where a request was last answered with an error.
+    pub fn last_error(&self, id: &RequestId) -> Option<Position> {
+        let mut of_id = self.errors.range((id.0, Position(0))..=(id.0, Position(u64::MAX)));
+        of_id.next_back().map(|(_, position)| *position)
+    }
+
+    fn forget(&mut self, position: Position, answer: &CachedAnswer) {
+        self.bytes -= answer.bytes();
+        self.errors.remove(&(answer.id.0, position));
     }
 
     /// Drops the oldest answers if the cache is full. Their size drops none from `awaited` on.
@@ -171,8 +188,8 @@ impl AnswerCache {
         while self.answers.len() as u64 > self.thresholds.answers_kept
             || self.bytes > ANSWER_BYTES_MAX && self.answers.range(..awaited).next().is_some()
         {
-            let Some((_, oldest)) = self.answers.pop_first() else { break };
-            self.bytes -= oldest.bytes();
+            let Some((position, oldest)) = self.answers.pop_first() else { break };
+            self.forget(position, &oldest);
         }
     }
 
@@ -186,8 +203,9 @@ impl AnswerCache {
 
     /// Drops the answers at `next` and later.
     pub fn rewind(&mut self, next: Position) {
-        let undone = self.answers.split_off(&next);
-        self.bytes -= undone.values().map(CachedAnswer::bytes).sum::<usize>();
+        for (position, undone) in self.answers.split_off(&next) {
+            self.forget(position, &undone);
+        }
     }
 
     /// Stores the proof of a batch with its outcomes.

@@ -169,6 +169,9 @@ impl Node {
             (instances, sites) => format!("{instances} in each of {sites} sites"),
         };
         (!usable.has_one_correct()).then(|| {
+            if divergent.is_empty() {
+                return self.status.reachability.refusal();
+            }
             codes::TOO_FEW_INSTANCES.refusal(format!(
                 "too few instances of the service answer: {needed} are needed, and those of {} \
                  last gave no answer or a different one; run `quorate status` for each of them",

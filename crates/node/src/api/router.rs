@@ -209,6 +209,8 @@ fn refusal_for(group: GroupId, error: &SendError) -> Option<Refusal> {
         SendError::Transport(_) => codes::GROUP_SILENT.refusal(uncertain("did not respond")),
         SendError::NotVerified(_) => codes::GROUP_FAILED
             .refusal(uncertain(&format!("gave no valid proof ({})", error.code()))),
+        SendError::Refused(refused) if error.code() == "front-end" => codes::GROUP_FAILED
+            .refusal(uncertain(&format!("is behind a front end that answered {}", refused.status))),
         SendError::Refused(refused) => {
             // `group-down` promises that nothing was executed, which only this gateway can know.
             let known = codes::explain(&refused.code)

@@ -59,12 +59,13 @@ pub struct SequencerStatus {
 impl Sequencer {
     /// Returns the progress of a request.
     pub fn request_status(&self, id: &RequestId) -> RequestStatus {
-        let found = self.tail.lookup(id, &self.base, &self.cx);
-        found.map_or(RequestStatus::Unknown, |(position, _)| self.status_at(position))
+        let found = self.tail.lookup(id, &self.base, &self.cx).map(|(position, _)| position);
+        let found = found.or_else(|| self.tail.answers().last_error(id));
+        found.map_or(RequestStatus::Unknown, |position| self.status_at(position))
     }
 
     /// Returns the progress of a request that was answered at `position`. A refused request has a
-    /// position too, but spends no key, so its id alone does not find it.
+    /// position too, but spends no key, so its id may lead to another request.
     pub fn answer_status(&self, id: &RequestId, position: u64) -> RequestStatus {
         match self.tail.answers().get(Position(position)) {
             Some(answer) if answer.id == *id => self.status_at(Position(position)),

@@ -55,6 +55,9 @@ fn a_paused_replica_blocks_neither_a_failover_nor_an_unpolled_forced_request() {
     wait_for("a final answer", || header(&send(&other, put("a")), "quorate-final").is_some());
     let refusal = send(&other, wrongly_signed(&user, ready["policy"].as_str().unwrap()));
     assert!(refusal.status == 401 && header(&refusal, "quorate-final").is_some(), "{refusal:?}");
+    let id = header(&refusal, "quorate-soft").unwrap().split('"').nth(1).unwrap();
+    let receipt = Call::get(format!("/.well-known/quorate/receipt/{id}"), "?");
+    assert_eq!(send(&other, receipt).status, 200);
 
     kill_process(pid(sequencers[1 - leader]), Signal::KILL).unwrap();
     let (replica, mut queued) = (gateway(&ready, 1), None);

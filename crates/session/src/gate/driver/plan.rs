@@ -13,7 +13,7 @@ use crate::gate::{
 };
 use bytes::Bytes;
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -111,6 +111,8 @@ pub(crate) struct DriverNames {
     pub(crate) portals: HashMap<String, Portal>,
     /// The alias for each of the instance's names, and whether it outlives its transaction.
     pub(crate) aliases: BTreeMap<(Namespace, String), (String, bool)>,
+    /// The names for which `PREPARE` has succeeded. An alias exists before that.
+    pub(crate) prepared_in_sql: BTreeSet<String>,
 }
 
 impl DriverNames {
@@ -178,7 +180,8 @@ impl DriverNames {
     }
 
     fn is_prepared_in_sql(&self, name: &str) -> bool {
-        self.aliases.contains_key(&(Namespace::Statement, truncate_name(name).to_owned()))
+        self.prepared_in_sql.contains(truncate_name(name))
+            && self.aliases.contains_key(&(Namespace::Statement, truncate_name(name).to_owned()))
     }
 
     pub(crate) fn end_transaction(&mut self) {

@@ -230,6 +230,14 @@ impl Connection {
         }
         self.listening.track(&statement.effect);
         let names = &mut self.names;
+        if tag.body().starts_with(b"PREPARE") {
+            let new =
+                script.names.iter().filter(|it| it.is_new && it.space == Namespace::Statement);
+            names.prepared_in_sql.extend(new.map(|it| it.name.clone()));
+            names
+                .prepared_in_sql
+                .retain(|it| names.aliases.contains_key(&(Namespace::Statement, it.clone())));
+        }
         let mut forget = |space: Namespace, name: Option<&String>| {
             let matches = |it: &String| name.is_none_or(|name| name == it) && !it.is_empty();
             // A later statement of the same text may create the name again.
@@ -237,7 +245,10 @@ impl Connection {
                 |name: &String| script.names.iter().any(|it| it.is_new && it.name == *name);
             names.aliases.retain(|it, _| it.0 != space || !matches(&it.1) || is_recreated(&it.1));
             match space {
-                Namespace::Statement => names.statements.retain(|it, _| !matches(it)),
+                Namespace::Statement => {
+                    names.statements.retain(|it, _| !matches(it));
+                    names.prepared_in_sql.retain(|it| !matches(it));
+                }
                 _ => names.portals.retain(|it, _| !matches(it)),
             }
         };

@@ -385,6 +385,8 @@ async fn invalid_messages_repeated_names_and_temporary_types_give_the_direct_res
         |it: Group| vec![it.clone(), query("BEGIN"), it, query("COMMIT"), query("TABLE t")];
     let domain = ["CREATE DOMAIN pg_temp.d AS int", "SELECT 1::d", "DISCARD TEMP", "SELECT 2::d"];
     let others = [
+        vec![query("PREPARE p@ AS TABLE missing"), parse.clone()],
+        vec![query("PREPARE p@ AS SELECT 2; DEALLOCATE p@"), parse.clone()],
         vec![
             parse.clone(),
             prepare.clone(),
