@@ -226,6 +226,7 @@ fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> 
         hardening: quorate_proof::Hardening::of_policy(policy.text()),
         coverage,
         policy: policy.digest(),
+        epochs: None,
         genesis,
         body_max: limits.body_max,
         replay_window: limits.replay_window,

@@ -324,6 +324,14 @@ impl<D: Disk> Log<D> {
         self.durable_size.load(Ordering::Acquire) == self.size()
     }
 
+    /// Stores the policy chain beside the log, durably.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn put_policies(&mut self, chain: &quorate_proof::PolicyChain) -> Result<(), LogError> {
+        crate::policies::write(&self.shared.disk, chain)
+    }
+
     /// Captures the log's current end, so that another thread can sync it while appends continue.
     /// Use only one sync point at a time, and do not call [`Self::truncate_to`] meanwhile.
     #[must_use]

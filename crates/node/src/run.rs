@@ -60,6 +60,7 @@ use quorate_proof::{ChainRules, Coverage};
 use quorate_protocol::{Engine, EngineKind, Protocol};
 use quorate_replica::{
     AssembleError, EngineOptions, ExecutionRules, Message, Record, Recovered, Replica, assemble,
+    epochs::EpochRules,
 };
 use quorate_service::Service;
 use quorate_types::{PublicKey, Signature, UnixMillis};
@@ -406,7 +407,8 @@ fn replica_config(config: &Config, coverage: Coverage) -> quorate_replica::Confi
         committee: config.committee(),
         domain: Domain::of(config.policy()),
         chain: config.chain(),
-        policy: config.policy().digest(),
+        policy: config.policies().first().digest(),
+        epochs: Some(EpochRules::of(config.policies().clone())),
         genesis: UnixMillis(config.file().genesis_ms),
         rules: config.rules(),
         requests: config.request_rules(),

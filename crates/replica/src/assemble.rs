@@ -1,14 +1,14 @@
 //! Builds a replica from a [`Membership`].
 
-use crate::{config::Config, replica::Replica};
-use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
+use crate::{config::Config, epochs::EpochRules, replica::Replica};
+use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteKeys, VoteSigner};
 use quorate_protocol::{
     Engine, EngineKind, dqbft::DqbftConfig, hybster::TrustedCounter, ordering::OrderingConfig,
     steward,
 };
 use quorate_service::Service;
 use quorate_types::{PublicKey, Signature};
-use std::{fmt, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 /// The settings of the engine that neither the membership nor [`Config`] contains.
 #[derive(Clone, Debug)]
@@ -59,8 +59,13 @@ pub fn assemble(
 ) -> Result<Replica<Engine>, AssembleError> {
     let EngineOptions { kind, view_timeout, domain, counter, endorsement } = options;
     let (me, committee) = (config.me, membership.committee);
+    let keyring = match membership.vote_keys {
+        VoteKeys::Mac(keyring) => Some(keyring),
+        VoteKeys::Ed25519(_) => None,
+    };
     let mut config = Config {
         committee,
+        epochs: Some(Arc::new(EpochRules { policies: membership.policies.clone(), keyring })),
         policy: membership.policies.first().digest(),
         shard: membership.policies.newest().shard().cloned(),
         has_lanes: kind.has_lanes(),

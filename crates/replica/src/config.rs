@@ -1,10 +1,10 @@
 //! The configuration of a replica, which does not change while it runs.
 
-use crate::bodies::BODY_BYTES_MAX;
+use crate::{bodies::BODY_BYTES_MAX, epochs::EpochRules};
 use quorate_crypto::Domain;
 use quorate_proof::{ChainRules, Coverage, Hardening, RequestRules, Shard};
-use quorate_types::{Chain, Committee, Digest, ReplicaId, UnixMillis};
-use std::time::Duration;
+use quorate_types::{Chain, Committee, Digest, Epoch, ReplicaId, UnixMillis};
+use std::{sync::Arc, time::Duration};
 
 /// A replica's identity, cluster and limits. Everything but `me` is equal at all replicas.
 #[derive(Clone, Debug)]
@@ -19,6 +19,8 @@ pub struct Config {
     pub chain: Chain,
     /// The SHA-256 of the policy text, which entry 0 states.
     pub policy: Digest,
+    /// The chain of policies. Without it, the members never change.
+    pub epochs: Option<Arc<EpochRules>>,
     /// The chain's first agreed time.
     pub genesis: UnixMillis,
     /// The rules that the chain follows.
@@ -48,6 +50,14 @@ pub struct Config {
     pub window: u64,
     /// Bounds and delays.
     pub limits: Limits,
+}
+
+impl Config {
+    /// The epoch for which this replica lives.
+    #[must_use]
+    pub fn epoch(&self) -> Epoch {
+        self.epochs.as_ref().map_or(Epoch(0), |it| it.policies.epoch())
+    }
 }
 
 /// Bounds and delays of the pipeline.

@@ -15,6 +15,7 @@
 //! | `Collectors` | `pipeline/collect` | the receivers of this replica's cosignatures |
 //! | `Outcomes` | `outcomes/` | calls to the service instance, and outcome reports |
 //! | `Reads` | [`reads`] | the reads that are answered without ordering |
+//! | `Epochs` | [`epochs`] | approvals of a change of members, and the end of the epoch |
 //! | `Recovery` | `recovery/` | peers' progress, state transfer, snapshots, rejoin, bootstrap |
 //!
 //! A request passes these stages of `pipeline/` in order. Only a stage can create its own output
@@ -40,6 +41,7 @@ mod assemble;
 pub mod bodies;
 pub mod checkpoints;
 pub mod config;
+pub mod epochs;
 pub mod message;
 mod outcomes;
 mod pipeline;

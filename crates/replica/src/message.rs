@@ -1,6 +1,9 @@
 //! The messages that replicas send each other.
 
-use crate::{pipeline::signatures::Signatures, reads::ReadMessage, recovery::bootstrap::Greeting};
+use crate::{
+    epochs::Approvals, pipeline::signatures::Signatures, reads::ReadMessage,
+    recovery::bootstrap::Greeting,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_service::Cursor;
@@ -63,6 +66,8 @@ pub enum Message<M> {
     ExecProof(Arc<ExecProof>),
     /// Reads that are answered without ordering.
     Read(ReadMessage),
+    /// The sender's approvals of a change of members. They replace its earlier ones.
+    Approvals(Vec<Approvals>),
 }
 
 /// A quorum's cosignatures of one head, whose last entry names the state after its slot.
@@ -232,6 +237,7 @@ impl<M: Claims> Claims for Message<M> {
             | Self::Answer { .. }
             | Self::ExecProof(_)
             | Self::Read(_)
+            | Self::Approvals(_)
             | Self::Greeting(_) => {}
         }
     }

@@ -4,6 +4,7 @@
 //! order, and nothing after an [`Effect::Persist`] leaves before that record is durable.
 
 use crate::{
+    epochs::Stance,
     message::Message,
     pipeline::{certify::Certified, signatures::Signatures},
     reads::ReadInput,
@@ -14,13 +15,14 @@ use quorate_crypto::{
     Delivery, Verified,
     counter::{CertifyRequest, CounterCertificate, CounterError},
 };
+use quorate_proof::PolicyChain;
 use quorate_protocol::{
     Accusation, Protocol, To,
     orderer::{FromOrderer, ToOrderer},
 };
 use quorate_types::{
-    Batch, Call, Digest, Index, LogItem, Proven, Refusal, ReplicaId, Report, Request, Response,
-    Slot, StableCertificate, View,
+    Batch, Call, Digest, Epoch, Index, LogItem, Proven, Refusal, ReplicaId, Report, Request,
+    Response, Slot, StableCertificate, View,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -75,6 +77,8 @@ pub enum Input<P: Protocol> {
     FromOrderer(FromOrderer<Batch>),
     /// Reads from the gateway, or answers of the read instance.
     Read(ReadInput),
+    /// The driver repeats this twice per second while a change of members is open.
+    Approve(Stance),
 }
 
 /// What the disk held at start.
@@ -140,6 +144,10 @@ pub enum Effect<P: Protocol> {
     /// The replica starts to vote, after a lost disk or at the first start. Sync the log, then
     /// record this durably before any later effect (`Wal::rejoined`).
     Rejoined,
+    /// Make the log durable before carrying out any later effect.
+    SyncLog,
+    /// The epoch is over. Store this chain durably, and start a replica for its newest policy.
+    EndEpoch(Arc<PolicyChain>),
     /// Bootstrap has found that the disk was lost. The state of the service instance is unknown.
     DiskLost,
     /// Sync the log, then drop records of the write-ahead log as `Wal::rotate` does.
@@ -304,6 +312,13 @@ pub enum Record<R> {
     },
     /// The disks that this replica has known since the first start.
     Disks(Disks),
+    /// What binds this vote log to an epoch (rule `named-disk`).
+    Epoch {
+        /// The random name by which ready approvals refer to it.
+        disk: Digest,
+        /// The last epoch in which the replica began or rejoined.
+        begun_in: Epoch,
+    },
 }
 
 /// A reply to a gateway.

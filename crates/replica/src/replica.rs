@@ -5,6 +5,7 @@
 
 use crate::{
     config::Config,
+    epochs::{Epochs, Stance},
     message::{Cosign, ExecProof, Message, Sync},
     outcomes::Outcomes,
     pipeline::{
@@ -53,6 +54,7 @@ pub struct Replica<P: Protocol<Command = Batch>> {
     sites: SiteRelay,
     recovery: Recovery,
     reads: Reads,
+    epochs: Epochs,
     quota: Quota,
     /// The peers whose links are down.
     unreachable: BTreeSet<ReplicaId>,
@@ -85,7 +87,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     ) -> Self {
         let config = Arc::new(config);
         Self {
-            voter: Voter::new(engine),
+            voter: Voter::new(engine, config.epoch()),
+            epochs: Epochs::new(config.clone(), cosigner.clone()),
             demand: Demand::new(config.clone()),
             judge: Judge::new(config.clone()),
             outcomes: Outcomes::new(config.clone(), signer.clone()),
@@ -152,8 +155,15 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// This replica's status.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
-        ReplicaStatus::new(&self.config, &self.demand, &self.recovery, &self.sites, facts!(self))
-            .behind_order(self.voter.engine().highest_ordered())
+        ReplicaStatus::new(
+            &self.config,
+            &self.demand,
+            &self.recovery,
+            &self.sites,
+            &self.epochs,
+            facts!(self),
+        )
+        .behind_order(self.voter.engine().highest_ordered())
     }
 
     /// The size and the bound of each queue, map and set outside the engine. The bounds follow from
@@ -185,7 +195,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::Forward(requests) => votes && requests.len() <= FORWARD_MAX,
             Message::RejoinAsk { .. } | Message::RejoinOffer(_) => votes,
             Message::RejoinReport { .. } => self.recovery.is_rejoining(),
-            Message::Greeting(_) => self.recovery.has_bootstrap(),
+            Message::Greeting(_) => self.recovery.has_bootstrap() && !self.voter.is_retired(),
+            Message::Approvals(it) => self.epochs.wants(from, it),
             Message::Progress(_) | Message::Sync(_) | Message::Read(_) => true,
             Message::Report(_)
             | Message::OutcomeReports(_)
@@ -220,6 +231,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if !self.reads.is_idle() {
             self.serve_reads(at, out);
         }
+        if self.epochs.end(&self.log, out) {
+            self.voter.retire();
+        }
         self.sites.note_waits(now, &self.outcomes, &self.log);
         self.demand.arm_request_timer(&self.outcomes, &self.log, out);
         let is_in_view = self.voter.votes() && self.demand.primary().is_some();
@@ -245,6 +259,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.log.check_invariants(self.recovery.syncer().replaces_state());
         self.collectors.check_invariants();
         self.reads.check_invariants();
+        self.epochs.check_invariants(self.voter.votes());
         self.sites.check_invariants(self.log.stable_slot());
         self.recovery.check_invariants(self.voter.votes());
     }
@@ -262,6 +277,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Input::Read(ReadInput::Submit(reads)) => self.reads.submit(at.now, reads, out),
             Input::Read(ReadInput::Answered { id, answers }) => self.reads.on_answered(id, answers),
+            Input::Approve(stance) => self.approve(at, stance, out),
             Input::Abandon(ticket) => self.demand.abandon(ticket),
             Input::Answered { slot, answers } => {
                 self.outcomes.on_answers(slot, answers, self.voter.votes(), out);
@@ -328,6 +344,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
                 self.drive_stable(at, stable, out);
             }
             Message::Read(it) => self.reads.on_message(at, via, it, read_facts!(self), out),
+            Message::Approvals(it) => self.epochs.on_message(via, it, &mut self.quota),
             Message::ExecProof(proof) => self.add_proof(at, via, proof, out),
             Message::Progress(progress) => {
                 let is_stuck = self.recovery.on_progress(via, progress);
@@ -371,14 +388,16 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         }
         snapshot.into_iter().for_each(|it| self.recovery.keep_snapshot(it));
         self.recovery.arm_tick(out);
-        let (mut votes, mut disks) = (Vec::with_capacity(records.len()), None);
+        let (mut votes, mut disks, mut named) = (Vec::with_capacity(records.len()), None, None);
         for record in records {
             match record {
                 Record::Engine(record) => votes.push(record),
                 Record::Disks(known) => disks = Some(known),
+                Record::Epoch { disk, begun_in } => named = Some((disk, begun_in)),
                 record => self.outcomes.restore(record, self.log.stable_slot()),
             }
         }
+        self.epochs.start(nonce, named.filter(|_| !lost));
         let may_be_first = lost && !has_voted && (disks.is_some() || log_size <= 1);
         self.recovery.start_bootstrap(disks, may_be_first, nonce, out);
         if lost {
@@ -403,8 +422,11 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         for site in self.sites.tick(at.now, &self.outcomes, facts!(self), out) {
             self.drive(at, protocol::Input::Missed(site), out);
         }
-        self.recovery.ask_peers(moved, facts!(self), out);
-        self.continue_rejoin(at, out);
+        self.epochs.tick(at, &self.log);
+        if !self.voter.is_retired() {
+            self.recovery.ask_peers(moved, facts!(self), out);
+            self.continue_rejoin(at, out);
+        }
     }
 
     /// Stops this replica, because it cannot mask what happened (rule `stop-and-explain`).
@@ -472,6 +494,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Engine::Forget { below } => {
                 out.push(Effect::Forget { below });
+                self.epochs.persist_disk(out);
                 self.recovery.persist_disks(out);
             }
             Engine::Send { to, message } => {
@@ -667,6 +690,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let tickets = self.demand.on_executed(&recorded, out);
         self.recovery.on_executed(&recorded, &self.log);
         out.push(Effect::Append { from: recorded.from, items: recorded.items.clone() });
+        out.extend(self.log.has_ended().then_some(Effect::SyncLog));
         let cosign = self.log.cosign(recorded, tickets);
         self.collectors.send(cosign, engine.as_deref(), self.demand.primary(), facts!(self), out);
         let mut stable = None;
@@ -749,6 +773,20 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.outcomes.on_message(via, message, self.log.executed(), &mut self.quota, out);
         if let Some(slot) = reported {
             self.sites.carry_reports(now, slot, &self.outcomes, facts!(self), out);
+        }
+    }
+
+    // --- epochs --------------------------------------------------------------------------------
+
+    fn approve(&mut self, at: Moment, stance: Stance, out: &mut Effects<P>) {
+        let facts = Facts { votes: self.may_vote() && !self.is_transferring(), ..facts!(self) };
+        self.epochs.approve(at, stance, facts, out);
+        let is_waiting = self.epochs.submitted().is_some_and(|it| self.is_running(it));
+        if facts.votes
+            && !is_waiting
+            && let Some(request) = self.epochs.take_request(at, &self.log)
+        {
+            self.demand.submit_own(at.now, request, facts, out);
         }
     }
 

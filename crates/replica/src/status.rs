@@ -2,6 +2,7 @@
 
 use crate::{
     config::Config,
+    epochs::{Approvals, Epochs},
     outcomes::deploy::Deployments,
     pipeline::{
         Facts,
@@ -11,6 +12,7 @@ use crate::{
     recovery::Recovery,
 };
 use quorate_types::{ReplicaId, Slot, View};
+use std::sync::Arc;
 
 /// A replica's view of its own progress, for `quorate status` and for tests.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -40,6 +42,8 @@ pub struct ReplicaStatus {
     pub deployments: Deployments,
     /// The other sites, if there are sites.
     pub sites: Vec<SiteLink>,
+    /// The open proposals to change members.
+    pub proposals: Arc<[Approvals]>,
 }
 
 impl ReplicaStatus {
@@ -56,6 +60,7 @@ impl ReplicaStatus {
         demand: &Demand,
         recovery: &Recovery,
         sites: &SiteRelay,
+        epochs: &Epochs,
         facts: Facts<'_>,
     ) -> Self {
         let (executed, stable) = (facts.log.executed(), facts.log.stable_slot());
@@ -69,6 +74,7 @@ impl ReplicaStatus {
             behind: recovery.peers().slots_ahead_of(executed),
             waiting: demand.batcher().waiting().len(),
             sites: sites.links(),
+            proposals: epochs.proposals(),
             votes: facts.votes,
             syncing: recovery.syncer().is_running(),
             first_start: recovery.missing_at_first_start(facts.votes),

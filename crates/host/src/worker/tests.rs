@@ -60,6 +60,7 @@ fn replica_rules() -> quorate_replica::ExecutionRules {
         replay_window: 100,
         replay_signed_max: 100,
         has_instances: true,
+        epochs: None,
         committee: quorate_types::Committee::new(4, quorate_types::FaultModel::Bft).ok(),
     }
 }

@@ -82,6 +82,7 @@ fn rules() -> ExecutionRules {
         replay_window: 100,
         replay_signed_max: 100,
         has_instances: true,
+        epochs: None,
         committee: quorate_types::Committee::new(4, quorate_types::FaultModel::Bft).ok(),
     }
 }

@@ -33,6 +33,8 @@ pub(crate) enum Step<A> {
     Forget { below: Slot },
     /// Marks that the write-ahead log now holds every vote that binds the replica.
     Rejoined,
+    /// Sync the log of entries before any later step.
+    SyncLog,
     /// Passes an action to the outlet.
     Release(A),
 }
@@ -190,7 +192,9 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     /// group: the records before and after them are treated differently.
     fn process_group(&mut self, steps: &mut Vec<Step<A>>) -> Result<(), Failure> {
         while !steps.is_empty() {
-            let is_split = |step: &Step<A>| matches!(step, Step::Forget { .. } | Step::Rejoined);
+            let is_split = |step: &Step<A>| {
+                matches!(step, Step::Forget { .. } | Step::Rejoined | Step::SyncLog)
+            };
             let end = steps.iter().position(is_split).unwrap_or(steps.len());
             // Steps before this group's first record need not wait for its sync.
             let end = end - release_unheld(steps, end, &*self.outlet);
@@ -213,6 +217,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
             if !steps.is_empty() {
                 match steps.remove(0) {
                     Step::Forget { below } => self.forget(below)?,
+                    Step::SyncLog => self.sync_log()?,
                     Step::Rejoined => {
                         // The rejoined state must be durable before the replica votes again.
                         self.sync_log()?;

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use quorate_crypto::counter::{CertifyRequest, CounterError};
 use quorate_host::Host;
 use quorate_ledger::Seal;
+use quorate_proof::PolicyChain;
 use quorate_protocol::{To, orderer::ToOrderer};
 use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::EntriesRequest};
 use quorate_rollup::base::server::ServerInput;
@@ -28,35 +29,63 @@ use tracing::{debug, warn};
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Append to the log of entries.
-    Append { from: Index, items: Arc<Vec<LogItem>> },
+    Append {
+        from: Index,
+        items: Arc<Vec<LogItem>>,
+    },
     /// Truncate the log of entries.
-    Truncate { size: u64 },
+    Truncate {
+        size: u64,
+    },
     /// Store a certificate.
     Certify(Arc<StableCertificate>),
     /// Save a snapshot.
     Snapshot(Arc<Snapshot>),
     /// Send a message in its wire form.
-    Send { to: To, bytes: Bytes },
+    Send {
+        to: To,
+        bytes: Bytes,
+    },
     /// Have the trusted counter certify something.
     Attest(CertifyRequest),
     /// Read a page of the log, and send it.
-    SendPage { to: ReplicaId, request: EntriesRequest },
+    SendPage {
+        to: ReplicaId,
+        request: EntriesRequest,
+    },
     /// Store the digest of the clients' signatures up to a size of the log.
-    Seal { size: u64, signatures: Signatures },
+    Seal {
+        size: u64,
+        signatures: Signatures,
+    },
     /// Have this replica's service instance execute a slot's calls.
-    Call { slot: Slot, calls: Arc<Vec<Call>> },
+    Call {
+        slot: Slot,
+        calls: Arc<Vec<Call>>,
+    },
     /// Have the read instance answer reads, after this many log entries.
-    ReadCalls { id: u64, size: u64, calls: Vec<Call> },
+    ReadCalls {
+        id: u64,
+        size: u64,
+        calls: Vec<Call>,
+    },
     /// Tell the host whether its instance gave the agreed responses in a slot.
-    Agreed { slot: Slot, kept_up: bool },
+    Agreed {
+        slot: Slot,
+        kept_up: bool,
+    },
     /// The replica lost its disk.
     DiskLost,
     /// The replica now has a vote log, and votes.
     Voting,
     /// Answer a gateway.
-    Reply { ticket: Ticket, reply: Reply },
+    Reply {
+        ticket: Ticket,
+        reply: Reply,
+    },
     /// End the process.
     Halt(String),
+    EndEpoch(Arc<PolicyChain>),
     /// Pass a command to CometBFT, or a request to the ordering group.
     ToOrderer(ToOrderer<Batch>),
 }
@@ -99,6 +128,14 @@ impl Outlet {
         drop(log);
         self.with_host(Host::on_log_grown);
         self.read_instance.advance(from.0 + items.len() as u64);
+    }
+
+    fn end_epoch(&self, chain: &PolicyChain) {
+        if let Err(error) =
+            retry_while_full(&self.metrics.stuck, || self.log.lock().put_policies(chain))
+        {
+            self.fatal.halt(error.code(), error.to_string());
+        }
     }
 
     fn certify(&self, certificate: Arc<StableCertificate>) {
@@ -199,6 +236,7 @@ impl barrier::Outlet<Action> for Outlet {
             Action::DiskLost => self.with_host(Host::on_disk_lost),
             Action::Agreed { slot, kept_up } => self.with_host(|it| it.on_agreed(slot, kept_up)),
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),
+            Action::EndEpoch(chain) => self.end_epoch(&chain),
             Action::Halt(reason) => self.fatal.halt("halted", reason),
             Action::ToOrderer(ToOrderer::Ring(request)) => {
                 if let Some(group) = &self.ordering_group {

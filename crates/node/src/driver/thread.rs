@@ -275,6 +275,14 @@ impl Driver {
         }
     }
 
+    fn send(&mut self, to: To, message: PeerMessage) {
+        self.parts.filter.outgoing(to, message, &mut self.outgoing);
+        for (to, message) in self.outgoing.drain(..) {
+            let bytes = self.parts.carrier.encode(&message);
+            self.steps.push(Step::Release(Action::Send { to, bytes }));
+        }
+    }
+
     fn carry_out(&mut self, now: Time, effect: Effect<Engine>) {
         let status = &self.parts.status;
         let action = match effect {
@@ -285,6 +293,8 @@ impl Driver {
                 return self.steps.push(Step::Note { slot, bytes: record.to_wire() });
             }
             Effect::Forget { below } => return self.steps.push(Step::Forget { below }),
+            Effect::SyncLog => return self.steps.push(Step::SyncLog),
+            Effect::EndEpoch(chain) => Action::EndEpoch(chain),
             Effect::Rejoined => {
                 self.steps.push(Step::Rejoined);
                 Action::Voting
@@ -294,14 +304,7 @@ impl Driver {
                 warn!(code = "disk-lost", reason, "the disk was lost; this replica must rejoin");
                 Action::DiskLost
             }
-            Effect::Send { to, message } => {
-                self.parts.filter.outgoing(to, message, &mut self.outgoing);
-                for (to, message) in self.outgoing.drain(..) {
-                    let bytes = self.parts.carrier.encode(&message);
-                    self.steps.push(Step::Release(Action::Send { to, bytes }));
-                }
-                return;
-            }
+            Effect::Send { to, message } => return self.send(to, message),
             Effect::Timer { timer, after } => {
                 match after {
                     Some(after) => self.timers.insert(timer, now.plus(after)),

@@ -65,6 +65,7 @@ mod tests {
     /// Returns the status of a replica that is this many slots behind.
     fn status(behind: Option<u64>) -> ReplicaStatus {
         ReplicaStatus {
+            proposals: Default::default(),
             sites: Vec::new(),
             view: View(0),
             primary: Some(ReplicaId(0)),

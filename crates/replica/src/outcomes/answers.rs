@@ -3,6 +3,7 @@
 //! The rules read only the request and the answer, so equal answers stay equal at all replicas.
 
 use crate::{
+    epochs::approval,
     outcomes::{acceptance, deploy, outcome::Agreed},
     pipeline::execute::{ExecutionRules, key_reused, replay_table_full, signature_outside_window},
 };
@@ -103,7 +104,10 @@ pub fn differing_answer(
 /// requests to an instance.
 #[must_use]
 pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
-    if deploy::is_deployment(chain, &exchange.request) || acceptance::is_recorded(exchange) {
+    if deploy::is_deployment(chain, &exchange.request)
+        || acceptance::is_recorded(exchange)
+        || approval::is_own_answer(exchange)
+    {
         return false;
     }
     let answer = &exchange.response;

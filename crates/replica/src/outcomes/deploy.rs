@@ -151,3 +151,11 @@ pub(crate) fn answer(
     state.put(KEY, deployments.to_wire());
     response
 }
+
+/// Forgets the open acceptances at the end of an epoch, because their ids may change hands.
+pub(crate) fn drop_acceptances(state: &mut State) {
+    let deployments = Deployments::of(state);
+    if !deployments.accepted.is_empty() {
+        state.put(KEY, Deployments { accepted: BTreeMap::new(), ..deployments }.to_wire());
+    }
+}

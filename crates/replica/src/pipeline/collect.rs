@@ -86,7 +86,8 @@ impl Collectors {
         facts: Facts<'_>,
         out: &mut Effects<P>,
     ) {
-        if self.config.has_collectors {
+        // An end slot gets no route: its collector leaves as soon as it has the certificate.
+        if self.config.has_collectors && !facts.log.has_ended() {
             let stable = facts.log.stable_slot();
             self.add_route(cosign.slot, engine, primary, stable);
             // If the window filled up, replicas would blame the primary for it.

@@ -501,7 +501,7 @@ impl Demand {
         out: &mut Effects<P>,
     ) -> Overdue {
         self.is_timer_armed = false;
-        let (Some(proposer), true) = (self.proposer, facts.votes) else {
+        let (Some(proposer), true) = (self.proposer, facts.votes && !facts.log.has_ended()) else {
             return Overdue::default();
         };
         let timeout = self.config.limits.request_timeout + self.batcher.extra_timeout();

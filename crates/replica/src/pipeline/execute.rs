@@ -4,11 +4,13 @@
 //! replays a log after a restart, in state transfer and in an audit. A repeated request changes
 //! nothing, so the log alone leads from one state root to the next (rule `log-determines-state`).
 
+mod epoch;
 mod read;
 
 use crate::{
     bodies::LARGE_BYTES,
     config::Config,
+    epochs::{EpochRules, EpochState, approval},
     outcomes::{
         answers::{self, equals_error},
         deploy,
@@ -41,6 +43,7 @@ pub struct Execution {
     replay: ReplayTable,
     signatures: Signatures,
     record: StateRecord,
+    epoch: EpochState,
     rules: ExecutionRules,
 }
 
@@ -59,8 +62,10 @@ pub struct ExecutionRules {
     pub hardening: Hardening,
     /// The additional headers that proofs cover for this service.
     pub coverage: quorate_proof::Coverage,
-    /// SHA-256 of the policy text.
+    /// SHA-256 of the first policy's text.
     pub policy: Digest,
+    /// The chain of policies. Without it, no request ends an epoch.
+    pub epochs: Option<Arc<EpochRules>>,
     /// The first agreed time.
     pub genesis: UnixMillis,
     /// The largest body of a response, in bytes.
@@ -85,6 +90,7 @@ impl From<&Config> for ExecutionRules {
             hardening: config.hardening,
             coverage: config.coverage.clone(),
             policy: config.policy,
+            epochs: config.epochs.clone(),
             genesis: config.genesis,
             body_max: config.limits.body_max,
             replay_window: config.limits.replay_window,
@@ -152,6 +158,7 @@ pub(crate) struct Savepoint {
     replay: ReplayTable,
     signatures: Signatures,
     record: StateRecord,
+    epoch: EpochState,
 }
 
 /// The entry that answers one request of a batch.
@@ -214,7 +221,7 @@ impl Execution {
             replay: signatures.seal(&replay.root()),
             engine: engine_digest(&rules.policy, ""),
         };
-        Self { service, state, replay, signatures, record, rules }
+        Self { service, state, replay, signatures, record, epoch: EpochState::first(&rules), rules }
     }
 
     /// Restores the state from a snapshot, whose maps must have the roots that the record names.
@@ -234,7 +241,8 @@ impl Execution {
         if state.root() != record.service || sealed != record.replay {
             return Err("a snapshot's maps do not have the roots that its certificate names");
         }
-        Ok(Self { service, state, replay, signatures, record, rules })
+        let epoch = EpochState::restore(&rules, record.epoch, replay.decision())?;
+        Ok(Self { service, state, replay, signatures, record, epoch, rules })
     }
 
     /// The first entry of every log, which names the policy. Call this before executing any slot.
@@ -274,6 +282,7 @@ impl Execution {
             replay: self.replay.clone(),
             signatures: self.signatures,
             record: self.record,
+            epoch: self.epoch.clone(),
         }
     }
 
@@ -283,6 +292,7 @@ impl Execution {
         self.replay = to.replay;
         self.signatures = to.signatures;
         self.record = to.record;
+        self.epoch = to.epoch;
     }
 
     /// Returns the service, so that another state can use it.
@@ -314,6 +324,7 @@ impl Execution {
     }
 
     fn run(&mut self, ordered: &Ordered, answers: &mut Answers<'_>) -> Executed {
+        self.enter_epoch();
         let proposed = ordered.batch().map_or(UnixMillis(0), |batch| batch.time);
         let mut time = UnixMillis(proposed.0.max(self.record.time.0.saturating_add(1)));
         if seeded(Bug::TimeStandsStill) {
@@ -334,9 +345,11 @@ impl Execution {
                 }
             }
         }
-        self.record.engine = engine_digest(&self.rules.policy, ordered.state());
-        let engine = Some(ordered.state().clone());
-        Executed { expired, engine, ..self.finish(time, results, fresh) }
+        // The next engine is new, so an end slot leaves it no state.
+        let engine =
+            if self.epoch.ending().is_some() { Arc::from("") } else { ordered.state().clone() };
+        self.record.engine = engine_digest(&self.epoch.policy, &engine);
+        Executed { expired, engine: Some(engine), ..self.finish(time, results, fresh) }
     }
 
     /// Whether the replay table may have forgotten a request since its gateway took it. Execution
@@ -427,6 +440,7 @@ impl Execution {
         items: &[LogItem],
         engine: Option<Digest>,
     ) -> Result<Executed, Diverged> {
+        self.enter_epoch();
         let start = self.record.next_index;
         let fail = |at: Index, reason: &str| Diverged { index: at, reason: reason.to_owned() };
         let parse = |(index, item): (u64, &LogItem)| {
@@ -458,15 +472,17 @@ impl Execution {
                     results.push(self.apply(request, time, &mut answers, &mut fresh));
                 }
                 (EntryKind::Rejoin(_), None) => self.add_entry(entry.kind, &mut fresh),
-                (EntryKind::Mark, None) if items.len() == 1 => {}
+                // `finish` adds these, and `agrees` checks their positions.
+                (EntryKind::Mark, None) if items.len() == 1 => continue,
+                (EntryKind::Policy(_), None) if self.epoch.ending().is_some() => continue,
                 _ => return Err(fail(at, "its kind does not match the data stored with it")),
             }
-            if entry.kind != EntryKind::Mark && self.record.next_index != at.next() {
+            if self.record.next_index != at.next() {
                 return Err(fail(at, "its request had already been answered"));
             }
         }
-        let stateless = engine_digest(&self.rules.policy, "");
-        self.record.engine = engine.unwrap_or(stateless);
+        let stateless = engine_digest(&self.epoch.policy, "");
+        self.record.engine = engine.filter(|_| self.epoch.ending().is_none()).unwrap_or(stateless);
         let engine = (self.record.engine == stateless).then(|| Arc::from(""));
         let executed = Executed { engine, ..self.finish(time, results, fresh) };
         self.agrees(start, &entries, &executed)?;
@@ -483,6 +499,10 @@ impl Execution {
                 let reason = format!("the state root is {}, not {}", executed.state, entry.state);
                 return Err(Diverged { index, reason });
             }
+        }
+        if entries.len() != executed.fresh.len() {
+            let reason = "the slot has another number of entries".to_owned();
+            return Err(Diverged { index: start, reason });
         }
         Ok(())
     }
@@ -504,6 +524,12 @@ impl Execution {
         results: Vec<RequestResult>,
         mut fresh: Vec<Fresh>,
     ) -> Executed {
+        if let Some(decision) = self.epoch.ending() {
+            self.add_entry(EntryKind::Policy(decision.approvals.next.digest()), &mut fresh);
+            if self.rules.has_instances {
+                deploy::drop_acceptances(&mut self.state);
+            }
+        }
         if fresh.is_empty() {
             self.add_entry(EntryKind::Mark, &mut fresh);
         }
@@ -525,6 +551,10 @@ impl Execution {
         answers: &mut Answers<'_>,
         fresh: &mut Vec<Fresh>,
     ) -> RequestResult {
+        // This ignores the replay table, or a primary could spend the salt and veto its removal.
+        if self.epoch.decide(&self.rules, request, time) {
+            return self.record_decision(request, fresh);
+        }
         let [fingerprint, full] = self.rules.headers().fingerprints(request);
         let mut key = self.key_of(request, [fingerprint, full]);
         let first = self.replay.lookup(&key);
@@ -627,7 +657,11 @@ impl Execution {
         answers: &mut Answers<'_>,
     ) -> Response {
         if self.rules.has_instances && deploy::is_deployment(self.rules.version, request) {
-            return deploy::answer(&mut self.state, request, index, self.rules.committee);
+            return deploy::answer(&mut self.state, request, index, self.epoch.committee);
+        }
+        // Until the first change this path belongs to the service, as in earlier releases.
+        if self.epoch.last().is_some() && approval::is_addressed(request) {
+            return approval::undecided();
         }
         let seed = seed(&self.rules.chain, index, request);
         match answers {

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     config::Config,
+    epochs::names_policy,
     message::{Cosign, ExecProof, Progress},
     port::{Effect, Effects, Ticket},
     recovery::{snapshot::Snapshot, sync::by_slot},
@@ -99,6 +100,17 @@ impl Log {
     /// The last executed slot.
     pub(crate) fn executed(&self) -> Slot {
         self.execution.as_ref().map_or(Slot(0), |execution| execution.record().slot)
+    }
+
+    /// Whether the last executed slot ends an epoch: this replica's, or an earlier one.
+    pub(crate) fn is_at_end_slot(&self) -> bool {
+        self.execution().is_some_and(|it| it.epoch().ending().is_some())
+    }
+
+    /// Whether this epoch's end slot is executed. No later one will be (rule `nothing-after-the-end`).
+    pub(crate) fn has_ended(&self) -> bool {
+        self.is_at_end_slot()
+            && self.execution().is_some_and(|it| it.record().epoch == self.config.epoch())
     }
 
     pub(crate) fn stable_slot(&self) -> Slot {
@@ -244,7 +256,8 @@ impl Log {
     /// The next slot, if it is decided and not too far ahead of the newest certificate.
     pub(crate) fn next_executable(&self) -> Option<Slot> {
         let next = self.executed().next();
-        (self.certifier.has_room() && self.is_decided(next)).then_some(next)
+        let may_follow = self.certifier.has_room() && !self.has_ended();
+        (may_follow && self.is_decided(next)).then_some(next)
     }
 
     /// The calls that the next slot makes to the service instance. The state does not change.
@@ -328,7 +341,11 @@ impl Log {
         }
         let certified = certificate.as_ref().map_or(0, |certificate| certificate.head.size);
         let mut slots = by_slot(items);
+        // An end slot is whole, and the engine that ordered it may be gone (rule `durable-end`).
+        let ends_epoch =
+            slots.last().and_then(|it| it.last()).is_some_and(|it| names_policy(&it.entry));
         if log_size > certified
+            && !ends_epoch
             && !seeded(Bug::LastSlotNotCut)
             && let Some(last) = slots.pop()
             && !seeded(Bug::TruncationForgotten)
@@ -353,6 +370,7 @@ impl Log {
                 return Err(format!("{REPLAYS_DIFFERENTLY}: it does not reach its certified head"));
             }
         }
+        out.extend(self.has_ended().then_some(Effect::SyncLog));
         let Some(certificate) = certificate else { return Ok(()) };
         if certificate.head.size > self.frontier().size() {
             return Err("this replica's log is shorter than its certified head".to_owned());

@@ -1,7 +1,8 @@
 //! `Batch -> Ordered`: the engine, and the slots that it decides.
 
+use crate::epochs::names_policy;
 use quorate_protocol::{Input, Outbox, Protocol};
-use quorate_types::{Batch, Moment, Slot};
+use quorate_types::{Batch, Epoch, Moment, Slot};
 use std::sync::Arc;
 
 /// A decided slot. Only the engine's commits create one.
@@ -53,13 +54,16 @@ pub(crate) struct Voter<P> {
     /// False before the start, after a lost disk until the rejoin, and after a halt.
     votes: bool,
     is_halted: bool,
+    epoch: Epoch,
+    /// Whether the epoch is over for this replica. It then never votes again.
+    is_retired: bool,
     /// The last slot that the engine committed or was told to be stable.
     known: Slot,
 }
 
 impl<P: Protocol> Voter<P> {
-    pub(crate) fn new(engine: P) -> Self {
-        Self { engine, votes: false, is_halted: false, known: Slot(0) }
+    pub(crate) fn new(engine: P, epoch: Epoch) -> Self {
+        Self { engine, votes: false, is_halted: false, epoch, is_retired: false, known: Slot(0) }
     }
 
     pub(crate) fn engine(&self) -> &P {
@@ -71,7 +75,15 @@ impl<P: Protocol> Voter<P> {
     }
 
     pub(crate) fn start(&mut self) {
-        self.votes = true;
+        self.votes = !self.is_retired;
+    }
+
+    pub(crate) fn retire(&mut self) {
+        (self.votes, self.is_retired) = (false, true);
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired
     }
 
     pub(crate) fn halt(&mut self) {
@@ -93,6 +105,18 @@ impl<P: Protocol> Voter<P> {
     /// Passes an input to the engine. The log may have brought the state to a slot that the engine
     /// never committed; the engine learns of such a stable slot as an installed one.
     pub(crate) fn handle(&mut self, at: Moment, input: Input<P>, out: &mut Outbox<P>) {
+        // An engine would read the end slot's empty state as a new beginning.
+        if let Input::Start { stable, .. } | Input::Stable(stable) | Input::Installed(stable) =
+            &input
+            && let Some(certificate) = &stable.certificate
+            && names_policy(&certificate.last_entry)
+            && certificate.record.epoch == self.epoch
+        {
+            self.retire();
+        }
+        if self.is_retired {
+            return;
+        }
         let input = match input {
             Input::Stable(stable) if stable.slot > self.known => Input::Installed(stable),
             other => other,

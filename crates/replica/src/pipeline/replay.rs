@@ -130,6 +130,9 @@ impl ReplayKey {
 /// The number of indices per block.
 pub const BLOCK: u64 = 32;
 
+/// Where the map holds the last request that ended an epoch. The other map is the service's.
+const DECISION_KEY: [u8; 9] = [3, 0, 0, 0, 0, 0, 0, 0, 0];
+
 /// The replay table.
 #[derive(Clone)]
 pub struct ReplayTable {
@@ -200,6 +203,7 @@ impl ReplayTable {
                     answers.push((Index(u64::from_be_bytes(number)), bytes.len()));
                     continue;
                 }
+                _ if key[..] == DECISION_KEY => continue,
                 _ => return Err("a replay block has an unknown kind"),
             };
             blocks.push((u64::from_be_bytes(number), signed, bytes));
@@ -250,6 +254,14 @@ impl ReplayTable {
     /// The answer of an entry, if the table still has it.
     pub(crate) fn answer(&self, index: Index) -> Option<Response> {
         self.answers.get(index, &self.map)
+    }
+
+    pub(crate) fn decision(&self) -> Option<&[u8]> {
+        self.map.get(DECISION_KEY).map(|it| &it[..])
+    }
+
+    pub(crate) fn set_decision(&mut self, body: &[u8]) {
+        self.map.put(DECISION_KEY, Bytes::copy_from_slice(body));
     }
 
     /// Whether the table has no room for another signed request. The caller then answers 503.

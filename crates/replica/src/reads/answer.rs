@@ -121,7 +121,10 @@ impl Answerer {
             batch.slot = batch.slot.max(facts.log.executed());
         }
         let (requests, is_own) = (&batch.requests, from == self.config.me);
-        if !facts.votes || batch.time.distance(at.clock) > self.config.limits.clock_skew_max {
+        if !facts.votes
+            || is_closed(facts.log)
+            || batch.time.distance(at.clock) > self.config.limits.clock_skew_max
+        {
             return Err(ReadReply::Unavailable);
         }
         if let Some(probe) = self.probe.as_mut().filter(|_| batch.is_current)
@@ -150,6 +153,13 @@ impl Answerer {
     /// Removes the batches that have expired, or that a state transfer has passed.
     pub(super) fn take_missed(&mut self, now: Time, log: &Log) -> Vec<(ReplicaId, u64, ReadReply)> {
         self.held.retain(|it| it.until > now);
+        if is_closed(log) {
+            return self
+                .held
+                .drain(..)
+                .map(|it| (it.from, it.batch.id, ReadReply::Unavailable))
+                .collect();
+        }
         let passed = self.held.extract_if(.., |it| it.batch.slot < log.executed());
         passed.map(|it| (it.from, it.batch.id, ReadReply::Past)).collect()
     }
@@ -169,10 +179,13 @@ impl Answerer {
 
     pub(super) fn take_due<P: Protocol>(
         &mut self,
-        record: &StateRecord,
+        log: &Log,
         out: &mut Effects<P>,
     ) -> Option<(DueBatch, Vec<Option<Response>>)> {
-        while let Some(at) = self.held.iter().position(|it| it.batch.slot == record.slot) {
+        let record = log.execution()?.record();
+        while !is_closed(log)
+            && let Some(at) = self.held.iter().position(|it| it.batch.slot == record.slot)
+        {
             let held = self.held.remove(at);
             let due = self.calls(held, record);
             let is_full =
@@ -230,4 +243,9 @@ impl Answerer {
     pub(super) fn check_invariants(&self) {
         assert!(self.held.len() + self.running.len() <= self.batches_max(), "batches are bounded");
     }
+}
+
+/// Other members may have gone on from an end slot (rule `no-read-at-the-end`).
+fn is_closed(log: &Log) -> bool {
+    log.is_at_end_slot()
 }

@@ -183,7 +183,7 @@ impl Reads {
         log: &Log,
         out: &mut Effects<P>,
     ) -> Option<(DueBatch, Vec<Option<Response>>)> {
-        self.answerer.take_due(log.execution()?.record(), out)
+        self.answerer.take_due(log, out)
     }
 
     /// Signs the results of a batch, and sends their digests to the replica that asked.

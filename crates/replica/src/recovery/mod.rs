@@ -76,7 +76,8 @@ impl Recovery {
 
     pub(crate) fn queue_usage(&self) -> impl Iterator<Item = QueueUsage> {
         let others = self.config.committee.n().saturating_sub(1) as u64;
-        let slot_items = self.config.limits.batch_items_max as u64;
+        // An end slot has one more entry.
+        let slot_items = self.config.limits.batch_items_max as u64 + 1;
         let reports = self.rejoining.as_ref().map_or(0, Rejoining::reports);
         let [greeted, disks] = self.bootstrap.as_ref().map_or([0; 2], Bootstrap::sizes);
         let own = [

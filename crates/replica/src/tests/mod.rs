@@ -8,6 +8,7 @@ mod blocks;
 mod certifying;
 mod demanding;
 mod deploying;
+mod epochs;
 mod outcomes;
 mod pruned;
 mod rejoining;
@@ -67,6 +68,7 @@ fn config() -> Config {
         domain: Domain::new(policy().origin_text()),
         chain: policy().origin().chain,
         policy: policy().digest(),
+        epochs: None,
         genesis: GENESIS,
         rules: quorate_proof::ChainRules::NEWEST,
         requests: quorate_proof::RequestRules::None,

@@ -124,6 +124,7 @@ pub fn describe(message: &PeerMessage) -> Description {
         Message::Read(ReadMessage::Reply(id, _)) => {
             description("ReadReply", "", format!("batch {id}"))
         }
+        Message::Approvals(all) => description("Approvals", "", format!("{} signed", all.len())),
         Message::Greeting(greeting) => {
             let details = if greeting.votes { "votes" } else { "does not vote" };
             description("Greeting", "", format!("disk {}, {details}", short(&greeting.disk)))

@@ -325,6 +325,7 @@ impl Cluster {
             domain: domain.clone(),
             chain: self.chain,
             policy: self.policy.digest(),
+            epochs: None,
             genesis: GENESIS,
             rules: ChainRules::NEWEST,
             requests: RequestRules::of_policy(self.policy.text()),

@@ -243,6 +243,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Two gateways prove different ends of one epoch, so more than f keys of that epoch are \
          compromised. Keep both chains as evidence, and get the current policy from the \
          operators.";
+    "members-outdated":
+        "Replicas submitted approvals that had expired, or whose epoch had just ended. Several \
+         replicas submit each change of members, so this is normal. Nothing needs to be done.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

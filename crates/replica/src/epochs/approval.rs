@@ -1,0 +1,187 @@
+//! Approvals of a change of members, and the request that decides it (rule `one-request-decides`).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_crypto::{Cosigner, Domain};
+use quorate_proof::{MembershipLine, NextEpoch, Policy, SignatureCheck};
+use quorate_types::{
+    Digest, Exchange, PublicKey, ReplicaId, Request, Response, Salt, Signature, UnixMillis, Wire,
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// The path of the deciding request. Gateways do not take it from clients.
+pub const MEMBERS_PATH: &str = "/.well-known/quorate/members";
+
+/// The longest body of a deciding request.
+pub const REQUEST_BYTES_MAX: usize = 2 << 20;
+
+/// What a member says about a proposal.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ApprovalKind {
+    /// The operator of a current member accepts it.
+    Accept,
+    /// A next member can begin the epoch.
+    Ready {
+        /// The position of that member's policy among the successors.
+        successor: u8,
+        /// The only disk on which it may begin without a rejoin (rule `named-disk`).
+        disk: Digest,
+        /// The key of its next trusted counter, with any endorsement.
+        counter: Option<(PublicKey, Option<Signature>)>,
+    },
+}
+
+/// A cosigner key's signature over a proposal's digest.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Approval {
+    /// The signer's id: in the current policy if it accepts, and in the next if it is ready.
+    pub member: ReplicaId,
+    /// What it says.
+    pub kind: ApprovalKind,
+    /// The last agreed time at which it counts.
+    pub expires: UnixMillis,
+    /// The signature over the digest and the other fields.
+    pub signature: Signature,
+}
+
+impl Approval {
+    /// Creates an approval that still needs [`Self::signed`].
+    #[must_use]
+    pub fn new(member: ReplicaId, kind: ApprovalKind, expires: UnixMillis) -> Self {
+        Self { member, kind, expires, signature: Signature([0; 64]) }
+    }
+
+    /// Signs the approval for the proposal with this digest.
+    #[must_use]
+    pub fn signed(self, origin: &str, proposal: &Digest, cosigner: &Cosigner) -> Self {
+        Self { signature: cosigner.cosign(&self.statement(origin, proposal)), ..self }
+    }
+
+    /// Whether it is an operator's acceptance.
+    #[must_use]
+    pub fn accepts(&self) -> bool {
+        self.kind == ApprovalKind::Accept
+    }
+
+    /// Whether the member with its id in `policy` has signed it.
+    pub(super) fn is_valid(
+        &self,
+        policy: &Policy,
+        proposal: &Digest,
+        check: &impl SignatureCheck,
+    ) -> bool {
+        let statement = self.statement(policy.origin_text(), proposal);
+        let signer = policy.witnesses().get(self.member.position());
+        matches!(self.kind, ApprovalKind::Accept | ApprovalKind::Ready { successor: 0, .. })
+            && signer.is_some_and(|it| check.check(&it.key, &statement, &self.signature))
+    }
+
+    fn statement(&self, origin: &str, proposal: &Digest) -> Vec<u8> {
+        let payload = (proposal, self.member, self.kind, self.expires);
+        Domain::new(origin).statement("quorate-approval/1", &payload)
+    }
+}
+
+/// A proposal with some of its approvals.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
+pub struct Approvals {
+    /// The proposal.
+    pub next: Arc<NextEpoch>,
+    /// The approvals.
+    pub approvals: Vec<Approval>,
+}
+
+impl Approvals {
+    /// Reads a request that has the form of a deciding one.
+    #[must_use]
+    pub fn in_request(request: &Request) -> Option<Self> {
+        let is_plain = request.fields.is_empty() && request.signature.is_none();
+        (is_addressed(request) && is_plain)
+            .then(|| Self::from_wire(&request.body, REQUEST_BYTES_MAX).ok())?
+    }
+
+    /// Builds the request.
+    #[must_use]
+    pub fn into_request(self, salt: Salt) -> Request {
+        Request {
+            method: "POST".to_owned(),
+            path: MEMBERS_PATH.to_owned(),
+            query: "?".to_owned(),
+            fields: Vec::new(),
+            body: self.to_wire().into(),
+            salt,
+            signature: None,
+        }
+    }
+
+    /// The current members who accept.
+    pub fn accepted_by(&self) -> impl Iterator<Item = ReplicaId> {
+        self.approvals.iter().filter(|it| it.accepts()).map(|it| it.member)
+    }
+
+    /// The next members who are ready.
+    pub fn ready(&self) -> impl Iterator<Item = ReplicaId> {
+        self.approvals.iter().filter(|it| !it.accepts()).map(|it| it.member)
+    }
+
+    /// Whether a quorum accepts. This verifies no signature.
+    #[must_use]
+    pub fn is_accepted(&self, current: &Policy) -> bool {
+        is_quorum(current, self.accepted_by())
+    }
+
+    /// Whether the approvals end the epoch of `current` at this agreed time.
+    pub fn decides(&self, current: &Policy, time: UnixMillis, check: &impl SignatureCheck) -> bool {
+        let (digest, mut seen) = (self.next.digest(), BTreeSet::new());
+        let counts = |it: &Approval| it.expires >= time && seen.insert((it.accepts(), it.member));
+        let (accepts, ready): (Vec<_>, Vec<_>) = self.approvals.iter().partition(|it| it.accepts());
+        let are_valid =
+            |all: &[&Approval], policy| all.iter().all(|it| it.is_valid(policy, &digest, check));
+        // The next policy is costly to parse, so a quorum must vouch for it first.
+        if !(self.approvals.iter().all(counts)
+            && self.is_accepted(current)
+            && are_valid(&accepts, current))
+        {
+            return false;
+        }
+        let Ok(next) = self.next.check(current) else { return false };
+        let (required, present) = (required_members(&next), BTreeSet::from_iter(self.ready()));
+        required.iter().all(|it| present.contains(it))
+            && is_quorum(&next, required)
+            && are_valid(&ready, &next)
+    }
+}
+
+/// The members of a proposed policy who must be ready (rule `all-are-ready`).
+#[must_use]
+pub fn required_members(next: &Policy) -> Vec<ReplicaId> {
+    let exempt = MembershipLine::of(next).ok().flatten().map(|it| it.exempt).unwrap_or_default();
+    let members = (0..).map(ReplicaId).take(next.witnesses().len());
+    members.filter(|it| !exempt.contains(it)).collect()
+}
+
+/// Whether these members are a global quorum of a policy.
+pub fn is_quorum(policy: &Policy, members: impl IntoIterator<Item = ReplicaId>) -> bool {
+    let members: BTreeSet<_> = members.into_iter().map(ReplicaId::position).collect();
+    let signed: Vec<_> = (0..policy.witnesses().len()).map(|it| members.contains(&it)).collect();
+    policy.is_global_quorum(&signed)
+}
+
+/// Whether a request is a `POST` to [`MEMBERS_PATH`].
+#[must_use]
+pub fn is_addressed(request: &Request) -> bool {
+    request.path == MEMBERS_PATH && request.method == "POST"
+}
+
+pub(crate) fn decided() -> Response {
+    Response::new(200).with_body("text/plain; charset=utf-8", "quorate-members/1 decided\n")
+}
+
+pub(crate) fn undecided() -> Response {
+    Response::problem(409, "members-outdated", "these approvals end no epoch")
+}
+
+/// Whether the replicas themselves have answered, instead of the service.
+pub(crate) fn is_own_answer(Exchange { request, response }: &Exchange) -> bool {
+    let is_equal = |own: Response| own.status == response.status && own.body == response.body;
+    is_addressed(request) && (is_equal(decided()) || is_equal(undecided()))
+}

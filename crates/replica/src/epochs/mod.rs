@@ -1,0 +1,239 @@
+//! Changes of members. A replica lives for one epoch, and this part ends it.
+//!
+//! ```text
+//! a quorum accepts -> all next members are ready -> one request decides -> its slot is certified
+//! ```
+//!
+//! The driver then stores the policy chain, and starts another replica from the same disk.
+
+pub mod approval;
+mod pool;
+mod state;
+
+pub use approval::{Approval, ApprovalKind, Approvals, MEMBERS_PATH};
+pub use state::EpochRules;
+pub(crate) use state::EpochState;
+
+use crate::{
+    Config, Effect, Message, Record,
+    pipeline::{Facts, log::Log},
+    port::Effects,
+    quota::Quota,
+};
+use pool::Pool;
+use quorate_crypto::Cosigner;
+use quorate_proof::{EpochProof, NextEpoch, PolicyChain, sha256};
+use quorate_protocol::{Protocol, To};
+use quorate_types::{
+    Digest, Epoch, Moment, ReplicaId, Request, Salt, StableCertificate, Time, UnixMillis,
+};
+use std::{sync::Arc, time::Duration};
+
+/// How long an approval counts. A withdrawal is certain after this time.
+const LIFETIME_MS: u64 = 60_000;
+/// A replica renews its approval once only this much time is left.
+const RENEW_MS: u64 = 40_000;
+/// It submits no approval with less time left, or one member could spoil every request.
+const SUBMIT_MS: u64 = 20_000;
+const RESEND_PERIOD: Duration = Duration::from_secs(2);
+/// What a message costs its sender's quota, besides one request per KiB.
+const MESSAGE_COST: u32 = 16;
+
+/// What the driver says about open proposals.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Stance {
+    /// The proposal that the operator accepts.
+    pub accepts: Option<Arc<NextEpoch>>,
+    /// The digest of a proposal whose epoch this node could begin now.
+    pub is_fit_for: Option<Digest>,
+}
+
+/// Signs and collects approvals, and ends the epoch.
+pub(crate) struct Epochs {
+    config: Arc<Config>,
+    cosigner: Cosigner,
+    pool: Pool,
+    nonce: Digest,
+    /// The vote log's name, and the last epoch in which this replica began to vote with it.
+    disk: Option<(Digest, Epoch)>,
+    sent_at: Time,
+    submitted: Option<(Time, Arc<Request>)>,
+    has_ended: bool,
+}
+
+impl Epochs {
+    pub(crate) fn new(config: Arc<Config>, cosigner: Cosigner) -> Self {
+        let (pool, disk, sent_at, submitted, has_ended) = Default::default();
+        Self { config, cosigner, pool, nonce: Digest::ZERO, disk, sent_at, submitted, has_ended }
+    }
+
+    pub(crate) fn start(&mut self, nonce: Digest, disk: Option<(Digest, Epoch)>) {
+        (self.nonce, self.disk) = (nonce, disk);
+    }
+
+    pub(crate) fn check_invariants(&self, votes: bool) {
+        assert!(self.pool.senders() <= self.config.committee.n(), "only members send approvals");
+        assert!(!(self.has_ended && votes), "nobody votes in an epoch that has ended");
+    }
+
+    /// The open proposals.
+    pub(crate) fn proposals(&self) -> Arc<[Approvals]> {
+        self.pool.open().clone()
+    }
+
+    /// The last request that this replica has submitted.
+    pub(crate) fn submitted(&self) -> Option<&Request> {
+        self.submitted.as_ref().map(|(_, request)| &**request)
+    }
+
+    /// Repeats the vote log's name, if it has one, so that it outlasts older records.
+    pub(crate) fn persist_disk<P: Protocol>(&self, out: &mut Effects<P>) {
+        if let Some((disk, begun_in)) = self.disk {
+            out.push(Effect::Persist { slot: None, record: Record::Epoch { disk, begun_in } });
+        }
+    }
+
+    pub(crate) fn tick(&mut self, at: Moment, log: &Log) {
+        self.pool.drop_expired(agreed_time(at, log));
+    }
+
+    pub(crate) fn wants(&self, from: ReplicaId, message: &[Approvals]) -> bool {
+        pool::is_well_formed(message) && self.pool.sent_by(from) != message
+    }
+
+    pub(crate) fn on_message(
+        &mut self,
+        from: ReplicaId,
+        message: Vec<Approvals>,
+        quota: &mut Quota,
+    ) {
+        let bytes = borsh::object_length(&message).unwrap_or(usize::MAX);
+        let Some(rules) = &self.config.epochs else { return };
+        if bytes > 2 * approval::REQUEST_BYTES_MAX || !quota.take(from) {
+            return;
+        }
+        quota.charge(from, MESSAGE_COST + u32::try_from(bytes >> 10).unwrap_or(0));
+        if message.iter().all(|part| pool::is_valid(part, from, rules)) {
+            self.pool.replace(from, message);
+        }
+    }
+
+    /// Signs, renews or withdraws this replica's approvals. It is ready only if `facts.votes`.
+    pub(crate) fn approve<P: Protocol>(
+        &mut self,
+        at: Moment,
+        stance: Stance,
+        facts: Facts<'_>,
+        out: &mut Effects<P>,
+    ) {
+        let Some(rules) = self.config.epochs.clone().filter(|_| !self.has_ended) else { return };
+        let (me, current, time) =
+            (self.config.me, rules.policies.newest(), agreed_time(at, facts.log));
+        let accepted = stance.accepts.filter(|it| it.check(current).is_ok());
+        let mut own =
+            Vec::from_iter(accepted.map(|it| self.approval(it, me, ApprovalKind::Accept, time)));
+        let fit = self.pool.open().iter().find(|it| Some(it.next.digest()) == stance.is_fit_for);
+        if let Some(Approvals { next, .. }) =
+            fit.filter(|it| facts.votes && it.is_accepted(current)).cloned()
+            && let Some(member) = next_id(me, &next, &rules)
+        {
+            let kind =
+                ApprovalKind::Ready { successor: 0, disk: self.name_disk(out), counter: None };
+            own.push(self.approval(next, member, kind, time));
+        }
+        let is_due = !own.is_empty() && at.now.since(self.sent_at) >= RESEND_PERIOD;
+        if is_due || self.pool.sent_by(me) != own {
+            self.sent_at = at.now;
+            self.pool.replace(me, own.clone());
+            out.push(Effect::Send { to: To::All, message: Message::Approvals(own) });
+        }
+    }
+
+    /// Returns the deciding request once all approvals are there, at most once per timeout.
+    pub(crate) fn take_request(&mut self, at: Moment, log: &Log) -> Option<Arc<Request>> {
+        let timeout = self.config.limits.request_timeout;
+        if log.has_ended() || self.submitted.as_ref().is_some_and(|it| at.now.since(it.0) < timeout)
+        {
+            return None;
+        }
+        let rules = self.config.epochs.as_deref()?;
+        let until = UnixMillis(agreed_time(at, log).0.saturating_add(SUBMIT_MS));
+        let mut lasting = self.pool.open().iter().cloned().map(|mut open| {
+            open.approvals.retain(|it| it.expires >= until);
+            open
+        });
+        let deciding = lasting.find(|it| it.decides(rules.policies.newest(), until, rules))?;
+        // Peers know the nonce, and must not predict the salt.
+        let statement = self.config.domain.statement("quorate-own-salt/1", &(self.nonce, at.now.0));
+        let hash = sha256(&self.cosigner.cosign(&statement).0);
+        let request = Arc::new(deciding.into_request(Salt(std::array::from_fn(|at| hash.0[at]))));
+        self.submitted = Some((at.now, request.clone()));
+        Some(request)
+    }
+
+    /// Hands the longer chain to the driver once the end slot is stable. Returns whether it did.
+    pub(crate) fn end<P: Protocol>(&mut self, log: &Log, out: &mut Effects<P>) -> bool {
+        let is_due = log.has_ended() && !self.has_ended && log.stable_slot() == log.executed();
+        let Some(chain) = is_due.then(|| self.extended(log)).flatten() else { return false };
+        self.has_ended = true;
+        out.extend([Effect::SyncLog, Effect::EndEpoch(Arc::new(chain))]);
+        true
+    }
+
+    fn extended(&self, log: &Log) -> Option<PolicyChain> {
+        let rules = self.config.epochs.as_deref()?;
+        let next = NextEpoch::clone(&log.execution()?.epoch().ending()?.approvals.next);
+        let certificate = StableCertificate::clone(log.certifier().stable()?);
+        let mut chain = PolicyChain::clone(&rules.policies);
+        chain.push(EpochProof { certificate, next }, rules).ok().map(|()| chain)
+    }
+
+    fn name_disk<P: Protocol>(&mut self, out: &mut Effects<P>) -> Digest {
+        if let Some((name, _)) = self.disk {
+            return name;
+        }
+        self.disk = Some((self.nonce, self.config.epoch()));
+        self.persist_disk(out);
+        self.nonce
+    }
+
+    /// Returns this replica's approval, and signs a new one only if necessary.
+    fn approval(
+        &self,
+        next: Arc<NextEpoch>,
+        member: ReplicaId,
+        kind: ApprovalKind,
+        time: UnixMillis,
+    ) -> Approvals {
+        let lasts =
+            |it: &Approval| it.kind == kind && it.expires.0.saturating_sub(time.0) > RENEW_MS;
+        let mut sent = self.pool.sent_by(self.config.me).iter();
+        sent.find(|it| it.next == next && it.approvals.iter().all(lasts)).cloned().unwrap_or_else(
+            || {
+                let new =
+                    Approval::new(member, kind, UnixMillis(time.0.saturating_add(LIFETIME_MS)));
+                let signed =
+                    new.signed(self.config.domain.origin(), &next.digest(), &self.cosigner);
+                Approvals { next, approvals: vec![signed] }
+            },
+        )
+    }
+}
+
+/// The time that the next slot would get. Agreed time may be ahead of the clocks.
+fn agreed_time(at: Moment, log: &Log) -> UnixMillis {
+    log.execution().map_or(at.clock, |it| it.record().time.max(at.clock))
+}
+
+/// The id that a member's key has in the proposed policy.
+fn next_id(me: ReplicaId, next: &NextEpoch, rules: &EpochRules) -> Option<ReplicaId> {
+    let current = rules.policies.newest();
+    let key = current.witnesses().get(me.position())?.key;
+    let position = next.check(current).ok()?.witnesses().iter().position(|it| it.key == key)?;
+    position.try_into().ok().map(ReplicaId)
+}
+
+/// Whether an entry's text names a policy. After entry 0, only an end slot's last entry does.
+pub(crate) fn names_policy(entry: &str) -> bool {
+    entry.starts_with("quorate-policy/")
+}

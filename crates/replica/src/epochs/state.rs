@@ -1,0 +1,128 @@
+//! What the replicated state knows about epochs: the last deciding request.
+
+use super::approval::{Approvals, REQUEST_BYTES_MAX};
+use crate::ExecutionRules;
+use quorate_crypto::MacKeyring;
+use quorate_proof::{MembershipLine, Policy, PolicyChain, SignatureCheck, Strict};
+use quorate_types::{Committee, Digest, Epoch, PublicKey, Request, Signature, UnixMillis, Wire};
+use std::sync::Arc;
+
+/// What a replica needs to check approvals.
+#[derive(Clone, Debug)]
+pub struct EpochRules {
+    /// The chain from epoch 0. Execution reads only its first policy, and finds the rest in the log.
+    pub policies: Arc<PolicyChain>,
+    /// Stands in for signatures in simulations.
+    pub keyring: Option<MacKeyring>,
+}
+
+impl EpochRules {
+    /// The rules of a real chain.
+    #[must_use]
+    pub fn of(policies: Arc<PolicyChain>) -> Arc<Self> {
+        Arc::new(Self { policies, keyring: None })
+    }
+}
+
+impl SignatureCheck for EpochRules {
+    fn check(&self, key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
+        match &self.keyring {
+            Some(keyring) => keyring.mac_by(key, message) == *signature,
+            None => Strict.check(key, message, signature),
+        }
+    }
+}
+
+/// A deciding request, parsed.
+#[derive(Debug)]
+pub(crate) struct Decision {
+    pub(crate) approvals: Approvals,
+    pub(crate) line: MembershipLine,
+    policy: Policy,
+}
+
+impl Decision {
+    fn of(approvals: Approvals) -> Option<Arc<Self>> {
+        let policy = Policy::parse(&approvals.next.successors.first()?.policy).ok()?;
+        Some(Arc::new(Self { line: MembershipLine::of(&policy).ok()??, approvals, policy }))
+    }
+
+    fn committee(&self) -> Option<Committee> {
+        let n = self.policy.witnesses().len().try_into().ok()?;
+        let committee = Committee::new(n, self.policy.origin().model).ok()?;
+        match self.policy.site_names().len() {
+            0 => Some(committee),
+            sites => committee.with_sites(sites.try_into().ok()?).ok(),
+        }
+    }
+}
+
+/// The epoch that execution is in. It is cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct EpochState {
+    /// The digest of the policy in force.
+    pub(crate) policy: Digest,
+    pub(crate) committee: Option<Committee>,
+    last: Option<Arc<Decision>>,
+    /// Whether `last` is not in force yet, because its slot is the newest.
+    is_ending: bool,
+}
+
+impl EpochState {
+    pub(crate) fn first(rules: &ExecutionRules) -> Self {
+        Self { policy: rules.policy, committee: rules.committee, last: None, is_ending: false }
+    }
+
+    /// Restores the state after a slot of `epoch`, from the last deciding request's body.
+    pub(crate) fn restore(
+        rules: &ExecutionRules,
+        epoch: Epoch,
+        body: Option<&[u8]>,
+    ) -> Result<Self, &'static str> {
+        let Some(body) = body else { return Ok(Self::first(rules)) };
+        let last = Approvals::from_wire(body, REQUEST_BYTES_MAX).ok().and_then(Decision::of);
+        let last = last.ok_or("the last change of members is malformed")?;
+        let (policy, is_in_force) = (last.line.previous, last.line.epoch == epoch);
+        let mut state = Self { policy, committee: None, last: Some(last), is_ending: true };
+        if is_in_force {
+            state.enter();
+        }
+        Ok(state)
+    }
+
+    pub(crate) fn last(&self) -> Option<&Decision> {
+        self.last.as_deref()
+    }
+
+    /// The decision that the running slot holds, or else the last executed one.
+    pub(crate) fn ending(&self) -> Option<&Decision> {
+        self.last().filter(|_| self.is_ending)
+    }
+
+    /// Enters the next epoch and returns it, if the last slot has ended one.
+    pub(crate) fn enter(&mut self) -> Option<Epoch> {
+        let last = self.ending()?;
+        let epoch = last.line.epoch;
+        (self.policy, self.committee) = (last.policy.digest(), last.committee());
+        self.is_ending = false;
+        Some(epoch)
+    }
+
+    /// Takes a request as the deciding one, if it is. Only one decides in a slot.
+    pub(crate) fn decide(
+        &mut self,
+        rules: &ExecutionRules,
+        request: &Request,
+        time: UnixMillis,
+    ) -> bool {
+        let Some(approvals) = Approvals::in_request(request) else { return false };
+        let Some(rules) = rules.epochs.as_deref().filter(|_| !self.is_ending) else { return false };
+        let current = self.last().map_or(rules.policies.first(), |last| &last.policy);
+        if approvals.decides(current, time, rules)
+            && let Some(decision) = Decision::of(approvals)
+        {
+            (self.last, self.is_ending) = (Some(decision), true);
+        }
+        self.is_ending
+    }
+}
