@@ -158,6 +158,12 @@ impl EngineKind {
         }
     }
 
+    /// Whether a chain with this engine can change its members.
+    #[must_use]
+    pub fn changes_members(self) -> bool {
+        matches!(self, Self::Pbft | Self::DqPbft)
+    }
+
     /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a
     /// client no extra step, and pays off once there are more replicas than a slot has batches.
     #[must_use]

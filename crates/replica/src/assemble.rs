@@ -71,6 +71,7 @@ pub fn assemble(
         has_lanes: kind.has_lanes(),
         has_collectors: kind.collects_cosignatures(committee.n()),
         has_counters: kind.has_counters(),
+        bootstrap: config.bootstrap && membership.policies.end().is_none(),
         ..config
     };
     let order = OrderingConfig::new(me, committee, domain);

@@ -3,7 +3,9 @@
 use crate::{bodies::BODY_BYTES_MAX, epochs::EpochRules};
 use quorate_crypto::Domain;
 use quorate_proof::{ChainRules, Coverage, Hardening, RequestRules, Shard};
-use quorate_types::{Chain, Committee, Digest, Epoch, ReplicaId, UnixMillis};
+use quorate_types::{
+    Chain, Committee, Digest, Epoch, ReplicaId, Slot, StableCertificate, UnixMillis,
+};
 use std::{sync::Arc, time::Duration};
 
 /// A replica's identity, cluster and limits. Everything but `me` is equal at all replicas.
@@ -57,6 +59,16 @@ impl Config {
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epochs.as_ref().map_or(Epoch(0), |it| it.policies.epoch())
+    }
+
+    /// The certificate that ended the previous epoch.
+    pub(crate) fn previous_end(&self) -> Option<&StableCertificate> {
+        self.epochs.as_ref()?.policies.end()
+    }
+
+    /// The slot after which this epoch begins.
+    pub(crate) fn base_slot(&self) -> Slot {
+        self.previous_end().map_or(Slot(0), StableCertificate::slot)
     }
 }
 

@@ -319,6 +319,14 @@ pub enum Record<R> {
         /// The last epoch in which the replica began or rejoined.
         begun_in: Epoch,
     },
+    /// A record of the engine, from epoch 1 on.
+    EngineIn(Epoch, R),
+}
+
+impl<R> Record<R> {
+    pub(crate) fn of_engine(epoch: Epoch, record: R) -> Self {
+        if epoch == Epoch(0) { Self::Engine(record) } else { Self::EngineIn(epoch, record) }
+    }
 }
 
 /// A reply to a gateway.

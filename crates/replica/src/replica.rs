@@ -30,8 +30,8 @@ use quorate_crypto::{Cosigner, Delivery, Verifier, VoteSigner};
 use quorate_protocol::{self as protocol, Outbox, Protocol, Stable, To, orderer::ToOrderer};
 use quorate_service::Service;
 use quorate_types::{
-    Batch, Index, Item, LogItem, Moment, QueueUsage, ReplicaId, Request, Slot, StableCertificate,
-    Time, UnixMillis, View,
+    Batch, Epoch, Index, Item, LogItem, Moment, QueueUsage, ReplicaId, Request, Slot,
+    StableCertificate, Time, UnixMillis, View,
 };
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -218,6 +218,11 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     ) {
         let at = Moment { now, clock };
         self.dispatch(at, input, out);
+        if let Some(votes) =
+            self.voter.take_deferred(|| self.log.stable_slot() >= self.config.base_slot())
+        {
+            self.begin_epoch(at, votes, out);
+        }
         self.execute_waiting(at, out);
         if self.demand.take_new_padding() {
             self.fill(at, out);
@@ -389,15 +394,26 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         snapshot.into_iter().for_each(|it| self.recovery.keep_snapshot(it));
         self.recovery.arm_tick(out);
         let (mut votes, mut disks, mut named) = (Vec::with_capacity(records.len()), None, None);
+        let (epoch, settled) =
+            (self.config.epoch(), self.log.stable_slot().max(self.config.base_slot()));
         for record in records {
             match record {
-                Record::Engine(record) => votes.push(record),
+                Record::Engine(record) if epoch == Epoch(0) => votes.push(record),
+                Record::EngineIn(of, record) if of == epoch => votes.push(record),
                 Record::Disks(known) => disks = Some(known),
                 Record::Epoch { disk, begun_in } => named = Some((disk, begun_in)),
-                record => self.outcomes.restore(record, self.log.stable_slot()),
+                record => self.outcomes.restore(record, settled),
             }
         }
         self.epochs.start(nonce, named.filter(|_| !lost));
+        if self.epochs.has_begun_later() {
+            // The log's folder was lost. A peer will bring the chain again.
+            return self.voter.retire();
+        }
+        if epoch > Epoch(0) {
+            self.voter.defer_start(votes);
+            return self.tick(at, out);
+        }
         let may_be_first = lost && !has_voted && (disks.is_some() || log_size <= 1);
         self.recovery.start_bootstrap(disks, may_be_first, nonce, out);
         if lost {
@@ -424,6 +440,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         }
         self.epochs.tick(at, &self.log);
         if !self.voter.is_retired() {
+            self.reach_epoch(out);
             self.recovery.ask_peers(moved, facts!(self), out);
             self.continue_rejoin(at, out);
         }
@@ -451,7 +468,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if let Some(to) = to {
             self.drive(at, protocol::Input::Change { to }, &mut effects);
         }
-        Recovery::mark_rejoined(effects, out);
+        let others = Recovery::mark_rejoined(effects, out);
+        self.epochs.mark_begun(out);
+        out.extend(others);
     }
 
     /// Passes an input to the engine and handles its effects, until no further input follows.
@@ -485,12 +504,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out: &mut Effects<P>,
     ) {
         use protocol::Effect as Engine;
+        let epoch = self.config.epoch();
         match effect {
             Engine::Persist { slot, record } => {
-                out.push(Effect::Persist { slot, record: Record::Engine(record) });
+                out.push(Effect::Persist { slot, record: Record::of_engine(epoch, record) });
             }
             Engine::Note { slot, record } => {
-                out.push(Effect::Note { slot, record: Record::Engine(record) });
+                out.push(Effect::Note { slot, record: Record::of_engine(epoch, record) });
             }
             Engine::Forget { below } => {
                 out.push(Effect::Forget { below });
@@ -713,8 +733,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         out.extend(stabilised.accusations().map(Effect::Accuse));
         let Stabilised { certificate, new: true, answers, .. } = stabilised else { return None };
         out.push(Effect::Certify(certificate.clone()));
-        self.collectors.broadcast_proof(&certificate, out);
-        self.sites.on_certified(&certificate, out);
+        if certificate.record.epoch == self.config.epoch() {
+            self.collectors.broadcast_proof(&certificate, out);
+            self.sites.on_certified(&certificate, out);
+        }
         self.forget_through(certificate.slot());
         out.extend(answers.into_iter().map(|(ticket, reply)| Effect::Reply { ticket, reply }));
         self.recovery.on_certified(&certificate, out);
@@ -777,6 +799,25 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     // --- epochs --------------------------------------------------------------------------------
+
+    /// Fetches the state from which this epoch begins, and then offers it to peers.
+    fn reach_epoch(&mut self, out: &mut Effects<P>) {
+        let Some(end) = self.config.previous_end() else { return };
+        if end.slot() > self.log.stable_slot() {
+            self.adopt_certificate(Arc::new(end.clone()), true, out);
+        }
+        self.recovery.save_first_snapshot(&self.log, out);
+    }
+
+    fn begin_epoch(&mut self, at: Moment, votes: Vec<P::Record>, out: &mut Effects<P>) {
+        if !self.epochs.may_begin(&self.log) {
+            self.recovery.start_rejoin_unless_first(false, self.epochs.nonce());
+            return self.continue_rejoin(at, out);
+        }
+        out.push(Effect::Rejoined);
+        self.epochs.mark_begun(out);
+        self.start_engine(at, votes, out);
+    }
 
     fn approve(&mut self, at: Moment, stance: Stance, out: &mut Effects<P>) {
         let facts = Facts { votes: self.may_vote() && !self.is_transferring(), ..facts!(self) };

@@ -15,6 +15,7 @@ pub(crate) mod adversary;
 pub mod counters;
 pub mod disks;
 pub(crate) mod leaders;
+pub mod members;
 pub(crate) mod plain;
 pub mod plan;
 pub mod roles;

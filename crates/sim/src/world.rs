@@ -25,6 +25,7 @@ pub mod cluster;
 pub mod cost;
 #[cfg(test)]
 mod decoys;
+pub(crate) mod epochs;
 pub(crate) mod gateways;
 pub(crate) mod halt;
 pub mod instance;
@@ -72,7 +73,7 @@ use process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName};
 use quorate_crypto::{Counter, Verifier};
 use quorate_protocol::{Accusation, To, wire::RingRequest};
 use quorate_replica::{Message, Ticket, message::Sync};
-use quorate_types::{Index, LogItem, ReplicaId, StableCertificate, Time};
+use quorate_types::{Epoch, Index, LogItem, ReplicaId, StableCertificate, Time};
 use readers::Readers;
 use rng::Rng;
 use std::{
@@ -88,23 +89,71 @@ const FAULT_DELAY: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub(crate) enum Event {
     Transit(InFlight, Stage),
-    Verified { id: MachineId, incarnation: u64, input: Input },
-    Done { id: MachineId, incarnation: u64, actions: Vec<Action> },
-    Timer { id: MachineId, incarnation: u64, timer: TimerName, armed: u64 },
-    Input { id: MachineId, incarnation: u64, input: Input },
-    EndDiskFault { id: MachineId },
-    WipeDisk { id: MachineId },
-    RollBackCounter { id: MachineId, memory: Box<Counter> },
+    Verified {
+        id: MachineId,
+        incarnation: u64,
+        input: Input,
+    },
+    Done {
+        id: MachineId,
+        incarnation: u64,
+        actions: Vec<Action>,
+    },
+    Timer {
+        id: MachineId,
+        incarnation: u64,
+        timer: TimerName,
+        armed: u64,
+    },
+    Input {
+        id: MachineId,
+        incarnation: u64,
+        input: Input,
+    },
+    EndDiskFault {
+        id: MachineId,
+    },
+    WipeDisk {
+        id: MachineId,
+    },
+    RollBackCounter {
+        id: MachineId,
+        memory: Box<Counter>,
+    },
     Fault(Fault),
-    Start { id: MachineId },
-    RestoreLinks { links: BTreeSet<(MachineId, MachineId)> },
-    Link { id: MachineId, peer: ReplicaId, up: bool },
+    Start {
+        id: MachineId,
+    },
+    RestoreLinks {
+        links: BTreeSet<(MachineId, MachineId)>,
+    },
+    Link {
+        id: MachineId,
+        peer: ReplicaId,
+        up: bool,
+    },
     Heal,
     Read,
-    Order { id: MachineId, incarnation: u64, request: RingRequest },
-    Call { client: usize },
-    Retry { client: usize, operation: usize },
-    Abandon { id: MachineId, ticket: Ticket },
+    /// The operators look at the open change of members.
+    Approve,
+    /// A new member starts under this id.
+    Join(ReplicaId),
+    Order {
+        id: MachineId,
+        incarnation: u64,
+        request: RingRequest,
+    },
+    Call {
+        client: usize,
+    },
+    Retry {
+        client: usize,
+        operation: usize,
+    },
+    Abandon {
+        id: MachineId,
+        ticket: Ticket,
+    },
 }
 
 /// A message in flight.
@@ -115,6 +164,8 @@ pub(crate) struct InFlight {
     /// The message's length, or 0 if the network has no bandwidth limit.
     bytes: u64,
     pub(crate) message: Arc<PeerMessage>,
+    /// The cluster in the sender's epoch.
+    sender: Arc<Cluster>,
 }
 
 pub(crate) struct World {
@@ -139,7 +190,8 @@ pub(crate) struct World {
     faults_enabled: bool,
     /// Whether the last phase has begun, in which each gateway gets one more request.
     pub(crate) probing: bool,
-    witness: Witness,
+    witnesses: BTreeMap<Epoch, Witness>,
+    pub(crate) changes: epochs::ChangeProgress,
     site_witness: SiteWitness,
     pub(crate) ordering_group: Option<OrderingGroup>,
     pub(crate) reference_log: ReferenceLog,
@@ -210,6 +262,10 @@ impl World {
             Cluster::new(plan.size(), plan.engine, plan.signatures, plan.seed, plan.tuning);
         let violation = Check::Running.broken(format!("no committee has {} replicas", plan.n));
         let mut cluster = cluster.ok_or(Failure { at: Time::default(), violation })?;
+        if !plan.changes.is_empty() && !plan.engine.changes_members() {
+            let reason = format!("the engine {} cannot change members", plan.engine.name());
+            return Err(Failure { at: Time::default(), violation: Check::Running.broken(reason) });
+        }
         let executes_wrongly =
             |behaviours: &BTreeSet<Behaviour>| behaviours.contains(&Behaviour::ExecuteWrongly);
         let affected =
@@ -260,7 +316,8 @@ impl World {
             attempts: 0,
             readers: Readers::default(),
             probing: false,
-            witness: Witness::default(),
+            witnesses: BTreeMap::new(),
+            changes: Default::default(),
             reference_log,
             instance_health,
             disks: DiskFaultState::new(Rng::new(seed ^ 0x6469_736b)),
@@ -290,6 +347,9 @@ impl World {
             self.schedule(at, Event::Fault(fault));
         }
         self.schedule(self.plan.healed, Event::Heal);
+        if !self.plan.changes.is_empty() {
+            self.schedule(Time::default(), Event::Approve);
+        }
         if self.plan.has_readers {
             self.schedule(Time::default(), Event::Read);
         }
@@ -379,6 +439,8 @@ impl World {
             Event::Link { id, peer, up } => self.submit_input(id, Input::Link { peer, up }),
             Event::Order { id, incarnation, request } => self.order(id, incarnation, &request),
             Event::Heal => self.heal(),
+            Event::Approve => self.approve(),
+            Event::Join(replica) => self.join(replica),
             Event::Read => self.send_read(),
             Event::Call { client } => self.call(client),
             Event::Retry { client, operation } => self.retry(client, operation),
@@ -399,11 +461,13 @@ impl World {
         let (disk, skew_ms) = (machine.disk.clone(), machine.skew_ms);
         let (counter, watch) = (machine.counter.clone(), machine.watch.take());
         let options = StartOptions { disk, nonce, skew_ms, counter, watch };
-        match Process::start(&self.cluster, replica, options, self.now, &mut actions) {
+        match Process::start(&machine.configured, replica, options, self.now, &mut actions) {
             Ok(mut process) => {
                 (machine.could_vote, machine.transfer) = (process.replica().may_vote(), None);
                 process.set_slow_disk(machine.disk_state.is_delayed());
+                let cluster = process.cluster().clone();
                 machine.process = Some(process);
+                self.enter_epoch(id, cluster);
                 self.check_unseen_entries(id);
                 self.perform(id, &mut actions);
                 self.invent_read(id);
@@ -411,6 +475,7 @@ impl World {
             Err((halt, watch)) => {
                 machine.watch = watch;
                 match halt {
+                    Some(halt) if halt.code == recovery::RETIRED => {}
                     Some(halt) => self.on_start_refused(id, &halt),
                     None => self.on_crash_point(id),
                 }
@@ -583,6 +648,7 @@ impl World {
                     self.fail(Check::Signatures.broken(reason));
                 }
                 Action::Halt(halt) => self.on_halt(id, &halt),
+                Action::EndEpoch(policies) => self.end_epoch(id, &policies),
                 Action::Die => self.on_crash_point(id),
             }
         }
@@ -621,6 +687,7 @@ impl World {
 
     /// Checks the entries that a correct replica appends against the reference log.
     fn check_append(&mut self, id: MachineId, from: Index, items: &[LogItem]) {
+        self.watch_for_end_slot(items);
         if !self.is_correct(id) {
             return;
         }
@@ -684,7 +751,8 @@ impl World {
             return;
         }
         let is_faulty = self.is_byzantine(accused) || self.disks.was_ever_untrusted(accused);
-        match witness::check_accusation(&self.cluster, &self.verifier, accusation, is_faulty) {
+        match witness::check_accusation(self.cluster_of(id), &self.verifier, accusation, is_faulty)
+        {
             Ok(evidence) => {
                 *self.outcome.accusations.entry(accusation.charge).or_default() += 1;
                 if evidence {
@@ -729,7 +797,8 @@ impl World {
                         }
                         _ => Ok(()),
                     };
-                    let sent = self.witness.check_sent(from, &message);
+                    let epoch = self.cluster_of(id).epoch();
+                    let sent = self.witnesses.entry(epoch).or_default().check_sent(from, &message);
                     let sent = sent.and(self.site_witness.check_sent(from, &message));
                     self.report(id, sent.and(signed));
                     if self.plan.checks_blame {
@@ -764,7 +833,8 @@ impl World {
                 let mut arrivals = Vec::new();
                 for Hop { at: arrival, stage } in hops.into_iter().flatten() {
                     let arrival = arrival.plus(after);
-                    let transit = InFlight { from: id, to, bytes, message: message.clone() };
+                    let (message, sender) = (message.clone(), self.cluster_of(id).clone());
+                    let transit = InFlight { from: id, to, bytes, message, sender };
                     self.schedule(arrival, Event::Transit(transit, stage));
                     if intent.is_some() {
                         arrivals.push(arrival);
@@ -787,8 +857,10 @@ impl World {
         {
             return self.schedule(at, Event::Transit(transit, stage));
         }
-        let InFlight { from, to, message, .. } = transit;
-        self.submit_input(to, Input::Deliver { from: self.replica_of(from), message });
+        let to = transit.to;
+        if let Some(input) = self.pass_link(transit) {
+            self.submit_input(to, input);
+        }
     }
 
     pub(crate) fn fail(&mut self, violation: Violation) {

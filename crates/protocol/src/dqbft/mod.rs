@@ -460,7 +460,9 @@ impl<V: Voting> Dqbft<V> {
         for Tagged { instance, record } in records {
             self.saved.entry(instance).or_default().push(record);
         }
-        self.bootstrap_deadline = (stable.slot == Slot(0)).then(|| at.now.plus(BOOTSTRAP_TIMEOUT));
+        let is_new =
+            stable.certificate.as_ref().map_or(stable.slot == Slot(0), |it| it.lanes().is_none());
+        self.bootstrap_deadline = is_new.then(|| at.now.plus(BOOTSTRAP_TIMEOUT));
         self.last_heard.fill((at.now, at.now));
         self.adopt_state(&stable);
         let records = self.saved.remove(&0).unwrap_or_default();

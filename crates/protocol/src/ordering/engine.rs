@@ -722,6 +722,8 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
 
     fn start(&mut self, records: Vec<Record<C>>, stable: Stable) {
         (self.state.started, self.state.started_at) = (true, self.state.now);
+        // A later epoch begins above slot 0, without records.
+        self.state.assigned = stable.slot;
         self.state.window.raise_committed(stable.slot);
         self.state.window.learn(stable);
         self.state.window.settle();

@@ -93,6 +93,38 @@ impl Epochs {
         }
     }
 
+    pub(crate) fn nonce(&self) -> Digest {
+        self.nonce
+    }
+
+    /// Whether the vote log belongs to a later epoch. The replica must then leave it alone.
+    pub(crate) fn has_begun_later(&self) -> bool {
+        self.disk.is_some_and(|(_, begun_in)| begun_in > self.config.epoch())
+    }
+
+    /// Whether the vote log holds all of this replica's votes in this epoch (rule `named-disk`).
+    pub(crate) fn may_begin(&self, log: &Log) -> bool {
+        let (Some((name, begun_in)), epoch) = (self.disk, self.config.epoch()) else {
+            return false;
+        };
+        let decision =
+            log.execution().and_then(|it| it.epoch().last()).filter(|it| it.line.epoch == epoch);
+        let names_disk = |it: &Approval| {
+            it.member == self.config.me
+                && matches!(it.kind, ApprovalKind::Ready { disk, .. } if disk == name)
+        };
+        begun_in == epoch
+            || decision.is_some_and(|it| it.approvals.approvals.iter().any(names_disk))
+    }
+
+    /// Records that the replica votes in this epoch. The next end slot replaces its ready approval.
+    pub(crate) fn mark_begun<P: Protocol>(&mut self, out: &mut Effects<P>) {
+        if self.config.epoch() > Epoch(0) {
+            self.disk = Some((self.disk.map_or(self.nonce, |(name, _)| name), self.config.epoch()));
+            self.persist_disk(out);
+        }
+    }
+
     pub(crate) fn tick(&mut self, at: Moment, log: &Log) {
         self.pool.drop_expired(agreed_time(at, log));
     }

@@ -18,8 +18,8 @@ use quorate_crypto::{Cosigner, Verifier};
 use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text, read::ReadStatement};
 use quorate_protocol::Accusation;
 use quorate_types::{
-    Committee, Cosignature, Digest, EntryFacts, Exchange, Head, Index, QueueUsage, ReplicaId,
-    Signature, SiteId, Slot, StableCertificate, Tally, UnixMillis, Wire,
+    Committee, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, QueueUsage,
+    ReplicaId, Signature, SiteId, Slot, StableCertificate, Tally, UnixMillis, Wire,
     bug::{Bug, seeded},
 };
 use std::{
@@ -172,6 +172,7 @@ pub(crate) struct Certifier {
     /// The certificates of the last slots, for checking late cosignatures.
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
     accused: BTreeSet<ReplicaId>,
+    epoch: Epoch,
     window: u64,
 }
 
@@ -191,6 +192,7 @@ impl Certifier {
             recent: BTreeMap::new(),
             accused: BTreeSet::new(),
             window: config.window,
+            epoch: config.epoch(),
         }
     }
 
@@ -253,9 +255,11 @@ impl Certifier {
         assert!(is_cosigned, "a replica cosigns each slot that it executes");
     }
 
-    /// Whether a certified head covers an index.
+    /// Whether a certified head of this epoch covers an index (rule `newest-policy-only`).
     pub(crate) fn covers(&self, index: Index) -> bool {
-        self.stable.as_ref().is_some_and(|certificate| certificate.head.size > index.0)
+        self.stable
+            .as_ref()
+            .is_some_and(|it| it.head.size > index.0 && it.record.epoch == self.epoch)
     }
 
     /// Whether a peer's cosignature could still be useful.
@@ -564,7 +568,9 @@ impl Certifier {
     /// Makes all slots up to the certificate's stable, and builds the replies that waited for them.
     fn settle(&mut self, certificate: Arc<StableCertificate>) -> Stabilised {
         self.stable = Some(certificate.clone());
-        self.recent.insert(certificate.slot(), certificate.clone());
+        if certificate.record.epoch == self.epoch {
+            self.recent.insert(certificate.slot(), certificate.clone());
+        }
         while self.recent.len() as u64 > self.window {
             self.recent.pop_first();
         }

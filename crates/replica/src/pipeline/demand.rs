@@ -89,10 +89,13 @@ impl Demand {
             // The lanes split the requests already.
             limits.even_batch_items_min = usize::MAX;
         }
+        // A first slot gives a new epoch its own head, and replaces a primary that is absent.
+        let mut no_ops = NoOps::default();
+        config.previous_end().into_iter().for_each(|end| no_ops.require(end.slot().next()));
         Self {
             admission: Admission::new(&config),
             batcher: Batcher::new(limits),
-            no_ops: NoOps::default(),
+            no_ops,
             view: View(0),
             primary: None,
             primary_since: Time::default(),

@@ -14,6 +14,7 @@ use super::{
     signatures::Signatures,
 };
 use crate::{
+    certify::OwnHeadMismatch,
     config::Config,
     epochs::names_policy,
     message::{Cosign, ExecProof, Progress},
@@ -206,6 +207,11 @@ impl Log {
     }
 
     pub(crate) fn adopt(&mut self, certificate: Arc<StableCertificate>) -> Certification {
+        // The certifier compares only the slots that this replica has cosigned.
+        let own = self.execution().map(Execution::record);
+        if own.is_some_and(|own| own.slot == certificate.slot() && *own != certificate.record) {
+            return Err(OwnHeadMismatch(certificate.slot()));
+        }
         self.certifier.adopt(certificate)
     }
 
@@ -361,7 +367,8 @@ impl Log {
                 .map_err(|reason| format!("{REPLAYS_DIFFERENTLY}: {reason}"))?;
             let recorded = self.record(executed);
             let size = recorded.head.size;
-            if size > certified && position >= first_open {
+            let is_own = recorded.record.epoch == self.config.epoch();
+            if size > certified && position >= first_open && is_own {
                 // The next ticks retransmit the cosignature until a quorum has signed.
                 self.certifier.open(recorded, Vec::new());
             } else if let Some(certificate) = certificate.as_ref().filter(|it| it.head.size == size)

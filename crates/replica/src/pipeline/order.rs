@@ -49,7 +49,7 @@ impl Ordered {
 }
 
 /// Owns the engine, and knows whether this replica may vote.
-pub(crate) struct Voter<P> {
+pub(crate) struct Voter<P: Protocol> {
     engine: P,
     /// False before the start, after a lost disk until the rejoin, and after a halt.
     votes: bool,
@@ -57,13 +57,23 @@ pub(crate) struct Voter<P> {
     epoch: Epoch,
     /// Whether the epoch is over for this replica. It then never votes again.
     is_retired: bool,
+    /// The engine's records, while it waits for the state from which its epoch begins.
+    deferred: Option<Vec<P::Record>>,
     /// The last slot that the engine committed or was told to be stable.
     known: Slot,
 }
 
 impl<P: Protocol> Voter<P> {
     pub(crate) fn new(engine: P, epoch: Epoch) -> Self {
-        Self { engine, votes: false, is_halted: false, epoch, is_retired: false, known: Slot(0) }
+        Self {
+            engine,
+            votes: false,
+            is_halted: false,
+            epoch,
+            is_retired: false,
+            deferred: None,
+            known: Slot(0),
+        }
     }
 
     pub(crate) fn engine(&self) -> &P {
@@ -76,6 +86,17 @@ impl<P: Protocol> Voter<P> {
 
     pub(crate) fn start(&mut self) {
         self.votes = !self.is_retired;
+    }
+
+    pub(crate) fn defer_start(&mut self, records: Vec<P::Record>) {
+        self.deferred = Some(records);
+    }
+
+    pub(crate) fn take_deferred(
+        &mut self,
+        has_state: impl FnOnce() -> bool,
+    ) -> Option<Vec<P::Record>> {
+        self.deferred.take_if(|_| !self.is_halted && !self.is_retired && has_state())
     }
 
     pub(crate) fn retire(&mut self) {

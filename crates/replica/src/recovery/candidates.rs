@@ -37,12 +37,19 @@ pub(crate) struct Snapshots {
     bytes_since_candidate: u64,
     candidates: VecDeque<Candidate>,
     kept: VecDeque<Arc<Snapshot>>,
+    /// The previous epoch's end slot. Peers would refuse an older snapshot's certificate.
+    base_slot: Slot,
 }
 
 impl Snapshots {
-    pub(super) fn new(interval_bytes: u64) -> Self {
+    pub(super) fn new(interval_bytes: u64, base_slot: Slot) -> Self {
         let (candidates, kept) = (VecDeque::new(), VecDeque::new());
-        Self { interval_bytes, bytes_since_candidate: 0, candidates, kept }
+        Self { interval_bytes, bytes_since_candidate: 0, candidates, kept, base_slot }
+    }
+
+    /// Whether a later epoch has nothing to offer its new members yet.
+    pub(super) fn lacks_first(&self) -> bool {
+        self.base_slot > Slot(0) && self.kept.is_empty() && self.candidates.is_empty()
     }
 
     pub(super) fn newest(&self) -> Option<&Arc<Snapshot>> {
@@ -75,7 +82,9 @@ impl Snapshots {
         let Some(execution) = log.execution() else { return };
         // A larger state is saved less often, so that snapshots stay a fraction of all writes.
         let state_bytes = execution.state().bytes() + execution.replay().map().bytes();
-        if self.bytes_since_candidate < self.interval_bytes.max(state_bytes / 2) {
+        if self.bytes_since_candidate < self.interval_bytes.max(state_bytes / 2)
+            && !self.lacks_first()
+        {
             return;
         }
         self.bytes_since_candidate = 0;
@@ -123,7 +132,7 @@ impl Snapshots {
     }
 
     pub(crate) fn keep(&mut self, snapshot: Arc<Snapshot>) {
-        self.kept.push_back(snapshot);
+        self.kept.extend((snapshot.slot() >= self.base_slot).then_some(snapshot));
         if self.kept.len() > SNAPSHOTS_MAX {
             self.kept.pop_front();
         }

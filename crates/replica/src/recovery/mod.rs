@@ -65,7 +65,7 @@ impl Recovery {
             peers: PeerProgress::new(config.me, config.committee),
             syncer: Syncer::new(config.me, config.committee, config.limits.snapshot_lag),
             extra_timeout: Duration::ZERO,
-            snapshots: Snapshots::new(config.limits.snapshot_bytes),
+            snapshots: Snapshots::new(config.limits.snapshot_bytes, config.base_slot()),
             rejoining: None,
             bootstrap: None,
             answered: BTreeMap::new(),
@@ -115,6 +115,16 @@ impl Recovery {
 
     pub(crate) fn save_snapshot<P: Protocol>(&mut self, snapshot: Snapshot, out: &mut Effects<P>) {
         self.snapshots.save(snapshot, out);
+    }
+
+    /// Saves the current state if this epoch has no snapshot yet.
+    pub(crate) fn save_first_snapshot<P: Protocol>(&mut self, log: &Log, out: &mut Effects<P>) {
+        if self.snapshots.lacks_first()
+            && log.stable_slot() >= self.config.base_slot()
+            && let Some(snapshot) = log.certified_state()
+        {
+            self.snapshots.save(snapshot, out);
+        }
     }
 
     pub(crate) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
@@ -349,12 +359,16 @@ impl Recovery {
 
     /// Pushes the engine's first effects after a start without a vote log. Its records go first:
     /// the disk must say which views are closed to this replica before its first vote leaves.
-    pub(crate) fn mark_rejoined<P: Protocol>(effects: Effects<P>, out: &mut Effects<P>) {
+    /// Returns the effects that must follow.
+    pub(crate) fn mark_rejoined<P: Protocol>(
+        effects: Effects<P>,
+        out: &mut Effects<P>,
+    ) -> Effects<P> {
         let is_record = |effect: &Effect<P>| matches!(effect, Effect::Persist { .. });
         let (records, others): (Vec<_>, Vec<_>) = effects.into_iter().partition(is_record);
         out.extend(records);
         out.push(Effect::Rejoined);
-        out.extend(others);
+        others
     }
 
     /// Tells a peer that lost its disk how far this replica is. Each rejoin costs a view change, so

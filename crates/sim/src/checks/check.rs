@@ -14,7 +14,7 @@ use crate::{
         cluster::Tuning,
     },
 };
-use quorate_replica::{Snapshot, reads::is_start_probe};
+use quorate_replica::{Snapshot, epochs::MEMBERS_PATH, reads::is_start_probe};
 use quorate_types::{Index, LogItem, Request, Response, Slot, StableCertificate, Time};
 use std::{
     borrow::Borrow,
@@ -147,7 +147,11 @@ impl ClientRequests {
     ) -> Result<(), Violation> {
         let wanted = fingerprint(request);
         let same = |other: &Request| other.signature.is_none() && fingerprint(other) == wanted;
-        if self.0.contains(&wanted) || invented.any(same) || is_start_probe(request) {
+        if self.0.contains(&wanted)
+            || invented.any(same)
+            || is_start_probe(request)
+            || request.path == MEMBERS_PATH
+        {
             return Ok(());
         }
         let key = request.field("idempotency-key").unwrap_or_default();

@@ -8,6 +8,7 @@ use crate::{
 use borsh::BorshSerialize as _;
 use bytes::Bytes;
 use quorate_proof::{Entry, REQUEST_FIELDS, created_s};
+use quorate_replica::epochs::MEMBERS_PATH;
 use quorate_types::{
     ClientSignature, Index, LogItem, PublicKey, Request, Response, Salt, UnixMillis,
 };
@@ -172,6 +173,9 @@ impl Model {
         }
         let Some(exchange) = &item.exchange else { return Ok(None) };
         let (request, index) = (&exchange.request, entry.index);
+        if request.path == MEMBERS_PATH && exchange.response.status == 200 {
+            return Ok(Some(Expected { status: 200, body: None, executed: false }));
+        }
         let current = fingerprints(request);
         let mut name = self.key_of(request, &current);
         let first = self.seen.get(&name).cloned();

@@ -16,7 +16,7 @@ use crate::{
 };
 use quorate_proof::{Frontier, leaf_hash};
 use quorate_types::{
-    Digest, Head, Index, Lanes, LogItem, Request, Slot, StableCertificate, StateRecord,
+    Digest, Epoch, Head, Index, Lanes, LogItem, Request, Slot, StableCertificate, StateRecord,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub struct ReferenceLog {
     /// The certified state records, by log size.
     records: BTreeMap<u64, StateRecord>,
     /// The lanes' positions after each certified slot.
-    lanes: BTreeMap<Slot, Lanes>,
+    lanes: BTreeMap<(Epoch, Slot), Lanes>,
     requests: ClientRequests,
     /// `None` if the model does not know the service.
     model: Option<Model>,
@@ -67,6 +67,13 @@ impl ReferenceLog {
     /// Stops checking requests and responses, because the caller does that.
     pub(crate) fn drop_model(&mut self) {
         self.model = None;
+    }
+
+    /// Whether the entry before `next` ends an epoch.
+    pub(crate) fn ends_epoch(&self, next: Index) -> bool {
+        let last =
+            usize::try_from(next.0).ok().filter(|it| *it > 1).and_then(|it| self.items.get(it - 1));
+        last.is_some_and(|it| it.entry.starts_with("quorate-policy/"))
     }
 
     pub(crate) fn items(&self) -> &[LogItem] {
@@ -165,10 +172,12 @@ impl ReferenceLog {
 
     /// Checks that a slot advances each lane by at most one, so no batch is skipped or repeated.
     fn check_lane_positions(&mut self, certificate: &StableCertificate) -> Result<(), Violation> {
-        let slot = certificate.slot();
-        let is_new = !self.lanes.contains_key(&slot);
+        let (epoch, slot) = (certificate.record.epoch, certificate.slot());
+        let is_new = !self.lanes.contains_key(&(epoch, slot));
         let Some(after) = is_new.then(|| certificate.lanes()).flatten() else { return Ok(()) };
-        if let Some((earlier, before)) = self.lanes.range(..slot).next_back() {
+        if let Some(((_, earlier), before)) =
+            self.lanes.range((epoch, Slot(0))..(epoch, slot)).next_back()
+        {
             let fits =
                 |(was, is): (&Slot, &Slot)| (was.0..=was.0 + slot.0 - earlier.0).contains(&is.0);
             if before.generation == after.generation
@@ -178,7 +187,7 @@ impl ReferenceLog {
                     .broken(format!("slot {slot} moves lanes from {before} to {after}")));
             }
         }
-        self.lanes.insert(slot, after);
+        self.lanes.insert((epoch, slot), after);
         Ok(())
     }
 

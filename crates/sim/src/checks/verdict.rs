@@ -46,7 +46,9 @@ impl World {
             }
             // The state's digest is the hash of this record.
             let record = process.replica().execution().map(|execution| *execution.record());
-            if *common.get_or_insert(record) != record {
+            let is_last_epoch =
+                record.is_none_or(|it| it.epoch.0 == self.plan.changes.len() as u64);
+            if *common.get_or_insert(record) != record || !is_last_epoch {
                 return false;
             }
         }
@@ -79,9 +81,10 @@ impl World {
                 continue;
             };
             let (status, engine) = (process.replica().status(), process.replica().engine());
-            let (ready, committed) = (machine.ready, engine.committed());
+            let (epoch, ready, committed) =
+                (machine.cluster.epoch(), machine.ready, engine.committed());
             states.push(format!(
-                "{id}{role}: ready {ready}, committed {committed}, {status:?}, {engine:?}"
+                "{id}{role}: epoch {epoch}, ready {ready}, committed {committed}, {status:?}, {engine:?}"
             ));
         }
         let phase = if self.probing { "after the probes" } else { "before the probes" };
@@ -190,7 +193,8 @@ impl World {
             let (disk, mut actions) = (process.disk().crash(seed), Vec::new());
             let counter = self.cluster.counter(seed);
             let options = StartOptions { disk, nonce: seed, skew_ms: 0, counter, watch: None };
-            let started = Process::start(&self.cluster, replica, options, self.now, &mut actions);
+            let configured = &self.machines[id.position()].configured;
+            let started = Process::start(configured, replica, options, self.now, &mut actions);
             let halted = actions.iter().find_map(|action| match action {
                 Action::Halt(halt) => Some(halt.to_string()),
                 _ => None,

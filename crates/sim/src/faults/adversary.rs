@@ -3,6 +3,7 @@
 
 mod answers;
 mod behaviour;
+mod epochs;
 mod forge;
 mod lanes;
 mod reports;

@@ -9,6 +9,7 @@ use crate::{
         adversary::Behaviour,
         counters::CounterFault,
         disks::DiskFault,
+        members::Change,
         roles::{FaultShares, Roles},
         sites::Sites,
     },
@@ -159,6 +160,9 @@ pub struct Plan {
     /// Whether reads without ordering are sent until the faults end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_readers: bool,
+    /// The changes of members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<Change>,
 }
 
 fn is_default_engine(engine: &EngineKind) -> bool {
@@ -304,6 +308,7 @@ impl Plan {
             instances: None,
             checks_blame: false,
             has_readers: false,
+            changes: Vec::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::{
     faults::{
         adversary::Behaviour,
+        members,
         plan::{Fault, Plan},
     },
     search::swarm::{Mix, Options},
@@ -56,6 +57,8 @@ impl Scenario {
         Self::fixed("state-transfer", "a replica falls far behind", state_transfer),
         Self::fixed("lost-disk", "a replica rejoins without its disk", lost_disk),
         Self::fixed("pruned", "a replica rejoins after others pruned", pruned),
+        Self::fixed("epoch-change", "the same members begin a new epoch", members::renew),
+        Self::fixed("replace", "a new member replaces the destroyed primary", members::replace),
         Self::fixed("equivocation", "the primary equivocates", equivocation),
         Self::fixed("lane-equivocation", "a lane's owner equivocates", lane_equivocation),
         Self::fixed(
@@ -274,7 +277,7 @@ fn heal_at(plan: &mut Plan, ms: u64) {
     plan.end = plan.healed.plus(Duration::from_secs(60));
 }
 
-fn millis(ms: u64) -> Time {
+pub(crate) fn millis(ms: u64) -> Time {
     Time::default().plus(Duration::from_millis(ms))
 }
 

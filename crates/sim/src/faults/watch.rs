@@ -27,11 +27,13 @@ pub enum CrashSite {
     Reply,
     /// Finishing a rejoin.
     Rejoined,
+    /// While it syncs an end slot, or stores the policy chain.
+    EndEpoch,
 }
 
 impl CrashSite {
     /// All sites.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Start,
         Self::Persist,
         Self::Note,
@@ -43,6 +45,7 @@ impl CrashSite {
         Self::Send,
         Self::Reply,
         Self::Rejoined,
+        Self::EndEpoch,
     ];
 
     /// Returns the name in reports.
@@ -60,6 +63,7 @@ impl CrashSite {
             Self::Send => "send",
             Self::Reply => "reply",
             Self::Rejoined => "rejoined",
+            Self::EndEpoch => "end-epoch",
         }
     }
 }

@@ -8,6 +8,7 @@
 use crate::{
     checks::violation::Failure,
     faults::{
+        members::Change,
         plan::{Fault, Plan},
         watch::CrashSite,
     },
@@ -20,7 +21,7 @@ use crate::{
     },
 };
 use quorate_protocol::EngineKind;
-use quorate_types::Time;
+use quorate_types::{ReplicaId, Time};
 use std::{collections::BTreeMap, num::NonZero, time::Duration};
 
 /// What happens to a cluster of four replicas, of which one is watched.
@@ -38,18 +39,26 @@ pub enum CrashScenario {
     Rejoin,
     /// The watched replica crashes and restarts several times.
     Restart,
+    /// The primary ends an epoch in which another member is replaced, and begins the next.
+    Epoch,
 }
 
 impl CrashScenario {
     /// All scenarios.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Steady,
         Self::ViewChange,
         Self::Transfer,
         Self::Snapshots,
         Self::Rejoin,
         Self::Restart,
+        Self::Epoch,
     ];
+
+    /// The scenarios that an engine can run.
+    pub fn of(engine: EngineKind) -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(move |it| *it != Self::Epoch || engine.changes_members())
+    }
 
     /// Returns the value for `--course`.
     #[must_use]
@@ -61,6 +70,7 @@ impl CrashScenario {
             Self::Snapshots => "snapshots",
             Self::Rejoin => "rejoin",
             Self::Restart => "restart",
+            Self::Epoch => "epoch",
         }
     }
 
@@ -87,6 +97,12 @@ impl CrashScenario {
         };
         let watched = match self {
             Self::Steady => MachineId(1),
+            Self::Epoch => {
+                let (at, replaces) = (milliseconds(150), Some(ReplicaId(2)));
+                plan.changes.push(Change { at, replaces, ..Change::default() });
+                plan.tuning.window = 4;
+                MachineId(0)
+            }
             Self::ViewChange => {
                 plan.faults.push((milliseconds(400), crash(MachineId(0), false)));
                 MachineId(1)
@@ -175,7 +191,9 @@ impl CrashReport {
 #[must_use]
 pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
     let mut rng = Rng::new(seed);
-    let (plan, at) = rng.pick(&CrashScenario::ALL).copied().unwrap_or(CrashScenario::Steady).plan();
+    // Changes of members have their own plans.
+    let [fixed_members @ .., _] = CrashScenario::ALL;
+    let (plan, at) = rng.pick(&fixed_members).copied().unwrap_or(CrashScenario::Steady).plan();
     let limit = Some(rng.range(1, DRAWN_POINT_MAX));
     let crash_plan = CrashPlan { id: at, limit, power: rng.permille(500), seed };
     (plan.n, run_watched(plan, crash_plan).0)
@@ -186,6 +204,7 @@ pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
 pub fn crash_points(scenario: CrashScenario, options: CrashOptions) -> CrashReport {
     let (plan, at) = scenario.plan();
     let plan = plan.with_engine(options.engine);
+
     let crash_plan = |limit, power| CrashPlan { id: at, limit, power, seed: 0 };
     let (outcome, watch) = run_watched(plan.clone(), crash_plan(None, false));
     let mut report = CrashReport { passed: watch.passed, ..CrashReport::default() };

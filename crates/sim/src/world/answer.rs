@@ -76,7 +76,8 @@ pub(crate) fn prove_entry(
 ) -> Result<String, String> {
     let log = process.log();
     let text = |error: LogError| error.to_string();
-    let covering = log.certificate_covering(index).map_err(text)?;
+    let covering =
+        log.certificate_covering(index.max(cluster.policies.first_index())).map_err(text)?;
     let certificate = covering.ok_or("no certificate covers the entry")?;
     let path = log
         .path_to(index, &certificate.head)

@@ -107,8 +107,10 @@ impl World {
         let is_faulty = !self.is_correct(id);
         let Some(process) = &machine.process else { return };
         let written = match &reply {
-            Reply::Certified(certified) => Ok(answer::certified(&self.cluster, replica, certified)),
-            Reply::Earlier(index) => answer::earlier(&self.cluster, replica, process, *index),
+            Reply::Certified(certified) => {
+                Ok(answer::certified(self.cluster_of(id), replica, certified))
+            }
+            Reply::Earlier(index) => answer::earlier(self.cluster_of(id), replica, process, *index),
             Reply::Read(_) | Reply::NotRead => return,
             Reply::Refused(refusal) => {
                 let describe = || format!("refused, {}: {}", refusal.code, refusal.detail);
@@ -119,6 +121,16 @@ impl World {
         let mut received = match written {
             Ok(received) => received,
             Err(_) if is_faulty => return,
+            // The gateway answers 503 until its epoch has a head.
+            Err(_)
+                if process
+                    .log()
+                    .certificate_covering(machine.cluster.policies.first_index())
+                    .is_ok_and(|it| it.is_none())
+                    && machine.cluster.policies.end().is_some() =>
+            {
+                return;
+            }
             // The entry is unreadable, or a full disk made the replica skip the certificate.
             Err(_) if self.disk_failed(id) => return self.outcome.count_checked("answers-unread"),
             // Production keeps a signed request's answer for as long as its signature is
@@ -149,7 +161,7 @@ impl World {
     ) {
         let (replica, is_faulty) = (self.replica_of(id), !self.is_correct(id));
         let request = &self.history[operation].request;
-        let checked = answer::check(&self.cluster, &self.verifier, request, &received);
+        let checked = answer::check(self.cluster_of(id), &self.verifier, request, &received);
         let accepted = matches!(&checked, Ok(verdict) if tampering.is_none() && verdict.fresh);
         let describe = || match &checked {
             Ok(verdict) => format!("{}, entry {}", received.status, verdict.facts.index),

@@ -26,6 +26,8 @@ pub struct Keys {
     seed: u64,
     /// Each replica's signers. They are cached, because a public key costs a few hundred MACs.
     replicas: Vec<(VoteSigner, Cosigner)>,
+    /// The number of each replica's keys. It identifies a member across epochs.
+    pub(crate) numbers: Vec<u16>,
 }
 
 impl Keys {
@@ -37,20 +39,33 @@ impl Keys {
 
     /// Derives the keys of a group whose first member has this number in the whole chain.
     pub(crate) fn numbered_from(first: u16, signatures: Signatures, seed: u64, n: u16) -> Self {
+        Self::numbered((first..first + n).collect(), signatures, seed)
+    }
+
+    /// The keys of other members in the same run.
+    pub(crate) fn with_numbers(&self, numbers: Vec<u16>) -> Self {
+        Self::numbered(numbers, self.signatures, self.seed)
+    }
+
+    fn numbered(numbers: Vec<u16>, signatures: Signatures, seed: u64) -> Self {
         let keyring = MacKeyring::new(seed);
-        let replica = |replica: ReplicaId| match signatures {
-            Signatures::Macs => (
-                VoteSigner::Mac { keyring, replica },
-                Cosigner::mac(keyring, ReplicaId(first + replica.0)),
-            ),
+        let replica = |(replica, &number): (ReplicaId, &u16)| match signatures {
+            Signatures::Macs => {
+                (VoteSigner::Mac { keyring, replica }, Cosigner::mac(keyring, ReplicaId(number)))
+            }
             Signatures::Real => {
-                let key = |role| secret(seed, role, (first + replica.0).into());
+                let key = |role| secret(seed, role, number.into());
                 let heads = CosignKeys { cosign: key(Role::Cosign), log: key(Role::Log) };
                 let vote = VoteSigner::Ed25519(Box::new(key(Role::Vote)));
                 (vote, Cosigner::Ed25519(Box::new(heads)))
             }
         };
-        Self { signatures, seed, replicas: (0..n).map(ReplicaId).map(replica).collect() }
+        Self {
+            signatures,
+            seed,
+            replicas: (0..).map(ReplicaId).zip(&numbers).map(replica).collect(),
+            numbers,
+        }
     }
 
     /// Returns the signer of a replica's votes.

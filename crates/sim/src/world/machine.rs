@@ -18,8 +18,10 @@ use crate::{
 };
 use quorate_crypto::ProvenRecord;
 use quorate_ledger::MemoryDisk;
+use quorate_proof::PolicyChain;
 use quorate_replica::{
     Input as ReplicaInput, Ticket,
+    epochs::Stance,
     reads::{ReadInput, ReadSubmission},
 };
 use quorate_types::{ReplicaId, Request, Response, Slot};
@@ -34,6 +36,10 @@ const INSTANCE_STREAM: u64 = 0x6265_7369_6465;
 pub(crate) struct Machine {
     pub(crate) disk: MemoryDisk,
     pub(crate) disk_state: DiskState,
+    /// The cluster as its files describe it. They outlast a lost disk.
+    pub(crate) configured: Arc<Cluster>,
+    /// The cluster in the epoch of its last process.
+    pub(crate) cluster: Arc<Cluster>,
     /// The trusted counter, which lasts as long as the machine has power.
     pub(crate) counter: SharedCounter,
     counters_lost: u64,
@@ -72,6 +78,8 @@ pub(crate) enum Input {
     Link { peer: ReplicaId, up: bool },
     Submit { ticket: Ticket, request: Box<Request>, operation: usize },
     Read(ReadSubmission),
+    Approve(Stance),
+    Policies(Arc<PolicyChain>),
     ReadsAnswered { id: u64, answers: Vec<Option<Response>> },
     Abandon { ticket: Ticket },
     Answered { slot: Slot, answers: Vec<Option<Response>> },
@@ -100,6 +108,8 @@ impl Machine {
         Self {
             disk: MemoryDisk::new(),
             disk_state: DiskState::default(),
+            configured: cluster.clone(),
+            cluster: cluster.clone(),
             counter: cluster.counter(id.0.into()),
             counters_lost: 0,
             process: None,
@@ -252,6 +262,8 @@ impl World {
                 ReplicaInput::Read(ReadInput::Answered { id, answers }),
                 actions,
             ),
+            Input::Approve(stance) => process.handle(now, ReplicaInput::Approve(stance), actions),
+            Input::Policies(policies) => process.end_epoch(policies, actions),
             Input::Read(read) => process.read(now, read, actions),
             Input::Abandon { ticket } => {
                 self.outcome.count_injected("client-abandons");

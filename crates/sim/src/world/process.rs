@@ -19,6 +19,7 @@ use quorate_crypto::{
     verify_one,
 };
 use quorate_ledger::{Log, LogError, LogReader, MemoryDisk, Seal, Snapshots, Wal};
+use quorate_proof::PolicyChain;
 use quorate_protocol::{
     To,
     orderer::{FromOrderer, ToOrderer},
@@ -97,6 +98,8 @@ pub(crate) enum Action {
     Accuse(quorate_protocol::Accusation),
     /// The process stopped by itself.
     Halt(Halt),
+    /// The process has stored a longer chain, and has ended.
+    EndEpoch(Arc<PolicyChain>),
     /// The process crashes here, because its [`CrashWatch`] says so.
     Die,
 }
@@ -217,7 +220,7 @@ impl Process {
             (Some(watch), Some(before)) => watch.end(CrashSite::Start, &disk, before),
             _ => false,
         };
-        let Opened { wal, log, snapshots, recovered } = match opened {
+        let Opened { cluster, wal, log, snapshots, recovered } = match opened {
             Ok(opened) => opened,
             Err(_) if dies => return Err((None, watch)),
             Err(halt) => return Err((Some(halt), watch)),
@@ -257,6 +260,18 @@ impl Process {
             process.handle(now, Input::Start(Box::new(recovered)), actions);
         }
         Ok(process)
+    }
+
+    pub(crate) fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    /// Ends the epoch with a chain from a peer.
+    pub(crate) fn end_epoch(&mut self, policies: Arc<PolicyChain>, actions: &mut Vec<Action>) {
+        if !self.queue.iter().any(|it| matches!(it, Effect::EndEpoch(_))) {
+            self.queue.push_back(Effect::EndEpoch(policies));
+            self.flush(actions);
+        }
     }
 
     pub(crate) fn replica(&self) -> &Replica<Engine> {
@@ -524,7 +539,10 @@ impl Process {
         let mut last = 0;
         for (position, effect) in self.queue.iter().enumerate() {
             match effect {
-                Effect::Forget { .. } | Effect::Rejoined => break,
+                Effect::Forget { .. }
+                | Effect::Rejoined
+                | Effect::SyncLog
+                | Effect::EndEpoch(_) => break,
                 Effect::Persist { slot, record } | Effect::Note { slot, record } => {
                     if !self.discards
                         && let Err(error) = self.wal.append(*slot, &record.to_wire())
@@ -544,7 +562,9 @@ impl Process {
     /// Returns the disk operation for an effect, if it takes noticeable time.
     fn disk_work(&self, effect: &Effect<Engine>) -> Option<DiskWork> {
         match effect {
-            Effect::Forget { .. } | Effect::Rejoined => Some(DiskWork::Sync),
+            Effect::Forget { .. } | Effect::Rejoined | Effect::SyncLog | Effect::EndEpoch(_) => {
+                Some(DiskWork::Sync)
+            }
             Effect::Append { .. } | Effect::Certify(_) | Effect::Truncate { .. } => {
                 self.slow.then_some(DiskWork::Write)
             }
@@ -589,6 +609,10 @@ impl Process {
                 it.log.sync()?;
                 Ok(it.wal.mark_rejoined()?)
             }),
+            Effect::SyncLog => self.watched(CrashSite::EndEpoch, |it| Ok(it.log.sync()?)),
+            Effect::EndEpoch(policies) => {
+                self.watched(CrashSite::EndEpoch, |it| Ok(it.log.put_policies(policies)?))
+            }
             Effect::Forget { below } => self.watched(CrashSite::Forget, |it| {
                 it.log.sync()?;
                 Ok(it.wal.rotate(*below)?)
@@ -658,6 +682,7 @@ impl Process {
                     self.end(Action::Die, actions);
                 }
             }
+            Effect::EndEpoch(policies) => self.end(Action::EndEpoch(policies), actions),
             Effect::Halt(reason) => self.end(Action::Halt(Halt::new("halted", reason)), actions),
             _ => {}
         }

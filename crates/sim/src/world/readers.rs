@@ -72,7 +72,8 @@ impl World {
         let Some((read, floor)) = self.readers.open.remove(&ticket) else { return };
         let (index, response) = (proven.facts.index.0, proven.response.clone());
         let received = answer::write(&read.request, proven);
-        match verify_read(&self.cluster.policy, &self.verifier, &sent(&read), &received) {
+        match verify_read(&self.cluster_of(gateway).policy, &self.verifier, &sent(&read), &received)
+        {
             Err(_) if !self.is_correct(gateway) => {}
             Err(error) => {
                 self.fail(Check::Proofs.broken(format!("a read does not verify: {error}")))

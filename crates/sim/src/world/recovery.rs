@@ -1,7 +1,10 @@
 //! Reads a disk when a process starts, in the same way as production.
 
 use crate::world::{cluster::Cluster, halt::Halt, process::Engine};
-use quorate_ledger::{Disk, DiskError, Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal};
+use quorate_ledger::{
+    Disk, DiskError, Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal, policies,
+};
+use quorate_proof::PolicyChain;
 use quorate_replica::{Recovered, Snapshot, entries::executable};
 use quorate_types::{Index, ReplicaId, Wire};
 use std::sync::Arc;
@@ -9,8 +12,13 @@ use std::sync::Arc;
 /// The largest record that a simulated log may hold, in bytes.
 const RECORD_MAX: usize = 1 << 26;
 
+/// The code with which a removed member refuses to start.
+pub(crate) const RETIRED: &str = "retired";
+
 /// The opened ledger, and the state recovered from it.
 pub(crate) struct Opened {
+    /// The cluster in the newest epoch that the disk knows.
+    pub(crate) cluster: Arc<Cluster>,
     pub(crate) wal: Wal<MemoryDisk>,
     pub(crate) log: Log<MemoryDisk>,
     pub(crate) snapshots: Snapshots<MemoryDisk>,
@@ -19,13 +27,17 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(crate) fn open(
-        cluster: &Cluster,
+        configured: &Arc<Cluster>,
         me: ReplicaId,
         disk: &MemoryDisk,
         nonce: u64,
     ) -> Result<Self, Halt> {
-        let owner = cluster.owner(me);
+        let owner = configured.owner(me);
         probe(disk)?;
+        let cluster = read_epoch(configured, disk)?;
+        if !cluster.shares(me, configured) {
+            return Err(Halt::new(RETIRED, "its keys were removed"));
+        }
         let votes = Wal::open(disk.clone(), owner).map_err(|e| Halt::new(e.code(), e))?;
         let mut log = Log::open(disk.clone(), owner).map_err(|e| Halt::new(e.code(), e))?.log;
         let mut snapshots = Snapshots::new(disk.clone(), owner);
@@ -56,7 +68,7 @@ impl Opened {
             certificate,
             nonce: quorate_proof::sha256(&nonce.to_be_bytes()),
         };
-        Ok(Self { wal: votes.wal, log, snapshots, recovered })
+        Ok(Self { cluster, wal: votes.wal, log, snapshots, recovered })
     }
 }
 
@@ -79,4 +91,11 @@ fn read_snapshot(snapshots: &mut Snapshots<MemoryDisk>) -> Result<Option<Arc<Sna
     let snapshot = Snapshot::read(saved.manifest(), &chunks)
         .map_err(|error| Halt::new("corrupt-snapshot", error))?;
     Ok(Some(Arc::new(snapshot)))
+}
+
+fn read_epoch(configured: &Arc<Cluster>, disk: &MemoryDisk) -> Result<Arc<Cluster>, Halt> {
+    let text = policies::read(disk).map_err(|error| Halt::new(error.code(), error))?;
+    let Some(text) = text else { return Ok(configured.clone()) };
+    let stored = PolicyChain::parse(&text, &configured.verifier());
+    Ok(configured.at(&stored.map_err(|error| Halt::new(error.code(), error))?))
 }

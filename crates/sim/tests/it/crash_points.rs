@@ -8,7 +8,7 @@ use std::num::NonZero;
 fn visit(engine: EngineKind, one_in: u64, losses: u64) -> CrashReport {
     let threads = std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN);
     let mut sum = CrashReport::default();
-    for scenario in CrashScenario::ALL {
+    for scenario in CrashScenario::of(engine) {
         let report =
             crash_points(scenario, CrashOptions { engine, one_in, at: None, losses, threads });
         let (name, points, passed) = (scenario.name(), report.points, report.passed);

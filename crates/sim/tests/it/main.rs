@@ -2,6 +2,7 @@
 
 mod counters;
 mod crash_points;
+mod epochs;
 mod found;
 mod instances;
 mod layer2;

@@ -62,7 +62,7 @@ impl CrashPoints {
         let chosen =
             |it: &CrashScenario| self.scenario.as_deref().is_none_or(|name| name == it.name());
         let (started, mut total) = (Instant::now(), CrashReport::default());
-        for scenario in CrashScenario::ALL.into_iter().filter(chosen) {
+        for scenario in CrashScenario::of(engine).filter(chosen) {
             let report = crash_points(scenario, options);
             let text = scenario_text(engine, scenario, &report);
             console.result(&scenario_json(engine, scenario, &report), text.trim_end());

@@ -35,8 +35,11 @@ impl World {
         let Some(process) = &self.machines[to.position()].process else { return };
         let slot = Slot(process.replica().status().executed.0.saturating_sub(self.rng.below(2)));
         self.attempts += 1;
+        let last =
+            process.replica().execution().map(|it| *it.record()).filter(|it| it.slot == slot);
+        let is_end = last.is_some_and(|it| self.reference_log.ends_epoch(it.next_index));
         let (id, reads) = (FIRST_ID + self.attempts, &mut self.readers.invented);
-        if reads.cosigned.get(&to).is_some_and(|cosigned| slot < *cosigned) {
+        if is_end || reads.cosigned.get(&to).is_some_and(|cosigned| slot < *cosigned) {
             reads.stale.insert(id);
         }
         let (time, requests) = (Cluster::clock(self.now, 0), vec![request("/kv/k0", id).into()]);
@@ -56,7 +59,7 @@ impl World {
             Message::Read(ReadMessage::Reply(id, ReadReply::Signed(..)))
                 if reads.stale.contains(id) =>
             {
-                let reason = format!("{} signs a read below a cosigned slot", self.name(from));
+                let reason = format!("{} signs a read of a stale state", self.name(from));
                 self.fail(Check::Linearizability.broken(reason));
             }
             _ => {}

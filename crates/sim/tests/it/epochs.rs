@@ -1,0 +1,35 @@
+//! Changes of members.
+
+use quorate_protocol::EngineKind;
+use quorate_sim::{
+    faults::{members::Change, plan::Plan, scenario::Scenario},
+    world::run,
+};
+use quorate_types::ReplicaId;
+
+const ENGINES: [EngineKind; 2] = [EngineKind::Pbft, EngineKind::DqPbft];
+
+fn plan(name: &str, engine: EngineKind, n: u16) -> Plan {
+    Scenario::named(name).unwrap().plan_with_engine(engine, 1, Some(n))
+}
+
+#[test]
+fn a_new_epoch_changes_its_view_if_its_first_primary_is_new() {
+    for (engine, n) in ENGINES.into_iter().flat_map(|it| [(it, 4), (it, 7)]) {
+        let outcome = run(plan("replace", engine, n));
+        assert_eq!(outcome.failures, [], "{engine:?} {n}");
+        assert!(outcome.views > 0 && outcome.injected["member-replaced"] == 1);
+    }
+}
+
+#[test]
+fn all_members_are_replaced_in_turn_while_the_log_is_pruned() {
+    for engine in ENGINES {
+        let replace = |id| Change { replaces: Some(ReplicaId(id)), ..Change::default() };
+        let (changes, faults) = ((0..4).map(replace).collect(), Vec::new());
+        let outcome = run(Plan { changes, faults, has_readers: true, ..plan("pruned", engine, 4) });
+        assert_eq!(outcome.failures, [], "{engine:?}");
+        assert_eq!(outcome.injected["member-replaced"], 4);
+        assert!(outcome.checked["entries-alone"] > 0);
+    }
+}
