@@ -485,6 +485,8 @@ dqpbft reads 20
 hybster reads 20
 steward reads 8
 ring reads 20
+pbft members 150
+dqpbft members 50
 PLANS
     executed $count "seeds"
 }

@@ -3,7 +3,10 @@
 use crate::{Claim, CounterKeys};
 use borsh::BorshSerialize;
 use quorate_proof::{MembershipLine, Policy};
-use quorate_types::{PublicKey, ReplicaId, Signature};
+use quorate_types::{
+    PublicKey, ReplicaId, Signature,
+    bug::{Bug, seeded},
+};
 use std::sync::Arc;
 
 /// The capacity to reserve besides a statement's kind and origin. A vote takes 60 bytes.
@@ -38,7 +41,7 @@ impl Domain {
     #[must_use]
     pub fn of(policy: &Policy) -> Self {
         let mut domain = Self::new(policy.origin_text());
-        if MembershipLine::of(policy) != Ok(None) {
+        if MembershipLine::of(policy) != Ok(None) && !seeded(Bug::VotesOmitEpoch) {
             domain.scope = format!("{} {}", domain.origin, policy.digest());
         }
         domain

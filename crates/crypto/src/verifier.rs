@@ -9,7 +9,10 @@ use ed25519_zebra::VerificationKey;
 use quorate_proof::{
     Policy, PolicyChain, SignatureCheck, SoundKey, Strict, VerifyError, is_sound_key, verify_stable,
 };
-use quorate_types::{Committee, PublicKey, ReplicaId, Signature, StableCertificate, Wire as _};
+use quorate_types::{
+    Committee, PublicKey, ReplicaId, Signature, StableCertificate, Wire as _,
+    bug::{Bug, seeded},
+};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeMap,
@@ -191,7 +194,8 @@ impl Verifier {
     /// If the certificate is invalid.
     pub fn check_certificate(&self, certificate: &StableCertificate) -> Result<(), VerifyError> {
         let end = self.policies.as_ref().and_then(|it| it.end());
-        match end.is_some_and(|end| end.head == certificate.head) {
+        match end.is_some_and(|end| end.head == certificate.head || seeded(Bug::OldPolicyCertifies))
+        {
             true => self.check_stored_certificate(certificate),
             false => verify_stable(&self.policy, self, certificate),
         }

@@ -32,6 +32,7 @@ use quorate_service::Service;
 use quorate_types::{
     Batch, Epoch, Index, Item, LogItem, Moment, QueueUsage, ReplicaId, Request, Slot,
     StableCertificate, Time, UnixMillis, View,
+    bug::{Bug, seeded},
 };
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -475,7 +476,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     /// Passes an input to the engine and handles its effects, until no further input follows.
     fn drive(&mut self, at: Moment, first: protocol::Input<P>, out: &mut Effects<P>) {
-        if !self.voter.votes() {
+        let is_dropped = seeded(Bug::StopsAtEnd)
+            && self.log.has_ended()
+            && matches!(first, protocol::Input::Message { .. } | protocol::Input::Timer(_));
+        if !self.voter.votes() || is_dropped {
             return;
         }
         // Most inputs cause no other input, so the queue usually allocates nothing.
@@ -710,7 +714,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let tickets = self.demand.on_executed(&recorded, out);
         self.recovery.on_executed(&recorded, &self.log);
         out.push(Effect::Append { from: recorded.from, items: recorded.items.clone() });
-        out.extend(self.log.has_ended().then_some(Effect::SyncLog));
+        self.log.sync_end(out);
         let cosign = self.log.cosign(recorded, tickets);
         self.collectors.send(cosign, engine.as_deref(), self.demand.primary(), facts!(self), out);
         let mut stable = None;
@@ -810,7 +814,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     fn begin_epoch(&mut self, at: Moment, votes: Vec<P::Record>, out: &mut Effects<P>) {
-        if !self.epochs.may_begin(&self.log) {
+        if !self.epochs.may_begin(&self.log) && !seeded(Bug::BeginsOnAnyDisk) {
             self.recovery.start_rejoin_unless_first(false, self.epochs.nonce());
             return self.continue_rejoin(at, out);
         }

@@ -231,6 +231,26 @@ bugs! {
     ReadAtPastSlot = "read-at-past-slot",
     /// A replica signs a `current` read right after its start.
     ReadRightAfterStart = "read-right-after-start",
+    /// An epoch ends although its next members are not ready.
+    EndsWithoutReady = "ends-without-ready",
+    /// A replica executes the old engine's slots after the end slot.
+    ExecutesPastEnd = "executes-past-end",
+    /// A replica cosigns the end slot, and leaves the epoch, without syncing its log.
+    EndNotSynced = "end-not-synced",
+    /// A replica stops its engine as soon as it has executed the end slot.
+    StopsAtEnd = "stops-at-end",
+    /// Votes do not name their epoch, so old ones count in the next.
+    VotesOmitEpoch = "votes-omit-epoch",
+    /// A replica begins an epoch on a disk that its ready approval does not name.
+    BeginsOnAnyDisk = "begins-on-any-disk",
+    /// A replica does not record that it has begun an epoch.
+    BeginningNotStored = "beginning-not-stored",
+    /// A peer of an earlier epoch does not get the policy chain.
+    EarlierEpochIgnored = "earlier-epoch-ignored",
+    /// A replica accepts any certificate under the policy of an ended epoch.
+    OldPolicyCertifies = "old-policy-certifies",
+    /// A replica signs a read at an end slot.
+    ReadAtEndSlot = "read-at-end-slot",
 }
 
 impl fmt::Display for Bug {

@@ -2,7 +2,10 @@
 
 use super::{EpochProof, MembershipLine, PolicyChainError};
 use crate::{Entry, EntryKind, Policy, SignatureCheck, verify_stable};
-use quorate_types::{Epoch, Index, StableCertificate};
+use quorate_types::{
+    Epoch, Index, StableCertificate,
+    bug::{Bug, seeded},
+};
 use std::sync::Arc;
 
 /// The policies of consecutive epochs, with the proofs between them. A clone shares them.
@@ -90,6 +93,9 @@ impl PolicyChain {
     /// The part that somebody in an earlier epoch needs to reach the newest one.
     #[must_use]
     pub fn since(&self, epoch: Epoch) -> Option<Self> {
+        if seeded(Bug::EarlierEpochIgnored) {
+            return None;
+        }
         let links = self.links.get(self.position(epoch)?..).filter(|it| !it.is_empty())?.to_vec();
         Some(Self {
             first: self.shared_at(epoch)?.clone(),

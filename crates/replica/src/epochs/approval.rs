@@ -5,6 +5,7 @@ use quorate_crypto::{Cosigner, Domain};
 use quorate_proof::{MembershipLine, NextEpoch, Policy, SignatureCheck};
 use quorate_types::{
     Digest, Exchange, PublicKey, ReplicaId, Request, Response, Salt, Signature, UnixMillis, Wire,
+    bug::{Bug, seeded},
 };
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -145,7 +146,7 @@ impl Approvals {
         }
         let Ok(next) = self.next.check(current) else { return false };
         let (required, present) = (required_members(&next), BTreeSet::from_iter(self.ready()));
-        required.iter().all(|it| present.contains(it))
+        (required.iter().all(|it| present.contains(it)) || seeded(Bug::EndsWithoutReady))
             && is_quorum(&next, required)
             && are_valid(&ready, &next)
     }

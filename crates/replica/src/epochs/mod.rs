@@ -26,6 +26,7 @@ use quorate_proof::{EpochProof, NextEpoch, PolicyChain, sha256};
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
     Digest, Epoch, Moment, ReplicaId, Request, Salt, StableCertificate, Time, UnixMillis,
+    bug::{Bug, seeded},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -119,7 +120,7 @@ impl Epochs {
 
     /// Records that the replica votes in this epoch. The next end slot replaces its ready approval.
     pub(crate) fn mark_begun<P: Protocol>(&mut self, out: &mut Effects<P>) {
-        if self.config.epoch() > Epoch(0) {
+        if self.config.epoch() > Epoch(0) && !seeded(Bug::BeginningNotStored) {
             self.disk = Some((self.disk.map_or(self.nonce, |(name, _)| name), self.config.epoch()));
             self.persist_disk(out);
         }
@@ -208,7 +209,8 @@ impl Epochs {
         let is_due = log.has_ended() && !self.has_ended && log.stable_slot() == log.executed();
         let Some(chain) = is_due.then(|| self.extended(log)).flatten() else { return false };
         self.has_ended = true;
-        out.extend([Effect::SyncLog, Effect::EndEpoch(Arc::new(chain))]);
+        log.sync_end(out);
+        out.push(Effect::EndEpoch(Arc::new(chain)));
         true
     }
 

@@ -114,6 +114,13 @@ impl Log {
             && self.execution().is_some_and(|it| it.record().epoch == self.config.epoch())
     }
 
+    /// Makes the end slot durable, if it is executed (rule `durable-end`).
+    pub(crate) fn sync_end<P: Protocol>(&self, out: &mut Effects<P>) {
+        if self.has_ended() && !seeded(Bug::EndNotSynced) {
+            out.push(Effect::SyncLog);
+        }
+    }
+
     pub(crate) fn stable_slot(&self) -> Slot {
         self.certifier.stable_slot()
     }
@@ -262,7 +269,8 @@ impl Log {
     /// The next slot, if it is decided and not too far ahead of the newest certificate.
     pub(crate) fn next_executable(&self) -> Option<Slot> {
         let next = self.executed().next();
-        let may_follow = self.certifier.has_room() && !self.has_ended();
+        let may_follow =
+            self.certifier.has_room() && (!self.has_ended() || seeded(Bug::ExecutesPastEnd));
         (may_follow && self.is_decided(next)).then_some(next)
     }
 
@@ -377,7 +385,7 @@ impl Log {
                 return Err(format!("{REPLAYS_DIFFERENTLY}: it does not reach its certified head"));
             }
         }
-        out.extend(self.has_ended().then_some(Effect::SyncLog));
+        self.sync_end(out);
         let Some(certificate) = certificate else { return Ok(()) };
         if certificate.head.size > self.frontier().size() {
             return Err("this replica's log is shorter than its certified head".to_owned());

@@ -247,5 +247,5 @@ impl Answerer {
 
 /// Other members may have gone on from an end slot (rule `no-read-at-the-end`).
 fn is_closed(log: &Log) -> bool {
-    log.is_at_end_slot()
+    log.is_at_end_slot() && !seeded(Bug::ReadAtEndSlot)
 }

@@ -90,6 +90,10 @@ pub(crate) struct Adversary {
     pending_payloads: Vec<PeerMessage>,
     rejoin: Option<Rejoin>,
     losses: u32,
+    /// The previous epoch, whose keys have all leaked.
+    previous: Option<Arc<Cluster>>,
+    /// Its last messages.
+    old_messages: Vec<Arc<PeerMessage>>,
     junk: u32,
     invented: Vec<Request>,
     injected: BTreeMap<&'static str, u64>,
@@ -120,6 +124,8 @@ impl Adversary {
             pending_payloads: Vec::new(),
             rejoin: None,
             losses: 0,
+            previous: None,
+            old_messages: Vec::new(),
             junk: 0,
             invented: Vec::new(),
             injected: BTreeMap::new(),
@@ -188,7 +194,8 @@ impl Adversary {
             let copy = |&to| Outgoing { to, message: message.clone(), after: Duration::ZERO };
             outgoing.extend(to.iter().map(copy));
         }
-        if matches!(message, Message::Progress(_)) {
+        if let Message::Progress(progress) = &message {
+            self.send_from_old_epoch(progress.executed, to, &mut outgoing);
             self.send_unprompted(to, &mut outgoing);
         }
         let mute_permille = if self.behaviours.len() == 1 { 1_000 } else { 200 };
@@ -321,6 +328,7 @@ impl Adversary {
                 Message::Progress(Progress { executed, stable })
             }
             Message::Sync(sync) => Message::Sync(self.alter_sync(sync)),
+            Message::Approvals(all) => Message::Approvals(self.shorten_approvals(all)),
             Message::Report(report) => Message::Report(self.falsify_report(report)),
             Message::Answer { slot, response } => {
                 Message::Answer { slot, response: self.falsify_answer(response) }
@@ -565,6 +573,10 @@ impl Adversary {
     }
 
     fn odd_batch(&mut self, mut batch: Batch) -> Batch {
+        if let Some(decoy) = epochs::decoy(&batch) {
+            batch.items.insert(0, decoy);
+            return batch;
+        }
         match self.rng.below(7) {
             0 => batch.items.extend(batch.items.clone()),
             1 => batch.items.clear(),

@@ -2,14 +2,20 @@
 
 use crate::{
     faults::{
-        plan::{Fault, Plan},
+        adversary::Behaviour,
+        plan::{Fault, Plan, draw_fault},
         scenario::{calm, millis},
     },
-    world::machine_id::MachineId,
+    world::{
+        machine_id::{MachineId, MachineLayout},
+        rng::Rng,
+    },
 };
 use quorate_types::{ReplicaId, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
+
+const MEMBERS_STREAM: u64 = 0x6d65_6d62_6572;
 
 /// One change of members. A plan's changes are proposed one after the other.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -48,4 +54,45 @@ pub(crate) fn replace(seed: u64, replicas: Option<u16>) -> Plan {
     let (machines, down) = (vec![MachineId(0)], Duration::from_secs(5));
     plan.faults.push((millis(200), Fault::Crash { machines, power: true, down, empty: true }));
     plan
+}
+
+impl Plan {
+    /// Adds up to three changes of members, with faults at their critical moments. Only faulty
+    /// replicas are replaced or exempt, because an exempt member counts among the f.
+    pub(crate) fn with_changes(mut self) -> Self {
+        let mut rng = Rng::new(self.seed ^ MEMBERS_STREAM);
+        let faulty = Vec::from_iter(self.roles.faulty.iter().copied());
+        let may_refuse =
+            |it: &ReplicaId| self.roles.is_byzantine(*it) || self.roles.clocks.contains_key(it);
+        let without: BTreeSet<_> = faulty.iter().copied().filter(may_refuse).collect();
+        let settle_time = self.end.since(self.healed);
+        for _ in 0..rng.range(1, 3) {
+            let change = Change {
+                at: Time(rng.below(self.healed.0 / 2)),
+                replaces: rng.pick(&faulty).copied().filter(|_| rng.permille(600)),
+                joins_after: Duration::from_millis(rng.below(2_000)),
+                without: without.clone(),
+                at_end_slot: self.draw_sudden_faults(&mut rng),
+                at_proof: self.draw_sudden_faults(&mut rng),
+            };
+            self.changes.push(change);
+            self.end = self.end.plus(settle_time / 2);
+        }
+        let about_epochs =
+            [Behaviour::Replay, Behaviour::ForgeCertificates, Behaviour::ProposeOddly];
+        for behaviours in self.roles.byzantine.values_mut() {
+            behaviours.extend(about_epochs.into_iter().filter(|_| rng.permille(300)));
+        }
+        Self { has_readers: rng.permille(400), ..self }
+    }
+
+    fn draw_sudden_faults(&self, rng: &mut Rng) -> Vec<Fault> {
+        let layout = MachineLayout::new(self.n, &self.roles.twins);
+        let (machines, down) = (layout.all().collect(), Duration::from_millis(rng.below(500)));
+        match rng.below(6) {
+            0 => vec![Fault::Crash { machines, power: rng.permille(700), down, empty: false }],
+            1 | 2 => vec![draw_fault(rng, &layout, &self.roles.faulty)],
+            _ => Vec::new(),
+        }
+    }
 }

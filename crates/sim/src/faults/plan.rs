@@ -462,7 +462,11 @@ fn draw_long_outage(
 
 /// Draws a crash or a cut. Only faulty replicas lose their disks: a lost disk counts as a fault
 /// (rule `no-lost-answer`), and the plan does not wait for one rejoin before the next loss.
-fn draw_fault(rng: &mut Rng, layout: &MachineLayout, faulty: &BTreeSet<ReplicaId>) -> Fault {
+pub(super) fn draw_fault(
+    rng: &mut Rng,
+    layout: &MachineLayout,
+    faulty: &BTreeSet<ReplicaId>,
+) -> Fault {
     let all: Vec<MachineId> = layout.all().collect();
     let pick = |rng: &mut Rng| rng.pick(&all).copied().unwrap_or_default();
     let duration = Duration::from_millis(rng.range(50, 3_000));

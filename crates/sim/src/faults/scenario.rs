@@ -50,6 +50,7 @@ impl Scenario {
         Self::swarm(Mix::Counters, "one seed with faulty counters"),
         Self::swarm(Mix::Leaders, "one seed with Byzantine leaders"),
         Self::swarm(Mix::Reads, "one seed with reads that are not ordered"),
+        Self::swarm(Mix::Members, "one seed with changes of members"),
         Self::fixed("calm", "nothing fails", calm),
         Self::fixed("view-change", "the primary is down for a while", view_change),
         Self::fixed("neighbours-down", "the first f primaries are down", neighbours_down),

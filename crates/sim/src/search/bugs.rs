@@ -61,11 +61,13 @@ pub enum PlanSource {
     Ring,
     /// Reads without ordering.
     Reads,
+    /// Plans in which members change.
+    Members,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -79,6 +81,7 @@ impl PlanSource {
         Self::Sites,
         Self::Ring,
         Self::Reads,
+        Self::Members,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -98,6 +101,7 @@ impl PlanSource {
             Self::Sites => "sites",
             Self::Ring => "ring",
             Self::Reads => "reads",
+            Self::Members => "members",
         }
     }
 
@@ -118,6 +122,7 @@ impl PlanSource {
             }
             Self::Twins => plan_of(Mix::Twins),
             Self::Reads => plan_of(Mix::Reads),
+            Self::Members => plan_of(Mix::Members),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),
             Self::Lanes => plan_of(Mix::Swarm).with_engine(EngineKind::DqPbft),

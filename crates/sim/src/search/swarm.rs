@@ -57,11 +57,13 @@ pub enum Mix {
     Leaders,
     /// Reads without ordering, under the faults of `swarm` and `twins`.
     Reads,
+    /// Members change amid the faults of other mixes.
+    Members,
 }
 
 impl Mix {
     /// All mixes.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Swarm,
         Self::Twins,
         Self::Disks,
@@ -69,6 +71,7 @@ impl Mix {
         Self::Counters,
         Self::Leaders,
         Self::Reads,
+        Self::Members,
     ];
 
     /// Returns the value for `--mix`.
@@ -82,6 +85,7 @@ impl Mix {
             Self::Counters => "counters",
             Self::Leaders => "leaders",
             Self::Reads => "reads",
+            Self::Members => "members",
         }
     }
 
@@ -96,6 +100,7 @@ impl Mix {
             Self::Counters => "swarm-counters",
             Self::Leaders => "swarm-leaders",
             Self::Reads => "swarm-reads",
+            Self::Members => "swarm-members",
         }
     }
 
@@ -107,6 +112,15 @@ impl Mix {
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
             Self::Leaders => Plan::draw_leaders(seed, size),
+            Self::Members => {
+                let faults = match seed % 6 {
+                    0 => Self::Twins,
+                    1 => Self::Disks,
+                    2 | 3 => Self::Instances,
+                    _ => Self::Swarm,
+                };
+                faults.draw(seed, size).with_changes()
+            }
             Self::Reads => {
                 let faults = match seed % 4 {
                     0 => Self::Swarm,
