@@ -1,5 +1,6 @@
 //! The table of commands. Each command has its own file.
 
+mod accept;
 mod accept_difference;
 mod archive;
 mod audit;
@@ -20,6 +21,8 @@ mod keygen;
 mod man;
 mod member;
 mod policy;
+mod proposals;
+mod propose;
 mod proxy;
 mod receipt;
 mod restore;
@@ -48,6 +51,18 @@ pub(crate) enum Command {
     Start(start::Start),
     /// Deploy a new version of the service's program
     Deploy(deploy::Deploy),
+    /// Propose a change of members, and accept it
+    #[command(subcommand, hide = true)]
+    Propose(propose::Propose),
+    /// Show the open changes of members: who has accepted, and who is not ready
+    #[command(hide = true)]
+    Proposals(proposals::ProposalsCommand),
+    /// Accept a change of members
+    #[command(hide = true)]
+    Accept(accept::Accept),
+    /// Take back your acceptance of a change of members
+    #[command(hide = true)]
+    Withdraw(accept::Withdraw),
     /// Accept a difference between an instance's replay and the log
     AcceptDifference(accept_difference::AcceptDifference),
     /// Send a request, verify the response, and print its body
@@ -124,6 +139,10 @@ impl Command {
             Self::Member(command) => command.run(program, console),
             Self::Start(command) => command.run(program, console),
             Self::Deploy(command) => command.run(console),
+            Self::Propose(command) => command.run(console),
+            Self::Proposals(command) => command.run(console),
+            Self::Accept(command) => command.run(console),
+            Self::Withdraw(command) => command.run(console),
             Self::AcceptDifference(command) => command.run(console),
             Self::Curl(command) => command.run(console),
             Self::Verify(command) => command.run(console),

@@ -38,6 +38,7 @@ pub mod help;
 mod http;
 mod keys;
 mod log;
+mod members;
 mod notices;
 mod operations;
 mod policies;

@@ -40,3 +40,10 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
 pub(crate) fn end_signal() -> Result<impl Future<Output = ()>, Failure> {
     signals::end_signal().map_err(|error| Failure::failed("runtime", error))
 }
+
+/// Returns this binary's path. If a build has replaced or removed the file, the kernel still has
+/// it.
+pub(crate) fn own_binary() -> std::path::PathBuf {
+    let path = std::env::current_exe().ok().filter(|path| path.exists());
+    path.unwrap_or_else(|| "/proc/self/exe".into())
+}

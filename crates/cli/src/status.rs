@@ -190,6 +190,16 @@ pub(crate) fn evidence_text(evidence: &Value) -> String {
     }
 }
 
+/// Describes the epoch, and whether a change of members is open.
+pub(crate) fn epoch_text(status: &Status) -> String {
+    let open = if status.proposals.is_empty() {
+        ""
+    } else {
+        ", a change is proposed (`quorate proposals`)"
+    };
+    format!("{}{open}", status.epoch)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@
 
 mod bounds;
 mod counter;
+pub(crate) mod epochs;
 pub(crate) mod groups;
 mod instance;
 mod layer2;
@@ -21,6 +22,7 @@ mod sites;
 pub use crate::error::ConfigError;
 pub use bounds::PORT_STEP;
 pub use counter::counter_lock_path;
+pub use epochs::MembershipConfig;
 pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
 pub use layer2::{LinkPeer, SequencerTable};
@@ -363,6 +365,7 @@ pub struct Config {
     members: Vec<Member>,
     policy: Policy,
     policies: Arc<PolicyChain>,
+    later: Option<Arc<epochs::LaterEpoch>>,
     /// The policies of all groups, once their file is read.
     bundle: Option<Policy>,
     layer2: Vec<LayerMember>,
@@ -392,9 +395,7 @@ impl Config {
     /// Reads and checks a replica's configuration file. It refuses a sequencer's.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = read_text(path)?;
-        let mut config = Self::parse(&text, folder_of(path)?)?;
-        config.check_policy()?;
-        Ok(config)
+        Self::parse(&text, folder_of(path)?)?.in_newest_epoch()
     }
 
     /// Parses and checks a configuration whose paths are relative to `folder`.
@@ -474,6 +475,7 @@ impl Config {
             members,
             policy,
             bundle: None,
+            later: None,
             layer2,
             instance,
             public_urls,

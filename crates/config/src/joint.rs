@@ -17,6 +17,7 @@
 //! must never get an empty one. The replicas decide together whether a start is the first
 //! (`quorate_replica::bootstrap`).
 
+pub mod change;
 mod contact;
 mod public;
 mod public_sequencer;

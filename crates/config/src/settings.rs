@@ -156,6 +156,18 @@ impl SharedSettings {
         self
     }
 
+    /// The value of a setting, in TOML.
+    #[must_use]
+    pub fn get(&self, field: &str) -> Option<&str> {
+        self.0.get(field).map(String::as_str)
+    }
+
+    /// All settings, with parsed values.
+    pub(crate) fn values(&self) -> BTreeMap<String, toml::Value> {
+        let parse = |text| format!("it = {text}").parse::<toml::Table>().ok()?.remove("it");
+        self.0.iter().filter_map(|(field, text)| Some((field.clone(), parse(text)?))).collect()
+    }
+
     /// Returns the settings as text, one per line.
     pub fn text(&self) -> String {
         self.0.iter().map(|(field, value)| format!("{field} = {value}\n")).collect()

@@ -91,6 +91,17 @@ impl fmt::Debug for CommonSecret {
 }
 
 impl CommonSecret {
+    /// The public hash by which membership configs name the secret.
+    #[must_use]
+    pub fn hash(&self) -> Digest {
+        Digest(
+            Sha256::new_with_prefix("quorate-secret-check/1")
+                .chain_update(*self.0)
+                .finalize()
+                .into(),
+        )
+    }
+
     /// Derives the secret from all replicas' shares, in replica order. A party that lacks any share
     /// learns nothing about it.
     #[must_use]

@@ -109,6 +109,8 @@ pub enum Resource {
     Policy,
     /// The policies of all epochs, with the proofs between them.
     Policies,
+    /// The open changes of members.
+    Proposals,
     /// The signed list of the replicas' link addresses and TLS keys, for sequencers.
     Peers,
     /// The C2SP tlog-proof text of an entry, with a head that covers it.
@@ -155,6 +157,12 @@ pub struct Status {
     pub replicas: u16,
     /// The chain's origin, `NAME/quorate/CHAIN/MODEL`.
     pub origin: String,
+    /// How often the members have changed.
+    #[serde(default)]
+    pub epoch: u64,
+    /// The IDs of the open proposals to change them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proposals: Vec<String>,
     /// The ordering engine (`pbft`).
     pub engine: String,
     /// The service's name (`kv`).

@@ -191,6 +191,9 @@ codes! {
     NOT_READY = 503 "not-ready" retry 1:
         "The replica cannot order a request now, because it is recovering, catching up, or cut off \
          from a quorum. Use another gateway, or retry.";
+    EPOCH_CHANGE = 503 "epoch-change" retry 1:
+        "The members are changing, or this gateway still answers for the previous ones. Repeat the \
+         request with the same Idempotency-Key, here or at another gateway.";
     NO_QUORUM = 503 "no-quorum" retry 2:
         "Too many replicas are down or unreachable for the others to order requests. The message \
          names the replicas that this one cannot reach. The service is unavailable until enough of \

@@ -55,6 +55,7 @@ pub mod limits;
 mod listener;
 mod occupancy;
 pub mod operations;
+pub mod proposals;
 mod proxy_url;
 mod quota;
 pub mod relay;

@@ -52,6 +52,7 @@ impl Page {
             (READY, _) => return Ok(Self::Ready),
             ("policy", _) => Some(Resource::Policy),
             ("policies", _) => Some(Resource::Policies),
+            ("proposals", _) => Some(Resource::Proposals),
             ("peers", _) => Some(Resource::Peers),
             ("log/checkpoint", _) => Some(Resource::Checkpoint),
             (_, Some(("proof", index))) => parse_index(index).map(Resource::Proof),

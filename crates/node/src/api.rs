@@ -16,6 +16,7 @@ pub(crate) mod acceptance;
 pub(crate) mod backend;
 pub(crate) mod base_server;
 pub(crate) mod deploy;
+mod members;
 pub(crate) mod published;
 pub(crate) mod router;
 pub(crate) mod sequencers;

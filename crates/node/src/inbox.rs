@@ -7,8 +7,9 @@
 //! signalled only while it sleeps.
 
 use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
+use quorate_proof::PolicyChain;
 use quorate_protocol::{Engine, Protocol};
-use quorate_replica::{Message, Ticket, reads::ReadSubmission};
+use quorate_replica::{Message, Ticket, epochs::Stance, reads::ReadSubmission};
 use quorate_system::locked;
 use quorate_types::{Batch, Refusal, ReplicaId, Request, Response, Slot, UnixMillis};
 use std::{
@@ -59,6 +60,10 @@ pub(crate) enum Notice {
     GroupRecord(Arc<quorate_crypto::ProvenRecord>),
     /// A sequencer needs the certified state.
     TakeSnapshot,
+    /// What to approve, and the peers that can read approvals.
+    Approve { stance: Stance, receivers: Vec<ReplicaId> },
+    /// A peer has proven that this replica's epoch is over.
+    LaterEpoch(Arc<PolicyChain>),
     /// The process ends.
     Stop,
     /// The read instance has answered a batch.

@@ -54,7 +54,7 @@ pub use api::{
     published::exchange_json,
 };
 pub use error::RunError;
-pub use run::{RunOptions, run};
+pub use run::{Ended, RunOptions, run};
 pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};
 pub use storage::{backup, notes::changed_settings, sequencer_backup};

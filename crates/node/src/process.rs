@@ -23,6 +23,15 @@ pub struct RunOptions {
     pub with_parent: bool,
 }
 
+/// Why a replica has stopped without an error.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Ended {
+    /// It was told to.
+    Stopped,
+    /// Its epoch is over. The process must start again, and then finds the next one on its disk.
+    Epoch,
+}
+
 /// Tells when the process is to stop.
 #[derive(Clone)]
 pub(crate) struct Stopping(watch::Receiver<bool>);
@@ -40,7 +49,8 @@ pub(crate) fn run_until_stopped<R>(
     fatal: &Fatal,
     start: impl AsyncFnOnce(Stopping) -> Result<R, RunError>,
     stop: impl AsyncFnOnce(R),
-) -> Result<(), RunError> {
+    epoch_end: impl Future<Output = ()>,
+) -> Result<Ended, RunError> {
     descriptors::raise_limit();
     use_small_pages();
     let runtime = Runtime::new().map_err(|error| RunError::new("runtime", error))?;
@@ -51,11 +61,13 @@ pub(crate) fn run_until_stopped<R>(
     let ended = runtime.block_on(async {
         let running = start(Stopping(stopped)).await?;
         let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
-        tokio::select! {
-            () = signal => {}
-            () = Stopping(stopping.subscribe()).wait() => {}
-            () = fatal.halted() => {}
-        }
+        tokio::pin!(signal);
+        let is_epoch_over = tokio::select! {
+            () = &mut signal => false,
+            () = Stopping(stopping.subscribe()).wait() => false,
+            () = fatal.halted() => false,
+            () = epoch_end => true,
+        };
         if let Some(reason) = fatal.reason() {
             Fatal::force_exit_later(1);
             return Err(reason);
@@ -63,7 +75,9 @@ pub(crate) fn run_until_stopped<R>(
         info!("stopping");
         let _ = stopping.send(true);
         stop(running).await;
-        fatal.reason().map_or(Ok(()), Err)
+        // A signal that came meanwhile must not be lost.
+        let goes_on = is_epoch_over && timeout(Duration::ZERO, signal).await.is_err();
+        fatal.reason().map_or(Ok(if goes_on { Ended::Epoch } else { Ended::Stopped }), Err)
     });
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended

@@ -1,6 +1,6 @@
 //! Assembles a replica from its configuration, runs it, and stops it.
 
-pub use crate::process::RunOptions;
+pub use crate::process::{Ended, RunOptions};
 
 use crate::{
     api::{
@@ -22,7 +22,7 @@ use crate::{
     },
     error::{RunError, fatal::Fatal},
     inbox::{Inbox, Notice},
-    link::{Links, Peer, tls::Identity},
+    link::{Links, Peer, epochs::EpochHandshake, tls::Identity},
     ordering_group::OrderingGroup,
     peers::{
         carrier::{self, BodyCarrier},
@@ -63,7 +63,7 @@ use quorate_replica::{
     epochs::EpochRules,
 };
 use quorate_service::Service;
-use quorate_types::{PublicKey, Signature, UnixMillis};
+use quorate_types::{PublicKey, Signature, StableCertificate, UnixMillis};
 use std::{
     sync::{Arc, OnceLock, mpsc::Receiver},
     thread::JoinHandle,
@@ -82,10 +82,11 @@ pub fn run(
     config: Config,
     service: Box<dyn Service>,
     options: &RunOptions,
-) -> Result<(), RunError> {
-    let fatal = Fatal::default();
-    let start = async |stopping| Running::start(config, service, &fatal, stopping).await;
-    run_until_stopped(options, &fatal, start, Running::stop)
+) -> Result<Ended, RunError> {
+    let (fatal, replies) = (Fatal::default(), Arc::new(Replies::default()));
+    let start =
+        async |stopping| Running::start(config, service, &fatal, replies.clone(), stopping).await;
+    run_until_stopped(options, &fatal, start, Running::stop, replies.ended())
 }
 
 /// A running replica.
@@ -105,6 +106,7 @@ impl Running {
         config: Config,
         service: Box<dyn Service>,
         fatal: &Fatal,
+        replies: Arc<Replies>,
         stopping: Stopping,
     ) -> Result<Self, RunError> {
         let (keys, lock) = load_keys(&config)?;
@@ -116,7 +118,7 @@ impl Running {
         let (request, response) = service.coverage();
         let coverage = Coverage { request, response };
         let Assembled { node, log, driver, counter } =
-            Assembled::new(&config, service, &coverage, &keys, replica_listener, fatal)?;
+            Assembled::new(&config, service, &coverage, &keys, replica_listener, fatal, replies)?;
         let inbox = Arc::clone(&node.inbox);
         let counter = counter.filter(|_| config.file().development);
         let limits = config.file().limits.clone();
@@ -141,6 +143,7 @@ impl Running {
         let _ = node.counters.set(gateway.counters());
         tokio::spawn(node.clone().refuse_without_quorum());
         tokio::spawn(node.clone().log_first_start());
+        tokio::spawn(node.clone().follow_proposals());
         tokio::spawn(crate::api::ticks::order_ticks(node.clone()));
         let grace = limits.shutdown_grace();
         let limits = Limits { connections_max: allowed.operations, ..limits };
@@ -195,6 +198,7 @@ impl Assembled {
         keys: &ReplicaKeys,
         listener: TcpListener,
         fatal: &Fatal,
+        replies: Arc<Replies>,
     ) -> Result<Self, RunError> {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
         let (me, membership, metrics) = (config.me(), membership(config), Arc::default());
@@ -203,14 +207,13 @@ impl Assembled {
         let inbox = Arc::new(Inbox::new(committee.n(), config.file().ordering.waiting_max));
         let (reader, history) = (log.reader(), history(config, coverage, &log.reader()));
         let host = start_host(config, coverage, &reader, &recovered, &inbox)?;
-        let status = node_status(config, &metrics, host.as_ref());
-        status.recovered(recovered.certificate.as_deref());
+        let status = node_status(config, &metrics, host.as_ref(), recovered.certificate.as_deref());
         let PeerServices { links, faults, carrier, pages, checkpoints, server } =
             start_links(config, &membership, keys, listener, &inbox, &status, &reader)?;
         let log = Arc::new(LogWriter::new(log));
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, &log)?.unzip();
         let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), checkpoints);
-        let (pruning, replies) = (pruner.status(), Arc::new(Replies::default()));
+        let pruning = pruner.status();
         let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
         let ordering_group = OrderingGroup::start(config, &inbox)?;
         let outlet = Outlet {
@@ -260,6 +263,7 @@ impl Assembled {
             ordering_group,
             sequencers: SequencerPoller::start(config),
             counters: OnceLock::new(),
+            proposals: Default::default(),
             disk_use: DiskUse::of(config.data()),
             router: Router::start(config)?,
             rounds: crate::other_groups::rounds(config)?,
@@ -273,11 +277,14 @@ fn node_status(
     config: &Config,
     metrics: &Arc<BarrierMetrics>,
     host: Option<&Host>,
+    newest: Option<&StableCertificate>,
 ) -> Arc<NodeStatus> {
     let instance = host.map(|host| Arc::clone(host.metrics()));
     let reachable = Reachability::new(config.me(), config.committee());
     let evidence = Evidence::open(&config.data());
-    Arc::new(NodeStatus::new(Arc::clone(metrics), evidence, instance, reachable))
+    let status = NodeStatus::new(Arc::clone(metrics), evidence, instance, reachable);
+    status.recovered(newest);
+    Arc::new(status)
 }
 
 fn start_barrier(
@@ -512,6 +519,7 @@ fn start_links(
     let settings =
         SharedSettings::from_config(config.file()).with(bundle.map(|it| ("policy".to_owned(), it)));
     let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
+    let identity = identity.with_epochs(epoch_handshake(config, inbox, status)?);
     let others = committee.replicas().filter(|id| *id != config.me());
     let peers: Vec<_> = others
         .map(|id| &config.members()[id.position()])
@@ -550,4 +558,22 @@ fn start_links(
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
     let pages = pages.map_err(RunError::no_thread)?;
     Ok(PeerServices { links, faults, carrier, pages, checkpoints, server })
+}
+
+fn epoch_handshake(
+    config: &Config,
+    inbox: &Arc<Inbox>,
+    status: &Arc<NodeStatus>,
+) -> Result<EpochHandshake, RunError> {
+    let earlier = config.earlier_members().map_err(|error| RunError::new(error.code(), error))?;
+    let removed = earlier.iter().filter(|it| config.member_with(&it.keys.cosign).is_none());
+    let (inbox, status) = (Arc::clone(inbox), Arc::clone(status));
+    Ok(EpochHandshake {
+        policies: config.policies().clone(),
+        former: removed.map(|it| it.keys.tls).collect(),
+        stable_slot: Box::new(move || {
+            status.latest().replica.map(|it| it.stable).unwrap_or_default()
+        }),
+        on_later: Box::new(move |chain| inbox.notify(Notice::LaterEpoch(chain.into()))),
+    })
 }

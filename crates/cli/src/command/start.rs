@@ -1,8 +1,10 @@
 //! `quorate start`: runs one replica or one sequencer. `quorate sequencer` runs only the latter.
 
+mod next_epoch;
+
 use crate::{Console, Exit, Failure, Program, files, log::LogArgument};
 use quorate_config::{SequencerConfig, create_service};
-use quorate_node::{RunOptions, changed_settings};
+use quorate_node::{Ended, RunOptions, changed_settings};
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -39,11 +41,15 @@ impl Start {
         let service = config
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;
-        self.run_logged(config.is_exposed(), console, |options| {
+        let ended = self.run_logged(config.is_exposed(), console, |options| {
             quorate_node::run(config.clone(), service, options).map_err(|error| {
                 Failure::failed(error.code, error.message).blame_setting(changed_settings(&config))
             })
-        })
+        })?;
+        match ended {
+            Ended::Stopped => Ok(Exit::Done),
+            Ended::Epoch => Err(next_epoch::restart()),
+        }
     }
 
     /// Runs a sequencer until a signal stops it.
@@ -64,15 +70,16 @@ impl Start {
             quorate_node::run_sequencer(config, service, options)
                 .map_err(|error| Failure::failed(error.code, error.message))
         })
+        .map(|()| Exit::Done)
     }
 
     /// Calls `run` with the log open, unless the gateway is exposed without the operator's consent.
-    fn run_logged(
+    fn run_logged<T>(
         &self,
         is_exposed: bool,
         console: &Console,
-        run: impl FnOnce(&RunOptions) -> Result<(), Failure>,
-    ) -> Result<Exit, Failure> {
+        run: impl FnOnce(&RunOptions) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
         if is_exposed && !self.insecure_http {
             let message = format!(
                 "the gateway of {} can be reached from other machines without TLS",
@@ -85,6 +92,6 @@ impl Start {
         }
         let _log = self.log.start(console.is_json())?;
         let ended = run(&RunOptions { with_parent: self.with_parent });
-        ended.inspect_err(|failure| self.log.record_failure(failure)).map(|()| Exit::Done)
+        ended.inspect_err(|failure| self.log.record_failure(failure))
     }
 }

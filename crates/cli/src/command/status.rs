@@ -91,6 +91,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     let development = if status.development { ", development keys" } else { "" };
     line("replica", format!("r{} of {}", status.replica, status.replicas));
     line("origin", format!("{}{development}", status.origin));
+    line("epoch", crate::status::epoch_text(status));
     line("engine", engine_text(status));
     if let Some(assumption) = trust_assumption(status) {
         line("trusts", assumption);

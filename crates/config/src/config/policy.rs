@@ -11,13 +11,22 @@ use quorate_proof::{
 use quorate_protocol::EngineKind;
 use quorate_rollup::rules::LayerRules;
 use quorate_types::{Chain, Committee, Digest};
+use std::path::PathBuf;
 
 impl Config {
     /// Checks that the file named by `policy` equals the policy that this configuration produces.
     pub(crate) fn check_policy(&mut self) -> Result<(), ConfigError> {
         let Some(name) = &self.file.policy else { return Ok(()) };
         let path = self.folder.join(name);
-        let text = self.take_bundle(read_text(&path)?, &path)?;
+        self.check_policy_text(read_text(&path)?, path)
+    }
+
+    pub(super) fn check_policy_text(
+        &mut self,
+        text: String,
+        path: PathBuf,
+    ) -> Result<(), ConfigError> {
+        let text = self.take_bundle(text, &path)?;
         if text == self.policy.text() {
             return self.check_ring();
         }
@@ -37,7 +46,7 @@ impl Config {
     /// The entry holds only a digest. So the error can name differing answer rules, or
     /// checkpoints of layer 2, only if the log's policy has none.
     pub fn check_genesis(&self, expected: &Digest) -> Result<(), ConfigError> {
-        if *expected == self.policy.digest() {
+        if *expected == self.policies.first().digest() {
             return Ok(());
         }
         if let Some(group) = self
@@ -60,7 +69,7 @@ impl Config {
         Err(self.mismatch_error("entry 0 of the log".to_owned(), expected, answers))
     }
 
-    fn mismatch_error(
+    pub(super) fn mismatch_error(
         &self,
         location: String,
         expected: &Digest,

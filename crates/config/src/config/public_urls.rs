@@ -5,7 +5,7 @@ use quorate_proof::PublicUrl;
 
 /// Returns `public_urls`, or a default derived from `name` and the gateways. The result must be
 /// equal on all replicas and sequencers, because their instances' responses depend on it.
-pub(super) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> {
+pub(crate) fn resolve(file: &ConfigFile) -> Result<Vec<PublicUrl>, ConfigError> {
     if file.public_urls.is_empty() {
         return Ok(default_urls(file));
     }

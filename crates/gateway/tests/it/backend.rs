@@ -214,6 +214,8 @@ pub(crate) fn status() -> Status {
     Status {
         replica: 0,
         replicas: 4,
+        epoch: 0,
+        proposals: Vec::new(),
         origin: format!("{AUTHORITY}/quorate/5f2c9a17d0e84b63/bft"),
         engine: "pbft".to_owned(),
         service: "kv".to_owned(),

@@ -26,7 +26,7 @@ use quorate_gateway::{
     AnswerStatus, Backend, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead,
     LogStatus, NewAcceptance, NewVersion, OperationsBackend, PeerStatus, ProgramWarning,
     RecordedAcceptance, Resource, ResourceBody, StagedVersion, Status, TimedResponse, Timing,
-    codes, wait_for_response,
+    codes, proposals::Proposals, wait_for_response,
 };
 use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
 use quorate_proof::{GroupId, ReadKind};
@@ -35,11 +35,11 @@ use quorate_replica::{
     ReplicaStatus, Reply, Ticket,
     reads::{ReadSubmission, is_eligible},
 };
-use quorate_system::clock::wall_clock;
+use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt, Tally};
 use std::{
     ops::Deref,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::{task::spawn_blocking, time::sleep};
@@ -74,6 +74,7 @@ pub(crate) struct NodeParts {
     /// The gateway's own counters, once it exists.
     pub(crate) counters: OnceLock<Counters>,
     pub(crate) disk_use: DiskUse,
+    pub(crate) proposals: Mutex<Proposals>,
     pub(crate) router: Option<Router>,
     /// In the ordering group, this checks requests before they are ordered.
     pub(crate) rounds: Option<quorate_groups::Rounds>,
@@ -105,7 +106,7 @@ impl Node {
     }
 
     /// Returns the reason why the replica could not answer a request now.
-    fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
+    pub(super) fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
         let status = &self.status;
         let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
         if !status.disk_takes_writes() {
@@ -303,6 +304,12 @@ impl Node {
             replica: config.me().0,
             replicas: u16::try_from(config.committee().n()).unwrap_or(u16::MAX),
             origin: config.policy().origin_text().to_owned(),
+            epoch: config.policies().epoch().0,
+            proposals: locked(&self.proposals)
+                .proposals
+                .iter()
+                .map(|it| it.proposal.clone())
+                .collect(),
             engine: config.file().engine.clone(),
             service: config.file().service.clone(),
             fault_model: config.policy().model_name().to_owned(),
@@ -438,6 +445,11 @@ impl Backend for Node {
     async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
         self.status.metrics.requests.inc();
         self.links.check_understood(&request)?;
+        if self.replies.has_ended() {
+            return Err(
+                codes::EPOCH_CHANGE.refusal("the members change; the request was not taken")
+            );
+        }
         let started = Instant::now();
         let _permit = tokio::select! {
             biased;
@@ -485,6 +497,10 @@ impl Backend for Node {
     }
 
     async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
+        if resource == Resource::Proposals {
+            let body = serde_json::to_vec(&*locked(&self.proposals)).unwrap_or_default().into();
+            return Ok(ResourceBody { content_type: "application/json", body });
+        }
         if let Resource::Proof(index) = resource {
             self.await_certificate(index).await;
         }

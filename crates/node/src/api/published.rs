@@ -7,7 +7,9 @@ use quorate_config::Config;
 use quorate_crypto::Cosigner;
 use quorate_gateway::{Resource, ResourceBody, codes};
 use quorate_ledger::{FileDisk, LogError, LogReader};
-use quorate_proof::{Entry, Policy, checkpoint_text, engine_digest, head_text, proof_text};
+use quorate_proof::{
+    Entry, Policy, PolicyChain, checkpoint_text, engine_digest, head_text, proof_text,
+};
 use quorate_replica::{Certified, entries::lacks_exchange};
 use quorate_rollup::base::{
     server::{read_entries, read_signature},
@@ -17,6 +19,7 @@ use quorate_types::{
     EntryFacts, Exchange, Index, LogItem, Proven, Refusal, ReplicaId, Signature, StableCertificate,
 };
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tracing::error;
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -30,6 +33,7 @@ pub(crate) struct PublishedLog {
     /// The text of the policy that clients pin.
     pinned: Bytes,
     chain_text: Bytes,
+    policies: Arc<PolicyChain>,
     cosigner: Cosigner,
     reader: LogReader<FileDisk>,
     /// Whether everybody may read exchanges.
@@ -48,7 +52,17 @@ impl PublishedLog {
         });
         let pinned = config.pinned_policy().text().to_owned().into();
         let chain_text = config.pinned_chain().text().into();
-        Self { me, policy, pinned, chain_text, cosigner, reader, shows_exchanges, peers }
+        Self {
+            me,
+            policy,
+            pinned,
+            chain_text,
+            policies: config.policies().clone(),
+            cosigner,
+            reader,
+            shows_exchanges,
+            peers,
+        }
     }
 
     /// Builds the proven response to a request whose entry was just certified.
@@ -127,6 +141,7 @@ impl PublishedLog {
         Ok(match resource {
             Resource::Policy => fetched(TEXT, self.pinned.clone()),
             Resource::Policies => fetched(TEXT, self.chain_text.clone()),
+            Resource::Proposals => return Err(not_found("proposals are not in the log")),
             Resource::Peers => {
                 let peers = self.peers.clone();
                 fetched(JSON, peers.ok_or_else(|| not_found("this chain has no layer 2"))?)
@@ -135,6 +150,7 @@ impl PublishedLog {
             Resource::Exchange(index) => fetched(JSON, self.exchange_json(index)?.into()),
             Resource::Engine(index) => fetched(JSON, self.engine_json(index)?.into()),
             Resource::Checkpoint => {
+                self.check_has_head()?;
                 let newest = self.reader.newest_certificate().map_err(unreadable)?;
                 let newest = newest.ok_or_else(|| not_found("no head is certified yet"))?;
                 fetched(TEXT, self.checkpoint(&newest, self.log_sign(&newest)).into())
@@ -151,6 +167,17 @@ impl PublishedLog {
         })
     }
 
+    /// Only this epoch's heads prove anything, also old entries (rule `newest-policy-only`).
+    fn check_has_head(&self) -> Result<(), Refusal> {
+        let first = self.policies.first_index();
+        if first > Index(0)
+            && self.reader.certificate_covering(first).map_err(unreadable)?.is_none()
+        {
+            return Err(codes::EPOCH_CHANGE.refusal("the new members have certified nothing yet"));
+        }
+        Ok(())
+    }
+
     fn log_sign(&self, certificate: &StableCertificate) -> Signature {
         let text = head_text(self.policy.origin_text(), &certificate.head);
         self.cosigner.log_sign(text.as_bytes())
@@ -164,7 +191,9 @@ impl PublishedLog {
 
     /// Builds the proof of an entry from the first certified head that covers it.
     fn proof(&self, index: Index) -> Result<String, Refusal> {
-        let certificate = self.reader.certificate_covering(index).map_err(unreadable)?;
+        self.check_has_head()?;
+        let covered = index.max(self.policies.first_index());
+        let certificate = self.reader.certificate_covering(covered).map_err(unreadable)?;
         let certificate =
             certificate.ok_or_else(|| not_found("no certified head covers such an entry yet"))?;
         let path = self.reader.path_to(index, &certificate.head).map_err(unreadable)?;
@@ -194,7 +223,7 @@ impl PublishedLog {
         let item = self.reader.item(index).map_err(unreadable)?;
         let opening = item.and_then(|item| item.opening);
         let engine = opening.ok_or_else(|| not_found("no slot ends with such an entry"))?.engine;
-        if engine == engine_digest(&self.policy.digest(), "") {
+        if engine == engine_digest(&self.policies.covering(index.next().0).digest(), "") {
             return Err(not_found("the engine has no state of its own"));
         }
         Ok(json!({ "index": index.0, "engine": STANDARD.encode(engine.0) }).to_string())

@@ -14,6 +14,7 @@ use crate::{
 };
 use bytes::Bytes;
 use quorate_crypto::counter::{CertifyRequest, CounterError};
+use quorate_gateway::codes::EPOCH_CHANGE;
 use quorate_host::Host;
 use quorate_ledger::Seal;
 use quorate_proof::PolicyChain;
@@ -23,7 +24,7 @@ use quorate_rollup::base::server::ServerInput;
 use quorate_system::files;
 use quorate_types::{Batch, Call, Committee, Index, LogItem, ReplicaId, Slot, StableCertificate};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 /// An effect that the barrier has released.
 #[derive(Debug)]
@@ -131,11 +132,18 @@ impl Outlet {
     }
 
     fn end_epoch(&self, chain: &PolicyChain) {
+        if self.replies.has_ended() {
+            return;
+        }
         if let Err(error) =
             retry_while_full(&self.metrics.stuck, || self.log.lock().put_policies(chain))
         {
-            self.fatal.halt(error.code(), error.to_string());
+            return self.fatal.halt(error.code(), error.to_string());
         }
+        info!(epoch = %chain.epoch(), "the members have changed");
+        let detail = "the members change; the request may have taken effect: repeat it with the \
+                      same Idempotency-Key";
+        self.replies.end(&EPOCH_CHANGE.refusal(detail));
     }
 
     fn certify(&self, certificate: Arc<StableCertificate>) {

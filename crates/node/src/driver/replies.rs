@@ -11,7 +11,7 @@ use std::{
     },
     time::Instant,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{SetOnce, oneshot};
 
 /// A reply, with the time at which the barrier released it.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub(crate) struct TimedReply {
 pub(crate) struct Replies {
     waiting: Mutex<BTreeMap<Ticket, oneshot::Sender<TimedReply>>>,
     next: AtomicU64,
+    /// What every request gets once the epoch has ended.
+    end: SetOnce<Refusal>,
 }
 
 impl Replies {
@@ -33,7 +35,24 @@ impl Replies {
         let ticket = Ticket(self.next.fetch_add(1, Relaxed));
         let (sender, receiver) = oneshot::channel();
         locked(&self.waiting).insert(ticket, sender);
+        if let Some(refusal) = self.end.get() {
+            self.answer(ticket, Reply::Refused(refusal.clone()));
+        }
         (ticket, receiver)
+    }
+
+    /// Refuses all requests from now on, because the epoch has ended.
+    pub(crate) fn end(&self, refusal: &Refusal) {
+        let _ = self.end.set(refusal.clone());
+        self.refuse_all(refusal);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.end.initialized()
+    }
+
+    pub(crate) async fn ended(&self) {
+        self.end.wait().await;
     }
 
     /// Sends a reply to the holder of the ticket, if it still waits.

@@ -63,13 +63,24 @@ pub(crate) struct Driver {
     outgoing: Vec<(To, PeerMessage)>,
     /// Whether a sequencer waits for the certified state.
     owes_snapshot: bool,
+    approval_receivers: To,
 }
 
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
         let (timers, effects, steps, deferred, outgoing) = Default::default();
         let (started, owes_snapshot) = (Instant::now(), false);
-        Self { parts, started, timers, effects, steps, deferred, outgoing, owes_snapshot }
+        Self {
+            parts,
+            started,
+            timers,
+            effects,
+            steps,
+            deferred,
+            outgoing,
+            owes_snapshot,
+            approval_receivers: To::All,
+        }
     }
 
     /// Starts the replica from its recovered state, and runs it until [`Notice::Stop`].
@@ -94,6 +105,14 @@ impl Driver {
                         self.offer_snapshot();
                     }
                     Notice::Link { peer, up } => self.feed(Input::Link { peer, up }),
+                    Notice::Approve { stance, receivers } => {
+                        self.approval_receivers = To::Group(receivers.into());
+                        self.feed(Input::Approve(stance));
+                    }
+                    Notice::LaterEpoch(chain) => {
+                        self.steps.push(Step::Release(Action::EndEpoch(chain)));
+                        self.parts.barrier.pass(&mut self.steps);
+                    }
                     Notice::Abandon(ticket) => self.feed(Input::Abandon(ticket)),
                     Notice::Attested { request, answer } => {
                         self.feed(Input::Attested { request, answer });
@@ -276,6 +295,11 @@ impl Driver {
     }
 
     fn send(&mut self, to: To, message: PeerMessage) {
+        let to = if matches!(message, PeerMessage::Approvals(_)) {
+            self.approval_receivers.clone()
+        } else {
+            to
+        };
         self.parts.filter.outgoing(to, message, &mut self.outgoing);
         for (to, message) in self.outgoing.drain(..) {
             let bytes = self.parts.carrier.encode(&message);

@@ -24,6 +24,7 @@ pub(crate) mod addresses;
 mod blocked;
 mod directions;
 pub(crate) mod duplex;
+pub(crate) mod epochs;
 pub(crate) mod frame;
 mod handshakes;
 mod queue;
@@ -117,6 +118,7 @@ struct Outgoing {
     needs_quoted_keys: AtomicBool,
     /// Whether it did not know messages about reads then.
     lacks_reads: AtomicBool,
+    takes_approvals: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
 }
@@ -127,6 +129,7 @@ pub(crate) struct LinkState {
     pub(crate) peer: ReplicaId,
     /// Whether the peer can be reached now, and reaches this replica.
     pub(crate) up: bool,
+    pub(crate) takes_approvals: bool,
     /// The difference in policy or settings that prevents the link, if any.
     pub(crate) mismatch: Option<String>,
     /// The bytes that wait in its queue.
@@ -162,6 +165,7 @@ impl Links {
                 sent_bytes,
                 needs_quoted_keys,
                 lacks_reads: AtomicBool::default(),
+                takes_approvals: AtomicBool::default(),
                 mismatch,
             });
             let connector = identity.connector(peer.key)?;
@@ -232,6 +236,7 @@ impl Links {
         self.outgoing().map(|(peer, link)| LinkState {
             peer,
             up: link.directions.are_up(),
+            takes_approvals: link.takes_approvals.load(Relaxed),
             mismatch: locked(&link.mismatch).clone(),
             waiting_bytes: link.queue.bytes(),
             dropped: link.queue.dropped(),
@@ -265,6 +270,7 @@ async fn keep_dialling(
                 *locked(&outgoing.mismatch) = None;
                 outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
+                outgoing.takes_approvals.store(tls::takes_approvals(&link), Relaxed);
                 set_up(true);
                 let _open = outgoing.directions.open(Direction::Outgoing, peer.id, &receive);
                 backoff = BACKOFF.0;

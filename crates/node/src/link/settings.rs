@@ -5,6 +5,7 @@
 //! has only some of the settings, and its links compare only those.
 
 use super::{
+    epochs::EpochHandshake,
     frame::{put_frame, read_bytes, read_length},
     tls::OtherPolicy,
 };
@@ -55,6 +56,7 @@ pub(super) async fn compare(
     link: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ours: &SharedSettings,
     compared: Compared,
+    epochs: Option<&EpochHandshake>,
     dials: bool,
 ) -> io::Result<()> {
     if dials {
@@ -68,6 +70,9 @@ pub(super) async fn compare(
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
     let theirs = SharedSettings::parse(text).ok_or_else(malformed)?;
+    if let Some(epochs) = epochs {
+        epochs.check(link, &theirs).await?;
+    }
     let mut differences = ours.differences(&theirs);
     differences.retain(|difference| compared.includes(difference));
     let is_policy = differences.iter().any(|difference| difference.field == POLICY_FIELD);

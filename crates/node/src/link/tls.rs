@@ -17,7 +17,10 @@
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
 
-use super::settings::{self, Compared, POLICY_FIELD, SettingsDiffer};
+use super::{
+    epochs::{EPOCH_FIELD, EpochHandshake, OtherEpoch},
+    settings::{self, Compared, POLICY_FIELD, SettingsDiffer},
+};
 use quorate_config::settings::{SettingDifference, SharedSettings};
 use quorate_crypto::SecretKey;
 use quorate_types::{Chain, Digest, PublicKey, ReplicaId};
@@ -59,6 +62,9 @@ const SETTINGS: &str = "/settings";
 const BARE_KEYS: &str = "/bare-keys/settings";
 const READS: &str = "/reads/bare-keys/settings";
 
+/// The suffix of a release that also changes members.
+const MEMBERS: &str = "/members/reads/bare-keys/settings";
+
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
@@ -79,6 +85,7 @@ pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'stati
     match failed.get_ref() {
         Some(inner) if inner.is::<OtherPolicy>() => "link-policy-differs",
         Some(inner) if inner.is::<SettingsDiffer>() => "link-settings-differ",
+        Some(inner) if inner.is::<OtherEpoch>() => "link-epoch-differs",
         _ => default_code,
     }
 }
@@ -89,15 +96,16 @@ struct LinkProtocol {
     offered: Vec<Vec<u8>>,
     settings: Arc<SharedSettings>,
     compared: Compared,
+    epochs: Option<Arc<EpochHandshake>>,
 }
 
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
         let prefix = format!("quorate-replica/{LINK_VERSION}/{chain}");
-        let suffixes = [READS, BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
+        let suffixes = [MEMBERS, READS, BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
         let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
-        Self { offered, settings: Arc::new(settings), compared: Compared::All }
+        Self { offered, settings: Arc::new(settings), compared: Compared::All, epochs: None }
     }
 
     /// Checks that both sides have the same policy and settings. A peer that names no protocol
@@ -110,7 +118,14 @@ impl LinkProtocol {
     ) -> io::Result<()> {
         match self.offered.iter().position(|name| agreed.as_ref() == Some(name)) {
             Some(position) if self.compares_settings(&self.offered[position]) => {
-                settings::compare(link, &self.settings, self.compared, dials).await
+                settings::compare(
+                    link,
+                    &self.settings,
+                    self.compared,
+                    self.epochs.as_deref(),
+                    dials,
+                )
+                .await
             }
             Some(position) if position + 1 < self.offered.len() => Ok(()),
             Some(_) => Err(io::Error::other(OtherPolicy(None))),
@@ -151,6 +166,18 @@ impl Identity {
         })
     }
 
+    /// Lets handshakes pass the policy chain between epochs.
+    pub(crate) fn with_epochs(mut self, epochs: EpochHandshake) -> Self {
+        let named = epochs
+            .policies
+            .end()
+            .map(|_| (EPOCH_FIELD.to_owned(), epochs.policies.epoch().to_string()));
+        self.protocol.settings =
+            Arc::new(SharedSettings::clone(&self.protocol.settings).with(named));
+        self.protocol.epochs = Some(Arc::new(epochs));
+        self
+    }
+
     /// Builds a replica's acceptor for links from `members` and `sequencers`, each identified by
     /// its key.
     pub(crate) fn acceptor(
@@ -173,7 +200,8 @@ impl Identity {
         diallers: Vec<(Dialler, PublicKey)>,
         compared: Compared,
     ) -> Result<Acceptor, Error> {
-        let keys = diallers.iter().map(|(_, key)| *key).collect();
+        let former = self.protocol.epochs.iter().flat_map(|it| it.former.iter().copied());
+        let keys = diallers.iter().map(|(_, key)| *key).chain(former).collect();
         let verifier = PinnedKeys { keys, provider: self.provider.clone() };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -224,7 +252,7 @@ impl Identity {
     fn sequencer_protocol(&self, compared: Compared) -> LinkProtocol {
         let name = format!("quorate-sequencer/{SEQUENCER_LINK_VERSION}/{}", self.chain);
         let settings = Arc::clone(&self.protocol.settings);
-        LinkProtocol { offered: vec![name.into_bytes()], settings, compared }
+        LinkProtocol { offered: vec![name.into_bytes()], settings, compared, epochs: None }
     }
 }
 
@@ -258,8 +286,10 @@ impl Acceptor {
         let presented = session.peer_certificates().and_then(|all| all.first());
         let key = presented.and_then(|key| key_in(key));
         let dialler = self.diallers.iter().find(|(_, known)| Some(*known) == key);
-        let (peer, _) =
-            dialler.ok_or_else(|| io::Error::other("the peer presented no member's key"))?;
+        let Some((peer, _)) = dialler else {
+            self.replicas.check(agreed, &mut stream, false).await?;
+            return Err(io::Error::other("the peer is no longer a member"));
+        };
         let protocol = match peer {
             Dialler::Replica(id) => self.blocked.check(*id).map(|()| &self.replicas)?,
             Dialler::Sequencer(_) => &self.sequencers,
@@ -306,6 +336,11 @@ pub(super) fn takes_bare_keys(link: &client::TlsStream<TcpStream>) -> bool {
 /// Whether the peer knows messages about reads. An earlier release would close the link.
 pub(super) fn takes_reads(link: &client::TlsStream<TcpStream>) -> bool {
     link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(READS.as_bytes()))
+}
+
+/// Whether the peer reads approvals of a change of members.
+pub(super) fn takes_approvals(link: &client::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(MEMBERS.as_bytes()))
 }
 
 fn spki(key: &PublicKey) -> Vec<u8> {

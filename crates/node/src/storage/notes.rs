@@ -66,7 +66,7 @@ pub(crate) fn note_location(config: &Config) {
 
 /// Records the settings of a replica whose log has only its first entry.
 pub(crate) fn note_settings(config: &Config) {
-    write(&config.data().join(SETTINGS), &SharedSettings::from_config(config.file()).text());
+    write(&config.data().join(SETTINGS), &SharedSettings::from_config(config.local_file()).text());
 }
 
 /// Refuses another engine than the one whose votes the folder holds.
@@ -86,7 +86,8 @@ pub fn changed_settings(config: &Config) -> Option<String> {
 fn differences(config: &Config) -> Vec<SettingDifference> {
     let text = fs::read_to_string(config.data().join(SETTINGS)).ok();
     let noted = text.and_then(|text| SharedSettings::parse(&text));
-    let all = noted.map(|noted| SharedSettings::from_config(config.file()).differences(&noted));
+    let all =
+        noted.map(|noted| SharedSettings::from_config(config.local_file()).differences(&noted));
     all.into_iter().flatten().filter(|difference| !difference.is_tuning()).collect()
 }
 

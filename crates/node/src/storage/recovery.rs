@@ -51,6 +51,10 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let reader = log.reader();
     check_genesis(config, &reader)?;
     check_settings(config, reader.size())?;
+    if config.policies().end().is_some() {
+        // The policy file may know more, and backups take the chain from here.
+        log.put_policies(config.policies())?;
+    }
     // A log that was lost, or truncated below the snapshot, is fetched again from the peers.
     let snapshot = newest_snapshot(&mut snapshots)?.filter(|snapshot| {
         let reached = snapshot.frontier.size() <= reader.size();

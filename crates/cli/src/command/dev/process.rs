@@ -1,14 +1,8 @@
 //! Starts replicas and sequencers as processes of this binary.
 
-use crate::Failure;
+use crate::{Failure, runtime::own_binary};
 use quorate_system::Restart;
-use std::{
-    fs::OpenOptions,
-    io,
-    path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
-};
+use std::{fs::OpenOptions, io, path::Path, process::Stdio, time::Duration};
 use tokio::process::Command;
 
 /// The restart policy for replicas and sequencers.
@@ -27,11 +21,4 @@ pub(super) fn command(subcommand: &str, config: &Path, log: &Path) -> Result<Com
 /// Explains why the replica or sequencer of this name did not start.
 pub(super) fn not_started(name: impl std::fmt::Display, error: &io::Error) -> Failure {
     Failure::failed("dev-spawn", format_args!("{name} cannot be started: {error}"))
-}
-
-/// Returns this binary's path. If a build has replaced or removed the file, the kernel still has
-/// it.
-fn own_binary() -> PathBuf {
-    let path = std::env::current_exe().ok().filter(|path| path.exists());
-    path.unwrap_or_else(|| "/proc/self/exe".into())
 }

@@ -246,6 +246,26 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "members-outdated":
         "Replicas submitted approvals that had expired, or whose epoch had just ended. Several \
          replicas submit each change of members, so this is normal. Nothing needs to be done.";
+    "members-unsupported":
+        "Members can change only under the engines pbft and dqpbft, without groups or layer 2. \
+         The message names the obstacle. docs/operate/members.md has the conditions.";
+    "members-needs-upgrade":
+        "A replica runs a release that cannot change members. Upgrade it. If the proposal \
+         removes it, stop it instead.";
+    "proposal-invalid":
+        "The change of members would be unsafe, or does not fit this replica's configuration. \
+         The message says why. Nothing has changed; correct it and propose again.";
+    "proposal-unknown":
+        "No member accepts a proposal with this ID. It may be mistyped or withdrawn, its seven \
+         days may be over, or another proposal has ended its epoch. `quorate proposals URL` \
+         lists the open ones.";
+    "retired":
+        "The other members have removed this one, and its keys no longer count. Disable its \
+         service, and erase its private keys.";
+    "link-epoch-differs":
+        "Two replicas are in different epochs. The earlier one gets the policy chain and \
+         restarts, so this passes within seconds. If it lasts, that replica runs an earlier \
+         release.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

@@ -12,6 +12,8 @@ fn status(id: u16) -> Status {
     Status {
         replica: id,
         replicas: 4,
+        epoch: 0,
+        proposals: Vec::new(),
         origin: "shop.example/quorate/5f2c9a17d0e84b63/bft".to_owned(),
         engine: "pbft".to_owned(),
         service: "kv".to_owned(),

@@ -1,0 +1,103 @@
+//! `quorate accept` and `quorate withdraw`: an operator's word on a change of members.
+
+use crate::{
+    Console, Exit, Failure,
+    members::{OwnReplica, printable},
+    runtime::block_on,
+};
+use quorate_config::joint::change::{Accepted, id_of};
+use quorate_gateway::proposals::OpenProposal;
+use quorate_proof::{EpochKind, NextEpoch, Successor};
+use quorate_system::clock::wall_clock;
+use serde_json::json;
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+/// How long a proposal may take to reach this replica.
+const WAIT: Duration = Duration::from_secs(10);
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  quorate accept \"$ID\" --config replica/quorate.toml\n\n\
+    Get the ID from the proposer in person or by telephone: a stolen key can propose too.")]
+pub(crate) struct Accept {
+    /// The proposal's ID
+    #[arg(value_parser = parse_id)]
+    id: String,
+    /// Your replica's quorate.toml. The replica must be running
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+}
+
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  quorate withdraw --config replica/quorate.toml")]
+pub(crate) struct Withdraw {
+    /// Your replica's quorate.toml
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+}
+
+impl Accept {
+    pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let (id, started) = (&self.id, Instant::now());
+        loop {
+            let own = OwnReplica::load(&self.config)?;
+            if let Some(proof) = own.config.policies().proofs().find(|it| id_of(&it.next) == *id) {
+                let epoch = proof.certificate.record.epoch.next().0;
+                let json = json!({ "proposal": id, "epoch": epoch, "decided": true });
+                console.result(&json, format_args!("already decided: it began epoch {epoch}"));
+                return Ok(Exit::Done);
+            }
+            match block_on(self.attempt(&own, console))? {
+                Err(failure) if failure.exit == Exit::Failed && started.elapsed() < WAIT => {
+                    std::thread::sleep(POLL_PERIOD)
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn attempt(&self, own: &OwnReplica, console: &Console) -> Result<Exit, Failure> {
+        let found = own.proposals().await?.proposals.into_iter().find(|it| it.proposal == self.id);
+        let OpenProposal { policy, config, reason, .. } = found.ok_or_else(|| {
+            Failure::failed("proposal-unknown", "your replica knows no open proposal with this ID")
+                .hint(
+                    "it may be mistyped, withdrawn, expired or overtaken; see `quorate proposals`",
+                )
+        })?;
+        let next =
+            NextEpoch { kind: EpochKind::Next, successors: vec![Successor { policy, config }] };
+        // The replica serves no texts of a proposal that it refuses.
+        if id_of(&next) != self.id {
+            return Err(Failure::usage("proposal-invalid", printable(&reason.unwrap_or_default())));
+        }
+        own.accept(&next, console).await
+    }
+}
+
+impl Withdraw {
+    pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let config = OwnReplica::load(&self.config)?.config;
+        let id = Accepted::read(&config, wall_clock()).map(|it| id_of(&it));
+        Accepted::remove(&config)
+            .map_err(|error| Failure::file(&Accepted::path(&config), &error))?;
+        let text = match &id {
+            Some(id) => {
+                format!("withdrawn: {id}\nYour last approval may count for one more minute.")
+            }
+            None => "you accept no open proposal".to_owned(),
+        };
+        console.result(&json!({ "withdrawn": id }), text);
+        Ok(Exit::Done)
+    }
+}
+
+fn parse_id(text: &str) -> Result<String, &'static str> {
+    let digits: Vec<_> = text.chars().filter(|it| *it != '-' && !it.is_whitespace()).collect();
+    if digits.len() != 50 || !digits.iter().all(char::is_ascii_digit) {
+        return Err("expected ten groups of five digits");
+    }
+    Ok(digits.chunks(5).map(String::from_iter).collect::<Vec<_>>().join("-"))
+}

@@ -1,0 +1,40 @@
+//! `quorate propose`: proposes a change of members, and accepts it.
+
+use crate::{Console, Exit, Failure, members::OwnReplica, runtime::block_on, setup::failure};
+use quorate_config::joint::change::{Change, propose};
+use quorate_types::ReplicaId;
+use std::path::PathBuf;
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Propose {
+    /// Begin a new epoch with the same members, as a rehearsal
+    #[command(after_help = "Examples:\n  quorate propose renew --config replica/quorate.toml")]
+    Renew(Common),
+}
+
+#[derive(clap::Args)]
+pub(crate) struct Common {
+    /// A member of the next epoch that need not be ready. It rejoins as after a lost disk
+    #[arg(long, value_name = "REPLICA", value_parser = parse_replica)]
+    without: Vec<ReplicaId>,
+    /// Your replica's quorate.toml. The replica must be running
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+}
+
+impl Propose {
+    pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let (change, common) = match self {
+            Self::Renew(common) => (Change::Renew, common),
+        };
+        let own = OwnReplica::load(&common.config)?;
+        let next = propose(&own.config, &change, &common.without.into_iter().collect())
+            .map_err(|error| failure(&error))?;
+        block_on(own.accept(&next, console))?
+    }
+}
+
+fn parse_replica(text: &str) -> Result<ReplicaId, &'static str> {
+    let number = text.strip_prefix(['r', 'R']).unwrap_or(text);
+    number.parse().map(ReplicaId).map_err(|_| "expected a replica's id, such as r2")
+}

@@ -1,0 +1,121 @@
+//! What the commands that change members share.
+
+use crate::{Console, Exit, Failure, files, http, operations, status};
+use quorate_client::{Authorities, Endpoint};
+use quorate_config::{
+    Config, ConfigError,
+    joint::change::{Accepted, check_next, describe, id_of},
+};
+use quorate_gateway::{Status, proposals::Proposals};
+use quorate_proof::NextEpoch;
+use quorate_replica::epochs::approval::required_members;
+use quorate_system::clock::wall_clock;
+use serde_json::json;
+use std::path::Path;
+
+/// The replica of the operator who runs the command.
+pub(crate) struct OwnReplica {
+    pub(crate) config: Config,
+    listener: Endpoint,
+}
+
+impl OwnReplica {
+    pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
+        let config = files::load_config(path)?;
+        config.check_changeable().map_err(refusal)?;
+        if config.is_retired() {
+            return Err(Failure::usage("retired", "this member was removed from the cluster"));
+        }
+        Ok(Self { listener: operations::listener(config.file().listen.operations)?, config })
+    }
+
+    pub(crate) async fn proposals(&self) -> Result<Proposals, Failure> {
+        fetch(&Authorities::of_system(), &self.listener).await
+    }
+
+    /// Checks a proposal, prints what it changes, and lets the replica approve it.
+    pub(crate) async fn accept(
+        &self,
+        next: &NextEpoch,
+        console: &Console,
+    ) -> Result<Exit, Failure> {
+        let config = &self.config;
+        let after = check_next(config, next).map_err(refusal)?;
+        let status = status::fetch(&Authorities::of_system(), &self.listener).await?;
+        let mut warnings = warnings(config, &after, &status);
+        for id in self.proposals().await?.needs_upgrade {
+            warnings.push(format!(
+                "r{id} runs an earlier release: upgrade it, or stop it if it leaves"
+            ));
+        }
+        if let Some(other) = Accepted::read(config, wall_clock()).filter(|it| it != next) {
+            warnings.push(format!("this withdraws your acceptance of {}", id_of(&other)));
+        }
+        Accepted::write(config, next, wall_clock())
+            .map_err(|error| Failure::file(&Accepted::path(config), &error))?;
+        let (id, changes) = (id_of(next), describe(config, &after));
+        let (epoch, needed) = (config.policies().epoch().next().0, config.committee().quorum_min());
+        let json = json!({
+            "proposal": id, "epoch": epoch, "changes": changes, "needed": needed,
+            "decided": false, "warnings": warnings,
+        });
+        console.result(&json, format_args!("proposal {id}\n{}", changes.join("\n")));
+        if !console.is_json() {
+            warnings.iter().for_each(|it| console.note(format_args!("warning: {it}")));
+            console.note(format_args!(
+                "accepted. Epoch {epoch} begins when {needed} operators have accepted this ID, and \
+                 its members are ready"
+            ));
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
+    let mut all = Vec::new();
+    if config.policies().end().is_none() {
+        all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
+    }
+    for removed in config.members().iter().filter(|it| after.member_with(&it.keys.cosign).is_none())
+    {
+        let id = removed.id;
+        all.push("clients of releases up to 0.4.0 need the new policy afterwards".to_owned());
+        if id == config.me() || status.peers.iter().any(|it| it.id == id.0 && it.connected) {
+            all.push(format!(
+                "{id} still runs, and its place is empty until the new member has joined"
+            ));
+        }
+    }
+    if required_members(after.policy()).len() == after.committee().quorum() {
+        all.push(
+            "until the exempt members have joined, one more fault stops the cluster".to_owned(),
+        );
+    }
+    all
+}
+
+fn refusal(error: ConfigError) -> Failure {
+    Failure::usage(error.code(), error)
+}
+
+/// Fetches the open proposals from a gateway or an operations listener.
+pub(crate) async fn fetch(
+    authorities: &Authorities,
+    endpoint: &Endpoint,
+) -> Result<Proposals, Failure> {
+    let response = http::get(authorities, endpoint, "/.well-known/quorate/proposals").await?;
+    match response.status {
+        200 => serde_json::from_slice(&response.body)
+            .map_err(|error| Failure::failed("answer-unexpected", format!("{endpoint}: {error}"))),
+        404 => Err(Failure::failed(
+            "members-needs-upgrade",
+            format!("{endpoint} is no replica of a release that changes members"),
+        )),
+        _ => Err(http::unexpected(endpoint, &response)),
+    }
+}
+
+/// Keeps another member's text from controlling the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

@@ -1,0 +1,193 @@
+//! The configuration of later epochs. A membership config overrides the members in `quorate.toml`.
+
+use super::{Config, ConfigError, ConfigFile, read_text};
+use crate::member::{Member, MemberFile, parse_members};
+use quorate_proof::{
+    ChainRules, MembershipLine, Policy, PolicyChain, PolicyChainError, Strict, Successor,
+};
+use quorate_types::{Epoch, PublicKey};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+/// The public text from which an epoch's policy follows.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct MembershipConfig {
+    /// The URLs of all gateways so far. Programs see them, so the list only grows.
+    pub public_urls: Vec<String>,
+    /// The hash of the common secret, if the chain has one.
+    pub secret: Option<String>,
+    /// What a new member needs for its own file. This overrides nothing.
+    pub settings: BTreeMap<String, toml::Value>,
+    /// The epoch's members.
+    pub members: Vec<MemberFile>,
+    /// The members of the epoch before.
+    pub previous: Vec<MemberFile>,
+}
+
+impl MembershipConfig {
+    /// Reads a successor's config.
+    pub fn of(successor: &Successor) -> Result<Self, ConfigError> {
+        toml::from_str(&successor.config).map_err(|error| {
+            refused(format!("this release cannot read its config: {}", error.message()))
+        })
+    }
+
+    /// Reads the configs of a chain, from epoch 1 on.
+    pub fn all(chain: &PolicyChain) -> Result<Vec<Self>, ConfigError> {
+        chain.proofs().flat_map(|it| &it.next.successors).map(Self::of).collect()
+    }
+}
+
+/// The error for a proposal that must not be approved.
+pub(crate) fn refused(reason: impl std::fmt::Display) -> ConfigError {
+    ConfigError::Referenced {
+        code: "proposal-invalid",
+        message: format!("the change is refused: {reason}"),
+    }
+}
+
+/// What only a chain with changed members has.
+#[derive(Clone, Debug)]
+pub(super) struct LaterEpoch {
+    /// The file as the operator wrote it.
+    local: ConfigFile,
+    membership: MembershipConfig,
+    is_retired: bool,
+}
+
+impl Config {
+    /// Refuses a mode whose members cannot change.
+    pub fn check_changeable(&self) -> Result<(), ConfigError> {
+        let file = &self.file;
+        let obstacles = [
+            (!file.development, "keys that are not for development"),
+            (self.instance.is_some(), "a program"),
+            (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
+            (!file.layer2.is_empty(), "layer 2"),
+            (file.groups.is_some(), "groups"),
+            (self.rules == ChainRules::V1, "`rules` of 1"),
+        ];
+        let Some((_, mode)) = obstacles.into_iter().find(|it| it.0) else { return Ok(()) };
+        let message = format!("members cannot change in a cluster with {mode}");
+        Err(ConfigError::Referenced { code: "members-unsupported", message })
+    }
+
+    /// The current epoch's config, from epoch 1 on.
+    #[must_use]
+    pub fn membership(&self) -> Option<&MembershipConfig> {
+        self.later.as_ref().map(|it| &it.membership)
+    }
+
+    /// The file without what later epochs override.
+    #[must_use]
+    pub fn local_file(&self) -> &ConfigFile {
+        self.later.as_ref().map_or(&self.file, |it| &it.local)
+    }
+
+    /// Whether this folder's member was removed. Its id then belongs to another one.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.later.as_ref().is_some_and(|it| it.is_retired)
+    }
+
+    /// The members of all earlier epochs.
+    pub fn earlier_members(&self) -> Result<Vec<Member>, ConfigError> {
+        let configs = MembershipConfig::all(&self.policies)?;
+        let members = configs.iter().map(|it| parse_members(&it.previous));
+        Ok(members.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    /// The current member with this cosigner key.
+    #[must_use]
+    pub fn member_with(&self, cosigner: &PublicKey) -> Option<&Member> {
+        self.members.iter().find(|it| it.keys.cosign == *cosigner)
+    }
+
+    /// Applies a membership config. The result's policy lacks the membership line.
+    pub(crate) fn with_membership(
+        &self,
+        membership: MembershipConfig,
+    ) -> Result<Self, ConfigError> {
+        let local = self.local_file().clone();
+        let mut file = ConfigFile { members: membership.members.clone(), ..local.clone() };
+        let mut is_retired = true;
+        for member in &mut file.members {
+            // Operators may reach each other through tunnels or private networks.
+            if let Some(known) =
+                local.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&member.cosign))
+            {
+                member.address.clone_from(&known.address);
+                member.operations.clone_from(&known.operations);
+                is_retired &= Some(known.id) != local.replica;
+            }
+        }
+        if file.public_urls.is_empty() {
+            file.public_urls.clone_from(&membership.public_urls);
+        }
+        let later = Some(Arc::new(LaterEpoch { local, membership, is_retired }));
+        Ok(Self { later, ..Self::check(file, self.folder.clone())? })
+    }
+
+    /// Applies a successor, whose policy must follow from its config and from this file.
+    pub(crate) fn with_successor(&self, successor: &Successor) -> Result<Self, ConfigError> {
+        let next = self.with_membership(MembershipConfig::of(successor)?)?;
+        let policy = Policy::parse(&successor.policy).map_err(PolicyChainError::from)?;
+        let line = MembershipLine::of(&policy)?.ok_or(PolicyChainError::Membership)?;
+        if line.text() + next.policy.text() != successor.policy {
+            return Err(next.mismatch_error(
+                format!("epoch {}", line.epoch),
+                &policy.digest(),
+                None,
+            ));
+        }
+        Ok(Self { policy, ..next })
+    }
+
+    /// Moves to the newest epoch that the policy file or the data folder knows.
+    pub(super) fn in_newest_epoch(mut self) -> Result<Self, ConfigError> {
+        let given = self.file.policy.as_ref().map(|name| self.folder.join(name));
+        let stored = Some(self.data().join("log").join(quorate_ledger::policies::FILE))
+            .filter(|it| it.exists());
+        let is_chain = |path: &Path| {
+            read_text(path).is_ok_and(|it| {
+                PolicyChain::is_chain_text(&it) || it.starts_with("# quorate-membership/")
+            })
+        };
+        if stored.is_none() && !given.as_deref().is_some_and(is_chain) {
+            return self.check_policy().map(|()| self);
+        }
+        let mut chain = match &given {
+            Some(path) => read_chain(path)?,
+            None => PolicyChain::clone(&self.policies),
+        };
+        if let Some(path) = &stored {
+            chain.merge(&read_chain(path)?).map_err(|error| in_file(path, &error))?;
+        }
+        self.with_chain(chain)
+    }
+
+    pub(crate) fn with_chain(mut self, chain: PolicyChain) -> Result<Self, ConfigError> {
+        if chain.at(Epoch(0)).is_none() {
+            let message = "a replica's policy file must begin at epoch 0; \
+                           write it with `quorate policy chain`"
+                .to_owned();
+            return Err(ConfigError::Referenced { code: "config-policy-differs", message });
+        }
+        let Some(successor) = chain.proofs().next_back().and_then(|it| it.next.successors.first())
+        else {
+            let path = self.folder.join(self.file.policy.clone().unwrap_or_default());
+            return self.check_policy_text(chain.first().text().to_owned(), path).map(|()| self);
+        };
+        let current = self.with_successor(successor)?;
+        Ok(Self { policies: Arc::new(chain), ..current })
+    }
+}
+
+fn read_chain(path: &Path) -> Result<PolicyChain, ConfigError> {
+    PolicyChain::parse(&read_text(path)?, &Strict).map_err(|error| in_file(path, &error))
+}
+
+fn in_file(path: &Path, error: &PolicyChainError) -> ConfigError {
+    ConfigError::Referenced { code: error.code(), message: format!("{}: {error}", path.display()) }
+}

@@ -1,0 +1,46 @@
+//! The settings that a membership config publishes for new members. No command line is among them.
+
+use crate::{
+    ConfigFile, PROGRAM_SERVICE,
+    settings::{SettingDifference, SharedSettings},
+};
+use std::collections::BTreeMap;
+use toml::Value;
+
+pub(crate) type Settings = BTreeMap<String, Value>;
+
+/// These are only suggestions, because each member may choose its own.
+const LOCAL: [&str; 2] = ["copy.read_routes", "copy.call_timeout_ms"];
+/// These do not concern a member that runs its instance itself.
+const OF_PROGRAMS: [&str; 2] = ["copy.agree", "copy.replace"];
+
+pub(crate) fn of(file: &ConfigFile) -> Settings {
+    let mut settings =
+        SharedSettings::from_config(&ConfigFile { members: Vec::new(), ..file.clone() }).values();
+    settings.insert("chain".to_owned(), file.chain.to_ascii_lowercase().into());
+    for (key, value) in toml::Table::try_from(&file.instance).unwrap_or_default() {
+        let field = format!("copy.{key}");
+        if LOCAL.contains(&&*field) || OF_PROGRAMS.contains(&&*field) {
+            settings.insert(field, value);
+        }
+    }
+    settings
+}
+
+/// Returns a setting that must be equal and is not, or one that this build does not publish.
+pub(crate) fn difference(file: &ConfigFile, published: &Settings) -> Option<SettingDifference> {
+    let own = of(file);
+    let is_free = |field: &str| {
+        LOCAL.contains(&field) || file.service != PROGRAM_SERVICE && OF_PROGRAMS.contains(&field)
+    };
+    let fields = own
+        .keys()
+        .chain(published.keys())
+        .filter(|it| !is_free(it) && own.get(*it) != published.get(*it));
+    let mut differences = fields.map(|field| SettingDifference {
+        field: field.clone(),
+        ours: own.get(field).map(Value::to_string),
+        theirs: published.get(field).map(Value::to_string),
+    });
+    differences.find(|it| !it.is_tuning())
+}

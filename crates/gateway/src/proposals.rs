@@ -1,0 +1,50 @@
+//! The page `proposals`: the open changes of members, as one replica sees them. It has no proof.
+
+use serde::{Deserialize, Serialize};
+
+/// The whole page.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Proposals {
+    /// The current epoch.
+    pub epoch: u64,
+    /// The proposals that some member accepts.
+    pub proposals: Vec<OpenProposal>,
+    /// The linked replicas whose release cannot change members.
+    pub needs_upgrade: Vec<u16>,
+}
+
+/// One proposal.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct OpenProposal {
+    /// Its ID.
+    pub proposal: String,
+    /// What it changes, in lines for people.
+    pub changes: Vec<String>,
+    /// The current members who accept it.
+    pub accepted: Vec<u16>,
+    /// How many must.
+    pub needed: usize,
+    /// The next members who are ready.
+    pub ready: Vec<u16>,
+    /// Those who must be, and are not.
+    pub waiting: Vec<AwaitedMember>,
+    /// Why this replica is not ready.
+    pub reason: Option<String>,
+    /// The error code of that reason.
+    pub code: Option<String>,
+    /// The next policy.
+    pub policy: String,
+    /// The next membership config.
+    pub config: String,
+}
+
+/// A member for whom a proposal waits.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct AwaitedMember {
+    /// Its id in the next epoch.
+    pub replica: u16,
+    /// Its current gateway, which knows the reason.
+    pub gateway: Option<String>,
+    /// The reason, if it is known here.
+    pub reason: Option<String>,
+}

@@ -1,0 +1,67 @@
+//! The end of a handshake between two epochs (rule `links-stay-in-one-epoch`).
+//!
+//! The later side sends one frame: a line with its stable slot, and the part of the policy chain
+//! that the other lacks. Then both close the connection.
+
+use super::frame::{put_frame, read_bytes, read_length};
+use quorate_config::settings::SharedSettings;
+use quorate_proof::{PolicyChain, Strict};
+use quorate_types::{Epoch, PublicKey, Slot};
+use std::{io, sync::Arc};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+
+/// The setting that names the epoch, from epoch 1 on.
+pub(super) const EPOCH_FIELD: &str = "epoch";
+
+#[derive(Debug, thiserror::Error)]
+#[error("the peer is in epoch {0}")]
+pub(super) struct OtherEpoch(Epoch);
+
+/// What a replica's handshakes know about epochs.
+pub(crate) struct EpochHandshake {
+    pub(crate) policies: Arc<PolicyChain>,
+    /// The TLS keys of earlier members. They get the chain, and no link.
+    pub(crate) former: Vec<PublicKey>,
+    pub(crate) stable_slot: Box<dyn Fn() -> Slot + Send + Sync>,
+    pub(crate) on_later: Box<dyn Fn(PolicyChain) + Send + Sync>,
+}
+
+impl EpochHandshake {
+    /// Fails unless both sides are in one epoch, after the chain has passed between them.
+    pub(super) async fn check(
+        &self,
+        link: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        theirs: &SharedSettings,
+    ) -> io::Result<()> {
+        let named = theirs.get(EPOCH_FIELD).unwrap_or("0").trim_matches('"');
+        let epoch = Epoch(named.parse().map_err(io::Error::other)?);
+        if epoch == self.policies.epoch() {
+            return Ok(());
+        }
+        if let Some(missing) = self.policies.since(epoch) {
+            let mut buffer = Vec::new();
+            put_frame(
+                &mut buffer,
+                format!("{}\n{}", (self.stable_slot)(), missing.text()).as_bytes(),
+            );
+            link.write_all(&buffer).await?;
+            link.shutdown().await?;
+        } else {
+            let length = read_length(link).await?.unwrap_or(0);
+            let chain = self.extended(&read_bytes(link, length).await?);
+            (self.on_later)(
+                chain.ok_or_else(|| io::Error::other("the peer does not prove its epoch"))?,
+            );
+        }
+        Err(io::Error::other(OtherEpoch(epoch)))
+    }
+
+    fn extended(&self, frame: &[u8]) -> Option<PolicyChain> {
+        let (_, text) = str::from_utf8(frame).ok()?.split_once('\n')?;
+        // Anybody can make a long valid chain that begins elsewhere.
+        text.strip_prefix(&PolicyChain::of(self.policies.newest().clone()).ok()?.text())?;
+        let mut chain = PolicyChain::clone(&self.policies);
+        chain.merge(&PolicyChain::parse(text, &Strict).ok()?).ok()?;
+        (chain.epoch() > self.policies.epoch()).then_some(chain)
+    }
+}
