@@ -17,6 +17,7 @@ mod fault;
 mod gate;
 mod groups;
 mod init;
+mod join;
 mod keygen;
 mod man;
 mod member;
@@ -63,6 +64,9 @@ pub(crate) enum Command {
     /// Take back your acceptance of a change of members
     #[command(hide = true)]
     Withdraw(accept::Withdraw),
+    /// Write the files of a new member of a running cluster
+    #[command(hide = true)]
+    Join(join::Join),
     /// Accept a difference between an instance's replay and the log
     AcceptDifference(accept_difference::AcceptDifference),
     /// Send a request, verify the response, and print its body
@@ -137,6 +141,7 @@ impl Command {
             Self::Dev(command) => command.run(program, console),
             Self::Init(command) => command.run(program, console),
             Self::Member(command) => command.run(program, console),
+            Self::Join(command) => command.run(program, console),
             Self::Start(command) => command.run(program, console),
             Self::Deploy(command) => command.run(console),
             Self::Propose(command) => command.run(console),

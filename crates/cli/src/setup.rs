@@ -4,7 +4,7 @@ mod agreement;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
 
-use crate::{Exit, Failure, Program, files::canonical_folder};
+use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
 };
@@ -188,4 +188,14 @@ pub(crate) fn failure(error: &InitError) -> Failure {
         | InitError::Write { .. } => Exit::Failed,
     };
     Failure { exit, ..Failure::failed(error.code(), error) }
+}
+
+pub(crate) fn print_tls_advice(program: &Program, console: &Console) {
+    let name = program.name();
+    console.note(format_args!(
+        "gateways that other machines reach must use TLS. Before starting, each organisation gets\n\
+         a certificate for its host, from any authority, and adds it to its quorate.toml:\n  \
+         [tls]\n  certificate = \"fullchain.pem\"\n  key = \"privkey.pem\"\n\
+         If a front end terminates TLS, or the network is trusted: {name} start --insecure-http",
+    ));
 }

@@ -579,10 +579,14 @@ pub(crate) fn bracketed(host: &str) -> String {
 
 /// Returns the text of a new configuration.
 pub(crate) fn config_text(file: &ConfigFile) -> String {
+    config_text_with(file, !file.layer2.is_empty())
+}
+
+pub(crate) fn config_text_with(file: &ConfigFile, states_body_limit: bool) -> String {
     let role = if file.sequencer.is_some() { "sequencer" } else { "replica" };
     // Only these limits are written, so that the others keep the defaults that follow from them.
     let mut limits = String::new();
-    if !file.layer2.is_empty() {
+    if states_body_limit {
         limits += &format!("body_bytes_max = {}\n", file.limits.body_bytes_max);
     }
     if file.limits.certify_timeout_ms != Limits::default().certify_timeout_ms {

@@ -19,6 +19,7 @@
 
 pub mod change;
 mod contact;
+pub mod late;
 mod public;
 mod public_sequencer;
 mod roster;

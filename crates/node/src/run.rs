@@ -281,7 +281,7 @@ fn node_status(
 ) -> Arc<NodeStatus> {
     let instance = host.map(|host| Arc::clone(host.metrics()));
     let reachable = Reachability::new(config.me(), config.committee());
-    let evidence = Evidence::open(&config.data());
+    let evidence = Evidence::open(&config.data()).under(config.policies());
     let status = NodeStatus::new(Arc::clone(metrics), evidence, instance, reachable);
     status.recovered(newest);
     Arc::new(status)

@@ -274,6 +274,10 @@ impl Dev {
                 all.push(load(&prefix, id)?);
             }
         }
+        if all.iter().any(|it| it.config.is_retired()) {
+            return Err(Failure::usage("retired", "members of this cluster were replaced")
+                .hint("start each current member with `quorate start`"));
+        }
         self.check_resumed(&all.iter().map(|it| &it.config).collect::<Vec<_>>(), dir)?;
         Ok(all)
     }

@@ -3,7 +3,9 @@
 use crate::{
     Console, Exit, Failure, Program,
     groups::{GroupArguments, print_conditions},
-    setup::{AnswerArguments, ENGINE_HELP, ProgramArguments, failure, service_for},
+    setup::{
+        AnswerArguments, ENGINE_HELP, ProgramArguments, failure, print_tls_advice, service_for,
+    },
 };
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
 use quorate_types::ReplicaId;
@@ -189,14 +191,4 @@ fn print_joined(program: &Program, console: &Console, joined: &JoinedCluster) {
     if *exposed {
         print_tls_advice(program, console);
     }
-}
-
-fn print_tls_advice(program: &Program, console: &Console) {
-    let name = program.name();
-    console.note(format_args!(
-        "gateways that other machines reach must use TLS. Before starting, each organisation gets\n\
-         a certificate for its host, from any authority, and adds it to its quorate.toml:\n  \
-         [tls]\n  certificate = \"fullchain.pem\"\n  key = \"privkey.pem\"\n\
-         If a front end terminates TLS, or the network is trusted: {name} start --insecure-http",
-    ));
 }

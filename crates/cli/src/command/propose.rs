@@ -7,6 +7,19 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Propose {
+    /// Give a member's id to a new member
+    #[command(after_help = "Examples:\n  \
+        quorate propose replace r2 --member e.toml --without r2 --config replica/quorate.toml")]
+    Replace {
+        /// The member that leaves, such as r2
+        #[arg(value_parser = parse_replica)]
+        replica: ReplicaId,
+        /// The new member's file, from `quorate member new`
+        #[arg(long, value_name = "FILE")]
+        member: PathBuf,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Begin a new epoch with the same members, as a rehearsal
     #[command(after_help = "Examples:\n  quorate propose renew --config replica/quorate.toml")]
     Renew(Common),
@@ -25,6 +38,9 @@ pub(crate) struct Common {
 impl Propose {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let (change, common) = match self {
+            Self::Replace { replica, member, common } => {
+                (Change::Replace { replica, member }, common)
+            }
             Self::Renew(common) => (Change::Renew, common),
         };
         let own = OwnReplica::load(&common.config)?;

@@ -38,6 +38,12 @@ impl Start {
 
     fn run_replica(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config = files::load_config(&self.config)?;
+        if config.is_retired() {
+            let epoch = config.policies().epoch().0;
+            let text = format!("retired: epoch {epoch} does not list this member's keys");
+            console.result(&serde_json::json!({ "retired": true, "epoch": epoch }), text);
+            return Ok(Exit::Done);
+        }
         let service = config
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;

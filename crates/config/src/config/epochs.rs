@@ -184,7 +184,7 @@ impl Config {
     }
 }
 
-fn read_chain(path: &Path) -> Result<PolicyChain, ConfigError> {
+pub(crate) fn read_chain(path: &Path) -> Result<PolicyChain, ConfigError> {
     PolicyChain::parse(&read_text(path)?, &Strict).map_err(|error| in_file(path, &error))
 }
 

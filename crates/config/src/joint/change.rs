@@ -9,6 +9,7 @@ pub use accepted::Accepted;
 pub use check::check_next;
 pub use describe::describe;
 
+use super::roster::Roster;
 use crate::{
     Config, ConfigError, ConfigFile, InitError, MemberFile, MembershipConfig,
     config::{epochs::refused, public_urls},
@@ -16,13 +17,23 @@ use crate::{
 use quorate_crypto::CommonSecret;
 use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PublicUrl, Successor, sha256};
 use quorate_types::ReplicaId;
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 /// What an operator proposes.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// A new epoch with the same members.
     Renew,
+    /// A new member takes over an id.
+    Replace {
+        /// The id.
+        replica: ReplicaId,
+        /// The new member's public file.
+        member: PathBuf,
+    },
 }
 
 /// Builds a proposal that passes [`check_next`]. The members in `without` need not be ready.
@@ -34,9 +45,12 @@ pub fn propose(
     config.check_changeable()?;
     let mut previous = config.membership().map_or(&config.file().members, |it| &it.members).clone();
     previous.sort_by_key(|it| it.id);
-    let members = match change {
-        Change::Renew => previous.clone(),
-    };
+    let mut members = previous.clone();
+    if let Change::Replace { replica, member } = change {
+        let place = members.get_mut(replica.position());
+        *place.ok_or_else(|| refused(format!("there is no member {replica}")))? =
+            new_entry(config, member, *replica)?;
+    }
     if let Some(unknown) = without.iter().find(|it| it.position() >= members.len()) {
         return Err(refused(format!("there is no member {unknown}")).into());
     }
@@ -50,6 +64,11 @@ pub fn propose(
     let next = assemble(config, membership, without)?;
     check_next(config, &next)?;
     Ok(next)
+}
+
+fn new_entry(config: &Config, path: &Path, id: ReplicaId) -> Result<MemberFile, InitError> {
+    let entry = Roster::read_replica(path)?.to_entry(id.0, &config.file().name);
+    Ok(MemberFile { share: entry.share.filter(|_| has_secret(config)), ..entry })
 }
 
 fn assemble(

@@ -63,6 +63,17 @@ impl Roster {
         }
     }
 
+    /// Reads the file of a replica that joins a running cluster. Its date does not matter.
+    pub(super) fn read_replica(path: &Path) -> Result<PublicMember, InitError> {
+        let text = read_bounded(path)?;
+        if is_sequencer(&text) {
+            return Err(invalid(path, &"it describes a sequencer, not a replica").into());
+        }
+        let replica: PublicMember = parse(path, &text)?;
+        replica.check(path)?;
+        Ok(replica)
+    }
+
     /// Returns each replica's group. The list is empty if none names one.
     pub(super) fn groups(&self) -> Result<Vec<GroupId>, ConfigError> {
         let groups: Vec<_> = self

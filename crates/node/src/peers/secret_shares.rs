@@ -27,6 +27,10 @@ pub(crate) struct SecretShares {
 impl SecretShares {
     /// Loads the replica's share. Returns `None` in clusters that were created without shares.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
+        if config.membership().is_some() {
+            // Other members' shares would give another secret.
+            return None;
+        }
         let hashes = config.members().iter().map(|member| member.share).collect::<Option<_>>()?;
         match Self::read(config.keys(), config.me(), hashes) {
             Ok(shares) => Some(Arc::new(shares)),

@@ -9,11 +9,13 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_gateway::DivergentReplica;
+use quorate_proof::PolicyChain;
 use quorate_protocol::Accusation;
 use quorate_system::{
     files::{make_folder, write},
     locked,
 };
+use quorate_types::Epoch;
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -77,6 +79,7 @@ pub fn evidence_in(data: &Path) -> io::Result<Vec<EvidenceFile>> {
 /// The evidence that this replica holds.
 #[derive(Debug)]
 pub(crate) struct Evidence {
+    epoch: Epoch,
     folder: PathBuf,
     /// The evidence by file name.
     items: Mutex<BTreeMap<String, Item>>,
@@ -107,7 +110,18 @@ impl Evidence {
             let name = file.path.file_name()?.to_str()?.to_owned();
             Some((name, Item { divergent: file.divergent, saved: true }))
         });
-        Self { folder: data.join(FOLDER), items: Mutex::new(found.collect()) }
+        Self { epoch: Epoch(0), folder: data.join(FOLDER), items: Mutex::new(found.collect()) }
+    }
+
+    /// Continues in a chain's newest epoch. Evidence against a removed member stays on the disk, but
+    /// does not mark the next holder of its id.
+    pub(crate) fn under(self, policies: &PolicyChain) -> Self {
+        locked(&self.items).retain(|_, Item { divergent, .. }| {
+            let holder = |epoch| policies.at(epoch)?.witnesses().get(usize::from(divergent.id));
+            holder(Epoch(divergent.evidence["epoch"].as_u64().unwrap_or(0)))
+                == holder(policies.epoch())
+        });
+        Self { epoch: policies.epoch(), ..self }
     }
 
     /// Stores an accusation, unless one of its kind is still unacknowledged. Ignores an accusation
@@ -117,7 +131,10 @@ impl Evidence {
         if evidence.is_empty() {
             return;
         }
-        let stem = format!("r{}-{charge}", replica.0);
+        let stem = match self.epoch {
+            Epoch(0) => format!("{replica}-{charge}"),
+            epoch => format!("{replica}-{charge}-epoch-{epoch}"),
+        };
         let file_name = |nth: usize| match nth {
             1 => format!("{stem}.json"),
             nth => format!("{stem}.{nth}.json"),
@@ -129,7 +146,10 @@ impl Evidence {
             return;
         }
         let messages: Vec<_> = evidence.iter().map(|bytes| STANDARD.encode(bytes)).collect();
-        let evidence = json!({ "charge": charge, "messages": messages });
+        let mut evidence = json!({ "charge": charge, "messages": messages });
+        if self.epoch > Epoch(0) {
+            evidence["epoch"] = self.epoch.0.into();
+        }
         let divergent = DivergentReplica { id: replica.0, evidence };
         // The same messages prove no further offence.
         if (1..=before).any(|nth| items[&file_name(nth)].divergent == divergent) {

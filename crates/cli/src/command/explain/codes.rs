@@ -266,6 +266,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Two replicas are in different epochs. The earlier one gets the policy chain and \
          restarts, so this passes within seconds. If it lasts, that replica runs an earlier \
          release.";
+    "join-unlisted":
+        "The newest epoch does not list the keys in this folder. Send its member.toml to an \
+         operator, who runs `quorate propose replace`, and join once a quorum has accepted.";
+    "join-settings":
+        "The options of `quorate join` do not fit the cluster. For a program, pass the files and \
+         the command line of its first version. All shared settings come from the policy chain.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

@@ -1,0 +1,103 @@
+//! `quorate join`: writes the files of a member that a running cluster has admitted.
+
+use crate::{
+    Console, Exit, Failure, Program,
+    arguments::parse_url,
+    policies,
+    runtime::block_on,
+    setup::{failure, print_tls_advice},
+    trust::PolicyArgument,
+};
+use quorate_config::{Config, joint::late::LateMember};
+use serde_json::json;
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate join https://a.example:7400 --policy policy.txt --dir replica\n  \
+    quorate start --config replica/quorate.toml\n\n\
+    The policy may be that of any epoch. In a folder that has a quorate.toml, the command only\n\
+    updates policy.txt.")]
+pub(crate) struct Join {
+    /// The gateway of a member that stays
+    url: String,
+    #[command(flatten)]
+    policy: PolicyArgument,
+    /// The folder that `quorate member new` has made
+    #[arg(long)]
+    dir: PathBuf,
+    /// How long to wait for the change that admits this member
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    max_time: u64,
+}
+
+impl Join {
+    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        let member = LateMember { dir: self.dir.clone(), program: None, service: None };
+        let path = member.config_path();
+        if path.exists() {
+            console.note(format_args!("note: {} exists, and stays as it is", path.display()));
+        }
+        let config = self.wait_until_listed(&member, console)?;
+        if config.is_retired() {
+            return Err(Failure::failed("retired", "this member was removed from the cluster"));
+        }
+        let (me, epoch, exposed) = (config.me(), config.policies().epoch(), config.is_exposed());
+        let json = json!({
+            "replica": me.0, "epoch": epoch.0, "config": path.to_string_lossy(), "exposed": exposed,
+        });
+        console.result(&json, format_args!("replica {me} in epoch {epoch}"));
+        if !console.is_json() {
+            console.note(format_args!(
+                "start it with\n  {} start --config {}",
+                program.name(),
+                path.display()
+            ));
+            if exposed {
+                print_tls_advice(program, console);
+            }
+        }
+        Ok(Exit::Done)
+    }
+
+    fn wait_until_listed(&self, member: &LateMember, console: &Console) -> Result<Config, Failure> {
+        let given = self.policy.given().ok_or_else(|| {
+            Failure::usage("policy-needed", "joining needs a trusted policy")
+                .hint("get it from a member, and pass it with --policy")
+        })?;
+        let (mut chain, endpoint) = (policies::read(&given)?, parse_url(&self.url)?.endpoint);
+        let (started, mut reported) = (Instant::now(), None);
+        loop {
+            let obstacle = match block_on(policies::follow(
+                &mut chain,
+                &endpoint,
+                &self.policy.authorities(),
+            ))? {
+                Ok(()) => match member.join(&chain).map_err(|error| failure(&error))? {
+                    Some(config) => return Ok(config),
+                    None => Failure::failed(
+                        "join-unlisted",
+                        format!("epoch {} does not list this member's keys", chain.epoch()),
+                    )
+                    .hint("`quorate proposals URL` shows what the change waits for"),
+                },
+                // The gateway may be restarting for this very change.
+                Err(failure) if failure.exit == Exit::Failed => failure,
+                Err(failure) => return Err(failure),
+            };
+            if started.elapsed().as_secs() >= self.max_time {
+                return Err(obstacle);
+            }
+            if reported.replace(obstacle.code.clone()) != Some(obstacle.code) && !console.is_json()
+            {
+                console.note(format_args!("waiting: {}", obstacle.message));
+            }
+            std::thread::sleep(POLL_PERIOD);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Writes the files of a member that joins a running cluster.
+
+use super::{
+    change::settings::{self, Settings},
+    contact,
+    roster::Roster,
+};
+use crate::{
+    ClusterPlan, Config, ConfigError, ConfigFile, InitError, JointSetupError, MembershipConfig,
+    config::{epochs::read_chain, folder_of, is_external, read_text},
+    init::{
+        NewCluster, POLICY_FILE, ProgramSpec, begin_staging, commit_staging, config_file,
+        config_text_with, copy_program, write_new,
+    },
+    member::MEMBER_FILE,
+    secrets::Secrets,
+};
+use quorate_proof::PolicyChain;
+use quorate_system::files;
+use std::path::PathBuf;
+use toml::{Table, Value};
+
+/// What a new member's operator supplies. All else comes from the chain.
+#[derive(Clone, Debug)]
+pub struct LateMember {
+    /// The folder that `member new` has made.
+    pub dir: PathBuf,
+    /// The first version of the service's program.
+    pub program: Option<ProgramSpec>,
+    /// The URL of an instance that the operator runs.
+    pub service: Option<String>,
+}
+
+impl LateMember {
+    /// The path of the member's configuration.
+    #[must_use]
+    pub fn config_path(&self) -> PathBuf {
+        self.dir.join("quorate.toml")
+    }
+
+    /// Writes the member's files, if the newest epoch of a verified chain lists its keys. It gets no
+    /// vote log, so it will rejoin. If the files exist, only the policy file is updated.
+    pub fn join(&self, chain: &PolicyChain) -> Result<Option<Config>, InitError> {
+        let path = self.config_path();
+        if path.exists() {
+            return self.update(chain.clone()).map(Some);
+        }
+        let (own, keys) =
+            (Roster::read_replica(&self.dir.join(MEMBER_FILE))?, self.dir.join("keys"));
+        if !own.matches_secrets(&Secrets::read(&keys)?) {
+            return Err(JointSetupError::NotListed(keys).into());
+        }
+        let Some(MembershipConfig { settings, members, .. }) = MembershipConfig::all(chain)?.pop()
+        else {
+            return Ok(None);
+        };
+        let Some(id) =
+            members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&own.cosign)).map(|it| it.id)
+        else {
+            return Ok(None);
+        };
+        let (origin, contact) = (chain.newest().origin(), own.contact());
+        let plan = self.plan(&origin.name, &settings)?;
+        let aliases = contact::aliases([&contact].into_iter(), &plan.name);
+        let cluster =
+            NewCluster { chain: origin.chain, genesis_ms: 0, aliases, members, bootstrap: false };
+        let file =
+            with_settings(config_file(&plan, &cluster, id, own.port, &contact.host()), &settings)?;
+        let text = config_text_with(&file, true);
+        let config = Config::parse(&text, folder_of(&path)?)?.with_chain(chain.clone())?;
+        let staging = begin_staging(&self.dir)?;
+        copy_program(&plan, staging.path())?;
+        self.write_chain(&config)?;
+        write_new(&staging.path().join("quorate.toml"), &text)?;
+        commit_staging(staging, &self.dir)?;
+        Ok(Some(config))
+    }
+
+    fn update(&self, mut chain: PolicyChain) -> Result<Config, InitError> {
+        let path = self.config_path();
+        let config = Config::parse(&read_text(&path)?, folder_of(&path)?)?;
+        // A gateway that lags must not set the file back.
+        if let Ok(known) = read_chain(&self.policy_path(&config)) {
+            chain.merge(&known).map_err(ConfigError::from)?;
+        }
+        let config = config.with_chain(chain)?;
+        if config.policies().end().is_some() {
+            self.write_chain(&config)?;
+        }
+        Ok(config)
+    }
+
+    fn policy_path(&self, config: &Config) -> PathBuf {
+        self.dir.join(config.file().policy.clone().unwrap_or(POLICY_FILE.into()))
+    }
+
+    fn write_chain(&self, config: &Config) -> Result<(), InitError> {
+        let path = self.policy_path(config);
+        files::write(&path, config.policies().text())
+            .map_err(|source| InitError::Write { path, source })
+    }
+
+    fn plan(&self, name: &str, settings: &Settings) -> Result<ClusterPlan, ConfigError> {
+        let published = settings.get("service").and_then(Value::as_str).unwrap_or_default();
+        let has_instance =
+            self.program.is_some() || self.service.as_deref().is_some_and(is_external);
+        if has_instance != (published == "http") {
+            return Err(mismatch(match has_instance {
+                true => format!("the cluster runs {published:?}, so omit --run and --service"),
+                false => {
+                    "the cluster runs a program: pass its first version with --files and --run"
+                        .to_owned()
+                }
+            }));
+        }
+        let call_timeout_ms =
+            settings.get("copy.call_timeout_ms").and_then(|it| it.clone().try_into().ok());
+        Ok(ClusterPlan {
+            dir: self.dir.clone(),
+            name: name.to_owned(),
+            service: self.service.clone().unwrap_or(published.to_owned()),
+            program: self.program.clone().map(|it| ProgramSpec { call_timeout_ms, ..it }),
+            ..ClusterPlan::example(&self.dir)
+        })
+    }
+}
+
+/// Replaces this build's defaults with what the chain was created with.
+fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile, ConfigError> {
+    (file.request_rules, file.hardening) = (None, None);
+    file.instance.agree.clear();
+    let mut table = Table::try_from(&file).map_err(mismatch)?;
+    for (field, value) in settings.iter().filter(|(field, _)| *field != "service") {
+        let (parent, key) = match field.split_once('.') {
+            Some((name, key)) => {
+                (table.entry(name).or_insert(Table::new().into()).as_table_mut(), key)
+            }
+            None => (Some(&mut table), &**field),
+        };
+        parent.into_iter().for_each(|it| drop(it.insert(key.to_owned(), value.clone())));
+    }
+    let file = table.try_into().map_err(mismatch)?;
+    // This also refuses every key that a chain has no say in, such as a command line or a path.
+    settings::difference(&file, settings).map_or(Ok(file), |it| Err(mismatch(it)))
+}
+
+fn mismatch(reason: impl ToString) -> ConfigError {
+    ConfigError::Referenced { code: "join-settings", message: reason.to_string() }
+}
