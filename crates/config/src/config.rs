@@ -606,7 +606,7 @@ impl Config {
     /// Returns the settings for reviewing a replay that differs from the log.
     pub fn review_plan(&self) -> ReviewPlan {
         ReviewPlan {
-            policy: self.policy.clone(),
+            policies: self.policies.clone(),
             quorum: self.committee.quorum_min(),
             wait_max: Duration::from_millis(self.file.instance.start_timeout_ms),
             data_dir: self.data(),

@@ -102,6 +102,12 @@ impl CommonSecret {
         )
     }
 
+    /// Takes a copy from a peer. The caller must compare its [`Self::hash`].
+    #[must_use]
+    pub fn from_peer(bytes: &[u8]) -> Option<Self> {
+        Some(Self(Zeroizing::new(bytes.try_into().ok()?)))
+    }
+
     /// Derives the secret from all replicas' shares, in replica order. A party that lacks any share
     /// learns nothing about it.
     #[must_use]

@@ -12,7 +12,7 @@ use super::{
     state_loss::StateLoss,
 };
 use quorate_ledger::Disk;
-use quorate_proof::Policy;
+use quorate_proof::PolicyChain;
 use quorate_replica::{
     acceptance::Acceptances,
     difference::{Difference, Parts},
@@ -45,7 +45,7 @@ const ENTRIES_PER_TURN: u64 = 256;
 /// The settings for a replay that differs from the log.
 pub struct ReviewPlan {
     /// The chain's policy, which holds the operators' keys and the quorum.
-    pub policy: Policy,
+    pub policies: Arc<PolicyChain>,
     /// The number of operators who must accept a difference.
     pub quorum: usize,
     /// The longest wait between an instance's start and its replay.
@@ -90,7 +90,7 @@ impl ReplayReview {
         // The file may be left from before the restart.
         let _ = fs::remove_file(&details_path);
         Self {
-            acceptances: Acceptances::new(plan.policy),
+            acceptances: Acceptances::of_chain(&plan.policies),
             searched: Index(u64::MAX)..Index(u64::MAX),
             started,
             others_answer: false,

@@ -131,7 +131,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "deploy-missing":
         "The replicas agreed on a new version of the service's program, but this replica or \
          sequencer lacks it, so its instance answers nothing. Run `quorate deploy --config \
-         quorate.toml` with the same command line and files as the others. The instance continues \
+         quorate.toml` with the same command line and files as the others, and with any body rules \
+         and own ports that they added. The instance continues \
          within seconds.";
     "deploy-same-version":
         "The service already runs this version: the command line and the files are the same. A \

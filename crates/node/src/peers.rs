@@ -17,5 +17,6 @@ pub(crate) mod dispatch;
 pub(crate) mod faults;
 mod offers;
 pub(crate) mod pages;
+pub(crate) mod secret_copies;
 pub(crate) mod secret_shares;
 pub(crate) mod sequencers;

@@ -30,6 +30,7 @@ use crate::{
         dispatch::Dispatcher,
         faults::Faults,
         pages::PageSender,
+        secret_copies::SecretCopies,
         secret_shares::SecretShares,
         sequencers::{ServerEvent, ServerFeed},
     },
@@ -375,10 +376,12 @@ fn start_host(
     }
     // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
     // the replica tells the host.
-    let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_));
+    let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_) | Record::Epoch { .. });
     let may_be_first = !recovered.lost || config.file().bootstrap && !recovered.has_voted;
-    let is_at_genesis =
-        recovered.log_size <= 1 && !recovered.records.iter().any(is_vote) && may_be_first;
+    let is_at_genesis = recovered.log_size <= 1
+        && !recovered.records.iter().any(is_vote)
+        && may_be_first
+        && config.membership().is_none();
     let inbox = Arc::clone(inbox);
     let snapshots = instance.snapshots.clone().map(|plan| -> Result<_, RunError> {
         let disk = DataFolder::open_instance_snapshots(&config.data())
@@ -535,7 +538,9 @@ fn start_links(
         is_forward: |message| matches!(message, Message::Forward(_)),
         is_transfer: |message| matches!(message, Message::Sync(_)),
     });
+    let secret = SecretCopies::open(config);
     let receive = Arc::new(Dispatcher {
+        secret: secret.clone(),
         carrier: Arc::clone(&carrier),
         inbox: Arc::clone(inbox),
         status: Arc::clone(status),
@@ -546,6 +551,9 @@ fn start_links(
     let sequencers = server.iter().flat_map(|(feed, _)| feed.links(&config.sequencer_keys()));
     let links =
         Links::start(listener, &identity, &peers, sequencers.collect(), receive).map_err(failed)?;
+    if let Some(secret) = secret {
+        tokio::spawn(secret.fetch(links.clone()));
+    }
     if let Some(shares) = shares {
         tokio::spawn(shares.gather(links.clone()));
     }

@@ -5,10 +5,11 @@ use crate::{
     arguments::parse_url,
     policies,
     runtime::block_on,
-    setup::{failure, print_tls_advice},
+    setup::{ProgramArguments, failure, print_tls_advice},
     trust::PolicyArgument,
 };
 use quorate_config::{Config, joint::late::LateMember};
+use quorate_host::program::Preamble;
 use serde_json::json;
 use std::{
     path::PathBuf,
@@ -22,7 +23,9 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
     quorate join https://a.example:7400 --policy policy.txt --dir replica\n  \
     quorate start --config replica/quorate.toml\n\n\
     The policy may be that of any epoch. In a folder that has a quorate.toml, the command only\n\
-    updates policy.txt.")]
+    updates policy.txt.\n\n\
+    For a program, pass --files and --run of its first version. Its rules come from the cluster.\n\
+    Supply later versions with `quorate deploy` when `quorate status` asks for them.")]
 pub(crate) struct Join {
     /// The gateway of a member that stays
     url: String,
@@ -34,11 +37,20 @@ pub(crate) struct Join {
     /// How long to wait for the change that admits this member
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     max_time: u64,
+    /// The URL of an instance of the service that you run yourself
+    #[arg(long, value_name = "URL")]
+    service: Option<String>,
+    #[command(flatten)]
+    program: ProgramArguments,
 }
 
 impl Join {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let member = LateMember { dir: self.dir.clone(), program: None, service: None };
+        let member = LateMember {
+            dir: self.dir.clone(),
+            program: self.program.cluster_spec(None)?,
+            service: self.service.clone(),
+        };
         let path = member.config_path();
         if path.exists() {
             console.note(format_args!("note: {} exists, and stays as it is", path.display()));
@@ -46,6 +58,10 @@ impl Join {
         let config = self.wait_until_listed(&member, console)?;
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
+        }
+        let rules = Preamble::of_names(&config.file().instance.agree).unwrap_or_default();
+        for error in rules.mechanisms.iter().flatten().filter_map(|it| it.check().err()) {
+            console.warning(error.code(), &error.to_string());
         }
         let (me, epoch, exposed) = (config.me(), config.policies().epoch(), config.is_exposed());
         let json = json!({

@@ -38,6 +38,7 @@ impl Start {
 
     fn run_replica(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config = files::load_config(&self.config)?;
+        next_epoch::wait_for_old_instances(&config);
         if config.is_retired() {
             let epoch = config.policies().epoch().0;
             let text = format!("retired: epoch {epoch} does not list this member's keys");

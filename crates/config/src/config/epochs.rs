@@ -62,7 +62,13 @@ impl Config {
         let file = &self.file;
         let obstacles = [
             (!file.development, "keys that are not for development"),
-            (self.instance.is_some(), "a program"),
+            // All of them would be fenced at once, because the replicas restart.
+            (
+                self.instance
+                    .as_ref()
+                    .is_some_and(|it| it.reset.is_none() && it.snapshots.is_none()),
+                "`copy.restore` of `fence`",
+            ),
             (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
             (!file.layer2.is_empty(), "layer 2"),
             (file.groups.is_some(), "groups"),

@@ -129,7 +129,12 @@ impl Replica {
             history: CallHistory { reader: log.reader(), rules: rules() },
             reset: Some(ResetMethod::Program(Box::new(site.plan()))),
             snapshots: None,
-            review: ReviewPlan { policy: policy.clone(), quorum: 3, wait_max, data_dir },
+            review: ReviewPlan {
+                policies: quorate_proof::PolicyChain::of(policy.clone()).unwrap().into(),
+                quorum: 3,
+                wait_max,
+                data_dir,
+            },
             is_at_genesis: items.len() == 1,
             on_answers: Arc::new(move |_, answers| _ = sender.send(answers)),
         });

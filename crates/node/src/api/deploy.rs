@@ -155,8 +155,9 @@ impl Node {
     ) -> Result<(), Refusal> {
         let (replica, signature) = (self.config.me(), Signature([0; 64]));
         let mut acceptance = Acceptance { replica, deployment, version, serial, signature };
-        acceptance.signature =
-            self.vote_signer.sign(&acceptance_statement(&self.domain(), &acceptance));
+        acceptance.signature = self
+            .vote_signer
+            .sign(&acceptance_statement(&Domain::of(self.config.policy()), &acceptance));
         let (data, signed) = (self.config.data(), acceptance.clone());
         let recorded = blocking(move || OwnAcceptance::record(&data, &signed)).await?;
         recorded.map_err(|error| Refusal::new(500, "program-files", error.to_string()))?;

@@ -10,6 +10,7 @@ use quorate_gateway::{
     codes,
     proposals::{AwaitedMember, OpenProposal, Proposals},
 };
+use quorate_host::InstanceState;
 use quorate_replica::epochs::{
     Approvals, Stance,
     approval::{is_quorum, required_members},
@@ -91,6 +92,13 @@ impl Node {
     fn check_fit(&self, after: &Config) -> Result<(), Refusal> {
         if let Some(reason) = self.not_ready_reason(&self.status.latest()) {
             return Err(reason);
+        }
+        if self
+            .status
+            .instance()
+            .is_some_and(|it| !matches!(it.state(), InstanceState::InStep { .. }))
+        {
+            return Err(codes::NOT_READY.refusal("its instance of the service is not in step"));
         }
         let linked =
             self.config.committee().replicas().filter(|it| self.status.reachability.reaches(*it));

@@ -3,7 +3,10 @@
 use crate::{
     inbox::{Inbox, Notice},
     link::Receive,
-    peers::{carrier::BodyCarrier, checkpoints::Checkpoints, secret_shares::SecretShares},
+    peers::{
+        carrier::BodyCarrier, checkpoints::Checkpoints, secret_copies::SecretCopies,
+        secret_shares::SecretShares,
+    },
     status::NodeStatus,
 };
 use bytes::Bytes;
@@ -24,6 +27,7 @@ pub(crate) struct Dispatcher<M> {
     pub(crate) status: Arc<NodeStatus>,
     /// `None` in clusters that were created without shares.
     pub(crate) shares: Option<Arc<SecretShares>>,
+    pub(crate) secret: Option<Arc<SecretCopies>>,
     /// `None` if the service has no checkpoints.
     pub(crate) checkpoints: Option<Arc<Checkpoints>>,
 }
@@ -31,6 +35,7 @@ pub(crate) struct Dispatcher<M> {
 impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
         if self.carrier.receive(from, &bytes)
+            || self.secret.as_ref().is_some_and(|it| it.receive(from, &bytes))
             || self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
             || self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes))
         {
@@ -84,6 +89,7 @@ mod tests {
                 is_transfer: |_| false,
             }),
             shares: None,
+            secret: None,
             checkpoints: None,
         };
         let wire = Slot(7).to_wire();

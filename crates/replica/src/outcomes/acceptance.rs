@@ -21,7 +21,7 @@
 use crate::outcomes::difference::Parts;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::Domain;
-use quorate_proof::{Policy, SignatureCheck as _, Strict};
+use quorate_proof::{Policy, PolicyChain, SignatureCheck as _, Strict};
 use quorate_types::{Exchange, Index, ReplicaId, Request, Response, Salt, Signature, Wire};
 use std::collections::VecDeque;
 
@@ -151,20 +151,72 @@ pub(crate) fn is_recorded(Exchange { request, response }: &Exchange) -> bool {
 /// The valid acceptances in a part of the log.
 #[derive(Clone, Debug)]
 pub struct Acceptances {
+    /// Those of each epoch, with its first index. Ids change hands, so epochs do not add up.
+    epochs: Vec<(Index, EpochScopes)>,
+}
+
+impl Acceptances {
+    /// Starts without any acceptance, for a chain whose members have not changed.
+    #[must_use]
+    pub fn new(policy: Policy) -> Self {
+        Self { epochs: vec![(Index(0), EpochScopes::new(policy))] }
+    }
+
+    /// Starts without any acceptance.
+    #[must_use]
+    pub fn of_chain(chain: &PolicyChain) -> Self {
+        let starts = [0].into_iter().chain(chain.proofs().map(|it| it.certificate.head.size));
+        let epoch = |first| (Index(first), EpochScopes::new(chain.covering(first + 1).clone()));
+        Self { epochs: starts.map(epoch).collect() }
+    }
+
+    /// Reads a logged exchange. Returns whether it is a new, valid acceptance.
+    pub fn read(&mut self, entry: Index, exchange: &Exchange) -> bool {
+        self.epochs
+            .iter_mut()
+            .rfind(|it| it.0 <= entry)
+            .is_some_and(|it| it.1.read(entry, exchange))
+    }
+
+    /// Whether a quorum of one epoch's operators accepts that these parts differ.
+    #[must_use]
+    pub fn is_accepted(&self, entry: Index, request: &Request, parts: Parts) -> bool {
+        self.epochs.iter().any(|it| it.1.is_accepted(entry, request, parts))
+    }
+
+    /// Whether a quorum of one epoch's operators names this entry or its path.
+    #[must_use]
+    pub fn is_named(&self, entry: Index, request: &Request) -> bool {
+        self.epochs.iter().any(|it| it.1.is_named(entry, request))
+    }
+
+    /// The operators who have accepted it in the newest epoch.
+    #[must_use]
+    pub fn accepted_by(&self, entry: Index, request: &Request, parts: Parts) -> Vec<ReplicaId> {
+        self.epochs.last().map(|it| it.1.accepted_by(entry, request, parts)).unwrap_or_default()
+    }
+
+    /// Every acceptance, with its operator and its entry.
+    pub fn all(&self) -> impl Iterator<Item = (ReplicaId, Index, &Scope)> {
+        self.epochs.iter().flat_map(|it| it.1.all())
+    }
+}
+
+#[derive(Clone, Debug)]
+struct EpochScopes {
     policy: Policy,
     /// Each operator's scopes with the entries that record them, oldest first.
     scopes: Vec<VecDeque<(Index, Scope)>>,
 }
 
-impl Acceptances {
+impl EpochScopes {
     /// No acceptances yet, on the chain of this policy.
-    #[must_use]
-    pub fn new(policy: Policy) -> Self {
+    fn new(policy: Policy) -> Self {
         Self { scopes: vec![VecDeque::new(); policy.witnesses().len()], policy }
     }
 
     /// Reads an entry of the log. Returns whether it adds an acceptance.
-    pub fn read(&mut self, entry: Index, exchange: &Exchange) -> bool {
+    fn read(&mut self, entry: Index, exchange: &Exchange) -> bool {
         let Some(signed) = SignedScope::in_request(&exchange.request) else { return false };
         let Some(scopes) = self.scopes.get_mut(signed.replica.position()) else { return false };
         let is_new = scopes.iter().all(|(_, scope)| *scope != signed.scope);
@@ -179,15 +231,13 @@ impl Acceptances {
     }
 
     /// Whether a quorum accepts that these parts of the answer to an entry's request differ.
-    #[must_use]
-    pub fn is_accepted(&self, entry: Index, request: &Request, parts: Parts) -> bool {
+    fn is_accepted(&self, entry: Index, request: &Request, parts: Parts) -> bool {
         self.policy.is_global_quorum(&self.accepting(entry, request, parts))
     }
 
     /// Whether a quorum covers an entry by its number or by a prefix of its path, and not only by
     /// its method.
-    #[must_use]
-    pub fn is_named(&self, entry: Index, request: &Request) -> bool {
+    fn is_named(&self, entry: Index, request: &Request) -> bool {
         let names = |(_, scope): &(Index, Scope)| {
             scope.covers(entry, request) && (scope.entry == entry || scope.path != "/")
         };
@@ -196,14 +246,13 @@ impl Acceptances {
     }
 
     /// The operators who accept it so far.
-    #[must_use]
-    pub fn accepted_by(&self, entry: Index, request: &Request, parts: Parts) -> Vec<ReplicaId> {
+    fn accepted_by(&self, entry: Index, request: &Request, parts: Parts) -> Vec<ReplicaId> {
         let accepting = self.accepting(entry, request, parts).into_iter().zip(0..);
         accepting.filter(|(accepts, _)| *accepts).map(|(_, replica)| ReplicaId(replica)).collect()
     }
 
     /// Every acceptance, with its operator and the entry that records it.
-    pub fn all(&self) -> impl Iterator<Item = (ReplicaId, Index, &Scope)> {
+    fn all(&self) -> impl Iterator<Item = (ReplicaId, Index, &Scope)> {
         self.scopes.iter().zip(0..).flat_map(|(scopes, replica)| {
             scopes.iter().map(move |(entry, scope)| (ReplicaId(replica), *entry, scope))
         })

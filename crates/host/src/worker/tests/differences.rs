@@ -21,7 +21,12 @@ fn policy() -> Policy {
 }
 
 pub(super) fn plan(data: &Path) -> ReviewPlan {
-    ReviewPlan { policy: policy(), quorum: 3, wait_max: WAIT_MAX, data_dir: data.to_owned() }
+    ReviewPlan {
+        policies: quorate_proof::PolicyChain::of(policy()).unwrap().into(),
+        quorum: 3,
+        wait_max: WAIT_MAX,
+        data_dir: data.to_owned(),
+    }
 }
 
 fn acceptance(operator: u8, scope: Scope) -> Request {
