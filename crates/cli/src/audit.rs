@@ -30,8 +30,8 @@ use folder::DataFolder;
 use indicatif::ProgressBar;
 use quorate_ledger::{DiskError, FileDisk, Owner};
 use quorate_node::backup::Folders;
-use quorate_proof::{ChainRules, Coverage, Policy, RequestRules};
-use quorate_replica::ExecutionRules;
+use quorate_proof::{ChainRules, Coverage, PolicyChain, RequestRules};
+use quorate_replica::{ExecutionRules, epochs::EpochRules};
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
 use source::{Exchanges, LogSource};
@@ -116,15 +116,17 @@ pub(crate) enum Replayer {
 /// Audits a data folder or a backup against a trusted policy, and executes all requests again.
 pub(crate) async fn audit_folder(
     dir: &Path,
-    policy: &Policy,
+    policies: &PolicyChain,
     services: &Services,
     service: Option<&str>,
     console: &Console,
 ) -> Result<(), Failure> {
     let audited = async {
-        let mut source = LogSource::Folder(Box::new(DataFolder::open(dir.to_owned(), policy)?));
+        let mut source =
+            LogSource::Folder(Box::new(DataFolder::open(dir.to_owned(), policies.first())?));
+        let policies = &source.extended(policies.clone()).await?;
         let replayer = Replayer::Service(service.map(str::to_owned));
-        audit(policy, &mut source, 0, services, replayer, console).await
+        audit(policies, &mut source, 0, services, replayer, console).await
     };
     match audited.await {
         Ok(_) => Ok(()),
@@ -148,7 +150,7 @@ pub(crate) fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay
 
 /// Audits the log of a source, starting at entry `from`.
 pub(crate) async fn audit(
-    policy: &Policy,
+    policies: &PolicyChain,
     source: &mut LogSource,
     from: u64,
     services: &Services,
@@ -156,31 +158,38 @@ pub(crate) async fn audit(
     console: &Console,
 ) -> AuditResult<report::AuditReport> {
     let started = Instant::now();
-    ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
-    let certified = source.head(policy).await?;
+    ChainRules::of_policy(policies.first().text())
+        .map_err(|error| Failure::usage(error.code(), error))?;
+    let certified = source.head(policies).await?;
     let replayer = match replayer {
         Replayer::Service(None) => Replayer::Service(source.service().await),
         chosen => chosen,
     };
-    let mut walk = LogWalk::new(policy, certified.head, from, services, replayer)?;
-    if let Some(head) = source.snapshot_head(policy)? {
+    let mut walk = LogWalk::new(policies, certified.head, from, services, replayer)?;
+    if let Some(head) = source.snapshot_head(policies)? {
         walk.expect_head(&head, head.size.saturating_sub(1))?;
     }
     let bar = console.progress_bar(certified.head.size, PROGRESS_TEMPLATE);
     walk.skip_exchanges(source.pruned())?;
     while walk.next_index() < certified.head.size {
-        check_bundle(source, &mut walk, policy, certified.head.size, &bar).await?;
+        check_bundle(source, &mut walk, policies, certified.head.size, &bar).await?;
     }
     bar.finish_and_clear();
     let summary = walk.finish()?;
-    Ok(report::AuditReport::new(policy, &certified, summary, source.notes(), started.elapsed()))
+    Ok(report::AuditReport::new(
+        policies.first(),
+        &certified,
+        summary,
+        source.notes(),
+        started.elapsed(),
+    ))
 }
 
 /// Checks the entries of one bundle.
 async fn check_bundle(
     source: &mut LogSource,
     walk: &mut LogWalk<'_>,
-    policy: &Policy,
+    policies: &PolicyChain,
     size: u64,
     bar: &ProgressBar,
 ) -> AuditResult<()> {
@@ -201,32 +210,36 @@ async fn check_bundle(
         walk.skip_exchanges(source.pruned())?;
         for (position, entry) in chunk.iter().enumerate() {
             if walk.slot_ends_before(entry) {
-                close_slot(source, walk, policy).await?;
+                close_slot(source, walk, policies).await?;
             }
             walk.check_entry(entry.clone(), exchanges.get(position)).await?;
             bar.inc(1);
         }
     }
     if walk.next_index() == size {
-        close_slot(source, walk, policy).await?;
+        close_slot(source, walk, policies).await?;
     }
     walk.compare_tiles(source).await
 }
 
 /// Returns the rules for executing requests, as far as the policy defines them.
-fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> ExecutionRules {
+fn execution_rules(
+    policies: &PolicyChain,
+    genesis: UnixMillis,
+    coverage: Coverage,
+) -> ExecutionRules {
     // Unknown rules were rejected when the audit began.
-    let version = ChainRules::of_policy(policy.text()).unwrap_or_default();
-    let limits = quorate_config::chain_limits(policy, version);
+    let version = ChainRules::of_policy(policies.first().text()).unwrap_or_default();
+    let limits = quorate_config::chain_limits(policies.first(), version);
     ExecutionRules {
-        authority: policy.origin().name.clone(),
-        chain: policy.origin().chain,
+        authority: policies.first().origin().name.clone(),
+        chain: policies.first().origin().chain,
         version,
-        requests: RequestRules::of_policy(policy.text()),
-        hardening: quorate_proof::Hardening::of_policy(policy.text()),
+        requests: RequestRules::of_policy(policies.first().text()),
+        hardening: quorate_proof::Hardening::of_policy(policies.first().text()),
         coverage,
-        policy: policy.digest(),
-        epochs: None,
+        policy: policies.first().digest(),
+        epochs: Some(EpochRules::of(policies.clone().into())),
         genesis,
         body_max: limits.body_max,
         replay_window: limits.replay_window,
@@ -240,10 +253,10 @@ fn execution_rules(policy: &Policy, genesis: UnixMillis, coverage: Coverage) -> 
 async fn close_slot(
     source: &mut LogSource,
     walk: &mut LogWalk<'_>,
-    policy: &Policy,
+    policies: &PolicyChain,
 ) -> AuditResult<()> {
     let proof = match walk.wants_proof() {
-        Some(last) => Some(source.proof(policy, last).await?),
+        Some(last) => Some(source.proof(policies, last).await?),
         None => None,
     };
     let engine = match walk.wants_engine_digest() {

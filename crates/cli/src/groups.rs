@@ -4,7 +4,7 @@ use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::Authorities;
 use quorate_config::{Config, GroupPlan};
 use quorate_gateway::{GroupGateways, Status};
-use quorate_proof::{GroupId, Policy, SentRequest, TenantRule};
+use quorate_proof::{GroupId, Policy, PolicyChain, SentRequest, TenantRule};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::{
@@ -90,6 +90,16 @@ impl GroupChoice {
     /// Whether a policy has several parts, and the option names none.
     pub(crate) fn is_open(&self, policy: &Policy) -> bool {
         self.group.is_none() && policy.parts().len() > 1
+    }
+
+    /// Like [`Self::select`], with all known epochs.
+    pub(crate) fn select_chain(
+        &self,
+        chain: PolicyChain,
+        origin: Option<&str>,
+    ) -> Result<PolicyChain, Failure> {
+        let policy = self.select(chain.newest(), origin)?;
+        Ok(if policy == *chain.newest() { chain } else { PolicyChain::of(policy)? })
     }
 
     /// Returns the named part of a policy, or else its only one, or else the one with `origin`.

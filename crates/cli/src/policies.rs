@@ -1,11 +1,17 @@
 //! Follows changes of members, from a trusted policy.
 
 use crate::{
-    Failure,
+    Console, Failure,
     trust::{pin_failure, trust_failure},
 };
-use quorate_client::{Authorities, Call, Endpoint, Ground, TrustError, Trusted, plain_with};
-use quorate_proof::{PolicyChain, PolicyChainError, Strict};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_client::{Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, plain_with};
+use quorate_ledger::FileDisk;
+use quorate_proof::{
+    MembershipLine, Policy, PolicyChain, PolicyChainError, ReceivedResponse, Strict, TlogProof,
+    read::has_read_proof,
+};
+use quorate_types::Epoch;
 use std::{path::Path, time::Duration};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,4 +65,59 @@ pub(crate) async fn follow(
             .hint("name the gateway of a replica that runs this release")
     })?;
     Ok(chain.merge(&served)?)
+}
+
+/// Adds what a log's folder or an archive can prove. Its files fail later if they are unrelated.
+pub(crate) fn add_stored(chain: &mut PolicyChain, disk: &FileDisk) -> Result<(), Failure> {
+    let text = quorate_ledger::policies::read(disk)
+        .map_err(|error| Failure::failed(error.code(), error))?;
+    add_related(chain, text.map(|it| PolicyChain::parse(&it, &Strict)).transpose()?)
+}
+
+pub(crate) fn add_related(
+    chain: &mut PolicyChain,
+    other: Option<PolicyChain>,
+) -> Result<(), Failure> {
+    match other.map(|it| chain.merge(&it)) {
+        None | Some(Ok(()) | Err(PolicyChainError::Unrelated)) => Ok(()),
+        Some(Err(error)) => Err(error.into()),
+    }
+}
+
+/// The epoch that a response names. Its proof covers this.
+pub(crate) fn named_epoch(response: &ReceivedResponse) -> Epoch {
+    Epoch(header(response, "quorate-epoch").and_then(|it| it.parse().ok()).unwrap_or(0))
+}
+
+/// The policy under which a saved response must verify: that of its head, or of its read's epoch.
+pub(crate) fn for_response<'a>(chain: &'a PolicyChain, response: &ReceivedResponse) -> &'a Policy {
+    let size = || {
+        let text = STANDARD.decode(header(response, "quorate-proof")?.trim_matches(':')).ok()?;
+        Some(TlogProof::parse(str::from_utf8(&text).ok()?).ok()?.checkpoint.head.size)
+    };
+    let named = chain.at(named_epoch(response)).unwrap_or(chain.newest());
+    size().filter(|_| !has_read_proof(response)).map_or(named, |size| chain.covering(size))
+}
+
+fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
+    response.fields.iter().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
+}
+
+/// Moves the gateways' pins to the newest policy, so that removed keys stop counting for them.
+pub(crate) fn advance_pins(chain: &PolicyChain, endpoints: &[Endpoint], console: &Console) {
+    let Some(pins) = chain.end().and_then(|_| Pins::of_user().ok()) else { return };
+    let is_earlier = |pinned: Policy| {
+        MembershipLine::epoch_of(&pinned)
+            .is_ok_and(|it| it < chain.epoch() && chain.at(it) == Some(&pinned))
+    };
+    for endpoint in endpoints {
+        // A development cluster removes its own pin when it ends.
+        let is_permanent = pins.path(endpoint).extension().is_some_and(|it| it == "policy");
+        if is_permanent
+            && pins.find(endpoint).is_ok_and(|it| it.is_some_and(is_earlier))
+            && let Err(error) = pins.replace(endpoint, chain.newest())
+        {
+            console.warning(error.code(), &error.to_string());
+        }
+    }
 }

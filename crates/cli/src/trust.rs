@@ -6,7 +6,7 @@ use quorate_client::{
     Authorities, Endpoint, Ground, PinError, Pins, TransportError, TrustError, Trusted,
     trusted_policy,
 };
-use quorate_proof::{Policy, digest_value};
+use quorate_proof::{Policy, PolicyChain, digest_value};
 use std::path::{Path, PathBuf};
 
 /// The trust options of commands that verify proofs.
@@ -32,11 +32,16 @@ pub(crate) struct PolicyFile {
 
 impl PolicyFile {
     pub(crate) fn read(&self) -> Result<Policy, Failure> {
+        Ok(self.read_chain()?.newest().clone())
+    }
+
+    pub(crate) fn read_chain(&self) -> Result<PolicyChain, Failure> {
         let path = PolicyArgument { policy: self.policy.clone(), cacert: None }.given();
-        read_policy(&path.ok_or_else(|| {
+        let path = path.ok_or_else(|| {
             Failure::usage("policy-needed", "no policy was given")
                 .hint("pass one with --policy or $QUORATE_POLICY")
-        })?)
+        })?;
+        quorate_client::read_chain(&path).map_err(pin_failure)
     }
 }
 

@@ -1,5 +1,6 @@
 //! A client of one service behind any number of gateways.
 
+mod epochs;
 mod forward;
 mod layered;
 mod one_key;
@@ -9,10 +10,7 @@ pub use one_key::Unanswered;
 pub use read::{ProvenRead, ReadAnswer};
 
 use crate::{
-    answer::{
-        Answer, FRONT_END, NO_QUORUM, NotVerified, Reason, SendError, Unsendable, header,
-        parse_refusal,
-    },
+    answer::{Answer, FRONT_END, NO_QUORUM, Reason, SendError, Unsendable, header, parse_refusal},
     budget::Budget,
     key::{RequestSigner, idempotency_key},
     restarts::Restarts,
@@ -23,6 +21,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use epochs::{Attempt, KnownPolicies, not_verified};
 use quorate_proof::{
     ChainRules, Policy, ReceivedResponse, RequestRules, SentRequest, Tolerance, VerifyError,
     as_sent::salt_of, check_as_sent, client_signature::signature_params_covering, content_digest,
@@ -110,6 +109,7 @@ pub struct Client {
     per_mebibyte: Duration,
     has_layer2: bool,
     signatures: Arc<KnownSignatures>,
+    known: Arc<KnownPolicies>,
     tolerance: Tolerance,
 }
 
@@ -122,6 +122,7 @@ impl Client {
         let has_layer2 = layer_members(policy.text()).is_ok_and(|it| !it.is_empty());
         let per_mebibyte = Duration::ZERO;
         Self {
+            known: KnownPolicies::new(&policy),
             policy,
             endpoints,
             transport,
@@ -349,47 +350,39 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
-        let started = Instant::now();
+        let attempt = self.begin(endpoint, timeout);
         let response = self.transport.exchange(endpoint, sent, timeout).await?;
-        self.check_proof(endpoint, sent, response, timeout.after(started.elapsed())).await
+        self.check_proof(&attempt, sent, response).await
     }
 
     /// Verifies a gateway's response. The result is that of [`Self::attempt`].
     async fn check_proof(
         &self,
-        endpoint: &Endpoint,
+        attempt: &Attempt<'_>,
         sent: &SentRequest,
         mut response: ReceivedResponse,
-        left: ExchangeTimeout,
     ) -> Result<(quorate_proof::Verdict, ReceivedResponse, Option<SentRequest>), SendError> {
         if let Some(refused) = parse_refusal(&response) {
             return Err(SendError::Refused(Box::new(refused)));
         }
-        let checked =
-            self.add_linked_proof(endpoint, &mut response, left).await.and_then(|is_linked| {
-                let verify = |sent: &_, response: &_| {
-                    verify(&self.policy, &*self.signatures, sent, response)
-                };
-                let (verdict, executed) =
-                    self.verify_any_form(sent, &response, verify).map_err(|error| match error {
-                        // A link names no group, and a load balancer may serve several.
-                        VerifyError::Origin if is_linked && self.policy.parts().len() > 1 => {
-                            Reason::Linked(TransportError::Broken(
-                                "another group answered".to_owned(),
-                            ))
-                        }
-                        error => error.into(),
-                    })?;
-                self.check_as_sent(sent, &response, &verdict.facts.salt)?;
-                Ok((verdict, executed))
-            });
-        match checked {
-            Ok((verdict, executed)) => Ok((verdict, response, executed)),
-            Err(reason) => {
-                let sent = sent.clone();
-                Err(SendError::NotVerified(Box::new(NotVerified { reason, sent, response })))
-            }
-        }
+        let is_linked = self.add_linked_proof(attempt, &mut response).await;
+        let is_linked = is_linked.map_err(|reason| not_verified(reason, sent, &response))?;
+        let check = |policy: &Policy| {
+            let verify = |sent: &_, response: &_| verify(policy, &*self.signatures, sent, response);
+            let (verdict, executed) =
+                self.verify_any_form(sent, &response, verify).map_err(|error| match error {
+                    // A link names no group, and a load balancer may serve several.
+                    VerifyError::Origin if is_linked && policy.parts().len() > 1 => {
+                        Reason::Linked(TransportError::Broken("another group answered".to_owned()))
+                    }
+                    error => error.into(),
+                })?;
+            self.check_as_sent(sent, &response, &verdict.facts.salt)?;
+            let size = verdict.head.size;
+            Ok(((verdict, executed), size))
+        };
+        let (verdict, executed) = self.verify_live(attempt, (sent, &response), check).await?;
+        Ok((verdict, response, executed))
     }
 
     /// Verifies a response for the request, or for a form of it that differs only in incidental
@@ -435,9 +428,8 @@ impl Client {
     /// whether there was a link.
     async fn add_linked_proof(
         &self,
-        endpoint: &Endpoint,
+        attempt: &Attempt<'_>,
         response: &mut ReceivedResponse,
-        left: ExchangeTimeout,
     ) -> Result<bool, Reason> {
         let index = header(response, "quorate-index").and_then(|value| value.parse::<u64>().ok());
         let linked = header(response, "link").is_some_and(|link| link.contains("describedby"));
@@ -445,8 +437,8 @@ impl Client {
             return Ok(false);
         };
         let path = format!("/.well-known/quorate/proof/{index}");
-        let limit = left.for_bytes(response.body.len()).max(LINKED_TIMEOUT_MIN);
-        let proof = fetch_from(&self.transport, endpoint, &path, limit.into())
+        let limit = attempt.time_left(response);
+        let proof = fetch_from(&self.transport, attempt.endpoint, &path, limit.into())
             .await
             .map_err(Reason::Linked)?;
         if proof.status != 200 {

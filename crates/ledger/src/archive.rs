@@ -15,7 +15,7 @@ use crate::{
     log::{ENTRY_BYTES_MAX, EXCHANGE_BYTES_MAX, LogError, LogReader},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_proof::{Frontier, Policy, Strict, leaf_hash, verify_stable};
+use quorate_proof::{Frontier, PolicyChain, Strict, leaf_hash, verify_stable};
 use quorate_types::{Chain, Index, LogItem, ReplicaId, StableCertificate, Wire};
 use std::fmt;
 
@@ -254,9 +254,10 @@ pub struct ArchiveReader<D> {
 
 impl<D: Disk> ArchiveReader<D> {
     /// Opens a file, and verifies that a quorum certified its end.
-    pub fn open(disk: D, part: ArchivePart, policy: &Policy) -> Result<Self, ArchiveError> {
-        let verify = |certificate: &StableCertificate| verify_stable(policy, &Strict, certificate);
-        Self::open_with(disk, part, policy.origin().chain, verify)
+    pub fn open(disk: D, part: ArchivePart, policies: &PolicyChain) -> Result<Self, ArchiveError> {
+        let verify =
+            |it: &StableCertificate| verify_stable(policies.covering(it.head.size), &Strict, it);
+        Self::open_with(disk, part, policies.first().origin().chain, verify)
     }
 
     /// Like [`Self::open`], but checks the certificate with `verify`.

@@ -6,7 +6,7 @@ use crate::{
     Disk, DiskError, LogError,
     disk::{read_exactly, replace_atomically},
 };
-use quorate_proof::{PolicyChain, epochs::CHAIN_BYTES_MAX};
+use quorate_proof::{PolicyChain, Strict, epochs::CHAIN_BYTES_MAX};
 
 /// The file's name in the log's folder.
 pub const FILE: &str = "policies";
@@ -31,4 +31,19 @@ pub fn read(disk: &impl Disk) -> Result<Option<String>, DiskError> {
 pub fn write(disk: &impl Disk, chain: &PolicyChain) -> Result<(), LogError> {
     let unsynced = |error: DiskError| LogError::FsyncFailed { reason: error.to_string() };
     replace_atomically(disk, "policies.new", FILE, chain.text().as_bytes(), unsynced)
+}
+
+/// Stores a chain with epoch proofs in a copy of the log, unless that has a chain as long.
+///
+/// # Errors
+/// If the disk fails.
+pub fn update(disk: &impl Disk, chain: &PolicyChain) -> Result<(), LogError> {
+    let is_current = |text: String| {
+        PolicyChain::parse(&text, &Strict).is_ok_and(|it| it.epoch() >= chain.epoch())
+    };
+    if chain.end().is_none() || read(disk)?.is_some_and(is_current) {
+        Ok(())
+    } else {
+        write(disk, chain)
+    }
 }

@@ -6,7 +6,7 @@ use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
 };
-use quorate_proof::{ChainRules, Policy, Witnessed};
+use quorate_proof::{ChainRules, PolicyChain, Witnessed};
 use quorate_replica::entries::lacks_exchange;
 use quorate_service::Services;
 use quorate_types::{ReplicaId, StableCertificate};
@@ -48,13 +48,18 @@ impl ArchiveFiles {
         Ok(Some(Self { folder: folder.to_owned(), disk, parts }))
     }
 
+    /// Adds the epochs that the archive can prove.
+    pub(crate) fn add_policies(&self, policies: &mut PolicyChain) -> Result<(), Failure> {
+        crate::policies::add_stored(policies, &self.disk)
+    }
+
     /// Opens a file.
     pub(crate) fn open(
         &self,
         part: ArchivePart,
-        policy: &Policy,
+        policies: &PolicyChain,
     ) -> Result<ArchiveReader<FileDisk>, Failure> {
-        let archived = ArchiveReader::open(self.disk.clone(), part, policy);
+        let archived = ArchiveReader::open(self.disk.clone(), part, policies);
         archived.map_err(|error| self.failure(&error))
     }
 
@@ -86,7 +91,8 @@ pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
 }
 
 /// Returns a certificate's head with the names of its signers.
-pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Witnessed {
+pub(super) fn witnessed(policies: &PolicyChain, certificate: &StableCertificate) -> Witnessed {
+    let policy = policies.covering(certificate.head.size);
     let witness_key = |replica: ReplicaId| policy.witnesses().get(replica.position());
     let signers =
         certificate.cosignatures.iter().filter_map(|cosignature| witness_key(cosignature.replica));
@@ -101,7 +107,7 @@ pub(super) fn witnessed(policy: &Policy, certificate: &StableCertificate) -> Wit
 
 /// Audits an archive, starting at entry `from`.
 pub(crate) async fn audit(
-    policy: &Policy,
+    policies: &PolicyChain,
     files: &ArchiveFiles,
     from: u64,
     services: &Services,
@@ -109,18 +115,19 @@ pub(crate) async fn audit(
     console: &Console,
 ) -> AuditResult<report::AuditReport> {
     let started = Instant::now();
-    ChainRules::of_policy(policy.text()).map_err(|error| Failure::usage(error.code(), error))?;
+    ChainRules::of_policy(policies.first().text())
+        .map_err(|error| Failure::usage(error.code(), error))?;
     let (Some(first), Some(last)) = (files.parts.first(), files.parts.last()) else {
         return Err(Failure::usage("audit-folder", "the archive has no files").into());
     };
-    let open = |part| files.open(part, policy).map_err(to_audit_error);
-    let certified = witnessed(policy, open(*last)?.certificate());
+    let open = |part| files.open(part, policies).map_err(to_audit_error);
+    let certified = witnessed(policies, open(*last)?.certificate());
     let from = from.max(first.first);
     if from > 1 && matches!(replayer, Replayer::Instance(_)) {
         let message = format!("an instance cannot start at entry {from}");
         return Err(Failure::usage("audit-from", message).into());
     }
-    let mut walk = LogWalk::new(policy, certified.head, from, services, replayer)?;
+    let mut walk = LogWalk::new(policies, certified.head, from, services, replayer)?;
     walk.start_after(open(*first)?.start_frontier().clone());
     let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
     bar.set_position(first.first);
@@ -153,5 +160,5 @@ pub(crate) async fn audit(
     let summary = walk.finish()?;
     let count = files.parts.len();
     let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
-    Ok(report::AuditReport::new(policy, &certified, summary, notes, started.elapsed()))
+    Ok(report::AuditReport::new(policies.first(), &certified, summary, notes, started.elapsed()))
 }

@@ -3,7 +3,7 @@
 
 use super::{AuditResult, Finding};
 use crate::Failure;
-use quorate_proof::Policy;
+use quorate_proof::PolicyChain;
 use quorate_replica::{
     acceptance::Acceptances,
     difference::{Difference, Parts},
@@ -27,8 +27,8 @@ pub(super) struct Differences {
 }
 
 impl Differences {
-    pub(super) fn new(policy: &Policy) -> Self {
-        Self { acceptances: Acceptances::new(policy.clone()), pending: Vec::new(), accepted: 0 }
+    pub(super) fn new(policies: &PolicyChain) -> Self {
+        Self { acceptances: Acceptances::of_chain(policies), pending: Vec::new(), accepted: 0 }
     }
 
     pub(super) fn is_empty(&self) -> bool {

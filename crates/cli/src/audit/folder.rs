@@ -14,7 +14,7 @@ use crate::{
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
-use quorate_proof::{Policy, Strict, Witnessed, verify_stable};
+use quorate_proof::{Policy, PolicyChain, Strict, Witnessed, verify_stable};
 use quorate_replica::Snapshot;
 use quorate_types::{Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate};
 use std::{
@@ -24,7 +24,7 @@ use std::{
 
 /// A folder's log and newest snapshot. The folder is never modified.
 pub(crate) struct DataFolder {
-    disk: FileDisk,
+    pub(super) disk: FileDisk,
     reader: LogReader<Overlay>,
     /// The snapshots, if the folder has any.
     snapshots: Option<Snapshots<Overlay>>,
@@ -88,7 +88,7 @@ impl DataFolder {
     }
 
     /// Returns the newest certified head.
-    pub(super) fn head(&mut self, policy: &Policy) -> AuditResult<Witnessed> {
+    pub(super) fn head(&mut self, policies: &PolicyChain) -> AuditResult<Witnessed> {
         let newest = self.reader.newest_certificate().map_err(log_error)?;
         let Some(certificate) = newest else {
             if self.reader.size() <= 1 {
@@ -97,7 +97,7 @@ impl DataFolder {
             return Err(Finding::new("audit-head", "the folder holds no certified head").into());
         };
         let size = self.reader.size();
-        check_certificate(policy, &certificate, certificate.head.size.saturating_sub(1))?;
+        check_certificate(policies, &certificate, certificate.head.size.saturating_sub(1))?;
         if certificate.head.size > size {
             let reason = format!(
                 "{} entries are certified, and the folder holds {size}",
@@ -106,11 +106,11 @@ impl DataFolder {
             return Err(Finding::at(size, "audit-truncated", reason).into());
         }
         self.uncertified = size - certificate.head.size;
-        Ok(witnessed(policy, &certificate))
+        Ok(witnessed(policies, &certificate))
     }
 
     /// Checks the newest snapshot's state against its certificate, and returns its head.
-    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> AuditResult<Option<Head>> {
+    pub(super) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
         let Some(snapshots) = &mut self.snapshots else { return Ok(None) };
         let loaded = snapshots.newest().map_err(snapshot_error)?;
         if let Some(damage) = loaded.warnings.first() {
@@ -123,7 +123,7 @@ impl DataFolder {
             Snapshot::read(stored.manifest(), &chunks)
                 .map_err(|error| Finding::new("corrupt-snapshot", error))?;
         let last = certificate.head.size.saturating_sub(1);
-        check_certificate(policy, &certificate, last)?;
+        check_certificate(policies, &certificate, last)?;
         let record = &certificate.record;
         if (frontier.size(), frontier.root()) != (certificate.head.size, certificate.head.root) {
             let reason = "the snapshot's frontier does not match its head";
@@ -198,11 +198,11 @@ impl DataFolder {
     }
 
     /// Returns the certified head that covers the slot that ends with entry `last`.
-    pub(super) fn proof(&self, policy: &Policy, last: u64) -> AuditResult<SlotProof> {
+    pub(super) fn proof(&self, policies: &PolicyChain, last: u64) -> AuditResult<SlotProof> {
         let certificate = self.reader.certificate_covering(Index(last)).map_err(log_error)?;
         let certificate = certificate
             .ok_or_else(|| Finding::at(last, "audit-head", "no certified head covers it"))?;
-        check_certificate(policy, &certificate, last)?;
+        check_certificate(policies, &certificate, last)?;
         Ok(SlotProof::Head(certificate.head))
     }
 
@@ -248,11 +248,11 @@ fn snapshot_error(error: SnapshotError) -> AuditError {
 }
 
 fn check_certificate(
-    policy: &Policy,
+    policies: &PolicyChain,
     certificate: &StableCertificate,
     index: u64,
 ) -> AuditResult<()> {
-    verify_stable(policy, &Strict, certificate)
+    verify_stable(policies.covering(certificate.head.size), &Strict, certificate)
         .map_err(|error| Finding::at(index, error.code(), &error).into())
 }
 

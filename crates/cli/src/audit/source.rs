@@ -1,11 +1,15 @@
 //! Reads an audited log from a gateway or a folder.
 
 use super::{AuditError, AuditResult, Finding, folder::DataFolder};
-use crate::{Failure, http::TIMEOUT_PER_MEBIBYTE};
+use crate::{
+    Failure,
+    http::TIMEOUT_PER_MEBIBYTE,
+    policies::{add_related, add_stored},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};
-use quorate_proof::{Checkpoint, Policy, Strict, Witnessed, verify_checkpoint};
+use quorate_proof::{Checkpoint, Policy, PolicyChain, Strict, Witnessed, verify_checkpoint};
 use quorate_types::{
     ClientSignature, Digest, Exchange, Head, PublicKey, Request, Response, Salt, Signature,
 };
@@ -54,19 +58,33 @@ impl LogSource {
         Self::Gateway(Box::new(GatewaySource { client, endpoint, withheld: None, pruned: 0 }))
     }
 
-    /// Returns the newest certified head.
-    pub(super) async fn head(&mut self, policy: &Policy) -> AuditResult<Witnessed> {
+    /// Adds the epochs that this source can prove.
+    pub(crate) async fn extended(&self, mut policies: PolicyChain) -> Result<PolicyChain, Failure> {
         match self {
-            Self::Gateway(gateway) => gateway.head(policy).await,
-            Self::Folder(folder) => folder.head(policy),
+            Self::Folder(folder) => add_stored(&mut policies, &folder.disk)?,
+            Self::Gateway(gateway) => {
+                let page =
+                    fetch_with_retries(&gateway.client, &gateway.endpoint, "policies").await?;
+                let parse = || PolicyChain::parse(&String::from_utf8_lossy(&page.body), &Strict);
+                add_related(&mut policies, (page.status == 200).then(parse).transpose()?)?;
+            }
+        }
+        Ok(policies)
+    }
+
+    /// Returns the newest certified head.
+    pub(super) async fn head(&mut self, policies: &PolicyChain) -> AuditResult<Witnessed> {
+        match self {
+            Self::Gateway(gateway) => gateway.head(policies).await,
+            Self::Folder(folder) => folder.head(policies),
         }
     }
 
     /// Checks the source's newest snapshot, if it has one, and returns that snapshot's head.
-    pub(super) fn snapshot_head(&mut self, policy: &Policy) -> AuditResult<Option<Head>> {
+    pub(super) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
         match self {
             Self::Gateway(_) => Ok(None),
-            Self::Folder(folder) => folder.snapshot_head(policy),
+            Self::Folder(folder) => folder.snapshot_head(policies),
         }
     }
 
@@ -138,13 +156,17 @@ impl LogSource {
     }
 
     /// Returns the proof for the slot that ends with entry `last`.
-    pub(super) async fn proof(&mut self, policy: &Policy, last: u64) -> AuditResult<SlotProof> {
+    pub(super) async fn proof(
+        &mut self,
+        policies: &PolicyChain,
+        last: u64,
+    ) -> AuditResult<SlotProof> {
         match self {
             Self::Gateway(gateway) => {
                 let bytes = gateway.fetch_published(&format!("proof/{last}"), last).await?;
                 Ok(SlotProof::Text(parse_utf8(bytes, last)?))
             }
-            Self::Folder(folder) => folder.proof(policy, last),
+            Self::Folder(folder) => folder.proof(policies, last),
         }
     }
 
@@ -182,7 +204,7 @@ pub(crate) struct GatewaySource {
 }
 
 impl GatewaySource {
-    async fn head(&self, policy: &Policy) -> AuditResult<Witnessed> {
+    async fn head(&self, policies: &PolicyChain) -> AuditResult<Witnessed> {
         let published = self.fetch_published("log/checkpoint", 0).await;
         if matches!(published, Err(AuditError::Finding(_))) && self.is_sequencer().await {
             let message = format!("{} is a sequencer, which publishes no log", self.endpoint);
@@ -198,7 +220,7 @@ impl GatewaySource {
         };
         let text = parse_utf8(bytes, 0)?;
         let checkpoint = Checkpoint::parse(&text).map_err(|error| invalid(error.code(), &error))?;
-        verify_checkpoint(policy, &Strict, &checkpoint)
+        verify_checkpoint(policies.newest(), &Strict, &checkpoint)
             .map_err(|error| invalid(error.code(), &error).into())
     }
 

@@ -13,7 +13,7 @@ use quorate_host::{
     CallRules, InstanceProblem, NoAnswer, ReplayProgram, ServiceInstance, Unbatcher,
     program::Mechanism,
 };
-use quorate_proof::{ChainRules, Entry, Policy};
+use quorate_proof::{ChainRules, Entry, PolicyChain};
 use quorate_replica::{
     Limits, deploy,
     difference::{Difference, Parts},
@@ -34,7 +34,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// A service instance that replays the log, and its differences from the logged responses.
 pub(crate) struct FreshInstance {
     url: String,
-    policy: Policy,
+    policies: PolicyChain,
     rules: CallRules,
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
@@ -69,23 +69,27 @@ impl Drop for OwnedProgram {
 impl FreshInstance {
     /// Uses the instance at `url`, which must not have received any request. The policy defines
     /// which parts of a response are covered, and a replica's configuration limits its size.
-    pub(crate) fn new(url: &str, config: Option<&Path>, policy: &Policy) -> Result<Self, Failure> {
+    pub(crate) fn new(
+        url: &str,
+        config: Option<&Path>,
+        policies: &PolicyChain,
+    ) -> Result<Self, Failure> {
         let parsed = parse_instance_url(url)?;
         if parsed.path != "/" || parsed.query != "?" {
             let message = format!("`{url}` must have only a host and a port");
             return Err(Failure::usage("audit-upstream", message));
         }
-        let config = config.map(|path| load_cluster_config(path, policy)).transpose()?;
-        Self::connect(parsed.endpoint, url.to_owned(), config.as_ref(), policy)
+        let config = config.map(|path| load_cluster_config(path, policies)).transpose()?;
+        Self::connect(parsed.endpoint, url.to_owned(), config.as_ref(), policies)
     }
 
     /// Starts an instance of a replica's program, in the same way as that replica does.
     pub(crate) async fn start(
         path: &Path,
-        policy: &Policy,
+        policies: &PolicyChain,
         console: &Console,
     ) -> Result<Self, Failure> {
-        let config = load_cluster_config(path, policy)?;
+        let config = load_cluster_config(path, policies)?;
         let folder = create_temp_folder("quorate-audit")?;
         let mut owned = OwnedProgram { program: None, folder: folder.clone() };
         let mut plan = config.program_plan(folder.join("program")).ok_or_else(|| {
@@ -100,7 +104,7 @@ impl FreshInstance {
         let endpoint = program.restart().await;
         let endpoint = endpoint.map_err(failed)?;
         let url = format!("http://{}", endpoint.authority());
-        let instance = Self::connect(endpoint, url, Some(&config), policy)?;
+        let instance = Self::connect(endpoint, url, Some(&config), policies)?;
         let retries = instance.layer2.is_none().then_some(retries);
         Ok(Self { owned: Some(owned), retries, ..instance })
     }
@@ -109,14 +113,15 @@ impl FreshInstance {
         endpoint: Endpoint,
         url: String,
         config: Option<&Config>,
-        policy: &Policy,
+        policies: &PolicyChain,
     ) -> Result<Self, Failure> {
         let invalid = |error: &dyn std::fmt::Display| Failure::usage("policy-answers", error);
-        let answers = AnswerRules::from_policy(policy.text()).map_err(|error| invalid(&error))?;
-        let chain = ChainRules::of_policy(policy.text()).unwrap_or_default();
+        let answers =
+            AnswerRules::from_policy(policies.first().text()).map_err(|error| invalid(&error))?;
+        let chain = ChainRules::of_policy(policies.first().text()).unwrap_or_default();
         let body_max = config.map(|config| config.file().limits.body_bytes_max);
         let rules = CallRules {
-            authority: policy.origin().name.clone(),
+            authority: policies.first().origin().name.clone(),
             public_urls: config.map(|it| it.public_urls().to_vec()).unwrap_or_default(),
             chain,
             coverage: answers.coverage(),
@@ -128,20 +133,20 @@ impl FreshInstance {
                 .and_then(|it| it.instance())
                 .map(|it| it.reserved_paths.clone())
                 .unwrap_or_default(),
-            hardening: quorate_proof::Hardening::of_policy(policy.text()),
+            hardening: quorate_proof::Hardening::of_policy(policies.first().text()),
         };
         let instance = ServiceInstance::new(endpoint, rules.clone());
-        let layer2 = Unbatcher::of(policy, &rules.coverage);
+        let layer2 = Unbatcher::of(policies.first(), &rules.coverage);
         Ok(Self {
             url,
-            policy: policy.clone(),
+            policies: policies.clone(),
             layer2,
             rules,
             instance,
             next_version: None,
             decided: Vec::new(),
             slot_time: None,
-            differences: Differences::new(policy),
+            differences: Differences::new(policies),
             unanswered: None,
             retries: None,
             owned: None,
@@ -253,7 +258,7 @@ impl FreshInstance {
         exchange: &Exchange,
     ) -> Result<Option<Difference>, Failure> {
         let request = exchange.request.clone();
-        let seed = seed(&self.policy.origin().chain, entry.index, &request);
+        let seed = seed(&self.policies.first().origin().chain, entry.index, &request);
         let call = Call { index: entry.index, time: entry.time, seed, request };
         let mut program = self.owned.as_mut().and_then(|it| it.program.as_mut());
         if let Some(program) = &mut program
@@ -282,7 +287,7 @@ impl FreshInstance {
                 return Ok(Some(Difference::unanswered(entry.index, exchange, &error.to_string())));
             }
         };
-        let rules = super::execution_rules(&self.policy, entry.time, self.rules.coverage.clone());
+        let rules = super::execution_rules(&self.policies, entry.time, self.rules.coverage.clone());
         let rules = quorate_replica::ExecutionRules { body_max: self.rules.body_max, ..rules };
         let answer = differing_answer(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
@@ -294,9 +299,9 @@ fn failed(problem: InstanceProblem) -> Failure {
 }
 
 /// Loads a replica's configuration, which must belong to the audited cluster.
-fn load_cluster_config(path: &Path, policy: &Policy) -> Result<Config, Failure> {
+fn load_cluster_config(path: &Path, policies: &PolicyChain) -> Result<Config, Failure> {
     let config = load_config_for_log(path)?;
-    if config.policy().digest() != policy.digest() {
+    if config.policies().first().digest() != policies.first().digest() {
         let message =
             format!("{} belongs to a different cluster than the trusted policy", path.display());
         return Err(Failure::usage("config-policy-differs", message));

@@ -10,13 +10,13 @@ use crate::Failure;
 use quorate_config::AnswerRules;
 use quorate_groups::Rounds;
 use quorate_proof::{
-    Coverage, Entry, EntryKind, Frontier, Policy, Strict, digest_value, engine_digest,
+    Coverage, Entry, EntryKind, Frontier, Policy, PolicyChain, Strict, digest_value, engine_digest,
     exchange_base, exchange_digest, receipt::layer_members, verify_proof_text,
 };
 use quorate_replica::{Execution, ExecutionRules, acceptance::Acceptances};
 use quorate_rollup::Layered;
 use quorate_service::{Elsewhere, Service, Services};
-use quorate_types::{Digest, Epoch, Exchange, Head, Index, LogItem};
+use quorate_types::{Digest, Exchange, Head, Index, LogItem};
 use std::collections::BTreeMap;
 
 /// The start of the report's reason for not executing a pruned log.
@@ -38,7 +38,7 @@ fn with_layer2(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Ser
 
 /// An audit in progress. All entries before [`Self::next_index`] have been checked.
 pub(super) struct LogWalk<'a> {
-    policy: &'a Policy,
+    policies: &'a PolicyChain,
     head: Head,
     /// The service, until the first entry starts the execution.
     service: Option<Box<dyn Service>>,
@@ -90,7 +90,7 @@ pub(super) struct WalkSummary {
 impl<'a> LogWalk<'a> {
     /// Starts to audit a log with a verified head, at entry `from`.
     pub(super) fn new(
-        policy: &'a Policy,
+        policies: &'a PolicyChain,
         head: Head,
         from: u64,
         services: &Services,
@@ -100,13 +100,16 @@ impl<'a> LogWalk<'a> {
             Replayer::Service(service) => (service, None),
             Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
         };
-        let service = policy.ordering_part().map(|_| Rounds::NAME.to_owned()).or(service);
+        let service = policies.first().ordering_part().map(|_| Rounds::NAME.to_owned()).or(service);
         let name = service.as_deref().unwrap_or_else(|| services.first());
         let guessed_service = service.is_none().then(|| name.to_owned());
-        let service = match policy.ordering_part().map(Rounds::of) {
+        let service = match policies.first().ordering_part().map(Rounds::of) {
             Some(Ok(rounds)) => Some(Box::new(rounds) as Box<dyn Service>),
             Some(Err(error)) => return Err(Failure::failed("config-groups", error)),
-            None => services.make(name).map(|service| with_layer2(service, policy)).transpose()?,
+            None => services
+                .make(name)
+                .map(|service| with_layer2(service, policies.first()))
+                .transpose()?,
         };
         if from >= head.size {
             let message = format!("the log has {} entries, so there is no entry {from}", head.size);
@@ -122,7 +125,7 @@ impl<'a> LogWalk<'a> {
             None
         };
         Ok(Self {
-            policy,
+            policies,
             head,
             service,
             frontier: Frontier::new(),
@@ -134,7 +137,7 @@ impl<'a> LogWalk<'a> {
             guessed_service,
             as_program: None,
             instance,
-            acceptances: Acceptances::new(policy.clone()),
+            acceptances: Acceptances::of_chain(policies),
             exchanges_from: 0,
             is_stateless: false,
             summary: WalkSummary { from, not_executed, ..WalkSummary::default() },
@@ -230,7 +233,7 @@ impl<'a> LogWalk<'a> {
             let exchange = exchange
                 .as_ref()
                 .ok_or_else(|| Finding::at(index, "audit-exchange", "its exchange is missing"))?;
-            check_exchange(self.policy, &digest, exchange)
+            check_exchange(self.policies.first(), &digest, exchange)
                 .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
             self.summary.exchanges += 1;
             self.acceptances.read(Index(index), exchange);
@@ -259,16 +262,27 @@ impl<'a> LogWalk<'a> {
         if entry.index.0 != index {
             return invalid(&format!("it says that it is entry {}", entry.index));
         }
-        if entry.epoch != Epoch(0) {
+        if self
+            .policies
+            .at(entry.epoch)
+            .is_none_or(|it| !std::ptr::eq(it, self.policies.covering(index + 1)))
+        {
             return invalid("its epoch does not match the policy");
         }
         match (index, &entry.kind) {
-            (0, EntryKind::Policy(digest)) if *digest == self.policy.digest() => {}
-            (0, EntryKind::Policy(_)) if !self.policy.site_names().is_empty() => {
+            (0, EntryKind::Policy(digest)) if *digest == self.policies.first().digest() => {}
+            (0, EntryKind::Policy(_)) if !self.policies.first().site_names().is_empty() => {
                 return invalid("the log begins with another policy; an audit needs all sites");
             }
             (0, EntryKind::Policy(_)) => return invalid("the log begins with another policy"),
             (0, _) => return invalid("the log does not begin with its policy"),
+            // A replica may stop before it has stored the proof of its certified end slot.
+            (_, EntryKind::Policy(_)) if index + 1 == self.head.size => {}
+            (_, EntryKind::Policy(_))
+                if self
+                    .policies
+                    .end_of(entry.epoch)
+                    .is_some_and(|it| it.certificate.head.size == index + 1) => {}
             (_, EntryKind::Policy(_)) => {
                 return invalid("it is a second policy, which the log does not authorise");
             }
@@ -294,15 +308,20 @@ impl<'a> LogWalk<'a> {
         engine: Option<Digest>,
     ) -> Result<(), Finding> {
         let Some(last) = self.last else { return Ok(()) };
-        // An engine without state never gains one.
-        let stateless = engine_digest(&self.policy.digest(), "");
+        // An engine without state never gains one. An end slot has none under any engine.
+        let stateless = engine_digest(&self.policies.covering(self.next_index()).digest(), "");
         let has_state = engine.filter(|engine| *engine != stateless).is_some();
-        self.is_stateless |= self.wants_engine_digest().is_some() && !has_state;
+        self.is_stateless |= self.wants_engine_digest().is_some()
+            && !has_state
+            && !matches!(last.kind, EntryKind::Policy(_));
+        if let Some(end) = self.policies.end_of(last.epoch) {
+            self.expect_head(&end.certificate.head, last.index.0)?;
+        }
         self.execute(&last, engine)?;
         if let Some(proof) = proof {
             let head = match proof {
                 SlotProof::Text(text) => {
-                    verify_proof_text(self.policy, &Strict, &last, &text)
+                    verify_proof_text(self.policies.newest(), &Strict, &last, &text)
                         .map_err(|error| Finding::at(last.index.0, error.code(), &error))?
                         .head
                 }
@@ -376,7 +395,7 @@ impl<'a> LogWalk<'a> {
         let Some(service) = self.service.take() else { return Ok(()) };
         let (request, response) = service.coverage();
         let rules =
-            super::execution_rules(self.policy, genesis.time, Coverage { request, response });
+            super::execution_rules(self.policies, genesis.time, Coverage { request, response });
         let execution = Execution::genesis(service, rules);
         let expected = execution.genesis_entry();
         if expected != *genesis {
@@ -389,11 +408,12 @@ impl<'a> LogWalk<'a> {
         }
         self.execution = Some(execution);
         if self.guessed_service.is_some() {
-            let coverage =
-                AnswerRules::from_policy(self.policy.text()).unwrap_or_default().coverage();
+            let coverage = AnswerRules::from_policy(self.policies.first().text())
+                .unwrap_or_default()
+                .coverage();
             let rules = ExecutionRules {
                 has_instances: true,
-                ..super::execution_rules(self.policy, genesis.time, coverage)
+                ..super::execution_rules(self.policies, genesis.time, coverage)
             };
             self.as_program = Some(Execution::genesis(Box::new(Elsewhere::default()), rules));
         }
@@ -454,7 +474,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_instance_is_given_up_as_soon_as_a_pruned_exchange_is_noticed() {
-        let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
+        let policy =
+            PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
         let instance = FreshInstance::new("http://127.0.0.1:9000", None, &policy).unwrap();
         let replayer = Replayer::Instance(Box::new(instance));
@@ -467,7 +488,8 @@ mod tests {
 
     #[test]
     fn withheld_requests_of_a_program_are_reported_without_advice_to_use_an_instance() {
-        let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
+        let policy =
+            PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
         let replayer = Replayer::Service(Some(quorate_config::PROGRAM_SERVICE.to_owned()));
         let mut walk = LogWalk::new(&policy, head, 0, &services, replayer).unwrap();
@@ -477,7 +499,8 @@ mod tests {
 
     #[test]
     fn the_pruned_log_of_a_program_is_reported_as_pruned_without_advice_to_use_an_instance() {
-        let policy = Policy::parse(include_str!("../../testdata/example/policy.txt")).unwrap();
+        let policy =
+            PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
         let reason = |service: &str, from, pruned| {
             let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
             let replayer = Replayer::Service(Some(service.to_owned()));

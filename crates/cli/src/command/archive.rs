@@ -63,6 +63,8 @@ impl Archive {
         loop {
             // A disk keeps its files open, and an archive may have many.
             let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
+            quorate_ledger::policies::update(&disk, config.policies())
+                .map_err(|error| to_failure(error.into()))?;
             match archive::write(&log, end, log.size(), &disk, WRITER).map_err(to_failure)? {
                 Some(part) => {
                     end = part.end;
@@ -85,7 +87,7 @@ impl Archive {
         let disk = FileDisk::open(&self.out).map_err(|error| to_failure(error.into()))?;
         let parts = archive::parts(&disk).map_err(|error| to_failure(error.into()))?;
         let Some(last) = parts.into_iter().max_by_key(|part| part.end) else { return Ok(0) };
-        ArchiveReader::open(disk, last, config.policy()).map_err(to_failure)?;
+        ArchiveReader::open(disk, last, config.policies()).map_err(to_failure)?;
         Ok(last.end)
     }
 }

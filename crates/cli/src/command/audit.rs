@@ -18,7 +18,7 @@ use crate::{
     status, trust,
     verdict::unverified,
 };
-use quorate_proof::Policy;
+use quorate_proof::{Policy, PolicyChain};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
@@ -107,7 +107,7 @@ impl Audit {
             let message = "--from, --service and --upstream need a log";
             return Err(Failure::usage("audit-folder", message).hint(files::NO_LOG_HINT).into());
         }
-        folder.audit(self.policy_for_files()?, program.services())
+        folder.audit(self.policy_for_files()?.newest().clone(), program.services())
     }
 
     async fn audit(
@@ -121,21 +121,31 @@ impl Audit {
         if let Some(files) =
             archive::ArchiveFiles::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
         {
-            let policy = self.policy_for_files()?;
-            let replayer = self.replayer(&policy, console).await?;
-            return archive::audit(&policy, &files, self.from, services, replayer, console).await;
+            let mut policies = self.policy_for_files()?;
+            files.add_policies(&mut policies)?;
+            let replayer = self.replayer(&policies, console).await?;
+            return archive::audit(&policies, &files, self.from, services, replayer, console).await;
         }
-        let (policy, mut source) = self.open_source().await?;
+        let (trusted, mut source) = self.open_source().await?;
+        let policies = source.extended(trusted).await?;
+        let policy = policies.newest();
         if let Some(group) =
             policy.group().filter(|_| self.group.group.is_none() && !console.is_json())
         {
             console
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
-        let replayer = self.replayer(&policy, console).await?;
-        let result = audit(&policy, &mut source, self.from, services, replayer, console).await;
+        let replayer = self.replayer(&policies, console).await?;
+        let result = audit(&policies, &mut source, self.from, services, replayer, console).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
-            self.check_is_one_group(&policy).await?;
+            self.check_is_one_group(policy).await?;
+        }
+        if matches!(result, Err(AuditError::Finding(_)))
+            && source.extended(policies.clone()).await.is_ok_and(|it| it.epoch() > policies.epoch())
+        {
+            return Err(Failure::failed("epoch-change", "the members changed during the audit")
+                .hint("run it again")
+                .into());
         }
         result
     }
@@ -161,27 +171,31 @@ impl Audit {
     }
 
     /// Chooses the service or instance that executes the requests again.
-    async fn replayer(&self, policy: &Policy, console: &Console) -> Result<Replayer, Failure> {
+    async fn replayer(
+        &self,
+        policies: &PolicyChain,
+        console: &Console,
+    ) -> Result<Replayer, Failure> {
         let upstream = match (&self.upstream, &self.config) {
             (None, None) => return Ok(Replayer::Service(self.service.clone())),
             _ if self.from > 1 => {
                 let message = format!("a fresh instance cannot start at entry {}", self.from);
                 return Err(Failure::usage("audit-from", message));
             }
-            (Some(url), config) => FreshInstance::new(url, config.as_deref(), policy)?,
-            (None, Some(config)) => FreshInstance::start(config, policy, console).await?,
+            (Some(url), config) => FreshInstance::new(url, config.as_deref(), policies)?,
+            (None, Some(config)) => FreshInstance::start(config, policies, console).await?,
         };
         Ok(Replayer::Instance(Box::new(upstream)))
     }
 
-    fn policy_for_files(&self) -> Result<Policy, Failure> {
+    fn policy_for_files(&self) -> Result<PolicyChain, Failure> {
         let file = self.policy.given().ok_or_else(|| {
             Failure::usage("policy-needed", "auditing a folder needs a trusted policy")
                 .hint("pass it with --policy or $QUORATE_POLICY")
         })?;
-        let policy = trust::read_policy(&file)?;
-        let origin = (policy.parts().len() > 1).then(|| self.origin_of_files()).flatten();
-        self.group.select(&policy, origin.as_deref())
+        let chain = crate::policies::read(&file)?;
+        let origin = (chain.newest().parts().len() > 1).then(|| self.origin_of_files()).flatten();
+        self.group.select_chain(chain, origin.as_deref())
     }
 
     /// Returns the origin that a backup names, or a configuration that is given or near the folder.
@@ -195,7 +209,7 @@ impl Audit {
         Some(config.policy().origin_text().to_owned())
     }
 
-    async fn open_source(&self) -> AuditResult<(Policy, LogSource)> {
+    async fn open_source(&self) -> AuditResult<(PolicyChain, LogSource)> {
         let path = Path::new(&self.source);
         if path.is_dir() {
             let policy = self.policy_for_files()?;
@@ -207,7 +221,7 @@ impl Audit {
                 }
                 _ => failure,
             })?;
-            let mut folder = DataFolder::open(PathBuf::from(path), &policy)?;
+            let mut folder = DataFolder::open(PathBuf::from(path), policy.first())?;
             if let Some(manifest) = manifest {
                 folder.service = Some(manifest.service);
             }
@@ -229,6 +243,6 @@ impl Audit {
             }
         })?;
         let source = LogSource::gateway(endpoint, &policy, self.policy.authorities());
-        Ok((policy, source))
+        Ok((PolicyChain::of(policy).map_err(Failure::from)?, source))
     }
 }

@@ -226,6 +226,7 @@ impl Bench {
         let template =
             load::Template { method: &self.method, path: &self.path, body, keys: self.keys };
         Load::new(&template, policy, signer, self.verify || self.soft, u128::from_be_bytes(seed))?
+            .following(targets, self.policy.authorities())
             .reading(self.read)
     }
 }

@@ -125,7 +125,7 @@ impl Curl {
     }
 
     async fn request(&self, url: &Url, call: Call, console: &Console) -> Result<Exit, Failure> {
-        let trusted = self.policy.find(&url.endpoint).await?;
+        let mut trusted = self.policy.find(&url.endpoint).await?;
         let endpoints = [vec![url.endpoint.clone()], parse_endpoints(&self.also)?].concat();
         let deadline = self.deadline(call.body.len());
         let authorities = self.policy.authorities();
@@ -143,6 +143,17 @@ impl Curl {
             Some(kind) => client.read(&endpoints, call, kind).await,
             None => client.call(&endpoints, call).await.map(|it| ReadAnswer::Ordered(it.into())),
         };
+        if let Some(chain) = client.policies().filter(|it| *it.newest() != trusted.policy) {
+            match &trusted.ground {
+                Ground::Given(path) if !console.is_json() => console.note(format_args!(
+                    "note: {} is of an earlier epoch; renew it with `quorate policy chain`",
+                    path.display()
+                )),
+                Ground::Given(_) => {}
+                _ => crate::policies::advance_pins(&chain, &endpoints, console),
+            }
+            trusted.policy = chain.newest().clone();
+        }
         let unanswered = match answer {
             Ok(ReadAnswer::Read(read)) => return self.show_read(url, &trusted, &read, console),
             Ok(ReadAnswer::Ordered(answer)) => return self.show(url, &trusted, &answer, console),
@@ -151,6 +162,9 @@ impl Curl {
         let (key, error) = (unanswered.key.clone(), client.main_error(unanswered));
         let was_sent = !matches!(error, LayeredError::Send(SendError::Unsendable(_)));
         let mut failure = self.explain(url, &trusted, error, console).await;
+        if failure.code == "policy-fork" {
+            failure.exit = Exit::NotVerified;
+        }
         if is_write && was_sent {
             let retry = format!("to repeat this write safely, add -H 'Idempotency-Key: {key}'");
             failure.hint = Some(failure.hint.map_or(retry.clone(), |it| format!("{it}; {retry}")));

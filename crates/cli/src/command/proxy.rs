@@ -139,7 +139,7 @@ impl Proxy {
         let per_mebibyte =
             if self.max_time.is_none() { TIMEOUT_PER_MEBIBYTE * 2 } else { Duration::ZERO };
         let upstream = VerifyingUpstream::new(
-            client,
+            client.clone(),
             per_mebibyte,
             health,
             url,
@@ -151,7 +151,10 @@ impl Proxy {
             .map_err(|error| Failure::usage("proxy-setting", error))?;
         upstream.set_counters(relay.counters());
         print_ready(console, address, &endpoints, &policy);
-        relay.serve(listener, stop).await;
+        tokio::select! {
+            () = relay.serve(listener, stop) => {}
+            () = keep_pins(&client, &endpoints, console), if self.policy.given().is_none() => {}
+        }
         Ok(())
     }
 
@@ -259,6 +262,18 @@ fn print_ready(console: &Console, address: SocketAddr, gateways: &[Endpoint], po
         policy.origin().name,
         gateways.join(" "),
     ));
+}
+
+/// Moves the pins forward whenever the members have changed. It never returns.
+async fn keep_pins(client: &Client, gateways: &[Endpoint], console: &Console) {
+    let mut known = None;
+    loop {
+        if let Some(chain) = client.policies().filter(|it| known != Some(it.epoch())) {
+            known = Some(chain.epoch());
+            crate::policies::advance_pins(&chain, gateways, console);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 #[cfg(test)]

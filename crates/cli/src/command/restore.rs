@@ -52,7 +52,7 @@ impl Restore {
         let changed = (configured != saved).then(|| {
             format!("`service` is {configured:?} in the configuration, and {saved:?} in the backup")
         });
-        block_on(audit::audit_folder(&self.backup, config.policy(), services, service, console))?
+        block_on(audit::audit_folder(&self.backup, config.policies(), services, service, console))?
             .map_err(|failure| failure.blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = audit::open_read_only(&self.backup, owner)

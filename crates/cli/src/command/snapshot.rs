@@ -149,7 +149,7 @@ impl Snapshot {
         if !self.no_audit {
             let (services, service) = (program.services(), Some(config.file().service.as_str()));
             let audited =
-                block_on(audit::audit_folder(dir, config.policy(), services, service, console))?;
+                block_on(audit::audit_folder(dir, config.policies(), services, service, console))?;
             audited.map_err(|failure| failure.blame_setting(changed_settings(config)))?;
         }
         manifest.write(dir)?;
@@ -191,5 +191,5 @@ fn copy_once(config: &Config, dir: &Path) -> Result<backup::Copied, BackupError>
         snapshots: FileDisk::open(dir.join("snapshots"))?,
         owner: config.owner(),
     };
-    backup::copy(&audit::open_read_only(&config.data(), config.owner())?, &to, config.policy())
+    backup::copy(&audit::open_read_only(&config.data(), config.owner())?, &to, config.policies())
 }

@@ -4,12 +4,12 @@ mod archive;
 mod evidence;
 
 use crate::{
-    Console, Exit, Failure, files,
+    Console, Exit, Failure, files, policies,
     trust::PolicyFile,
     verdict::{AnyReport, ReadReport, VerdictReport, check_age, unverified},
 };
 use quorate_proof::{
-    Policy, SavedError, Strict, Tolerance,
+    PolicyChain, SavedError, Strict, Tolerance, VerifyError,
     as_sent::salt_of,
     check_as_sent, parse_request, parse_response,
     read::has_read_proof,
@@ -85,13 +85,13 @@ impl Verify {
         response: &Path,
         console: &Console,
     ) -> Result<AnyReport, Failure> {
-        let mut policy = self.policy.read()?;
-        if !self.group.is_open(&policy) {
-            policy = self.group.select(&policy, None)?;
+        let mut chain = self.policy.read_chain()?;
+        if !self.group.is_open(chain.newest()) {
+            chain = self.group.select_chain(chain, None)?;
         }
         let (saved_request, saved_response) =
             (SavedMessage::read(request)?, SavedMessage::read(response)?);
-        let report = self.check(&policy, &saved_request, &saved_response, console);
+        let report = self.check(&chain, &saved_request, &saved_response, console);
         report.map_err(|failure| match saved_request.edit_hint().or(saved_response.edit_hint()) {
             Some(hint) if failure.hint.is_none() => failure.hint(hint),
             _ => failure,
@@ -100,7 +100,7 @@ impl Verify {
 
     fn check(
         &self,
-        policy: &Policy,
+        chain: &PolicyChain,
         saved_request: &SavedMessage,
         saved_response: &SavedMessage,
         console: &Console,
@@ -112,22 +112,29 @@ impl Verify {
             parse_request(&saved_request.bytes).map_err(|error| malformed(saved_request, error))?;
         let received = parse_response(&saved_response.bytes, &sent.method);
         let received = received.map_err(|error| malformed(saved_response, error))?;
+        let policy = policies::for_response(chain, &received);
+        let is_other_epoch = chain.at(policies::named_epoch(&received)).is_none();
+        let unverified = |error: VerifyError| {
+            let hint = "the members have changed; get all policies with `quorate policy chain`";
+            Failure {
+                hint: is_other_epoch.then(|| hint.to_owned()),
+                ..Failure::not_verified(error.code(), error)
+            }
+        };
         let is_receipt = |name: &str| {
             ["quorate-final", "quorate-soft"].iter().any(|it| it.eq_ignore_ascii_case(name))
         };
         let report = if received.fields.iter().any(|(name, _)| is_receipt(name)) {
             AnyReport::verify_receipt(policy, &sent, &received, false)?
         } else if has_read_proof(&received) {
-            let verdict = verify_read(policy, &Strict, &sent, &received)
-                .map_err(|error| Failure::not_verified(error.code(), &error))?;
+            let verdict = verify_read(policy, &Strict, &sent, &received).map_err(unverified)?;
             AnyReport::Read(ReadReport::new(
                 &verdict,
                 crate::groups::origin_for(policy, &sent),
                 false,
             ))
         } else {
-            let verdict = verify(policy, &Strict, &sent, &received)
-                .map_err(|error| Failure::not_verified(error.code(), &error))?;
+            let verdict = verify(policy, &Strict, &sent, &received).map_err(unverified)?;
             AnyReport::Proven(VerdictReport::new(
                 &verdict,
                 crate::groups::origin_for(policy, &sent),
@@ -135,6 +142,10 @@ impl Verify {
             ))
         };
         check_age(report.time(), self.max_age)?;
+        if policy != chain.newest() {
+            console
+                .note("note: this epoch has ended, so the proof is only as safe as its old keys");
+        }
         // A saved request may lack headers that its client added, so this is no error.
         if let Some(salt) = salt_of(&received)
             && let Err(error) =
@@ -199,7 +210,7 @@ mod tests {
         let check = |max_age: u64| {
             let line = format!("verify --request a --response b --max-age {max_age}");
             parse(&line).unwrap().check(
-                &policy,
+                &PolicyChain::of(policy.clone()).unwrap(),
                 &request,
                 &response,
                 &Console::new(crate::console::OutputFormat::Json),

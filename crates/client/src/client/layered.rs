@@ -214,7 +214,7 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<LayeredAnswer, LayeredError> {
-        let started = Instant::now();
+        let attempt = self.begin(endpoint, timeout);
         let exchange = self.transport.exchange(endpoint, sent, timeout);
         let response = exchange.await.map_err(SendError::from)?;
         let (assurance, response, first_form) = if has_receipt(&response) {
@@ -226,9 +226,8 @@ impl Client {
                 }
             }
         } else {
-            let (verdict, response, first_form) = self
-                .check_proof(endpoint, sent, response, timeout.after(started.elapsed()))
-                .await?;
+            let (verdict, response, first_form) =
+                self.check_proof(&attempt, sent, response).await?;
             (Assurance::Proof(verdict), response, first_form)
         };
         Ok(LayeredAnswer {

@@ -11,7 +11,7 @@ use crate::{
     url::Endpoint,
 };
 use quorate_proof::{
-    ReadKind, ReadQuorum, ReadVerdict, ReceivedResponse, SentRequest, Strict, Verdict,
+    Policy, ReadKind, ReadQuorum, ReadVerdict, ReceivedResponse, SentRequest, Strict, Verdict,
     check_as_sent, idempotency,
     read::{READ, READ_PROOF, has_read_proof},
     verify_read,
@@ -163,30 +163,25 @@ impl Client {
         sent: &SentRequest,
         timeout: ExchangeTimeout,
     ) -> Result<(AnyVerdict, ReceivedResponse, Option<SentRequest>), SendError> {
-        let started = Instant::now();
+        let attempt = self.begin(endpoint, timeout);
         let response = self.transport.exchange(endpoint, sent, timeout).await?;
         if !has_read_proof(&response) {
             // The caller checks the floor. An entry below it is not this gateway's fault.
             let mut ordered = sent.clone();
             take_read_header(&mut ordered.fields);
-            let (verdict, response, executed) = self
-                .check_proof(endpoint, &ordered, response, timeout.after(started.elapsed()))
-                .await?;
+            let (verdict, response, executed) =
+                self.check_proof(&attempt, &ordered, response).await?;
             return Ok((AnyVerdict::Ordered(verdict), response, executed));
         }
-        let verify = |sent: &_, response: &_| verify_read(&self.policy, &Strict, sent, response);
-        let checked = self.verify_any_form(sent, &response, verify).and_then(|verified| {
-            check_as_sent(&self.policy, sent, &response, &verified.0.facts.salt, &self.tolerance)
-                .and(Ok(verified))
-        });
-        match checked {
-            Ok((verdict, executed)) => Ok((AnyVerdict::Read(verdict), response, executed)),
-            Err(error) => Err(SendError::NotVerified(Box::new(NotVerified {
-                reason: error.into(),
-                sent: sent.clone(),
-                response,
-            }))),
-        }
+        let check = |policy: &Policy| {
+            let verify = |sent: &_, response: &_| verify_read(policy, &Strict, sent, response);
+            let (verdict, executed) = self.verify_any_form(sent, &response, verify)?;
+            check_as_sent(policy, sent, &response, &verdict.facts.salt, &self.tolerance)?;
+            let size = verdict.facts.index.next().0;
+            Ok(((verdict, executed), size))
+        };
+        let (verdict, executed) = self.verify_live(&attempt, (sent, &response), check).await?;
+        Ok((AnyVerdict::Read(verdict), response, executed))
     }
 }
 

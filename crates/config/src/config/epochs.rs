@@ -104,6 +104,16 @@ impl Config {
         Ok(members.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
+    /// The members under a policy, if that is one of this chain's.
+    #[must_use]
+    pub fn members_under(&self, policy: &Policy) -> Option<Vec<Member>> {
+        let epoch = MembershipLine::epoch_of(policy)
+            .ok()
+            .filter(|it| self.policies.at(*it).map(Policy::text) == Some(policy.text()))?;
+        let Some(end) = self.policies.end_of(epoch) else { return Some(self.members.clone()) };
+        parse_members(&MembershipConfig::of(end.next.successors.first()?).ok()?.previous).ok()
+    }
+
     /// The current member with this cosigner key.
     #[must_use]
     pub fn member_with(&self, cosigner: &PublicKey) -> Option<&Member> {

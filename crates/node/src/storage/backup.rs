@@ -22,7 +22,7 @@ use quorate_host::program::versions::ProgramVersions;
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
-use quorate_proof::{Entry, Policy, Strict, state_digest, verify_stable};
+use quorate_proof::{Entry, PolicyChain, Strict, state_digest, verify_stable};
 use quorate_replica::{Signatures, Snapshot, entries::lacks_exchange, signatures::record_of};
 use quorate_system::files::Staging;
 use quorate_types::{Index, LogItem, Slot, StableCertificate, UnixMillis};
@@ -122,7 +122,7 @@ impl BackupError {
 pub fn copy<S: Disk, T: Disk>(
     from: &Folders<S>,
     to: &Folders<T>,
-    policy: &Policy,
+    policies: &PolicyChain,
 ) -> Result<Copied, BackupError> {
     // The snapshot is read first, because the log only grows and must reach the snapshot.
     let newest = Snapshots::new(from.snapshots.clone(), from.owner).newest()?.snapshot;
@@ -136,8 +136,14 @@ pub fn copy<S: Disk, T: Disk>(
         }
     };
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
-    let certificate = newest_certificate(&reader, policy)?;
+    let mut policies = policies.clone();
+    if let Some(text) = quorate_ledger::policies::read(&from.log)? {
+        let merged = PolicyChain::parse(&text, &Strict).and_then(|it| policies.merge(&it));
+        merged.map_err(|error| BackupError::NotCertified(error.to_string()))?;
+    }
+    let certificate = newest_certificate(&reader, &policies)?;
     copy_log(&reader, &certificate, to)?;
+    quorate_ledger::policies::update(&to.log, &policies)?;
     let within = |snapshot: &Snapshot| snapshot.frontier.size() <= certificate.head.size;
     let snapshot = snapshot.filter(|(_, _, read)| within(read));
     let slot = snapshot.as_ref().map(|(_, _, read)| read.slot());
@@ -151,11 +157,12 @@ pub fn copy<S: Disk, T: Disk>(
 /// Returns the newest certificate within the log, after verifying it against the entries.
 fn newest_certificate<D: Disk>(
     reader: &LogReader<D>,
-    policy: &Policy,
+    policies: &PolicyChain,
 ) -> Result<StableCertificate, BackupError> {
     let certificate = reader.certificate_within()?.ok_or(BackupError::Uncertified)?;
     let wrong = |error: &dyn ToString| BackupError::NotCertified(error.to_string());
-    verify_stable(policy, &Strict, &certificate).map_err(|error| wrong(&error))?;
+    verify_stable(policies.covering(certificate.head.size), &Strict, &certificate)
+        .map_err(|error| wrong(&error))?;
     match reader.root(certificate.head.size)? {
         Some(root) if root == certificate.head.root => Ok(certificate),
         _ => Err(wrong(&"its entries do not lead to the certified root")),
@@ -285,7 +292,7 @@ pub fn restore<S: Disk>(
     FileDisk::open(&data)?;
     let staging = Staging::begin(&data, RESTORE_LABEL).map_err(unwritable)?;
     let (log, snapshots) = DataFolder::open_without_wal(staging.path())?;
-    let copied = copy(from, &Folders { log, snapshots, owner: config.owner() }, config.policy())?;
+    let copied = copy(from, &Folders { log, snapshots, owner: config.owner() }, config.policies())?;
     versions
         .copy_versions_to(&versions_in(staging.path()))
         .map_err(io::Error::other)

@@ -18,7 +18,7 @@ use quorate_ledger::{
     DiskError, FileDisk, LogError, LogReader,
     archive::{self, ArchiveError, ArchiveReader},
 };
-use quorate_proof::{Entry, Policy};
+use quorate_proof::{Entry, PolicyChain};
 use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
 use quorate_system::{clock::since_epoch, locked};
 use quorate_types::{Index, UnixMillis};
@@ -78,7 +78,7 @@ pub(crate) struct Pruner {
     entries_min: u64,
     age_min: Duration,
     archive: Option<PathBuf>,
-    policy: Policy,
+    policies: Arc<PolicyChain>,
     writer: String,
     status: Arc<PruningStatus>,
     /// The checkpoints that replace old requests for service instances.
@@ -122,7 +122,7 @@ impl Pruner {
             entries_min: entries.max(lag),
             age_min,
             archive: config.archive(),
-            policy: config.policy().clone(),
+            policies: config.policies().clone(),
             writer: config.me().to_string(),
             status,
             checkpoints,
@@ -291,7 +291,7 @@ impl Pruner {
         for part in archive::parts(&disk)? {
             if (part.first..part.end).contains(&archived) && archived < wanted {
                 // A file with this name may be damaged, or belong to another chain.
-                let file = ArchiveReader::open(FileDisk::open(folder)?, part, &self.policy)?;
+                let file = ArchiveReader::open(FileDisk::open(folder)?, part, &self.policies)?;
                 file.items().try_for_each(|item| item.map(drop))?;
                 archived = part.end;
             }
@@ -299,6 +299,7 @@ impl Pruner {
         if archived >= wanted {
             return Ok((archived, false));
         }
+        quorate_ledger::policies::update(&disk, &self.policies)?;
         let written = archive::write(&self.reader, archived, wanted, &disk, &self.writer)?;
         Ok((written.map_or(archived, |part| part.end), written.is_some()))
     }

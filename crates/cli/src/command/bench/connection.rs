@@ -181,7 +181,7 @@ impl Connection {
         let response = ReceivedResponse { status, fields: headers.collect(), body };
         let checked = match &self.success_rule {
             SuccessRule::Soft(audit) => audit.add(sent, response),
-            _ => self.load.check_proof(&sent, &response),
+            _ => self.load.check_proof(&sent, &response).await,
         };
         checked.map_or_else(Outcome::Unverified, |()| Outcome::Answered(status))
     }

@@ -1,16 +1,16 @@
 //! Builds the requests of a benchmark.
 
-use crate::Failure;
+use crate::{Failure, policies};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use http_body_util::Full;
-use quorate_client::{Call, Client, Endpoint, Options, RequestSigner, quoted_key};
+use quorate_client::{Authorities, Call, Client, Endpoint, Options, RequestSigner, quoted_key};
 use quorate_proof::{
     Policy, ReadKind, ReceivedResponse, SentRequest, Strict,
     read::{READ, has_read_proof},
     verify, verify_read,
 };
-use std::cell::Cell;
+use std::{cell::Cell, time::Duration};
 
 /// The form of the requests, as given on the command line.
 pub(super) struct Template<'a> {
@@ -38,6 +38,8 @@ pub(super) struct Load {
     body: Body,
     media_type: HeaderValue,
     pub(super) policy: Option<Policy>,
+    /// Follows changes of members, at these gateways.
+    follower: Option<(Client, Vec<Endpoint>)>,
     signing: Option<Client>,
     /// Whether responses must be verified.
     pub(super) verify: bool,
@@ -104,6 +106,7 @@ impl Load {
             body,
             media_type,
             policy,
+            follower: None,
             signing,
             verify,
             read: None,
@@ -196,19 +199,38 @@ impl Load {
         Ok(Self { read, ..self })
     }
 
+    pub(super) fn following(self, gateways: &[Endpoint], authorities: Authorities) -> Self {
+        let options = Options { authorities, ..Options::default() };
+        let client = self.policy.clone().map(|it| Client::new(it.into(), Vec::new(), options));
+        Self { follower: client.map(|it| (it, gateways.to_vec())), ..self }
+    }
+
     /// Verifies a response. The error is the code of the failed check.
-    pub(super) fn check_proof(
+    pub(super) async fn check_proof(
         &self,
         sent: &SentRequest,
         response: &ReceivedResponse,
     ) -> Result<(), &'static str> {
-        let Some(policy) = &self.policy else { return Ok(()) };
-        if has_read_proof(response) {
-            return verify_read(policy, &Strict, sent, response)
-                .map(drop)
-                .map_err(|error| error.code());
+        let (Some(given), Some((client, gateways))) = (&self.policy, &self.follower) else {
+            return Ok(());
+        };
+        let check = || {
+            let chain = client.policies().filter(|it| it.end().is_some());
+            let policy = chain.as_ref().map_or(given, |it| policies::for_response(it, response));
+            match has_read_proof(response) {
+                true => verify_read(policy, &Strict, sent, response).map(drop),
+                false => verify(policy, &Strict, sent, response).map(drop),
+            }
+        };
+        let mut checked = check();
+        for gateway in gateways {
+            if checked.is_err()
+                && client.update_policies(gateway, Duration::from_secs(2)).await.is_ok()
+            {
+                checked = check();
+            }
         }
-        verify(policy, &Strict, sent, response).map(|_| ()).map_err(|error| error.code())
+        checked.map_err(|error| error.code())
     }
 }
 

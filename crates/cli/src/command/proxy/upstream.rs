@@ -112,12 +112,26 @@ impl Upstream for VerifyingUpstream {
         let page =
             |content_type, body: String| Ok(ResourceBody { content_type, body: body.into() });
         match path {
-            "policy" => page(text, inner.client.policy().text().to_owned()),
+            "policy" => {
+                let chain = inner.client.policies();
+                page(
+                    text,
+                    chain
+                        .as_ref()
+                        .map_or(&**inner.client.policy(), |it| it.newest())
+                        .text()
+                        .to_owned(),
+                )
+            }
+            "policies" => {
+                page(text, inner.client.policies().map(|it| it.text()).unwrap_or_default())
+            }
             "readyz" if inner.health.has_healthy_gateway() => page(text, "ready\n".to_owned()),
             "readyz" => Err(codes::NOT_READY.refusal("the last attempt at every gateway failed")),
             "proxy/metrics" => page("text/plain; version=0.0.4; charset=utf-8", inner.metrics()),
             _ => {
-                let detail = "a proxy serves only policy, readyz, receipt/ID and proxy/metrics";
+                let detail =
+                    "a proxy serves only policy, policies, readyz, receipt/ID and proxy/metrics";
                 Err(codes::NOT_FOUND.refusal(detail))
             }
         }

@@ -5,7 +5,7 @@ use crate::{
     Console, Exit, Failure,
     audit::{archive::ArchiveFiles, walk::check_exchange},
 };
-use quorate_proof::{Entry, EntryKind, Policy};
+use quorate_proof::{Entry, EntryKind, Policy, PolicyChain};
 use quorate_types::{Exchange, Index, LogItem};
 use serde_json::json;
 use std::path::Path;
@@ -19,14 +19,15 @@ pub(super) fn run(
     path: &Path,
     entry: Option<u64>,
 ) -> Result<Exit, Failure> {
-    let policy = group.select(&policy.read()?, None)?;
+    let mut chain = group.select_chain(policy.read_chain()?, None)?;
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
     let result = ArchiveFiles::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
             let message = format!("{} contains no archive file", path.display());
             Failure::usage("audit-folder", message).hint("`quorate archive` writes them")
         })?;
-        let summary = verify(&files, &policy, entry)?;
+        files.add_policies(&mut chain)?;
+        let summary = verify(&files, &chain, entry)?;
         Ok((files, summary))
     });
     let (files, Summary { entries, exchanges, shown }) =
@@ -43,7 +44,7 @@ pub(super) fn run(
         }
         (None, _) if console.is_json() => console.json(&json!({
             "verified": true,
-            "origin": policy.origin_text(),
+            "origin": chain.first().origin_text(),
             "first": first.first,
             "end": last.end,
             "files": files.parts.len(),
@@ -66,21 +67,25 @@ struct Summary {
     shown: Option<Option<Exchange>>,
 }
 
-fn verify(files: &ArchiveFiles, policy: &Policy, entry: Option<u64>) -> Result<Summary, Failure> {
+fn verify(
+    files: &ArchiveFiles,
+    chain: &PolicyChain,
+    entry: Option<u64>,
+) -> Result<Summary, Failure> {
     let mut summary = Summary::default();
     let is_selected = |index: u64| entry.is_none_or(|entry| entry == index);
     for part in &files.parts {
         if entry.is_some_and(|entry| !(part.first..part.end).contains(&entry)) {
             continue;
         }
-        let archived = files.open(*part, policy)?;
+        let archived = files.open(*part, chain)?;
         for (index, item) in (part.first..).zip(archived.items()) {
             let item = item.map_err(|error| files.failure(&error))?;
             if !is_selected(index) {
                 continue;
             }
             summary.entries += 1;
-            summary.exchanges += u64::from(check(policy, index, &item)?);
+            summary.exchanges += u64::from(check(chain.first(), index, &item)?);
             if entry.is_some() {
                 summary.shown = Some(item.exchange);
             }

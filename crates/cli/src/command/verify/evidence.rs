@@ -8,18 +8,18 @@
 mod layer2;
 
 use super::{PolicyFile, print_unverified};
-use crate::{Console, Exit, Failure, files};
+use crate::{Console, Exit, Failure, files, policies};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::Config;
 use quorate_crypto::{Domain, Verifier};
-use quorate_proof::{Policy, Strict};
+use quorate_proof::{Policy, PolicyChain, Strict};
 use quorate_protocol::{
     Accusation,
     pbft::evidence::{SignedVote, is_valid_evidence},
     wire::Phase,
 };
 use quorate_replica::{is_valid_double_report, is_valid_wrong_result, message::Cosign};
-use quorate_types::{ReplicaId, Report, StableCertificate, Wire as _};
+use quorate_types::{Epoch, ReplicaId, Report, StableCertificate, Wire as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::Path;
@@ -50,6 +50,8 @@ struct Document {
 #[serde(deny_unknown_fields)]
 struct Evidence {
     charge: String,
+    #[serde(default)]
+    epoch: u64,
     messages: Vec<String>,
 }
 
@@ -87,13 +89,15 @@ pub(super) fn run(
     config: Option<&Path>,
 ) -> Result<Exit, Failure> {
     let convicted = (|| {
-        let policy = policy.read()?;
+        let chain = policy.read_chain()?;
         let config = config.map(files::load_config).transpose()?;
         let bytes = files::read_input(evidence, BYTES_MAX)?;
         let status: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let origin =
             config.as_ref().map(|it| it.policy().origin_text()).or(status["origin"].as_str());
-        check_all(&bytes, &group.select(&policy, origin)?, config.as_ref())
+        let mut chain = group.select_chain(chain, origin)?;
+        policies::add_related(&mut chain, config.as_ref().map(Config::pinned_chain))?;
+        check_all(&bytes, &chain, config.as_ref())
     })();
     for conviction in convicted.inspect_err(|failure| print_unverified(console, failure))? {
         console.result(&conviction, conviction.line());
@@ -108,7 +112,7 @@ fn malformed(reason: impl std::fmt::Display) -> Failure {
 /// Checks one accusation, or all accusations in a status document.
 fn check_all(
     bytes: &[u8],
-    policy: &Policy,
+    chain: &PolicyChain,
     config: Option<&Config>,
 ) -> Result<Vec<Conviction>, Failure> {
     let documents = match serde_json::from_slice::<Document>(bytes) {
@@ -137,7 +141,7 @@ fn check_all(
     if documents.is_empty() {
         return Err(Failure::not_verified("evidence-none", "the status contains no accusation"));
     }
-    documents.iter().map(|document| check(document, policy, config)).collect()
+    documents.iter().map(|document| check(document, chain, config)).collect()
 }
 
 /// Whether the element reports a divergent service instance, which is not an accusation.
@@ -147,9 +151,14 @@ fn is_about_an_instance(document: &Value) -> bool {
 
 fn check(
     document: &Document,
-    policy: &Policy,
+    chain: &PolicyChain,
     config: Option<&Config>,
 ) -> Result<Conviction, Failure> {
+    let epoch = Epoch(document.evidence.epoch);
+    let policy = chain.at(epoch).ok_or_else(|| {
+        Failure::not_verified("evidence-wrong", format!("the policy is not that of epoch {epoch}"))
+            .hint("get all policies with `quorate policy chain`")
+    })?;
     let messages: Result<Vec<_>, _> =
         document.evidence.messages.iter().map(|text| STANDARD.decode(text)).collect();
     let messages =
@@ -271,11 +280,11 @@ fn vote_verifier(policy: &Policy, config: Option<&Config>) -> Result<Verifier, F
             "pass a replica's quorate.toml with --config; it must be as trusted as the policy",
         )
     })?;
-    if config.policy().digest() != policy.digest() {
+    let Some(members) = config.members_under(policy) else {
         let message = "the configuration and the policy belong to different clusters";
         return Err(Failure::not_verified("evidence-config-differs", message));
-    }
-    let votes: Vec<_> = config.members().iter().map(|member| member.keys.vote).collect();
+    };
+    let votes: Vec<_> = members.iter().map(|member| member.keys.vote).collect();
     Verifier::new(config.committee(), &votes, policy.clone())
         .map_err(|error| Failure::not_verified(error.code(), error))
 }

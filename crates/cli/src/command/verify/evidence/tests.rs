@@ -120,7 +120,11 @@ impl Cluster {
     }
 
     fn check_bytes(&self, bytes: &[u8], config: Option<&Config>) -> Result<String, String> {
-        let result = check_all(bytes, self.policy(), config);
+        let result = check_all(
+            bytes,
+            &quorate_proof::PolicyChain::of(self.policy().clone()).unwrap(),
+            config,
+        );
         let lines = |all: Vec<Conviction>| all.iter().map(Conviction::line).collect::<Vec<_>>();
         result.map(|all| lines(all).join("\n")).map_err(|failure| failure.code.into_owned())
     }

@@ -1,0 +1,201 @@
+//! Follows changes of members (rule `newest-policy-only`).
+
+use super::{Client, LINKED_TIMEOUT_MIN, fetch_from};
+use crate::{
+    answer::{NotVerified, Reason, Refused, SendError, header},
+    transport::{ExchangeTimeout, TransportError},
+    url::Endpoint,
+};
+use quorate_proof::{
+    Policy, PolicyChain, PolicyChainError, ReceivedResponse, SentRequest, VerifyError,
+    epochs::CHAIN_BYTES_MAX,
+};
+use quorate_types::Epoch;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
+    time::Duration,
+};
+use tokio::time::{Instant, timeout};
+
+/// When the last successful fetch from a gateway began. Whoever fetches holds the lock.
+type LastFetch = Arc<tokio::sync::Mutex<Option<Instant>>>;
+
+/// What a client and its clones know about the epochs.
+#[derive(Debug)]
+pub(super) struct KnownPolicies {
+    /// `None` if the given policy has a membership line of a later release.
+    chain: RwLock<Option<Arc<PolicyChain>>>,
+    fork: OnceLock<PolicyChainError>,
+    fetches: Mutex<BTreeMap<String, LastFetch>>,
+}
+
+impl KnownPolicies {
+    pub(super) fn new(policy: &Policy) -> Arc<Self> {
+        let chain = RwLock::new(PolicyChain::of(policy.clone()).ok().map(Arc::new));
+        Arc::new(Self { chain, fork: OnceLock::new(), fetches: Mutex::default() })
+    }
+
+    fn merge(&self, served: &PolicyChain) {
+        let mut chain = self.chain.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(Err(fork @ PolicyChainError::Fork(_))) =
+            chain.as_mut().map(|it| Arc::make_mut(it).merge(served))
+        {
+            let _ = self.fork.set(fork);
+        }
+    }
+}
+
+/// One attempt at a gateway, from before its request is sent.
+pub(super) struct Attempt<'a> {
+    pub(super) endpoint: &'a Endpoint,
+    /// An answer under this chain's newest policy counts, even if the epoch ends meanwhile.
+    chain: Option<Arc<PolicyChain>>,
+    started: Instant,
+    timeout: ExchangeTimeout,
+}
+
+impl Attempt<'_> {
+    /// How long a further request of this attempt may take.
+    pub(super) fn time_left(&self, response: &ReceivedResponse) -> Duration {
+        self.timeout
+            .after(self.started.elapsed())
+            .for_bytes(response.body.len())
+            .max(LINKED_TIMEOUT_MIN)
+    }
+}
+
+/// A verified response, with the size of the log that its signers had.
+pub(super) type Signed<T> = Result<(T, u64), Reason>;
+
+impl Client {
+    /// The policies that this client has verified so far, from the one that it was given. Save
+    /// their text after a change of members: an old policy still trusts the removed keys.
+    ///
+    /// It is `None` if the given policy names its epoch in a form of a later release.
+    #[must_use]
+    pub fn policies(&self) -> Option<Arc<PolicyChain>> {
+        self.known.chain.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Adds the epochs that a gateway can prove to [`Self::policies`]. Requests do this when they
+    /// need to. Concurrent callers share a fetch.
+    ///
+    /// # Errors
+    /// [`TransportError`] if the gateway does not respond within `limit`.
+    pub async fn update_policies(
+        &self,
+        endpoint: &Endpoint,
+        limit: Duration,
+    ) -> Result<(), TransportError> {
+        let (wanted, fetches) = (Instant::now(), &self.known.fetches);
+        let last = Arc::clone(
+            fetches
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .entry(endpoint.to_string())
+                .or_default(),
+        );
+        let fetch = async {
+            let mut last = last.lock().await;
+            if last.is_some_and(|began| began >= wanted) {
+                return Ok(());
+            }
+            let (began, mut transport) =
+                (Instant::now(), self.transport.limited_to(CHAIN_BYTES_MAX));
+            transport.budget = None;
+            let page =
+                fetch_from(&transport, endpoint, "/.well-known/quorate/policies", limit.into())
+                    .await?;
+            if let Ok(served) =
+                PolicyChain::parse(&String::from_utf8_lossy(&page.body), &*self.signatures)
+            {
+                self.known.merge(&served);
+            }
+            *last = Some(began);
+            Ok(())
+        };
+        timeout(limit, fetch).await.unwrap_or(Err(TransportError::TimedOut(limit)))
+    }
+
+    pub(super) fn begin<'a>(
+        &self,
+        endpoint: &'a Endpoint,
+        timeout: ExchangeTimeout,
+    ) -> Attempt<'a> {
+        Attempt { endpoint, chain: self.policies(), started: Instant::now(), timeout }
+    }
+
+    /// Verifies a response under the attempt's policy, or else under the newest one that is proven.
+    pub(super) async fn verify_live<T>(
+        &self,
+        attempt: &Attempt<'_>,
+        (sent, response): (&SentRequest, &ReceivedResponse),
+        verify: impl Fn(&Policy) -> Signed<T>,
+    ) -> Result<T, SendError> {
+        let unverified = |reason| not_verified(reason, sent, response);
+        let Some(mut chain) = attempt.chain.clone() else {
+            return verify(&self.policy).map(|it| it.0).map_err(unverified);
+        };
+        let named = header(response, "quorate-epoch")
+            .and_then(|it| it.trim().parse().ok())
+            .map_or(Epoch(0), Epoch);
+        let mut result = verify(chain.newest());
+        if named > chain.epoch() || result.as_ref().is_err_and(is_about_signers) {
+            let fetched = self.update_policies(attempt.endpoint, attempt.time_left(response)).await;
+            chain = self.policies().unwrap_or(chain);
+            if named > chain.epoch() {
+                fetched?;
+            }
+            result = verify(chain.newest());
+        }
+        if let Some(fork) = self.known.fork.get() {
+            return Err(refused(502, fork.code(), fork));
+        }
+        let has_ended = |size| size <= chain.first_index().0;
+        let is_old = || {
+            chain
+                .at(named)
+                .filter(|_| named < chain.epoch())
+                .is_some_and(|it| verify(it).is_ok_and(|it| has_ended(it.1)))
+        };
+        match result {
+            Ok(_) if named > chain.epoch() => Err(refused(
+                502,
+                "policy-unserved",
+                format!("the gateway does not prove who the members of epoch {named} are"),
+            )),
+            Ok((verified, size)) if !has_ended(size) => Ok(verified),
+            Err(reason) if !is_old() => Err(unverified(reason)),
+            _ => Err(refused(
+                503,
+                "epoch-change",
+                "the members of an ended epoch signed the response",
+            )),
+        }
+    }
+}
+
+/// Whether another policy might accept the response.
+fn is_about_signers(reason: &Reason) -> bool {
+    matches!(reason, Reason::Verify(VerifyError::NoLog | VerifyError::Quorum { .. }))
+}
+
+pub(super) fn not_verified(
+    reason: Reason,
+    sent: &SentRequest,
+    response: &ReceivedResponse,
+) -> SendError {
+    SendError::NotVerified(Box::new(NotVerified {
+        reason,
+        sent: sent.clone(),
+        response: response.clone(),
+    }))
+}
+
+fn refused(status: u16, code: &str, detail: impl ToString) -> SendError {
+    let (code, detail) = (code.to_owned(), detail.to_string());
+    // Callers may show a refusal's response, but nothing vouches for this one's content.
+    let response = ReceivedResponse { status, ..ReceivedResponse::default() };
+    SendError::Refused(Box::new(Refused { status, code, detail, retry_after_s: None, response }))
+}
