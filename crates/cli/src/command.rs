@@ -53,19 +53,15 @@ pub(crate) enum Command {
     /// Deploy a new version of the service's program
     Deploy(deploy::Deploy),
     /// Propose a change of members, and accept it
-    #[command(subcommand, hide = true)]
+    #[command(subcommand)]
     Propose(propose::Propose),
     /// Show the open changes of members: who has accepted, and who is not ready
-    #[command(hide = true)]
     Proposals(proposals::ProposalsCommand),
     /// Accept a change of members
-    #[command(hide = true)]
     Accept(accept::Accept),
     /// Take back your acceptance of a change of members
-    #[command(hide = true)]
     Withdraw(accept::Withdraw),
     /// Write the files of a new member of a running cluster
-    #[command(hide = true)]
     Join(join::Join),
     /// Accept a difference between an instance's replay and the log
     AcceptDifference(accept_difference::AcceptDifference),

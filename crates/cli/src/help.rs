@@ -5,13 +5,14 @@
 
 use std::fmt::Write as _;
 
-const TASKS: [(&str, &[&str]); 8] = [
+const TASKS: [(&str, &[&str]); 9] = [
     ("Try a service", &["dev", "doctor"]),
     (
         "Send requests and check answers",
         &["curl", "proxy", "verify", "receipt", "policy", "keygen"],
     ),
     ("Set up and run a cluster", &["member", "init", "start", "deploy", "groups"]),
+    ("Change the members", &["propose", "proposals", "accept", "withdraw", "join"]),
     ("Run the session tier", &["session", "gate"]),
     ("Watch and repair a cluster", &["status", "top", "evidence", "accept-difference"]),
     ("Back up and audit", &["snapshot", "restore", "archive", "audit"]),

@@ -19,6 +19,7 @@
 //! | [`certificate`] | all cosignatures of a head in one line |
 //! | [`tlog_proof`] | the C2SP proof text |
 //! | [`policy`] | the trust root: a C2SP policy with nested groups |
+//! | [`epochs`] | the chain of policies across changes of members |
 //! | [`path`] | the ways in which servers read a path |
 //! | [`tenant`], [`shard`] | a request's tenant, and the group that owns it |
 //! | [`chain_rules`], [`hardening`] | the versions of the rules that a chain follows |
@@ -41,7 +42,6 @@ pub mod client_signature;
 pub mod cosignature;
 pub mod coverage;
 pub mod entry;
-#[doc(hidden)]
 pub mod epochs;
 pub mod exchange;
 pub mod hardening;
@@ -77,7 +77,6 @@ pub use client_signature::{
 pub use cosignature::cosignature_message;
 pub use coverage::{Coverage, CoverageError, REQUEST_FIELDS, RESPONSE_FIELDS};
 pub use entry::{Entry, EntryError, EntryKind};
-#[doc(hidden)]
 pub use epochs::{
     EpochKind, EpochProof, MembershipLine, NextEpoch, PolicyChain, PolicyChainError, Successor,
 };

@@ -6,6 +6,7 @@ use quorate_proof::signature_params;
 use quorate_types::PublicKey;
 use std::{fs, io, path::Path};
 
+const CHAIN: &[u8] = include_bytes!("../../../../crates/proof/testdata/epochs/chain.txt");
 const POLICY: &[u8] = include_bytes!("../../../../crates/proof/testdata/example/policy.txt");
 const REQUEST: &[u8] = include_bytes!("../../../../crates/proof/testdata/example/request.http");
 const RESPONSE: &[u8] = include_bytes!("../../../../crates/proof/testdata/example/response.http");
@@ -23,12 +24,13 @@ fn main() -> io::Result<()> {
     };
     let texts = [POLICY, PROOF.as_bytes(), checkpoint.as_bytes(), ENTRY];
     let damages = [vec![0], vec![0, 0, 0, 9, 2, 7], vec![0, 1, 0, 60, 0, 0], vec![1, 0, 0]];
-    let targets: [(&str, Vec<Vec<u8>>); 16] = [
+    let targets: [(&str, Vec<Vec<u8>>); 17] = [
         ("wire", wire::samples::samples().into_iter().enumerate().map(with_choice).collect()),
         ("peer", replica::samples::messages()),
         ("record", replica::samples::records()),
         ("text", texts.map(<[u8]>::to_vec).to_vec()),
         ("policy", vec![POLICY.to_vec()]),
+        ("policy_chain", vec![CHAIN.to_vec()]),
         ("tlog_proof", vec![PROOF.into()]),
         ("checkpoint", vec![checkpoint.into()]),
         ("entry", vec![ENTRY.to_vec()]),

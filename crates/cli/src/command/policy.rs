@@ -29,7 +29,6 @@ pub(crate) enum PolicyCommand {
     /// Print the policy with only one gateway's log key, for C2SP tools that require all log keys
     ForGateway(for_gateway::ForGateway),
     /// Print the policies of all epochs, verified from the one that you trust
-    #[command(hide = true)]
     Chain(chain::Chain),
 }
 

@@ -16,6 +16,7 @@ mod deploy;
 mod deployments;
 mod dev;
 mod doctor;
+mod epochs;
 mod faults;
 mod groups;
 mod health;

@@ -2,6 +2,7 @@
 
 use crate::{
     binary::User,
+    epochs::Consortium,
     running::{Dev, EVENT_TIMEOUT, gateway, many_free_ports},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
@@ -38,7 +39,7 @@ struct KeyedWrite {
 }
 
 /// Unpacks a stored cluster into `cluster`, and moves it to free ports.
-fn unpack(user: &User, dir: &str) {
+fn unpack(user: &User, dir: &str) -> u16 {
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xJf", &format!("{dir}/cluster.tar.xz")]);
     assert!(tar.current_dir(user.home.path()).status().unwrap().success());
@@ -48,6 +49,7 @@ fn unpack(user: &User, dir: &str) {
     for path in configs {
         fs::write(&path, move_ports(&fs::read_to_string(&path).unwrap(), first_port)).unwrap();
     }
+    first_port
 }
 
 /// Moves all ports of a configuration by the same distance. `public_urls` cannot change.
@@ -212,4 +214,23 @@ fn the_audit_log_of_an_earlier_gate_is_read_as_that_gate_read_it() {
     for (name, value) in expected.as_object().unwrap() {
         assert_eq!(&summary[name], value, "{name}");
     }
+}
+
+#[test]
+fn a_stored_chain_replaces_a_dead_member() {
+    let (user, dir) = (User::new(), format!("{STORED}/format-3"));
+    let mut members = Consortium::start(&user, unpack(&user, &dir), &[0, 1, 2]);
+    members.replace(3, 4, &[]);
+    members.wait_until_ready(4, 1);
+    // Every quorum needs the new member now.
+    members.kill(1);
+    let policy = Arc::new(read_policy(Path::new(&user.path(POLICY))).unwrap());
+    let gateways = vec![Url::parse(&members.url(0)).unwrap().endpoint];
+    let expected =
+        serde_json::from_slice(&fs::read(format!("{dir}/expected.json")).unwrap()).unwrap();
+    let options = Options { deadline: EVENT_TIMEOUT, ..Options::default() };
+    Runtime::new().unwrap().block_on(async {
+        check_responses(Client::new(policy, gateways, options), expected).await
+    });
+    audit(&user, &members.url(4));
 }

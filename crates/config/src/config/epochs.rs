@@ -61,7 +61,6 @@ impl Config {
     pub fn check_changeable(&self) -> Result<(), ConfigError> {
         let file = &self.file;
         let obstacles = [
-            (!file.development, "keys that are not for development"),
             // All of them would be fenced at once, because the replicas restart.
             (
                 self.instance

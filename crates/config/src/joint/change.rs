@@ -68,6 +68,9 @@ pub fn propose(
 
 fn new_entry(config: &Config, path: &Path, id: ReplicaId) -> Result<MemberFile, InitError> {
     let entry = Roster::read_replica(path)?.to_entry(id.0, &config.file().name);
+    if config.file().members.iter().any(|it| it.cosign.eq_ignore_ascii_case(&entry.cosign)) {
+        return Err(refused(format!("{} is a member already", entry.name)).into());
+    }
     Ok(MemberFile { share: entry.share.filter(|_| has_secret(config)), ..entry })
 }
 

@@ -558,6 +558,13 @@ impl OperationsBackend for Node {
         let mut metrics = self.status.exposition(&self.links, is_ready);
         metrics.gauge("replicas", "Replicas in the cluster", committee.n());
         metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum_min());
+        metrics.gauge(
+            "epoch",
+            "How often the members have changed",
+            self.config.policies().epoch().0,
+        );
+        let open = locked(&self.proposals).proposals.len();
+        metrics.gauge("proposals_open", "Open proposals to change members", open);
         let disk = self.disk_use.bytes();
         metrics.gauge("data_bytes", "Bytes that the data folder takes", disk.used);
         metrics.gauge("disk_free_bytes", "Free bytes on the data folder's disk", disk.free);

@@ -1,6 +1,11 @@
 //! Policy chains.
 
-use crate::{sealed::Quorum, stable::cosign};
+use crate::{
+    oracles::policy_chain,
+    sealed::{ORIGIN, Quorum},
+    stable::cosign,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ed25519_dalek::SigningKey;
 use proptest::{prelude::*, test_runner::RngSeed};
 use quorate_proof::{
@@ -9,12 +14,12 @@ use quorate_proof::{
     state_digest,
 };
 use quorate_types::{
-    Digest, Epoch, Head, Index, ReplicaId, Slot, StableCertificate, StateRecord, UnixMillis,
+    Digest, Epoch, Head, Index, ReplicaId, Slot, StableCertificate, StateRecord, UnixMillis, Wire,
     text::plain_text,
 };
 
 /// The members of an epoch. Each epoch replaces one more of the first four.
-pub(crate) fn members(epoch: Epoch) -> Quorum {
+fn members(epoch: Epoch) -> Quorum {
     let mut quorum = Quorum::new(4);
     for replica in 0..u8::try_from(epoch.0).unwrap() {
         quorum.cosigners[usize::from(replica)] = SigningKey::from_bytes(&[50 + replica; 32]);
@@ -60,7 +65,7 @@ fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof 
 }
 
 /// A chain that has followed one change for each config, from the first policy.
-pub(crate) fn chain(configs: &[&str]) -> PolicyChain {
+fn chain(configs: &[&str]) -> PolicyChain {
     let mut chain = PolicyChain::parse(&members(Epoch(0)).policy(3), &Strict).unwrap();
     for config in configs {
         chain.push(certify(&chain, proposal(&chain, config), &[0, 1, 3]), &Strict).unwrap();
@@ -89,7 +94,7 @@ fn every_changed_byte_of_a_saved_chain_is_refused() {
 }
 
 /// Proofs for the end of epoch 1 that are signed, but break one rule each.
-pub(crate) fn invalid_proofs() -> Vec<(&'static str, EpochProof)> {
+fn invalid_proofs() -> Vec<(&'static str, EpochProof)> {
     let chain = chain(&["a"]);
     let good = proposal(&chain, "b");
     let edited = |from: &str, to: &str| {
@@ -177,6 +182,33 @@ fn a_chain_survives_an_editor_or_the_error_names_it() {
     }
 }
 
+/// The other verifiers read these files. `QUORATE_UPDATE=1` writes them.
+#[test]
+fn the_shared_vectors_are_current() {
+    let valid = [("chain", &["a", "b", "c"][..]), ("fork", &["a", "x"])];
+    let mut files =
+        Vec::from(valid.map(|(name, configs)| (name.to_owned(), chain(configs).text())));
+    for (name, EpochProof { certificate, next }) in invalid_proofs() {
+        let Successor { policy, config } = &next.successors[0];
+        let [certificate, policy, config] =
+            [&certificate.to_wire(), policy.as_bytes(), config.as_bytes()]
+                .map(|it| STANDARD.encode(it));
+        let proof = format!("certificate {certificate}\npolicy {policy}\nconfig {config}\n");
+        files.push((
+            format!("invalid-{name}"),
+            format!("{}end next {ORIGIN}\n{proof}", chain(&["a"]).text()),
+        ));
+    }
+    for (name, text) in files {
+        let path = format!("{}/testdata/epochs/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        if std::env::var_os("QUORATE_UPDATE").is_some() {
+            std::fs::write(&path, &text).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), text, "{name}");
+        assert_eq!(policy_chain(text.as_bytes()), !name.starts_with("invalid"), "{name}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),
@@ -195,7 +227,7 @@ proptest! {
         let lines: Vec<_> = whole.split_inclusive('\n').collect();
         for middle in ["", &junk] {
             let text = [&lines[..from], &[middle], &lines[to..]].concat().concat();
-            prop_assert!(PolicyChain::parse(&text, &Strict).is_err() || whole.starts_with(&text));
+            prop_assert!(!policy_chain(text.as_bytes()) || whole.starts_with(&text));
         }
     }
 }

@@ -6,9 +6,9 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_proof::{
-    Checkpoint, Coverage, Entry, Origin, Policy, ReceivedResponse, SentRequest, Strict, TlogProof,
-    VerifierKey, check_request, created_s, leaf_hash, parse_request, parse_response,
-    parse_signature, sha256, signature_base, verify, write_request, write_response,
+    Checkpoint, Coverage, Entry, Origin, Policy, PolicyChain, ReceivedResponse, SentRequest,
+    Strict, TlogProof, VerifierKey, check_request, created_s, leaf_hash, parse_request,
+    parse_response, parse_signature, sha256, signature_base, verify, write_request, write_response,
 };
 use quorate_types::{Request, Salt};
 
@@ -211,4 +211,19 @@ pub fn entry(bytes: &[u8]) -> bool {
 pub fn signature_parameters(bytes: &[u8]) {
     let value = format!("\nsig1=:{}:", STANDARD.encode([7; 64]));
     client_signature(&[b"sig1=", bytes, value.as_bytes()].concat());
+}
+
+/// Checks that a policy chain has one text, and follows from its first policy. Returns whether the
+/// bytes are a chain.
+///
+/// # Panics
+/// If it does not.
+pub fn policy_chain(bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    let Ok(chain) = PolicyChain::parse(text, &Strict) else { return false };
+    assert!(chain.text() == text || chain.newest().text() == text);
+    let mut followed = PolicyChain::of(chain.first().clone()).expect("a valid first policy");
+    assert_eq!(followed.merge(&chain), Ok(()));
+    assert_eq!(followed.text(), chain.text());
+    true
 }

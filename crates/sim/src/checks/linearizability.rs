@@ -22,7 +22,6 @@ use crate::{
     },
     world::client::{Operation, Returned},
 };
-use bytes::Bytes;
 use quorate_types::{Index, Request, Response, Time};
 use std::{
     cell::Cell,
@@ -231,14 +230,15 @@ impl KeyOp {
     }
 }
 
-/// Assigns a number to each value that was written or read.
+/// Assigns a number to each value that was written or read. Values count as text, because that is
+/// how a conflict shows them.
 #[derive(Default)]
-struct Values(BTreeMap<Bytes, u32>);
+struct Values(BTreeMap<String, u32>);
 
 impl Values {
     fn number(&mut self, bytes: &[u8]) -> u32 {
         let next = u32::try_from(self.0.len()).unwrap_or(u32::MAX);
-        *self.0.entry(Bytes::copy_from_slice(bytes)).or_insert(next)
+        *self.0.entry(String::from_utf8_lossy(bytes).into_owned()).or_insert(next)
     }
 
     /// Returns a request's key and operation, or `None` for a request that only a Byzantine replica
@@ -275,7 +275,7 @@ impl Values {
 
     fn name(&self, number: u32) -> String {
         let named = self.0.iter().find(|(_, known)| **known == number);
-        named.map_or_else(String::new, |(bytes, _)| String::from_utf8_lossy(bytes).into_owned())
+        named.map_or_else(String::new, |(text, _)| text.clone())
     }
 }
 

@@ -5,7 +5,8 @@ use quorate_sim::{
     faults::{members::Change, plan::Plan, scenario::Scenario},
     world::run,
 };
-use quorate_types::ReplicaId;
+use quorate_types::{ReplicaId, Time};
+use std::time::Duration;
 
 const ENGINES: [EngineKind; 2] = [EngineKind::Pbft, EngineKind::DqPbft];
 
@@ -25,7 +26,8 @@ fn a_new_epoch_changes_its_view_if_its_first_primary_is_new() {
 #[test]
 fn all_members_are_replaced_in_turn_while_the_log_is_pruned() {
     for engine in ENGINES {
-        let replace = |id| Change { replaces: Some(ReplicaId(id)), ..Change::default() };
+        let at = Time(0).plus(Duration::from_secs(4));
+        let replace = |id| Change { at, replaces: Some(ReplicaId(id)), ..Change::default() };
         let (changes, faults) = ((0..4).map(replace).collect(), Vec::new());
         let outcome = run(Plan { changes, faults, has_readers: true, ..plan("pruned", engine, 4) });
         assert_eq!(outcome.failures, [], "{engine:?}");

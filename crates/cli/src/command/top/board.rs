@@ -71,6 +71,9 @@ pub(super) struct ClusterSnapshot {
     pub(super) time: u64,
     pub(super) origin: String,
     pub(super) engine: String,
+    pub(super) epoch: u64,
+    /// The IDs of the open changes of members.
+    pub(super) proposals: Vec<String>,
     pub(super) service: String,
     pub(super) fault_model: String,
     pub(super) development: bool,
@@ -290,6 +293,8 @@ impl Board {
             time,
             origin: text(|status| &status.origin),
             engine: text(|status| &status.engine),
+            epoch: any.map_or(0, |it| it.epoch),
+            proposals: any.map(|it| it.proposals.clone()).unwrap_or_default(),
             service: text(|status| &status.service),
             fault_model: text(|status| &status.fault_model),
             development: any.is_some_and(|status| status.development),

@@ -30,6 +30,12 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     let ClusterSnapshot { origin, engine, fault_model, service, .. } = snapshot;
     let development = if snapshot.development { ", development keys" } else { "" };
     line(Style::Heading, format!("{origin}   {engine} ({fault_model}), {service}{development}"));
+    if snapshot.epoch > 0 || !snapshot.proposals.is_empty() {
+        line(
+            Style::Heading,
+            format!("epoch {}, open proposals: {}", snapshot.epoch, snapshot.proposals.len()),
+        );
+    }
     let (style, text) = summary(snapshot);
     line(style, text);
     if !snapshot.sites.is_empty() {

@@ -1,0 +1,252 @@
+//! Changes of members, with real processes.
+
+use crate::{
+    binary::{Run, User},
+    proxy::Proxy,
+    running::{free_ports, wait_for},
+};
+use std::{
+    collections::BTreeMap,
+    fs,
+    process::{Child, Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
+
+/// Members in the folders `cluster/rN`, whose gateways have consecutive ports.
+pub(crate) struct Consortium<'a> {
+    user: &'a User,
+    port: u16,
+    running: BTreeMap<u16, Child>,
+}
+
+impl<'a> Consortium<'a> {
+    pub(crate) fn start(user: &'a User, port: u16, folders: &[u16]) -> Self {
+        let mut consortium = Self { user, port, running: BTreeMap::new() };
+        folders.iter().for_each(|it| consortium.launch(*it));
+        folders.iter().for_each(|it| consortium.wait_until_ready(*it, 0));
+        consortium
+    }
+
+    fn launch(&mut self, folder: u16) {
+        let log = fs::File::create(self.user.path(&format!("r{folder}.log"))).unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.args(["start", "--config", &config(folder)]).current_dir(self.user.home.path());
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        self.running.insert(folder, command.spawn().unwrap());
+    }
+
+    pub(crate) fn kill(&mut self, folder: u16) {
+        let mut child = self.running.remove(&folder).unwrap();
+        let _ = (child.kill(), child.wait());
+    }
+
+    pub(crate) fn url(&self, folder: u16) -> String {
+        format!("http://127.0.0.1:{}", self.port + folder)
+    }
+
+    fn status(&self, folder: u16) -> serde_json::Value {
+        let run = self.user.line(&format!("status --output json {}", self.url(folder)));
+        serde_json::from_str(&run.stdout).unwrap_or_default()
+    }
+
+    pub(crate) fn wait_until_ready(&self, folder: u16, epoch: u16) {
+        wait_for(&format!("r{folder} in epoch {epoch}"), || {
+            let status = self.status(folder);
+            status["ready"] == true && status["epoch"] == epoch
+        });
+    }
+
+    /// Runs a command as the operator of a folder.
+    fn operate(&self, folder: u16, line: &str) -> Run {
+        self.user.line(&format!("{line} --config {}", config(folder)))
+    }
+
+    fn new_member(&self, folder: u16) {
+        let place =
+            format!("--host 127.0.0.1 --port {} --dir cluster/r{folder}", self.port + folder);
+        self.user.line(&format!("member new --name org-{folder}.example/r0 {place}")).exits(0);
+    }
+
+    fn propose(&self, folder: u16, change: &str) -> String {
+        let run = self.operate(folder, &format!("propose {change} --output json")).exits(0);
+        run.json()["proposal"].as_str().unwrap().to_owned()
+    }
+
+    /// Lets all running members give an id to a new folder, and starts that.
+    pub(crate) fn replace(&mut self, id: u16, folder: u16, program: &[&str]) {
+        self.new_member(folder);
+        let first = *self.running.keys().next().unwrap();
+        let proposal = self.propose(first, &replacement(id, folder));
+        for other in self.running.keys() {
+            self.operate(*other, &format!("accept {proposal}")).exits(0);
+        }
+        let line = format!("join {} --policy {POLICY} --dir cluster/r{folder}", self.url(first));
+        self.user.run(&[&line.split(' ').collect::<Vec<_>>(), program].concat()).exits(0);
+        self.launch(folder);
+    }
+}
+
+impl Drop for Consortium<'_> {
+    fn drop(&mut self) {
+        for folder in Vec::from_iter(self.running.keys().copied()) {
+            self.kill(folder);
+            let log =
+                fs::read_to_string(self.user.path(&format!("r{folder}.log"))).unwrap_or_default();
+            let skipped = log.lines().count().saturating_sub(12);
+            log.lines().skip(skipped).for_each(|line| eprintln!("r{folder}: {line}"));
+        }
+    }
+}
+
+const POLICY: &str = "cluster/policy.txt";
+
+fn config(folder: u16) -> String {
+    format!("cluster/r{folder}/quorate.toml")
+}
+
+fn replacement(id: u16, folder: u16) -> String {
+    format!("replace r{id} --member cluster/r{folder}/member.toml --without r{id}")
+}
+
+/// Ends a writer's loop, also if the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+#[test]
+fn all_members_of_a_program_are_replaced_while_a_client_writes() {
+    let (user, port) = (User::new(), free_ports());
+    fs::create_dir(user.path("app")).unwrap();
+    user.write("app/app.py", include_str!("../../testdata/sessions.py"));
+    let program = ["--files", "app", "--run", "python3 app.py {port}"];
+    let init = format!("init --dir cluster --name shop.example --port {port} --read-route /count");
+    user.run(&[&init.split(' ').collect::<Vec<_>>(), &program[..]].concat()).exits(0);
+    let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
+    let urls: Vec<_> = (0..8).map(|it| members.url(it)).collect();
+    let proxy = Proxy::start(
+        &user,
+        &[vec!["--policy", POLICY], urls.iter().map(String::as_str).collect()].concat(),
+    );
+    let session = String::from_utf8(proxy.request("POST /login", "", "").body.to_vec()).unwrap();
+    let stop = AtomicBool::new(false);
+    let write = || {
+        let mut count = 0;
+        while !stop.load(Relaxed) {
+            let headers = format!("Cookie: {session}\r\nIdempotency-Key: \"{count:032}\"\r\n");
+            let response = proxy.request("POST /count", &headers, "");
+            if response.status == 200 {
+                count += 1;
+                assert_eq!(response.body, count.to_string(), "a write was lost or doubled");
+            }
+            std::thread::sleep(std::time::Duration::from_millis(100));
+        }
+        count
+    };
+    let answered = std::thread::scope(|scope| {
+        let (writer, stopping) = (scope.spawn(write), StopOnDrop(&stop));
+        for id in 0..4 {
+            members.kill(id);
+            members.replace(id, id + 4, &program);
+            (id + 1..=id + 4).for_each(|it| members.wait_until_ready(it, id + 1));
+        }
+        drop(stopping);
+        writer.join().unwrap()
+    });
+    let read = user.line(&format!("curl --policy {POLICY} -H Cookie:{session} {}/count", urls[7]));
+    assert!(answered > 8, "{answered}");
+    assert_eq!(read.exits(0).stdout, answered.to_string());
+    user.line(&format!("audit --policy {POLICY} {}", urls[7])).exits(0);
+    members.operate(7, &format!("audit --policy {POLICY} cluster/r7/data")).exits(0);
+}
+
+#[test]
+fn mistakes_change_nothing_and_removed_keys_stop_counting() {
+    let (user, port) = (User::new(), free_ports());
+    user.line(&format!("init --dir cluster --engine dqpbft --port {port}")).exits(0);
+    // Thieves take all keys, and will later run the first epoch again.
+    let thief = User::new();
+    assert!(
+        Command::new("cp")
+            .args(["-a", &user.path("cluster"), &thief.path("")])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
+    let url = members.url(0);
+    user.line(&format!("curl -X PUT -d tea --save saved {url}/kv/a")).exits(0);
+    members.operate(1, "archive --out archive").exits(0);
+    check_mistakes(&members);
+
+    // r3 misses an epoch, and learns of it in a handshake.
+    members.kill(3);
+    let renewal = members.propose(0, "renew --without r3");
+    [1, 2].iter().for_each(|it| drop(members.operate(*it, &format!("accept {renewal}")).exits(0)));
+    members.wait_until_ready(0, 1);
+    members.launch(3);
+    (0..4).for_each(|it| members.wait_until_ready(it, 1));
+    assert!(members.operate(3, &format!("accept {renewal}")).exits(0).stdout.contains("already"));
+
+    members.kill(2);
+    members.replace(2, 4, &[]);
+    members.wait_until_ready(4, 2);
+    members.operate(0, &format!("propose {}", replacement(2, 4))).fails(2, "proposal-invalid");
+    assert!(members.operate(2, "start").exits(0).stdout.contains("retired"));
+    check_copies(&mut members);
+    assert_eq!(user.line(&format!("curl --read current {url}/kv/a")).exits(0).stdout, "tea");
+    assert!(
+        user.line(&format!("policy show --raw {url}"))
+            .stdout
+            .starts_with("# quorate-membership/1 2")
+    );
+
+    drop(members);
+    let _thieves = Consortium::start(&thief, port, &[0, 1, 2]);
+    user.line(&format!("curl --policy {POLICY} -X PUT {url}/kv/a")).exits(0);
+    for policy in ["", " --policy chain.txt"] {
+        assert_eq!(user.line(&format!("curl{policy} -X PUT {url}/kv/a")).exit, 3);
+    }
+}
+
+fn check_mistakes(members: &Consortium<'_>) {
+    let (user, url) = (members.user, members.url(3));
+    members.new_member(5);
+    for change in [&*replacement(9, 5), "renew --without r1 --without r2"] {
+        members.operate(0, &format!("propose {change}")).fails(2, "proposal-invalid");
+    }
+    let open = || user.line(&format!("proposals {url}")).exits(0).stdout;
+    let proposal = members.propose(0, &replacement(2, 5));
+    wait_for("the proposal", || open().contains(&proposal));
+    assert!(open().contains("add r2 org-5.example/r0") && open().contains("accepted:  r0 (3"));
+    let join = format!("join {url} --policy {POLICY} --dir cluster/r5 --max-time 0");
+    user.line(&join).fails(1, "join-unlisted");
+    members.operate(0, "withdraw").exits(0);
+    wait_for("the withdrawal", || open().contains("epoch 0, open proposals: 0"));
+}
+
+/// Audits, backups and archives cross two end slots, from the first policy or from the chain.
+fn check_copies(members: &mut Consortium<'_>) {
+    let (user, url) = (members.user, members.url(4));
+    let chain = user.line(&format!("policy chain {url} --policy {POLICY}")).exits(0).stdout;
+    user.write("chain.txt", format!("\u{feff}{}", chain.replace('\n', "\r\n")));
+    let verify =
+        "verify --policy chain.txt --request saved/request.http --response saved/response.http";
+    assert!(user.line(verify).exits(0).stderr.contains("epoch has ended"));
+    members.operate(1, "archive --out archive").exits(0);
+    members.operate(1, "snapshot backup").exits(0);
+    for (policy, source) in
+        [(POLICY, &*url), ("chain.txt", &url), (POLICY, "archive"), (POLICY, "backup")]
+    {
+        let report = user.line(&format!("audit --output json --policy {policy} {source}")).exits(0);
+        assert_eq!(report.json()["re_executed"], true, "{source}");
+    }
+    members.kill(3);
+    fs::remove_dir_all(user.path("cluster/r3/data")).unwrap();
+    members.operate(3, "restore backup").exits(0);
+    members.launch(3);
+    members.wait_until_ready(3, 2);
+}
