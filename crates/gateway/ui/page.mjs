@@ -4,7 +4,8 @@ import { connect, moment } from "./checker.mjs";
 import { sequencerNames } from "./receipt.mjs";
 import {
   describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describePrimary,
-  describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf, splitDivergent,
+  describeProposal, describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf,
+  splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -34,8 +35,9 @@ async function fetchOk(path) {
   return response;
 }
 
-/** The policy is read once, because it does not change while the page is open. */
+/** The policy is read once per epoch. */
 let policy;
+let policyEpoch;
 
 async function refresh(shownSize) {
   const status = await (await fetchOk("/status")).json();
@@ -50,8 +52,13 @@ async function refresh(shownSize) {
   }
   showStatus(status);
   const size = status.last_head?.size ?? 0;
-  if (size !== shownSize) {
-    policy ??= await readPolicy();
+  showProposals(await (await fetchOk(`${WELL_KNOWN}/proposals`)).json());
+  const needsPolicy = policy === undefined || status.epoch !== policyEpoch;
+  if (needsPolicy) {
+    policy = await readPolicy();
+    policyEpoch = status.epoch;
+  }
+  if (needsPolicy || size !== shownSize) {
     await Promise.all([showHead(status), showEntries(size)]);
   }
   return size;
@@ -60,7 +67,8 @@ async function refresh(shownSize) {
 async function readPolicy() {
   const text = await (await fetchOk(`${WELL_KNOWN}/policy`)).text();
   const area = byId("checker").elements.namedItem("policy");
-  if (area.value === "") area.value = text;
+  // The default does not replace a policy that the user has entered.
+  area.defaultValue = text;
   return parsePolicy(text);
 }
 
@@ -84,7 +92,8 @@ function showStatus(status) {
   document.title = `r${replica}${inGroup} \u2013 ${origin.split("/")[0]}`;
   setText("title", `r${replica} of ${replicas}${inGroup}`);
   const keys = development ? " \u00b7 development keys" : "";
-  setText("subtitle", `${origin} \u00b7 ${engine} \u00b7 service ${service}${keys}`);
+  const facts = [origin, `epoch ${status.epoch ?? 0}`, engine, `service ${service}${keys}`];
+  setText("subtitle", facts.join(" \u00b7 "));
   setText("version", `Quorate ${status.version}`);
   setText("ready", status.ready ? "ready" : "not ready", status.ready ? "good" : "warn");
   setText("reason", describeReadiness(status));
@@ -112,6 +121,17 @@ function showStatus(status) {
 function describeReadiness({ ready, reason, reason_code: code }) {
   if (ready) return "this replica can answer requests";
   return `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
+}
+
+let shownProposals;
+
+function showProposals({ proposals }) {
+  const texts = proposals.map((it) => describeProposal(it).join("\n"));
+  // Rendering again would clear the user's selection.
+  if (texts.join() === shownProposals) return;
+  shownProposals = texts.join();
+  byId("of-proposals").hidden = texts.length === 0;
+  byId("proposals").replaceChildren(...texts.map((text) => element("pre", text)));
 }
 
 function showGroups(status) {

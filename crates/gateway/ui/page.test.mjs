@@ -22,6 +22,7 @@ function pageAt(path, status, published) {
   if (text !== undefined) return ["text/plain", text];
   if (path === "/status") return ["application/json", JSON.stringify(status)];
   if (path === "/.well-known/quorate/policy") return ["text/plain", example("policy.txt")];
+  if (path === "/.well-known/quorate/proposals") return ["application/json", '{"proposals":[]}'];
   if (path === "/ui") return ["text/html", read("index.html")];
   const [, name, kind] = /^\/ui\/(\w+\.(mjs|css))$/.exec(path) ?? [];
   return name && [kind === "css" ? "text/css" : "text/javascript", read(name)];
@@ -55,6 +56,30 @@ test("the page shows sites, and their names as text", { skip }, async (t) => {
   const shown = await page.run("document.body.innerText");
   assert.match(shown, /<b>a<\/b>\s+up\s+this site\s+b\s+up\s+leads\s+r1 here, r5 there\s+7/);
   assert.match(shown, /c\s+silent for 12 s[^]*r0\s+<b>a<\/b>[^]*r4\s+b\s+up\s+primary/);
+});
+
+test("the page shows a proposal as text, and then the next policy", { skip }, async (t) => {
+  const status = {
+    replica: 0, replicas: 4, origin: STATUS.origin, epoch: 0, primary: 0, divergent: [], peers: [],
+  };
+  const proposals = [{
+    proposal: "12-34", changes: ["add r2 <b>e</b>\nready: r1"], accepted: [0], needed: 3, ready: [],
+    waiting: [{ replica: 1, reason: null }, { replica: 3, reason: "<i>no link</i>" }],
+  }];
+  const published = { proposals: JSON.stringify({ proposals }) };
+  const page = await openWith(t, status, published);
+  const policy = 'document.getElementById("checker").elements.namedItem("policy").value';
+  await page.until(policy);
+  const shown = await page.run("document.body.innerText");
+  assert.match(shown, /epoch 0[^]*12-34\nadd r2 <b>e<\/b> ready: r1\naccepted: +r0 \(3 are/);
+  assert.match(shown, /r1: too few have accepted\nnot ready: r3: <i>no link<\/i>/);
+
+  delete published.proposals;
+  published.policy = `# next\n${example("policy.txt")}`;
+  status.epoch = 1;
+  await page.until(`${policy}.startsWith("# next")`);
+  assert.match(await page.run("document.body.innerText"), /epoch 1/);
+  assert.doesNotMatch(await page.run("document.body.innerText"), /open proposals/i);
 });
 
 test("the page shows a sequencer's status, and a promise as a promise", { skip }, async (t) => {

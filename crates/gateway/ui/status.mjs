@@ -101,6 +101,21 @@ export function describeGroups({ group, groups = [] }) {
   }));
 }
 
+/** Describes an open change of members in lines, as `quorate proposals` does. */
+export function describeProposal({ proposal, changes, accepted, needed, ready, waiting, reason }) {
+  const names = (ids) => ids.map((id) => `r${id}`).join(", ") || "nobody";
+  const unknown = accepted.length < needed ? "too few have accepted" : "ask that replica";
+  const lines = [
+    `proposal ${proposal}`,
+    ...(changes.length === 0 && reason ? [reason] : changes),
+    `accepted:  ${names(accepted)} (${needed} are needed)`,
+    `ready:     ${names(ready)}`,
+    ...waiting.map((member) => `not ready: r${member.replica}: ${member.reason ?? unknown}`),
+  ];
+  // Another member's text must not add or reorder lines.
+  return lines.map((line) => line.replace(/[\p{Cc}\p{Cf}]/gu, " "));
+}
+
 /** Describes the leader of layer 2 and both layers' progress as { sequencer, heights, kind }. */
 export function describeLayer2({ leader, epoch, paired, soft, final, members, ...unposted }) {
   const others = members.filter(({ name }) => name !== leader);

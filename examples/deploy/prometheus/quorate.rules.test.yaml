@@ -153,3 +153,18 @@ tests:
           - exp_labels: {job: quorate, instance: r0, severity: page}
             exp_annotations:
               summary: "r0 reaches too few replicas of a site; `quorate status` names it"
+
+  - name: a proposal that stays open alerts, and a decided one does not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_proposals_open{job="quorate",instance="r0"}', values: 1x70}
+      - {series: 'quorate_proposals_open{job="quorate",instance="r1"}', values: 1x30 0x39}
+    alert_rule_test:
+      - alertname: QuorateProposalOpen
+        eval_time: 59m
+      - alertname: QuorateProposalOpen
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: ticket}
+            exp_annotations:
+              summary: "r0 sees a change of members that stays open; `quorate proposals` says why"

@@ -68,6 +68,13 @@ groups:
           summary: "{{ $labels.instance }} cannot save evidence, which will be lost when the process exits"
           description: "Save it: quorate status --output json URL > evidence.json"
 
+      - alert: QuorateProposalOpen
+        expr: quorate_proposals_open > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} sees a change of members that stays open; `quorate proposals` says why"
+
       - alert: QuorateForgedMessages
         expr: increase(quorate_messages_forged_total[1h]) > 0
         labels: {severity: ticket}
