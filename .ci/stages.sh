@@ -366,6 +366,7 @@ stage_session() {
 }
 
 # Sets up layer 2 as six organisations do, with two kinds of service at the same time.
+# Then four organisations replace a destroyed machine.
 stage_organisations() {
     local quorate=$BUILT/debug/quorate jobs=() job failed=0
     type curl openssl > /dev/null
@@ -375,7 +376,8 @@ stage_organisations() {
     jobs+=($!)
     for job in "${jobs[@]}"; do wait "$job" || failed=1; done
     [ $failed -eq 0 ]
-    executed ${#jobs[@]} "chains set up by six organisations"
+    QUORATE=$quorate examples/members.sh 9420
+    executed $((${#jobs[@]} + 1)) "chains set up by several organisations"
 }
 
 # Runs a shop with one login in two groups, under `quorate dev` and as four organisations.
