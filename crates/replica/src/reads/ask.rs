@@ -205,11 +205,11 @@ impl Asker {
             && quorum.is_met(self.is_current, |it| {
                 u16::try_from(it).is_ok_and(|it| may_sign(ReplicaId(it)))
             });
-        let patience = if is_possible { SILENT_AFTER } else { Duration::ZERO };
+        let timeout = if is_possible { SILENT_AFTER } else { Duration::ZERO };
         if now >= *until || !is_possible && !may_repeat {
             FlightState::Failed
         } else if may_repeat
-            && (is_starting && now >= retry_at.plus(patience)
+            && (is_starting && now >= retry_at.plus(timeout)
                 || !is_possible && is_past && newest > *slot)
         {
             FlightState::Repeat
