@@ -1,6 +1,7 @@
 // Decides what one server's response is: a refusal, a verified response, or neither.
 
 import { INCIDENTAL_HINT, checkAsSent, withoutIncidental } from "./as-sent.mjs";
+import { SIGNER_CODES, fetchPolicies } from "./epochs.mjs";
 import { hasReadProof, verifyRead } from "./read.mjs";
 import { hasLayer2, hasReceipt, saltOfReceipt, verifyReceipt } from "./receipt.mjs";
 import { isBrowser, withBrowserHeaders } from "./request.mjs";
@@ -8,7 +9,7 @@ import { NoResponse, Refused, ask, deadlineOf, headerOf, resource } from "./tran
 import { NotVerified, steps, verify } from "./verify.mjs";
 
 /** @import { FetchVerdict, Fields, ReceivedResponse, SentRequest } from "../types/index.mjs" */
-/** @import { Attempt, Sending } from "../types/internal.mjs" */
+/** @import { Attempt, Parsed, Sending } from "../types/internal.mjs" */
 
 export const FRONT_END = "front-end";
 export const NOT_FINAL = "layer2-not-final";
@@ -59,16 +60,22 @@ export class Inconclusive extends Refused {
  * @param {boolean} isKeyGenerated
  */
 export async function accept(sending, attempt, isKeyGenerated) {
-  const start = performance.now();
+  const [start, { chain }] = [performance.now(), sending.known];
   const received = await ask(sending, attempt);
   throwIfRefused(received);
   const deadline = deadlineOf(sending, attempt, start, received.body.length);
   const response = await withLinkedProof(sending, { ...attempt, deadline }, received);
   const covered = steps.coverageOf(response).request;
   const sent = withBrowserHeaders(attempt.request, attempt.server, covered);
-  // The whole request selects the part, because the response decides which headers are essential.
-  const toOwner = { ...sending, policy: await steps.ownerOf(sending.policy, attempt.request) };
-  const { request, verdict } = await verifyEssential(toOwner, sent, response);
+  const check = async (/** @type {Parsed} */ policy) => {
+    // The whole request selects the part, because the response decides which headers are essential.
+    const toOwner = { ...sending, policy: await steps.ownerOf(policy, attempt.request) };
+    return { toOwner, ...(await verifyEssential(toOwner, sent, response)) };
+  };
+  const isFixed = chain.epoch === undefined || (sending.acceptsReceipts && hasReceipt(response));
+  const fetchChain = () => fetchPolicies(sending, { ...attempt, deadline });
+  const { toOwner, request, verdict } = await (isFixed
+    ? check(chain.newest) : sending.known.verifyLive(chain, response, check, fetchChain));
   const code = "read" in verdict ? undefined : inconclusiveCode(toOwner, request, response);
   if (code !== undefined && (code !== KEY_REUSED || isKeyGenerated)) {
     throw new Inconclusive(code, response, verdict);
@@ -98,10 +105,11 @@ async function verifyEssential(sending, sent, response) {
     const essential = await withoutIncidental(request, response, sending.tolerance);
     return { request, verdict: await verifyExchange(sending, essential, { ...response, fields }) };
   };
+  const closer = ["field-unbound", ...SIGNER_CODES];
   // A retry gets the first response, which covers the key in the form of the first attempt.
   const verifyWith = (/** @type {Fields} */ fields) => verifyAs(sent, fields).catch((error) =>
     verifyAs(withOtherKeyForm(sent), fields).catch((other) =>
-      Promise.reject(withHint(other.code === "field-unbound" ? other : error))));
+      Promise.reject(withHint(closer.includes(other.code) ? other : error))));
   return await verifyWith(response.fields).catch(async (error) => {
     // The response is refused either way. This only finds the cause.
     const untyped = response.fields.filter(([name]) => name !== "content-type");

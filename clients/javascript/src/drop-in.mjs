@@ -1,6 +1,7 @@
 // Gives the client the signature and the behaviour of `fetch`.
 
 import { toTolerance } from "./as-sent.mjs";
+import { KnownPolicies } from "./epochs.mjs";
 import { sendCall } from "./fetch.mjs";
 import { loadPolicy, loadSigner } from "./files.mjs";
 import { checkIntegrity, newRequest, platformOptions, readCall } from "./init.mjs";
@@ -12,7 +13,8 @@ import { pollFinal, pollForced } from "./settle.mjs";
 import { NoResponse, Unsendable, headerOf } from "./transport.mjs";
 import { steps } from "./verify.mjs";
 
-/** @import { Exchange, FetchOptions, Policy, VerifyingFetch } from "../types/index.mjs" */
+/** @import { Exchange, FetchOptions, FollowingFetch, Policy, VerifyingFetch }
+ *   from "../types/index.mjs" */
 /** @import { Call, Settings, Signer } from "../types/internal.mjs" */
 
 const REDIRECTS = [301, 302, 303, 307, 308];
@@ -22,7 +24,7 @@ const REDIRECTS_MAX = 20;
  * Creates a `fetch` that resolves only after it has verified the response.
  *
  * @param {FetchOptions} options
- * @returns {VerifyingFetch}
+ * @returns {FollowingFetch}
  */
 export function createFetch(options) {
   checkOptions(options);
@@ -31,22 +33,25 @@ export function createFetch(options) {
   const { fetch = globalThis.fetch, wait = "final", maxBytes = BYTES_MAX, key } = options;
   const gateways = options.gateways && new Gateways(options.gateways);
   const signing = key === undefined ? undefined : loadSigner(key);
-  const loading = Promise.all([loadPolicy(options.policy), signing]);
+  const policies = loadPolicy(options.policy).then((given) => new KnownPolicies(given));
+  const loading = Promise.all([policies, signing]);
   loading.catch(() => {}); // Each call reports the error.
 
-  return (input, init) => reporting(async (outcome) => {
+  /** @type {VerifyingFetch} */
+  const verifying = (input, init) => reporting(async (outcome) => {
     const request = newRequest(input, init, gateways?.base);
     outcome.record({ method: request.method, fields: [...request.headers] });
     const passed = platformOptions(request, init ?? {});
     const call = await readCall(request, maxBytes);
-    const [policy, signer] = await loading;
+    const [known, signer] = await loading;
+    const policy = known.chain;
     const servers = gateways ?? new Gateways([call.url.origin]);
     if (!servers.serves(call.url, policy.authority)) {
       // Failover would give this request, with its credentials, to the wrong service.
       throw new Unsendable("no-gateway", `${call.url.origin} is not one of the gateways`);
     }
     const settings = {
-      ...options, policy, fetch, wait, outcome, signal: request.signal, init: passed,
+      ...options, policy, known, fetch, wait, outcome, signal: request.signal, init: passed,
       demote: servers.demote.bind(servers), read: init?.read ?? options.read,
     };
     const { exchange, last, hops } = await follow(call, request, servers, signer, settings);
@@ -57,6 +62,7 @@ export function createFetch(options) {
       settle: (signal) => reporting(() => pollFinal(exchange, { ...settings, signal }), outcome),
     });
   });
+  return Object.assign(verifying, { policy: async () => (await policies).chain });
 }
 
 /**

@@ -87,7 +87,7 @@ export async function sendCall(call, servers, signer, options) {
     const agreed = new Date(time).toISOString();
     throw new NotVerified("too-old", `the response is too old: it is from ${agreed}`);
   }
-  return exchange;
+  return { ...exchange, policy: sending.known.chain };
 }
 
 /**

@@ -3,8 +3,8 @@
 import { Unsendable } from "./transport.mjs";
 import { NotVerified, parsePolicy, steps } from "./verify.mjs";
 
-/** @import { KeyInput, Policy, PolicyInput } from "../types/index.mjs" */
-/** @import { Signer } from "../types/internal.mjs" */
+/** @import { KeyInput, PolicyInput } from "../types/index.mjs" */
+/** @import { Parsed, Signer } from "../types/internal.mjs" */
 /** @typedef {{ privateKey: CryptoKey, publicKey?: CryptoKey }} Pair */
 
 const KEY_FILE = /^quorate-key\/1\nrole (.*)\npublic ([\dA-Fa-f]{64})\nsecret ([\dA-Fa-f]{64})\n$/;
@@ -38,10 +38,10 @@ function plainText(file) {
 const isFile = (value) => typeof value === "string" || value instanceof Uint8Array;
 
 /**
- * Parses a policy file, unless it is already parsed.
+ * Parses the file of a policy or policy chain, unless it is already parsed.
  *
  * @param {PolicyInput} file
- * @returns {Promise<Policy>}
+ * @returns {Promise<Parsed>}
  */
 export async function loadPolicy(file) {
   if (!isFile(file)) {

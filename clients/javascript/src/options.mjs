@@ -1,6 +1,7 @@
 // Checks the options of a call, and applies their defaults.
 
 import { toTolerance } from "./as-sent.mjs";
+import { KnownPolicies } from "./epochs.mjs";
 import { loadPolicy } from "./files.mjs";
 import { parseKind } from "./read.mjs";
 import { hasLayer2 } from "./receipt.mjs";
@@ -46,11 +47,13 @@ export function checkOptions(options) {
 export async function startSending(options, requestBytes = 0, allowsReceipts = true) {
   checkOptions(options);
   const { maxTime = MAX_TIME_S + 4 * (requestBytes >> 20), attemptTime = ATTEMPT_TIME_S } = options;
-  const policy = await loadPolicy(options.policy);
+  const known = options.known ?? new KnownPolicies(await loadPolicy(options.policy));
+  const policy = known.chain.newest;
   const acceptsReceipts = allowsReceipts && hasLayer2(policy);
   const { hedgeAfter = acceptsReceipts ? LAYER2_HEDGE_S : HEDGE_S, dispatcher } = options;
   return {
     policy,
+    known,
     outcome: options.outcome,
     demote: options.demote,
     init: { ...(dispatcher && { dispatcher }), ...options.init },

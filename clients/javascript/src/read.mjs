@@ -6,8 +6,7 @@ import { parseRequest, parseResponse, steps } from "./verify.mjs";
 
 /** @import { Exchange, Inputs, Policy, ReadProof, ReceivedResponse, SentRequest, Verdict }
  *   from "../types/index.mjs" */
-/** @import { Call, Freshness, Key, Part } from "../types/internal.mjs" */
-/** @typedef {Awaited<ReturnType<typeof steps.parsePolicy>>} Parsed */
+/** @import { Call, Freshness, Key, Parsed, Part } from "../types/internal.mjs" */
 
 const { fail, isRead, number, plain, required, unbase64, valuesOf } = steps;
 
@@ -148,7 +147,9 @@ const keysOf = (part) => ("key" in part ? [part.key] : part.members.flatMap(keys
 export async function verifyRead({ policy, request, response }) {
   const sent = request instanceof Uint8Array ? parseRequest(request) : request;
   const received = response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
-  const trusted = await steps.ownerOf(policy, sent);
+  const chain = await steps.toPolicy(policy);
+  const signing = chain.at(steps.namedEpoch(received)) ?? chain.newest;
+  const trusted = await steps.ownerOf(signing, sent);
   const { read, floor } = parseKind(required(sent.fields, READ)) ?? malformed(READ);
   isRead(sent) || malformed(READ);
   const lines = await steps.exchangeLines(trusted, sent, received);
@@ -174,6 +175,7 @@ export async function verifyRead({ policy, request, response }) {
     verified: true, read, site: read === "after" ? proving[0].name : undefined,
     fresh: steps.isFresh(sent), development, signers: names.length, replicas, names, origin, root,
     size: plain(proof.size), index: plain(index), epoch: plain(epoch), time: plain(time), state,
+    ...steps.endedMark(chain, signing),
   };
 }
 

@@ -6,6 +6,7 @@ import type { VerifiedResponse } from "quorate-client";
 const key = await crypto.subtle.generateKey("Ed25519", false, ["sign", "verify"]);
 const verifying = createFetch({ policy: new Uint8Array(), gateways: ["http://127.0.0.1"], key });
 export const dropIn: typeof fetch = verifying;
+export const chain: string = (await verifying.policy()).chainText;
 
 try {
   const response: VerifiedResponse = await verifying("/kv/tea", { method: "PUT", body: "oolong" });

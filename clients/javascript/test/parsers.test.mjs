@@ -1,31 +1,16 @@
 // Tests the parsers on files that an editor has saved, and on seeded random changes.
 
 import assert from "node:assert/strict";
-import { createHash } from "node:crypto";
 import { test } from "node:test";
 import {
   NotVerified, loadPolicy, parsePolicy, parseRequest, parseResponse, verify,
 } from "quorate-client";
+import { mutate, seeded } from "./random.mjs";
 import { example } from "./sealed.mjs";
 
 const files = example();
 const text = Buffer.from(files.policy).toString();
 const CASES = 500;
-
-/** Returns a function that gives the same numbers below a bound in every run. */
-function seeded(seed) {
-  let count = 0;
-  return (bound) =>
-    createHash("sha256").update(`${seed} ${count++}`).digest().readUInt32BE() % bound;
-}
-
-/** Replaces a few bytes with random ones, a delimiter, another part of the file, or nothing. */
-function mutate(file, below) {
-  const [at, from] = [below(file.length), below(file.length)];
-  const inserted = [[below(256)], [Buffer.from("\r\n :,0")[below(6)]], [],
-    file.subarray(from, from + below(80))][below(4)];
-  return Uint8Array.from([...file.subarray(0, at), ...inserted, ...file.subarray(at + below(4))]);
-}
 
 /** Returns the result, or undefined after `NotVerified`. Any other error fails the test. */
 async function resultOf(parse) {

@@ -64,11 +64,11 @@ export async function makeQuorum(origin = ORIGIN) {
  * Records an exchange as entry 5 of a log of seven, and returns { head, proof, fields }. `proof`
  * builds the proof text from signature lines. `fields` builds Quorate's headers from a proof text.
  */
-export async function seal(exchange, { origin }) {
+export async function seal(exchange, { origin, epoch = 0 }) {
   const salt = Uint8Array.from({ length: 16 }, (timestamp, at) => at);
   const state = `sha-256=:${Buffer.alloc(32, 9).toString("base64")}:`;
   const digest = (await sha256(salt, utf8(exchange))).toString("base64");
-  const entry = "quorate-exchange/1\nindex 5\nepoch 0\ntime 1763658123456\n" +
+  const entry = `quorate-exchange/1\nindex 5\nepoch ${epoch}\ntime 1763658123456\n` +
     `state ${state}\nexchange sha-256=:${digest}:\n`;
   const leaf = (bytes) => sha256([0], bytes);
   const node = (left, right) => sha256([1], left, right);
@@ -84,7 +84,7 @@ export async function seal(exchange, { origin }) {
     proof: (lines) => `c2sp.org/tlog-proof@v1\nindex 5\n${path}\n${head}\n${lines}`,
     fields: (proof) => [
       ["Quorate-Index", "5"],
-      ["Quorate-Epoch", "0"],
+      ["Quorate-Epoch", String(epoch)],
       ["Quorate-Time", "1763658123456"],
       ["Quorate-State", state],
       ["Quorate-Salt", `:${Buffer.from(salt).toString("base64")}:`],

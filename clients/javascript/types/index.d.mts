@@ -1,5 +1,10 @@
 /** Creates a `fetch` that resolves only after it has verified the response. */
-export function createFetch(options: FetchOptions): VerifyingFetch;
+export function createFetch(options: FetchOptions): FollowingFetch;
+
+export interface FollowingFetch extends VerifyingFetch {
+  /** Returns the newest proven policy. Save its `chainText`: an old file trusts removed keys. */
+  policy(): Promise<PolicyChain>;
+}
 
 export interface VerifyingFetch {
   (
@@ -38,7 +43,7 @@ export interface ToleranceOptions {
 }
 
 export interface FetchOptions extends Limits, ToleranceOptions {
-  /** The service's `policy.txt`, from a source that you trust. */
+  /** The service's `policy.txt` or policy chain, from a source that you trust. */
   policy: PolicyInput;
   /** The URLs of gateways or sequencers, the nearest first. The default is each request's own. */
   gateways?: readonly (string | URL)[];
@@ -83,6 +88,8 @@ export interface Checkpoint {
   root: string;
   /** The log's origin. With groups, it ends in the group's name. */
   origin: string;
+  /** The signers' epoch has ended, so a saved proof is only as safe as their old keys. */
+  ended?: true;
 }
 
 interface Signed {
@@ -150,15 +157,24 @@ export interface Policy {
   /** The service's name. */
   readonly authority: string;
   readonly development: boolean;
+  /** A bundle has no epoch, nor has a policy of a later release. */
+  readonly epoch?: Count | undefined;
+  readonly chainText?: string;
+}
+
+/** The newest policy of a chain. A plain policy counts as a chain without proofs. */
+export interface PolicyChain extends Policy {
+  /** The whole chain, in the form that `quorate policy chain` prints. */
+  readonly chainText: string;
 }
 
 export type PolicyInput = string | Uint8Array | Policy;
 
 /** Parses a policy file. It accepts a byte-order mark, CRLF and UTF-16, as editors write them. */
-export function loadPolicy(file: PolicyInput): Promise<Policy>;
+export function loadPolicy(file: PolicyInput): Promise<PolicyChain>;
 
-/** Parses a policy's exact text. */
-export function parsePolicy(text: string | Uint8Array): Promise<Policy>;
+/** Parses the exact text of a policy or policy chain. */
+export function parsePolicy(text: string | Uint8Array): Promise<PolicyChain>;
 
 /** A `CryptoKey`. Projects without the DOM's types lack that name. */
 export interface WebCryptoKey {
@@ -270,6 +286,8 @@ export interface Exchange {
   forced: string | undefined;
   /** The lowest entry that the caller accepts. `fetchFinal` checks it too. */
   floor?: number | bigint;
+  /** The newest proven policy. Give it to the next call, so that removed keys stop counting. */
+  policy?: PolicyChain;
   failures: Failure[];
 }
 

@@ -1,8 +1,11 @@
 // The types that the modules share, and that are not part of the package's interface.
 
 import type { Failure, Fields, Policy, SendOptions, SentRequest } from "./index.mjs";
+import type { KnownPolicies } from "../src/epochs.mjs";
 import type { Outcome } from "../src/outcome.mjs";
+import type { parsePolicy } from "../src/verify.mjs";
 
+export type Parsed = Awaited<ReturnType<typeof parsePolicy>>;
 export type Fault = Failure["error"];
 export type Done = Promise<void>;
 export type Wrong = (code: string, message: string) => never;
@@ -29,6 +32,16 @@ export interface Head {
   root: string;
   head: string;
   signatures: { name: string; id: string; bytes: Uint8Array }[];
+}
+
+/** Shows that the epoch of `previous` ended at this head, and that `policy` follows. */
+export interface EpochProof {
+  size: bigint;
+  root: string;
+  previous: Parsed;
+  policy: Parsed;
+  /** Its four lines in a chain. */
+  text: string;
 }
 
 /** What the earlier lines of a policy have used. */
@@ -71,6 +84,7 @@ export interface Tolerance {
 /** What a call adds to the caller's options. */
 interface Context {
   outcome: Outcome;
+  known?: KnownPolicies;
   /** More options for the platform's `fetch`. */
   init?: object;
   /** Receives the servers that later calls should ask last. */
@@ -82,6 +96,7 @@ export type Settings = SendOptions & Context;
 /** What all attempts of one request share. `deadline` is a time of `performance.now()`. */
 export interface Sending extends Context {
   policy: Policy;
+  known: KnownPolicies;
   fetch: typeof fetch;
   signal: AbortSignal | undefined;
   deadline: number;

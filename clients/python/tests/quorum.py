@@ -60,7 +60,7 @@ def digests(headers):
 
 def prove(
     request, status=200, fields=(), body=b"tea", cosign=cosignature_lines, bind=True,
-    origin=ORIGIN, log=LOG, witnesses=WITNESSES, index=0,
+    origin=ORIGIN, log=LOG, witnesses=WITNESSES, index=0, epoch=0,
 ):
     """Returns a response that is the last entry of a log. `index` is 0 or a power of two."""
     body = b"" if request.method == b"HEAD" else body
@@ -70,15 +70,15 @@ def prove(
         headers += [(b"quorate-covers", b"bound-request-fields")]
     response, state = Response(status, headers, body), digest(b"state")
     hashed = digest(SALT + exchange(status, exchange_lines(POLICY, request, response)))
-    entry = b"quorate-exchange/1\nindex %d\nepoch 0\ntime %d\nstate %s\nexchange %s\n"
-    root, path = sha256(b"\x00" + entry % (index, TIME_MS, state, hashed)), b""
+    entry = b"quorate-exchange/1\nindex %d\nepoch %d\ntime %d\nstate %s\nexchange %s\n"
+    root, path = sha256(b"\x00" + entry % (index, epoch, TIME_MS, state, hashed)), b""
     if index:
         root, path = sha256(b"\x01" + bytes(32) + root), base64.b64encode(bytes(32)) + b"\n"
     head = b"%s\n%d\n%s\n" % (origin, index + 1, base64.b64encode(root))
     proof = b"c2sp.org/tlog-proof@v1\nindex %d\n%s\n%s\n" % (index, path, head)
     proof += line(origin, vkey(origin, 1, public(log))[0] + log.sign(head))
     proof += cosign([key.sign(b"cosignature/v1\ntime 0\n" + head) for key in witnesses])
-    headers += [(b"quorate-index", b"%d" % index), (b"quorate-epoch", b"0")]
+    headers += [(b"quorate-index", b"%d" % index), (b"quorate-epoch", b"%d" % epoch)]
     headers += [(b"quorate-state", state)]
     headers += [(b"quorate-time", b"%d" % TIME_MS), (b"quorate-salt", wrapped(SALT))]
     headers += [(b"quorate-proof", wrapped(proof))]

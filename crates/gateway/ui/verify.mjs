@@ -4,8 +4,8 @@
 //   import { verify } from "./verify.mjs";
 //   const verdict = await verify({ policy, request, response });
 //
-// `policy` is the policy's text, or the result of `parsePolicy`. `request` and `response` are the
-// bytes of saved HTTP/1.1 files, or objects whose `fields` are the HTTP headers:
+// `policy` is the text of a policy or policy chain, or the result of `parsePolicy`. `request` and
+// `response` are the bytes of saved HTTP/1.1 files, or objects whose `fields` are the headers:
 //
 //   request   { method, path, query, fields: [[name, value], ..], body: Uint8Array }
 //   response  { status, fields: [[name, value], ..], body: Uint8Array }
@@ -16,8 +16,8 @@
 
 /** @import { Checkpoint, Fields, Inputs, PolicyInput, Proof, ReceivedResponse, SentRequest,
  *   Verdict } from "../types/index.mjs" */
-/** @import { Coverage, Done, Entry, Head, Inclusion, Key, Part, Seen, TenantRule, Wrong }
- *   from "../types/internal.mjs" */
+/** @import { Coverage, Done, Entry, EpochProof, Head, Inclusion, Key, Part, Seen, TenantRule,
+ *   Wrong } from "../types/internal.mjs" */
 
 /** The response must not be trusted. `code` is stable, and `message` is a sentence for people. */
 export class NotVerified extends Error {
@@ -66,18 +66,19 @@ export async function verify({ policy, request, response }) {
   const pinned = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
-  const trusted = await ownerOf(pinned, sent);
+  const signing = policyOfHead(pinned, received);
+  const trusted = await ownerOf(signing, sent);
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
-  const bytes = byteSequence(required(received.fields, "quorate-proof"));
-  const proof = (bytes && utf8(bytes)) ?? failMalformed("quorate-proof");
+  const proof = proofText(received);
   const head = await checkEntry(trusted, { index, epoch, time, state, digest }, proof);
   await checkBoundHeaders(trusted, sent, received, salt);
   checkFloor({ index }, received, floorOf(sent));
   return {
     verified: true, fresh: isFresh(sent), development: trusted.development, ...head,
     index: plain(index), epoch: plain(epoch), time: plain(time), state,
+    ...endedMark(pinned, signing),
   };
 }
 
@@ -103,9 +104,10 @@ function checkFloor(verdict, received, floor) {
 /** Checks a signed log head. Under a bundle, the head's origin selects the group.
  * @type {(inputs: { policy: PolicyInput, checkpoint: string }) => Promise<Checkpoint>} */
 export async function verifyCheckpoint({ policy, checkpoint }) {
-  const { parts } = await toPolicy(policy);
-  const head = parseNote(checkpoint);
-  return await checkHead(parts.find(({ origin }) => origin === head.origin) ?? parts[0], head);
+  const [chain, head] = [await toPolicy(policy), parseNote(checkpoint)];
+  const signing = chain.covering(head.size);
+  const part = signing.parts.find(({ origin }) => origin === head.origin) ?? signing.parts[0];
+  return { ...(await checkHead(part, head)), ...endedMark(chain, signing) };
 }
 
 /** Formats a verdict as the line that `quorate verify` prints. */
@@ -363,6 +365,11 @@ async function checkEntry(policy, { index, epoch, time, state, digest }, text) {
   return await checkHead(policy, proof);
 }
 
+function proofText(/** @type {ReceivedResponse} */ { fields }) {
+  const bytes = byteSequence(required(fields, "quorate-proof"));
+  return (bytes && utf8(bytes)) ?? failMalformed("quorate-proof");
+}
+
 function parseProof(/** @type {string} */ text) {
   utf8Bytes(text).length <= MAX.proof || fail("proof-too-long", "the proof has more than 64 KiB");
   const malformed = () =>
@@ -420,7 +427,7 @@ async function checkHead(policy, { origin, size, root, head, signatures }) {
   origin === policy.origin || fail("origin-differs", "the head belongs to another log");
   const signed = new Set();
   let isLogSigned = false;
-  const witnesses = [...policy.keys.values()].filter((key) => key.kind === COSIGNER);
+  const witnesses = cosignersOf(policy);
   const certified = await expandCertificates(witnesses, signatures);
   for (const { name, id, bytes } of [...signatures, ...certified]) {
     // Unknown keys are ignored. One invalid signature from a known key invalidates the head.
@@ -482,6 +489,8 @@ const EDITS = /** @type {const} */ ([
 /**
  * A parsed C2SP tlog-policy, which defines whose signatures count. It can also be a bundle, which
  * has the policies of a service's groups, and no keys of its own.
+ *
+ * A policy chain gives its newest policy, with the verified `proofs` that lead there from `first`.
  */
 class Policy {
   text = "";
@@ -491,6 +500,35 @@ class Policy {
   quorum = NO_QUORUM;
   tenantRule = /** @type {TenantRule | undefined} */ (undefined);
   bundled = /** @type {Policy[]} */ ([]);
+  proofs = /** @type {EpochProof[]} */ ([]);
+  /** A bundle has no epoch, nor has a policy of a later release. */
+  epoch = /** @type {number | bigint | undefined} */ (undefined);
+
+  /** @returns {Policy} */
+  get first() {
+    return this.proofs[0]?.previous ?? this;
+  }
+
+  /** @returns {Policy} The newest policy alone, without proofs. */
+  get newest() {
+    return this.proofs.at(-1)?.policy ?? this;
+  }
+
+  /** @returns {string} */
+  get chainText() {
+    return CHAIN + chainLineOf(this.first) + this.proofs.map(({ text }) => text).join("");
+  }
+
+  /** @returns {Policy | undefined} The policy of an epoch, if the chain has it. */
+  at(/** @type {bigint} */ epoch) {
+    const position = Number(epoch - BigInt(this.first.epoch ?? 0));
+    return position === 0 ? this.first : this.proofs[position - 1]?.policy;
+  }
+
+  /** @returns {Policy} The policy whose members sign a head of this size. */
+  covering(/** @type {bigint} */ size) {
+    return this.proofs.find((end) => size <= end.size)?.previous ?? this.newest;
+  }
 
   /** @returns {Policy[]} */
   get parts() {
@@ -511,8 +549,15 @@ class Policy {
   }
 }
 
-/** Parses a policy strictly. The result can be passed to `verify` many times. */
-export async function parsePolicy(/** @type {string | Uint8Array} */ text) {
+/** Parses a policy or a policy chain strictly. The result can be passed to `verify` many times.
+ * @type {(text: string | Uint8Array) => Promise<Policy>} */
+export async function parsePolicy(text) {
+  const source = typeof text === "string" ? text : latin1(text.subarray(0, CHAIN_BYTES_MAX + 1));
+  const isChain = /^[\t\n ]*quorate-policies\/[^\r]*$/.test(source.slice(0, 64));
+  return await (isChain ? parseChain(source) : parseSingle(text));
+}
+
+async function parseSingle(/** @type {string | Uint8Array} */ text) {
   const bytes = typeof text === "string" ? utf8Bytes(text) : text;
   bytes.length <= MAX.policy || fail("policy-too-long", "the policy has more than 1 MiB");
   const source = utf8(bytes) ?? "";
@@ -528,6 +573,7 @@ export async function parsePolicy(/** @type {string | Uint8Array} */ text) {
 async function parseLines(source, firstLine) {
   const policy = new Policy();
   policy.text = source;
+  policy.epoch = epochOf(source);
   const seen = { keys: new Set(), cosigners: new Set(), members: new Set(), lines: {} };
   for (const [at, line] of source.slice(0, -1).split("\n").entries()) {
     const words = line.split(/[ \t]+/).filter((word) => word !== "");
@@ -553,7 +599,8 @@ function comments(text, kind) {
 /** Parses a policy, unless it is already parsed. */
 async function toPolicy(/** @type {PolicyInput} */ policy) {
   if (policy instanceof Policy) return policy;
-  return await parsePolicy(typeof policy === "string" || isBytes(policy) ? policy : policy.text);
+  if (typeof policy === "string" || isBytes(policy)) return await parsePolicy(policy);
+  return await parsePolicy(policy.epoch ? policy.chainText ?? policy.text : policy.text);
 }
 
 /** @type {(policy: Policy, seen: Seen, words: string[], wrong: Wrong) => Done} */
@@ -639,6 +686,9 @@ function isSatisfied(part, signed) {
   if ("key" in part) return signed.has(part.key);
   return part.members.filter((member) => isSatisfied(member, signed)).length >= part.threshold;
 }
+
+const cosignersOf = (/** @type {Policy} */ { keys }) =>
+  [...keys.values()].filter((key) => key.kind === COSIGNER);
 
 /** @type {(part: Part) => Key[]} */
 const witnessesOf = (part) => ("key" in part ? [part.key] : part.members.flatMap(witnessesOf));
@@ -742,6 +792,187 @@ function checkOneService(/** @type {Policy[]} */ parts) {
   }
   owned === 2 ** 32 || refuse(unowned);
 }
+
+// ---- Policy chains ---------------------------------------------------------------------------
+
+const CHAIN = "quorate-policies/1\n";
+const CHAIN_BYTES_MAX = 16 << 20;
+const EPOCH_PROOF = /^end (next|recover) (.*)\ncertificate (.*)\npolicy (.*)\nconfig (.*)\n/;
+const MEMBERSHIP_LINE = /^1 ((\S+) (?:next|recover) (\S+) (\S+))((?: r(?:0|[1-9]\d{0,4}))*)$/;
+
+const failChain = () => fail("policy-chain-malformed", "the policy chain is malformed, or from " +
+  "a later release; an editor must not wrap, indent or pad its lines");
+
+const chainLineOf = (/** @type {Policy} */ { text }) => `policy ${base64(utf8Bytes(text))}\n`;
+
+/** Checks only that the chain follows from its own first policy, so the text must be trusted. */
+async function parseChain(/** @type {string} */ text) {
+  text.length <= CHAIN_BYTES_MAX || fail("policy-too-long", "the policy chain has over 16 MiB");
+  const [start, encoded] = /^quorate-policies\/1\npolicy (.*)\n(?=end |$)/.exec(text) ??
+    failChain();
+  const first = await policyInChain(unbase64(encoded) ?? failChain());
+  const proofs = /** @type {EpochProof[]} */ ([]);
+  for (const lines of proofLines(text.slice(start.length))) {
+    proofs.push(await checkEpochProof(first, proofs.at(-1), lines));
+  }
+  return withProofs(first, proofs);
+}
+
+/**
+ * Adds the later epochs that an untrusted text proves. It reads nothing before the policy that the
+ * user gave. Earlier keys could otherwise stop the client with a rival proof or a forged end head,
+ * and any gateway could waste its time.
+ * @type {(chain: Policy, served: string, given?: Policy) => Promise<Policy>}
+ */
+async function mergeChain(chain, served, given = chain) {
+  const proofs = [...chain.proofs];
+  const starts = [chain.first, ...proofs.map((it) => it.policy)].map(chainLineOf);
+  let at = starts.findIndex((it, position) =>
+    position >= given.proofs.length && served.includes(`\n${it}`));
+  if (at < 0) return chain;
+  const [, rest = ""] = splitOnce(served, `\n${starts[at]}`);
+  for (const lines of proofLines(rest.replace(/^config .*\n/, ""))) {
+    const [text, kind] = lines;
+    if (kind === "recover") break; // Anybody can make such a proof.
+    if (text !== proofs[at]?.text) {
+      const proof = await checkEpochProof(chain.first, proofs[at - 1], lines);
+      proofs[at] ??= proof;
+      // Replicas hold different cosignatures for one head.
+      if (proof.size !== proofs[at].size || proof.root !== proofs[at].root) {
+        fail("policy-fork", `epoch ${proof.previous.epoch} has two different certified ends: ` +
+          "more than f of its keys are compromised");
+      }
+    }
+    at += 1;
+  }
+  return withProofs(chain.first, proofs);
+}
+
+/** @type {(first: Policy, proofs: EpochProof[]) => Policy} */
+const withProofs = (first, proofs) =>
+  Object.assign(new Policy(), proofs.at(-1)?.policy ?? first, { proofs });
+
+async function policyInChain(/** @type {Uint8Array} */ bytes) {
+  const policy = await parseSingle(bytes);
+  return epochOf(policy.text) === undefined ? failChain() : policy;
+}
+
+/** Yields the text of each epoch proof, followed by its values. */
+function* proofLines(/** @type {string} */ text) {
+  for (let rest = text; rest !== ""; ) {
+    const lines = EPOCH_PROOF.exec(rest) ?? failChain();
+    yield lines;
+    rest = rest.slice(lines[0].length);
+  }
+}
+
+/** Checks the proof that follows `last` in the chain that starts at `first`.
+ * @type {(first: Policy, last: EpochProof | undefined, lines: string[]) => Promise<EpochProof>} */
+async function checkEpochProof(first, last, [text, kind, origin, ...values]) {
+  const previous = last?.policy ?? first;
+  const [wire, following, config] = values.map((it) => unbase64(it) ?? failChain());
+  if (origin !== previous.origin || utf8(config) === undefined) failChain();
+  const [end, epoch] = [parseEndCertificate(wire), BigInt(previous.epoch ?? failChain())];
+  const refuse = (/** @type {string} */ reason) =>
+    fail("policy-chain-invalid", `the end of epoch ${epoch} is invalid: ${reason}`);
+  const isEnd = end.epoch === epoch && end.size > (last?.size ?? 0n);
+  (isEnd && (await namesPolicy(end, following))) ||
+    refuse("the certified entry does not name the next policy");
+  const signing = kind === "recover" ? await policyInChain(following) : previous;
+  (await isCertified(end, signing)) || refuse("no quorum has certified it");
+  const policy = await policyInChain(following);
+  const digests = [await sha256(utf8Bytes(previous.text)), await sha256(config)].map(base64);
+  const { stated, exempt = [] } = membershipOf(policy.text) ?? {};
+  stated === [epoch + 1n, kind, ...digests].join(" ") ||
+    refuse("the next policy names another epoch, kind, policy or config");
+  const [log, nextLog] = [previous, policy].map((it) => JSON.stringify([it.origin, it.tenantRule]));
+  const replicas = cosignersOf(policy).length;
+  if (log !== nextLog || replicas === 0) refuse("the next policy has another origin or tenants");
+  ascendBelow(exempt, replicas) || refuse("the next policy exempts an unknown replica");
+  return { size: end.size, root: end.root, previous, policy, text };
+}
+
+/** Reads the wire form of the certificate of an epoch's last slot. */
+function parseEndCertificate(/** @type {Uint8Array} */ wire) {
+  let at = 0;
+  const take = (/** @type {number} */ length) =>
+    (at + length <= wire.length ? wire.subarray(at, (at += length)) : failChain());
+  const takeCount = () => Number(littleEndian(take(4)));
+  const takeList = (/** @type {number} */ width) => {
+    const [length, start] = [takeCount(), at];
+    take(length * width);
+    return Array.from({ length }, (_, it) => wire.subarray(start + it * width).subarray(0, width));
+  };
+  const [size, root, cosignatures] = [littleEndian(take(8)), base64(take(32)), takeList(66)];
+  const [entry, path, record] = [latin1(take(takeCount())), takeList(32), take(128)];
+  at === wire.length || failChain();
+  const [nextIndex, epoch, time] = [8, 16, 24].map((it) => littleEndian(record.slice(it, it + 8)));
+  return { size, root, cosignatures, entry, path, record, nextIndex, epoch, time };
+}
+
+/** Returns whether the head's last entry names this policy text and the state record.
+ * @type {(end: ReturnType<typeof parseEndCertificate>, text: Uint8Array) => Promise<boolean>} */
+async function namesPolicy(end, text) {
+  const index = end.size - 1n;
+  const entry = `quorate-policy/1\nindex ${index}\nepoch ${end.epoch}\ntime ${end.time}\n` +
+    `state ${await contentDigest(end.record)}\npolicy ${await contentDigest(text)}\n`;
+  if (entry !== end.entry || end.nextIndex !== end.size || (index | end.time) >> 63n) return false;
+  const root = await rootOfPath(await sha256([0], ascii(entry)), { ...end, index });
+  return root !== undefined && base64(root) === end.root;
+}
+
+/** @type {(end: ReturnType<typeof parseEndCertificate>, policy: Policy) => Promise<boolean>} */
+async function isCertified({ size, root, cosignatures, record, time }, policy) {
+  const [keys, ids] = [cosignersOf(policy), cosignatures.map(([low, high]) => low + 256 * high)];
+  const digest = await sha256(utf8Bytes(policy.text));
+  const engine = await sha256(ascii("quorate-engine-state/1"), digest);
+  if (hex(engine) !== hex(record.subarray(96)) || !ascendBelow(ids, keys.length)) return false;
+  const message = `cosignature/v1\ntime ${time / 1000n}\n${policy.origin}\n${size}\n${root}\n`;
+  for (const [at, id] of ids.entries()) {
+    if (!(await isSigned(keys[id].key, ascii(message), cosignatures[at].subarray(2)))) return false;
+  }
+  return isGlobalQuorum(policy, new Set(ids.map((id) => keys[id])));
+}
+
+/** With sites, a majority of them must sign, or one lost site could appoint the next members.
+ * @type {(policy: Policy, signed: Set<Key>) => boolean} */
+function isGlobalQuorum({ text, quorum }, signed) {
+  if (!isSatisfied(quorum, signed)) return false;
+  const declared = comments(text, "sites").find((it) => it.startsWith("1 "));
+  if (declared === undefined) return true;
+  const [count, members] = [number(declared.slice(2)), "members" in quorum ? quorum.members : []];
+  const sites = members.filter((it) => "members" in it && isSatisfied(it, signed));
+  return count !== undefined && sites.length > count / 2n;
+}
+
+/** Parses the only `# quorate-membership/1 EPOCH KIND PREVIOUS CONFIG`, and its exempt ids. */
+function membershipOf(/** @type {string} */ text) {
+  const line = MEMBERSHIP_LINE.exec(comments(text, "membership").join("\n"));
+  if (line === null) return undefined;
+  const [, stated, digits, previous, config, ids] = line;
+  const [epoch, exempt] = [number(digits), ids.split(" r").slice(1).map(Number)];
+  const isValid = [previous, config].every((it) => unbase64(it)?.length === 32);
+  return epoch && isValid && ascendBelow(exempt, 1 << 16) ? { epoch, stated, exempt } : undefined;
+}
+
+function epochOf(/** @type {string} */ text) {
+  const line = membershipOf(text);
+  return comments(text, "membership").length === 0 ? 0 : line && plain(line.epoch);
+}
+
+/** @type {(ids: number[], bound: number) => boolean} */
+const ascendBelow = (ids, bound) => ids.every((id, at) => id < (ids[at + 1] ?? bound));
+
+const namedEpoch = (/** @type {ReceivedResponse} */ { fields }) =>
+  number(valuesOf(fields, "quorate-epoch").join()) ?? 0n;
+
+/** The entry's own epoch does not count, because a retry proves it under a later head.
+ * @type {(chain: Policy, received: ReceivedResponse) => Policy} */
+const policyOfHead = (chain, received) =>
+  (chain.proofs.length === 0 ? chain : chain.covering(parseProof(proofText(received)).size));
+
+/** @type {(chain: Policy, signing: Policy) => { ended?: true }} */
+const endedMark = (chain, signing) => (signing === chain.newest ? {} : { ended: true });
 
 // ---- Saved files -----------------------------------------------------------------------------
 
@@ -981,4 +1212,5 @@ export const steps = {
   parsePolicy, passingHeaders, plain, REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS,
   responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
   uncheckedHeaders, utf8, utf8Bytes, valuesOf,
+  CHAIN_BYTES_MAX, endedMark, mergeChain, namedEpoch,
 };

@@ -38,6 +38,8 @@ ANSWER_PATH = re.compile(rb"/\.well-known/quorate-layer2/answer/[0-9a-f]{32}")
 ENTRY_HEADERS = [b"quorate-" + name for name in b"index epoch time state salt".split()]
 PROBLEM_BYTES_MAX = 1 << 16
 DEFAULT_TOLERANCE = Tolerance()
+# After these errors, another policy might accept the response.
+SIGNER_CODES = "log-signature-missing", "quorum-missing"
 # A gateway can earn these proven refusals with a copy of a request that was executed.
 INCONCLUSIVE = {
     401: ["signature-wrong", "signature-outside-window"],
@@ -67,6 +69,7 @@ class Exchange:
     first_key: bytes | None = field(default=None, repr=False)  # the key before any redirect
     redirect: Redirect | None = None  # A driver passes it on with the request that follows.
     floor: int = 0  # the lowest entry that the caller accepts, also in a later final receipt
+    policy: Policy | None = field(default=None, repr=False, compare=False)  # the newest known chain
 
     @property
     def retry_key(self) -> bytes | None:
@@ -134,7 +137,7 @@ def check(
             verdict = verifier(policy, with_other_key_form(essential), response)
         except NotVerified as other:
             check_guessed_type(verifier, policy, essential, response)
-            is_closer = other.code == "field-unbound" and error.code != other.code
+            is_closer = other.code in ("field-unbound", *SIGNER_CODES) and error.code != other.code
             raise (other if is_closer else error) from None
     code = None if is_read else inconclusive_code(policy, request, response)
     if code is not None and (code != KEY_REUSED or is_key_generated):

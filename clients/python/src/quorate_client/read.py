@@ -27,6 +27,7 @@ from .verifier import (
     is_key_name,
     is_signed,
     is_utf8,
+    named_epoch,
     need,
     number,
     own_number,
@@ -156,7 +157,8 @@ def has_read_proof(response: Response) -> bool:
 
 def verify_read(policy: Policy, request: Request, response: Response) -> ReadVerdict:
     """Checks a read proof of the kind that the request's `Quorate-Read` asks for."""
-    policy = owner_of(policy, request)
+    chain, signing = policy, policy.at(named_epoch(response)) or policy.newest
+    policy = owner_of(signing, request)
     malformed = "field-malformed", "the header `quorate-read` is malformed"
     kind, floor = present(parse_kind(required(request.fields, READ)), *malformed)
     need(request.method in READS, *malformed)
@@ -179,12 +181,14 @@ def verify_read(policy: Policy, request: Request, response: Response) -> ReadVer
     need(sites, "quorum-missing", too_few)
     check_bound_headers(policy, request, response, salt)
     names = [name.decode() for (name, _), (_, key) in policy.keys.items() if key in signed]
-    return ReadVerdict(
+    verdict = ReadVerdict(
         signers=len(names), replicas=quorum.replicas, names=names, index=index, epoch=epoch,
         time=time, state=state, size=inclusion.size, root=root, fresh=is_fresh(request),
         development=policy.development, origin=policy.origin, read=kind.decode(),
         site=None if kind == b"current" else sites[0],
     )
+    verdict.ended = signing is not chain.newest
+    return verdict
 
 
 def parse_proof(value: bytes, kind: bytes) -> tuple[Inclusion, list[bytes]]:

@@ -8,8 +8,17 @@ import urllib.parse
 from collections.abc import Sequence
 from dataclasses import replace
 
-from .answer import Exchange, check, check_linked_group, is_refusal, linked_index, refusal_in
+from .answer import (
+    Exchange,
+    check,
+    check_linked_group,
+    has_receipt,
+    is_refusal,
+    linked_index,
+    refusal_in,
+)
 from .as_sent import Tolerance, headers_to_sign
+from .epochs import KnownPolicies
 from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
 from .failover import Failover
 from .read import Freshness, ReadVerdict, check_read, with_read
@@ -21,7 +30,19 @@ from .sending import Sending
 from .signing import Signer
 from .steps import EXTRA_S_PER_MEBIBYTE, Clock, Send, Sleep, Steps, Watched, perform, send_of
 from .takeover import Takeover
-from .verifier import READS, Headers, NotVerified, Policy, QuorateError, Request, Response, wrapped
+from .verifier import (
+    CHAIN_BYTES_MAX,
+    FILE_BYTES_MAX,
+    READS,
+    Headers,
+    NotVerified,
+    Policy,
+    QuorateError,
+    Request,
+    Response,
+    named_epoch,
+    wrapped,
+)
 
 MAX_TIME_S = 30.0
 ATTEMPT_S = 15.0
@@ -37,7 +58,7 @@ SYSTEM_CLOCK = Clock()
 class Service:
     """One service behind its gateways or sequencers. Threads and drivers can share it.
 
-    - `policy` is a Policy, or the path of its file.
+    - `policy` is a Policy, or the path of its file. It may be a policy chain.
     - `gateways` are URLs. Only their scheme, host and port count.
     - `signer` signs every request.
     - `wait="final"` refuses a sequencer's promise, and waits for the quorum's proof.
@@ -82,6 +103,15 @@ class Service:
     def __getstate__(self) -> dict[str, object]:
         # The times of a monotonic clock mean nothing on another machine.
         return {**vars(self), "demoted_until": {}}
+
+    @property
+    def policy(self) -> Policy:
+        """The newest proven policy. Save its `chain_text`: an old file trusts removed keys."""
+        return self.known.chain
+
+    @policy.setter
+    def policy(self, policy: Policy) -> None:
+        self.known = KnownPolicies(policy)
 
     def policy_for(self, response: Response) -> Policy:
         """Chooses the policy that a response must satisfy. All verification goes through here."""
@@ -253,22 +283,33 @@ class Service:
         self, step: Send | Watched, deadline: float, allows_receipt: bool,
         is_key_generated: bool = False,
     ) -> Steps[Exchange]:
-        send, started = send_of(step), self.clock.monotonic()
+        send, started, chain = send_of(step), self.clock.monotonic(), self.policy
         response = yield from perform(step)
         if len(response.fields) > HEADERS_MAX:
             raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
         if refused := refusal_in(response):
             raise refused
+        deadline = min(deadline, started + send.timeout_s_after(len(response.body)))
         if (index := linked_index(response)) is not None:
-            deadline = min(deadline, started + send.timeout_s_after(len(response.body)))
             proof = yield from self.fetch_proof(send.server, index, deadline)
             check_linked_group(self.policy_for(response), send.request, proof)
             response.fields.append((b"quorate-proof", wrapped(proof)))
-        verdict, sent = check(
-            self.policy_for(response), send.request, response, allows_receipt, self.tolerance,
-            is_key_generated,
-        )
-        return Exchange(verdict, sent, response, [send.server])
+
+        def check_under(policy: Policy) -> Exchange:
+            verdict, sent = check(
+                policy, send.request, response, allows_receipt, self.tolerance, is_key_generated
+            )
+            return Exchange(verdict, sent, response, [send.server], policy=self.policy)
+
+        chosen = self.policy_for(response)
+        if not self.known.follows(chosen) or (allows_receipt and has_receipt(response)):
+            return check_under(chosen.newest)
+        fetch = self.fetch_policies(send.server, deadline)
+        return (yield from self.known.verify_live(chain, named_epoch(response), check_under, fetch))
+
+    def fetch_policies(self, server: str, deadline: float) -> Steps[bytes]:
+        step = self.step(server, page("policies"), deadline)
+        return (yield from perform(replace(step, bytes_max=CHAIN_BYTES_MAX))).body
 
     def fetch_proof(self, server: str, index: int, deadline: float) -> Steps[bytes]:
         """Uses a fixed path instead of the link, so that a gateway cannot redirect the client."""
@@ -349,7 +390,7 @@ def timeouts(
 def read_policy(path: str | os.PathLike[str]) -> Policy:
     try:
         with open(path, "rb") as file:
-            return Policy.from_saved(file.read((8 << 20) + 1))
+            return Policy.from_saved(file.read(FILE_BYTES_MAX + 1))
     except OSError as error:
         raise Unsendable("policy-file", f"{path}: {error.strerror}") from error
     except NotVerified as error:

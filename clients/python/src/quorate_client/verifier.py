@@ -13,11 +13,14 @@ This file imports nothing else from its package, so that a copy of it works alon
 
 import base64
 import binascii
+import copy
 import functools
 import hashlib
+import io
 import re
+import struct
 import urllib.parse
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Optional, TypeVar, Union
 
@@ -59,6 +62,14 @@ TENANT_LINE = re.compile(
     rb"1 (?:path (/(?:(?!\.\.?/)[A-Za-z0-9._~-]+/)*)\{tenant\}|header ([a-z][a-z0-9-]*))"
 )
 SHARED_LINE = re.compile(rb'1 (/[!"$-)+->@-~]*\*?)')
+CHAIN, CHAIN_BYTES_MAX = b"quorate-policies/1\n", 16 << 20
+FILE_BYTES_MAX = 3 * CHAIN_BYTES_MAX  # UTF-16 and CRLF make a saved file longer.
+EPOCH_PROOF = re.compile(rb"end (next|recover) (.*)\ncertificate (.*)\npolicy (.*)\nconfig (.*)\n")
+CHAIN_MALFORMED = "policy-chain-malformed", (
+    "the policy chain is malformed, or from a later release; an editor must not wrap, indent or "
+    "pad its lines"
+)
+CHAIN_INVALID = "policy-chain-invalid"
 LOG, COSIGNER = 1, 4
 NOT_IN_LOG = "the entry is not in the log: this is not the exchange that the replicas agreed on"
 
@@ -140,6 +151,7 @@ class Verdict:
     origin: bytes = b""  # of the log that has the entry; with groups, it ends in the group's name
 
     verified = True  # It is False in a sequencer's Promise.
+    ended = False  # If the signers' epoch has ended, the proof is only as safe as their old keys.
 
     def __str__(self) -> str:
         fresh = "" if self.fresh else ", not fresh"
@@ -150,7 +162,8 @@ class Verdict:
 
 def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     """Checks that a quorum of the policy answered this request with this response."""
-    policy = owner_of(policy, request)
+    chain, signing = policy, policy_of_head(policy, response)
+    policy = owner_of(signing, request)
     lines = exchange_lines(policy, request, response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     stated = required(response.fields, b"quorate-state")
@@ -165,6 +178,7 @@ def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
         state=stated, size=proof.size, root=proof.root, development=policy.development,
         fresh=is_fresh(request), origin=policy.origin,
     )
+    verdict.ended = signing is not chain.newest
     check_floor(verdict, response, floor_of(request))
     return verdict
 
@@ -539,13 +553,19 @@ class Policy:
 
     It can also be a bundle, whose `parts` are the policies of a service's groups. A bundle has no
     keys or rules of its own, and its `origin` has no group. Any other policy is its own only part.
+
+    A policy chain gives its newest policy, with the verified `proofs` that lead there from `first`.
     """
 
     def __init__(self, text: bytes) -> None:
-        need(len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
+        is_chain = text.lstrip().startswith(b"quorate-policies/")
+        need(is_chain or len(text) <= 1 << 20, "policy-too-long", "the policy has more than 1 MiB")
         is_resaved = text.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or b"\r" in text
         cause = "the policy has a byte-order mark, UTF-16 or CRLF; read it with Policy.from_saved"
         need(not is_resaved, "policy-malformed", cause)
+        if is_chain:
+            vars(self).update(vars(parse_chain(text)))
+            return
         is_text = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
         need(is_text, "policy-malformed", "the policy has a control character or no final newline")
         is_utf8(text, "policy-malformed", "the policy is not UTF-8")
@@ -558,12 +578,16 @@ class Policy:
         self.tenant_rule: Optional[TenantRule] = None
         self.binds_headers = self.binds_signer = False
         self.parts = [self]
+        self.first = self.newest = self  # Neither of them has proofs.
+        self.proofs: Sequence[EpochProof] = ()
+        self.epoch: Optional[int] = None  # A bundle has none, nor has a policy of a later release.
         if text.startswith(BUNDLE):
             self.parts = bundle_parts(text)
             self.origin = self.parts[0].origin.rpartition(b"/")[0]
             self.tenant_rule = self.parts[0].tenant_rule
         else:
             self.read_lines(text)
+            self.epoch = epoch_of(text)
 
     def read_lines(self, text: bytes) -> None:
         for line in text[:-1].split(b"\n"):
@@ -583,8 +607,30 @@ class Policy:
     @classmethod
     def from_saved(cls, file: bytes) -> "Policy":
         """Parses a policy file that an editor may have saved with a BOM, CRLF or in UTF-16."""
-        need(len(file) <= 8 << 20, "policy-too-long", "the policy has more than 1 MiB")
+        need(len(file) <= FILE_BYTES_MAX, "policy-too-long", "the policy file is too long")
         return cls(plain_text(file))
+
+    @property
+    def chain_text(self) -> bytes:
+        """The policy chain, in the form that `quorate policy chain` prints."""
+        return CHAIN + policy_line(self.first) + b"".join(it.text for it in self.proofs)
+
+    def at(self, epoch: int) -> Optional["Policy"]:
+        """Returns the policy of an epoch, if the chain has it."""
+        position = epoch - (self.first.epoch or 0)
+        if not 0 <= position <= len(self.proofs):
+            return None
+        return self.proofs[position - 1].policy if position else self.first
+
+    def covering(self, size: int) -> "Policy":
+        """Returns the policy whose members sign a head of this size."""
+        return next((it.policy for it in reversed(self.proofs) if it.size < size), self.first)
+
+    def with_proofs(self, proofs: Sequence["EpochProof"]) -> "Policy":
+        """Returns the chain that starts at this policy. The proofs must be verified."""
+        chain = copy.copy(proofs[-1].policy if proofs else self)
+        chain.first, chain.proofs = self, proofs
+        return chain
 
     @property
     def authority(self) -> bytes:
@@ -756,6 +802,163 @@ def check_one_service(parts: list[Policy]) -> None:
         need(name != ORDER and int(name[1:].ljust(32, b"0"), 2) == owned, code, unowned)
         owned += 2**32 >> len(name[1:])
     need(owned == 2**32, code, unowned)
+
+
+# Policy chains
+
+
+@dataclass
+class EpochProof:
+    """Shows that an epoch ended at this head, and that `policy` follows."""
+
+    size: int
+    root: bytes
+    policy: Policy
+    text: bytes  # its four lines in a chain
+
+
+class EndCertificate:
+    """The certificate of an epoch's last slot, from its wire form."""
+
+    def __init__(self, wire: bytes) -> None:
+        stream = io.BytesIO(wire)
+
+        def take(length: int) -> bytes:
+            need(stream.tell() + length <= len(wire), *CHAIN_MALFORMED)
+            return stream.read(length)
+
+        def take_number(length: int) -> int:
+            return int.from_bytes(take(length), "little")
+
+        self.size, self.root = take_number(8), take(32)
+        self.cosignatures = [(take_number(2), take(64)) for _ in range(take_number(4))]
+        self.entry = take(take_number(4))
+        self.path = [take(32) for _ in range(take_number(4))]
+        self.record = take(128)
+        self.next_index, self.epoch, self.time = struct.unpack_from("<3Q", self.record, 8)
+        need(stream.tell() == len(wire), *CHAIN_MALFORMED)
+
+    def names(self, following: bytes) -> bool:
+        """Returns whether the head's last entry names this policy text and the state record."""
+        entry = b"quorate-policy/1\nindex %d\nepoch %d\ntime %d\nstate %s\npolicy %s\n" % (
+            self.size - 1, self.epoch, self.time, digest(self.record), digest(following),
+        )
+        root = root_of(sha256(b"\x00" + entry), Inclusion(self.size - 1, self.size, self.path))
+        is_in_range: bool = max(self.size - 1, self.time) < 2**63
+        return is_in_range and (entry, root, self.size) == (self.entry, self.root, self.next_index)
+
+    def is_certified_by(self, policy: Policy) -> bool:
+        keys = [key for kind, key in policy.keys.values() if kind == COSIGNER]
+        ids = [replica for replica, _ in self.cosignatures]
+        message = b"cosignature/v1\ntime %d\n%s\n%d\n%s\n" % (
+            self.time // 1000, policy.origin, self.size, base64.b64encode(self.root),
+        )
+        return (
+            self.record[96:] == sha256(b"quorate-engine-state/1" + sha256(policy.text))
+            and ascend_below(ids, len(keys))
+            and is_global_quorum(policy, {keys[replica] for replica in ids})
+            and all(is_signed(keys[replica], message, it) for replica, it in self.cosignatures)
+        )
+
+
+def is_global_quorum(policy: Policy, signed: set[bytes]) -> bool:
+    """With sites, a majority of them must sign, or one lost site could appoint the next members."""
+    top = policy.quorum
+    declared = [it[2:] for it in comments(policy.text, b"sites") if it.startswith(b"1 ")]
+    if not declared:
+        return top.is_met(signed)
+    count, members = number(declared[0]), top.members if isinstance(top, Group) else []
+    sites = sum(isinstance(it, Group) and it.is_met(signed) for it in members)
+    return top.is_met(signed) and count is not None and sites > count // 2
+
+
+def parse_chain(text: bytes) -> Policy:
+    """Checks only that the chain follows from its own first policy, so the text must be trusted."""
+    need(len(text) <= CHAIN_BYTES_MAX, "policy-too-long", "the policy chain has more than 16 MiB")
+    start = present(re.match(CHAIN + rb"policy (.*)\n(?=end |\Z)", text), *CHAIN_MALFORMED)
+    first = single_policy(present(unbase64(start[1]), *CHAIN_MALFORMED))
+    proofs: list[EpochProof] = []
+    for lines in proof_texts(text[start.end() :]):
+        proofs.append(check_epoch_proof(first, proofs[-1] if proofs else None, lines))
+    return first.with_proofs(proofs)
+
+
+def single_policy(text: bytes) -> Policy:
+    is_nested = text.lstrip().startswith(b"quorate-policies/")
+    need(not is_nested and epoch_of(text) is not None, *CHAIN_MALFORMED)
+    return Policy(text)
+
+
+def policy_line(policy: Policy) -> bytes:
+    return b"policy %s\n" % base64.b64encode(policy.text)
+
+
+def proof_texts(text: bytes) -> Iterator[bytes]:
+    at = 0
+    while at < len(text):
+        lines = present(EPOCH_PROOF.match(text, at), *CHAIN_MALFORMED)
+        yield lines[0]
+        at = lines.end()
+
+
+def check_epoch_proof(first: Policy, last: Optional[EpochProof], text: bytes) -> EpochProof:
+    """Checks the proof that follows `last` in the chain that starts at `first`."""
+    current, first_index = (last.policy, last.size) if last else (first, 0)
+    kind, origin, *values = present(EPOCH_PROOF.fullmatch(text), *CHAIN_MALFORMED).groups()
+    wire, following, config = (present(unbase64(it), *CHAIN_MALFORMED) for it in values)
+    need(origin == current.origin, *CHAIN_MALFORMED)
+    is_utf8(config, *CHAIN_MALFORMED)
+    end, epoch = EndCertificate(wire), present(current.epoch, *CHAIN_MALFORMED)
+
+    def check(condition: object, reason: str) -> None:
+        need(condition, CHAIN_INVALID, f"the end of epoch {epoch} is invalid: {reason}")
+
+    is_end = end.names(following) and end.epoch == epoch and end.size > first_index
+    check(is_end, "the certified entry does not name the next policy")
+    signing = single_policy(following) if kind == b"recover" else current
+    check(signing.keys and end.is_certified_by(signing), "no quorum has certified it")
+    policy = single_policy(following)
+    stated, exempt = membership_of(following) or (None, [])
+    expected = epoch + 1, kind, sha256(current.text), sha256(config)
+    check(stated == expected, "the next policy names another epoch, kind, policy or config")
+    is_same_log = (policy.origin, policy.tenant_rule) == (origin, current.tenant_rule)
+    check(is_same_log and policy.keys, "the next policy has another origin, or other tenants")
+    check(ascend_below(exempt, len(policy.cosigners)), "the next policy exempts an unknown replica")
+    return EpochProof(end.size, end.root, policy, text)
+
+
+def membership_of(text: bytes) -> Optional[tuple[tuple[int, bytes, bytes, bytes], list[int]]]:
+    """Parses the only `# quorate-membership/1 EPOCH KIND PREVIOUS CONFIG`, and its exempt ids."""
+    form = rb"1 (\S+) (next|recover) (\S+) (\S+)((?: r(?:0|[1-9][0-9]{0,4}))*)"
+    line = re.fullmatch(form, b"\n".join(comments(text, b"membership")))
+    if line is None:
+        return None
+    epoch, previous, config = number(line[1]), unbase64(line[3], 32), unbase64(line[4], 32)
+    exempt = [int(it) for it in line[5].split(b" r")[1:]]
+    if not (epoch and previous and config and ascend_below(exempt, 1 << 16)):
+        return None
+    return (epoch, line[2], previous, config), exempt
+
+
+def epoch_of(text: bytes) -> Optional[int]:
+    if line := membership_of(text):
+        return line[0][0]
+    return None if comments(text, b"membership") else 0
+
+
+def ascend_below(ids: list[int], bound: int) -> bool:
+    return all(one < other for one, other in zip(ids, [*ids[1:], bound]))
+
+
+def named_epoch(response: Response) -> int:
+    return number(b",".join(every(response.fields, b"quorate-epoch"))) or 0
+
+
+def policy_of_head(chain: Policy, response: Response) -> Policy:
+    """The entry's own epoch does not count, because a retry proves it under a later head."""
+    if not chain.proofs:
+        return chain.newest
+    return chain.covering(Proof(required(response.fields, b"quorate-proof")).size)
 
 
 # Saved files
