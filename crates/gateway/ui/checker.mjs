@@ -37,16 +37,19 @@ export function pastedPolicy(text) {
 
 /**
  * Verifies an exchange, and returns { good, soft, text, details } for `show`. `good` means that a
- * quorum signed it, and `soft` that only sequencers did.
+ * quorum signed it, and `soft` that only sequencers did. `served` is an untrusted policy chain,
+ * which counts as far as it follows from `policy`.
  */
-export async function checkExchange({ policy, request, response }) {
+export async function checkExchange({ policy, request, response }, served = "") {
   try {
     const sent = request instanceof Uint8Array ? parseRequest(request) : request;
     const received =
       response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
     const verifier = hasReceipt(received) ? verifyReceipt : verify;
-    const verdict = await verifier({ policy, request: sent, response: received });
+    const chain = await followChain(await steps.toPolicy(policy), served);
+    const verdict = await verifier({ policy: chain, request: sent, response: received });
     const details = verdict.verified ? describeProof(verdict, received) : describePromise(verdict);
+    if (verdict.ended) details.push(["ended epoch", "the proof is only as safe as its old keys"]);
     details.push(...describeGaps(sent, received));
     return { good: verdict.verified, soft: !verdict.verified, text: sentence(verdict), details };
   } catch (error) {
@@ -54,6 +57,10 @@ export async function checkExchange({ policy, request, response }) {
     return { good: false, text: `not verified: ${error.message}`, details: [["code", error.code]] };
   }
 }
+
+/** An invalid chain is the server's fault, and says nothing about the exchange. */
+const followChain = (trusted, served) => steps.mergeChain(trusted, served).catch((error) =>
+  (error instanceof NotVerified ? trusted : Promise.reject(error)));
 
 /** A saved request may be incomplete, so these are warnings and not failures. */
 function describeGaps(sent, received) {
@@ -118,8 +125,9 @@ export function show(output, { good, soft, text, details }) {
 /**
  * Adds the event handlers to a form. The form needs the text areas `policy`, `request` and
  * `response`, a file input `NAME-file` for each, and an `output`. Files are verified byte for byte.
+ * `servedChain` returns the text of the server's policy chain.
  */
-export function connect(form) {
+export function connect(form, servedChain = () => "") {
   const files = new Map();
   const areas = ["policy", "request", "response"].map((name) => form.elements.namedItem(name));
   for (const area of areas) {
@@ -140,7 +148,7 @@ export function connect(form) {
     const output = form.querySelector("output");
     try {
       const parts = areas.map((area) => [area.name, inputOf(area)]);
-      show(output, await checkExchange(Object.fromEntries(parts)));
+      show(output, await checkExchange(Object.fromEntries(parts), servedChain()));
     } catch (error) {
       show(output, { good: false, text: `not verified: ${error}`, details: [] });
     }

@@ -94,3 +94,21 @@ test("the form names the group of a response, which must own the tenant", async 
   }
   assert.ok(!new Map((await checkExchange(example())).details).has("group"));
 });
+
+test("the form follows the served chain only from the given policy", async () => {
+  const read = (name) =>
+    readFileSync(new URL(`../../proof/testdata/epochs/recorded/${name}`, import.meta.url));
+  const chain = text(read("chain.txt"));
+  const first = atob(/\npolicy (.*)/.exec(chain)[1]);
+  const check = async (policy, epoch, served) => {
+    const [request, response] =
+      ["request", "response"].map((it) => read(`write-${epoch}/${it}.http`));
+    const { good, details } = await checkExchange({ policy, request, response }, served);
+    return [good, new Map(details).has("ended epoch")];
+  };
+  assert.deepEqual(await check(first, 2, chain), [true, false]);
+  assert.deepEqual(await check(pastedPolicy(chain), 1), [true, true]);
+  assert.deepEqual(await check(first, 0, chain.slice(0, -2)), [true, false]);
+  assert.deepEqual(await check(first, 2), [false, false]);
+  assert.deepEqual(await check(example().policy, 2, chain), [false, false]);
+});

@@ -38,6 +38,8 @@ async function fetchOk(path) {
 /** The policy is read once per epoch. */
 let policy;
 let policyEpoch;
+/** The text of the policy chain, once members have changed. */
+let chain = "";
 
 async function refresh(shownSize) {
   const status = await (await fetchOk("/status")).json();
@@ -55,7 +57,7 @@ async function refresh(shownSize) {
   showProposals(await (await fetchOk(`${WELL_KNOWN}/proposals`)).json());
   const needsPolicy = policy === undefined || status.epoch !== policyEpoch;
   if (needsPolicy) {
-    policy = await readPolicy();
+    policy = await readPolicy(status.epoch);
     policyEpoch = status.epoch;
   }
   if (needsPolicy || size !== shownSize) {
@@ -64,8 +66,9 @@ async function refresh(shownSize) {
   return size;
 }
 
-async function readPolicy() {
-  const text = await (await fetchOk(`${WELL_KNOWN}/policy`)).text();
+async function readPolicy(epoch = 0) {
+  const text = await (await fetchOk(`${WELL_KNOWN}/${epoch > 0 ? "policies" : "policy"}`)).text();
+  chain = epoch > 0 ? text : "";
   const area = byId("checker").elements.namedItem("policy");
   // The default does not replace a policy that the user has entered.
   area.defaultValue = text;
@@ -264,7 +267,7 @@ function entryRow(text) {
   ]);
 }
 
-connect(byId("checker"));
+connect(byId("checker"), () => chain);
 let shownSize;
 for (;;) {
   try {

@@ -58,7 +58,7 @@ test("the page shows sites, and their names as text", { skip }, async (t) => {
   assert.match(shown, /c\s+silent for 12 s[^]*r0\s+<b>a<\/b>[^]*r4\s+b\s+up\s+primary/);
 });
 
-test("the page shows a proposal as text, and then the next policy", { skip }, async (t) => {
+test("the page shows a proposal as text, and then follows the chain", { skip }, async (t) => {
   const status = {
     replica: 0, replicas: 4, origin: STATUS.origin, epoch: 0, primary: 0, divergent: [], peers: [],
   };
@@ -75,11 +75,22 @@ test("the page shows a proposal as text, and then the next policy", { skip }, as
   assert.match(shown, /r1: too few have accepted\nnot ready: r3: <i>no link<\/i>/);
 
   delete published.proposals;
-  published.policy = `# next\n${example("policy.txt")}`;
+  const recorded = (name) => read(`../../proof/testdata/epochs/recorded/${name}`);
+  published.policies = recorded("chain.txt");
   status.epoch = 1;
-  await page.until(`${policy}.startsWith("# next")`);
+  await page.until(`${policy}.startsWith("quorate-policies/1")`);
   assert.match(await page.run("document.body.innerText"), /epoch 1/);
   assert.doesNotMatch(await page.run("document.body.innerText"), /open proposals/i);
+
+  const form = 'document.getElementById("checker")';
+  for (const [name, value] of Object.entries({
+    policy: atob(/\npolicy (.*)/.exec(published.policies)[1]),
+    request: recorded("write-2/request.http"), response: recorded("write-2/response.http"),
+  })) {
+    await page.run(`${form}.elements.namedItem("${name}").value = ${JSON.stringify(value)}`);
+  }
+  await page.run(`${form}.requestSubmit()`);
+  assert.match(await page.until(`${form}.querySelector("output").innerText`), /^verified/);
 });
 
 test("the page shows a sequencer's status, and a promise as a promise", { skip }, async (t) => {
