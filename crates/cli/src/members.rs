@@ -76,12 +76,7 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
     if config.policies().end().is_none() {
         all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
     }
-    if config.instance().is_some() {
-        all.push(
-            "all instances restart and replay the log; try `quorate audit --config` first"
-                .to_owned(),
-        );
-    }
+
     for removed in config.members().iter().filter(|it| after.member_with(&it.keys.cosign).is_none())
     {
         let id = removed.id;

@@ -43,7 +43,7 @@ use bounds::{
 use policy::build_policy;
 use quorate_gateway::{Limits, TlsFiles};
 use quorate_host::{
-    CallRules, ResetMethod, ReviewPlan,
+    CallRules, LaterEpochs, ResetMethod, ReviewPlan,
     program::{ProgramPlan, versions::ProgramVersions},
 };
 use quorate_ledger::Owner;
@@ -365,7 +365,8 @@ pub struct Config {
     members: Vec<Member>,
     policy: Policy,
     policies: Arc<PolicyChain>,
-    later: Option<Arc<epochs::LaterEpoch>>,
+    later: Option<Arc<epochs::Overrides>>,
+    later_epochs: LaterEpochs,
     /// The policies of all groups, once their file is read.
     bundle: Option<Policy>,
     layer2: Vec<LayerMember>,
@@ -476,6 +477,7 @@ impl Config {
             policy,
             bundle: None,
             later: None,
+            later_epochs: LaterEpochs::default(),
             layer2,
             instance,
             public_urls,
@@ -592,6 +594,7 @@ impl Config {
         Some(CallRules {
             authority: self.file.name.clone(),
             public_urls: self.public_urls.clone(),
+            epochs: self.later_epochs.clone(),
             chain: self.rules,
             coverage: instance.answers.coverage(),
             volatile: instance.answers.volatile_fields.iter().cloned().collect(),
@@ -606,7 +609,8 @@ impl Config {
     /// Returns the settings for reviewing a replay that differs from the log.
     pub fn review_plan(&self) -> ReviewPlan {
         ReviewPlan {
-            policies: self.policies.clone(),
+            policy: self.policies.first().clone(),
+            epochs: self.later_epochs.clone(),
             quorum: self.committee.quorum_min(),
             wait_max: Duration::from_millis(self.file.instance.start_timeout_ms),
             data_dir: self.data(),

@@ -51,9 +51,14 @@ impl DataFolder {
         FileDisk::open(path.join("copy"))
     }
 
+    /// Opens only `wal/`.
+    pub fn open_wal(path: &Path) -> Result<FileDisk, DiskError> {
+        FileDisk::open(path.join("wal"))
+    }
+
     fn open_at(path: &Path) -> Result<Self, DiskError> {
         let (log, snapshots) = Self::open_without_wal(path)?;
-        Ok(Self { wal: FileDisk::open(path.join("wal"))?, log, snapshots })
+        Ok(Self { wal: Self::open_wal(path)?, log, snapshots })
     }
 
     /// Opens only `log/` and `snapshots/`. A replica that finds no `wal/` knows that it has lost

@@ -26,8 +26,9 @@ use quorate_proof::{
     ChainRules, Coverage, FieldRules, PublicUrl, RequestFault, RequestRules, joined_fields,
     public_url::FORWARDED, read::READ, split_target,
 };
+use quorate_system::locked;
 use quorate_types::{Refusal, Request, Salt};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Mutex};
 
 /// The covered request headers whose values are lists.
 const LIST_HEADERS: [HeaderName; 4] = [ACCEPT, ACCEPT_LANGUAGE, IF_MATCH, IF_NONE_MATCH];
@@ -70,7 +71,7 @@ pub const CLIENT_HOST: &str = "quorate-host";
 pub(crate) struct Admission {
     header_filter: HeaderFilter,
     authorities: Vec<String>,
-    public_urls: Vec<PublicUrl>,
+    pub(crate) public_urls: Mutex<Vec<PublicUrl>>,
     chain: ChainRules,
     requests: RequestRules,
     coverage: Coverage,
@@ -99,7 +100,7 @@ impl Admission {
             covered_names: names
                 .filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
                 .collect(),
-            public_urls: config.public_urls.clone(),
+            public_urls: config.public_urls.clone().into(),
             chain: config.chain,
             requests: config.requests,
             coverage: config.coverage.clone(),
@@ -176,7 +177,8 @@ impl Admission {
     /// Returns the public URLs, one per line, or `None` if none is configured.
     pub(crate) fn public_urls(&self) -> Option<String> {
         let line = |url: &PublicUrl| format!("{}://{}\n", url.scheme(), url.authority);
-        (!self.public_urls.is_empty()).then(|| self.public_urls.iter().map(line).collect())
+        let urls = locked(&self.public_urls);
+        (!urls.is_empty()).then(|| urls.iter().map(line).collect())
     }
 
     fn check_size(&self, head: &Parts) -> Result<(), Refusal> {
@@ -210,9 +212,9 @@ impl Admission {
             (None, None) if head.version == Version::HTTP_10 => return Ok(None),
             (None, None) => return Err(codes::HOST_MISSING.refusal("the request names no host")),
         };
-        let mut urls = self.public_urls.iter();
+
         if self.authorities.iter().any(|name| name.eq_ignore_ascii_case(host))
-            || urls.any(|url| url.is_host(host))
+            || locked(&self.public_urls).iter().any(|url| url.is_host(host))
         {
             return Ok(Some(host));
         }
@@ -223,9 +225,10 @@ impl Admission {
     fn forwarded_header(&self, head: &Parts) -> Result<Option<(String, String)>, Refusal> {
         let Some(host) = self.host(head)? else { return Ok(None) };
         let host = head.headers.get(CLIENT_HOST).and_then(|it| it.to_str().ok()).unwrap_or(host);
-        let used = self.public_urls.iter().position(|url| url.is_host(host));
+        let urls = locked(&self.public_urls);
+        let used = urls.iter().position(|url| url.is_host(host));
         let used = used.filter(|&used| used > 0 && self.chain >= ChainRules::V2);
-        let url = used.and_then(|used| self.public_urls.get(used));
+        let url = used.and_then(|used| urls.get(used));
         Ok(url.map(|url| (FORWARDED.to_owned(), url.forwarded())))
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 /// The replica behind a gateway. A clone is a handle to the same replica.
 pub trait Backend: Clone + Send + Sync + 'static {
@@ -52,7 +52,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns the policy for the replica's proofs. Without it, the gateway cannot compact a
     /// proof's cosignatures into one line.
-    fn policy(&self) -> Option<&Policy> {
+    fn policy(&self) -> Option<Arc<Policy>> {
         None
     }
 

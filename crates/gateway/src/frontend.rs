@@ -33,7 +33,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The state that the requests of one listener share.
 pub(crate) struct Frontend {
-    admission: Admission,
+    pub(crate) admission: Admission,
     pub(crate) writer: ResponseWriter,
     pub(crate) limits: Arc<Limits>,
     quota: Arc<Quota>,

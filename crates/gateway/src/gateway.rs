@@ -14,7 +14,7 @@ use crate::{
 use http::{HeaderMap, HeaderValue};
 use quorate_proof::{GroupId, Policy, ReadKind, certificate::with_certificate, read::READ};
 use quorate_types::{Proven, Refusal, Request};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// A request that gateways have passed on this often is going round in circles.
@@ -55,7 +55,7 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
     }
 
     async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
-        let Some(own) = self.backend.policy().and_then(Policy::group) else {
+        let Some(own) = self.backend.policy().and_then(|it| it.group()) else {
             return self
                 .answer(call, request, permits, ProofPreference::from_headers(&call.head.headers))
                 .await;
@@ -113,11 +113,15 @@ impl<B: Backend> ReplicaHandler<B> {
         mut preference: Option<ProofPreference>,
     ) -> Forwarded {
         let limit = call.limits.certify_timeout_for(request.body.len());
+        let policy = self.backend.policy();
         let ordering = order(self.backend.clone(), limit, request, read_kind(&call.head.headers)?);
         let (TimedResponse { mut proven, timing }, in_flight) =
             permits.hold_during(ordering).await?;
         if preference == Some(ProofPreference::Certificate) {
-            match self.backend.policy().and_then(|policy| with_certificate(policy, &proven.proof)) {
+            // If the members have changed meanwhile, either policy may have signed.
+            let lasts =
+                |it: &Arc<Policy>| self.backend.policy().is_some_and(|now| Arc::ptr_eq(it, &now));
+            match policy.filter(lasts).and_then(|policy| with_certificate(&policy, &proven.proof)) {
                 Some(shorter) => proven.proof = shorter,
                 None => preference = Some(ProofPreference::Inline),
             }

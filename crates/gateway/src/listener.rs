@@ -17,6 +17,8 @@ use crate::{
 use axum::body::Body;
 use http::{HeaderValue, Request, Response, header::ORIGIN, request::Parts};
 use hyper::body::Incoming;
+use quorate_proof::PublicUrl;
+use quorate_system::locked;
 use quorate_types::{self as types, Refusal};
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -77,6 +79,11 @@ impl<H> Clone for Listener<H> {
 impl<H: Handler> Listener<H> {
     pub(crate) fn with_handler(config: &GatewayConfig, handler: H) -> Result<Self, ConfigError> {
         Ok(Self(Arc::new(Shared { handler, frontend: Frontend::new(config, H::HEADER_FILTER)? })))
+    }
+
+    /// Replaces the public URLs, which grow when members change.
+    pub fn set_public_urls(&self, urls: Vec<PublicUrl>) {
+        *locked(&self.0.frontend.admission.public_urls) = urls;
     }
 
     /// Returns the counters for the metrics.

@@ -16,7 +16,7 @@ use super::{
     json,
     listener::listeners,
 };
-use crate::{BodyRules, program::Program};
+use crate::{BodyRules, LaterEpochs, program::Program};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
@@ -43,6 +43,8 @@ pub struct CallRules {
     /// The URLs at which clients reach the service, the default first. If the list is empty, the
     /// URL in the ordered request is trusted.
     pub public_urls: Vec<PublicUrl>,
+    /// The URLs of new members count only from their epoch on, so that replays see the same.
+    pub epochs: LaterEpochs,
     /// The rules of the chain, which decide which headers pass.
     pub chain: ChainRules,
     /// The additional headers that the service's proofs cover.
@@ -71,12 +73,15 @@ impl CallRules {
 
     /// Returns the URL that the client used according to the ordered request, or the default URL if
     /// that is not one of the service's. Under rules V1, instances get only the service's name.
-    fn client_url(&self, request: &Request) -> Option<PublicUrl> {
+    fn client_url(&self, Call { request, index, .. }: &Call) -> Option<PublicUrl> {
         if self.chain == ChainRules::V1 {
             return None;
         }
         let used = request.field(FORWARDED).and_then(PublicUrl::of_forwarded);
-        let known = |url: &PublicUrl| self.public_urls.is_empty() || self.public_urls.contains(url);
+        let known = |url: &PublicUrl| match self.epochs.first_use(url) {
+            Some(first) => first <= *index,
+            None => self.public_urls.is_empty() || self.public_urls.contains(url),
+        };
         let default_url = || self.public_urls.first().cloned();
         used.filter(known).or_else(default_url).or_else(|| PublicUrl::new(false, &self.authority))
     }
@@ -327,7 +332,7 @@ impl ServiceInstance {
     fn build_request(&self, call: &Call) -> Option<http::Request<Full<Bytes>>> {
         let Request { method, path, query, fields, body, .. } = &*call.request;
         let target = if query == "?" { path.clone() } else { format!("{path}{query}") };
-        let url = self.rules.client_url(&call.request);
+        let url = self.rules.client_url(call);
         let host = url.as_ref().map_or(&self.rules.authority, |url| &url.authority);
         let mut builder = http::Request::builder()
             .method(method.as_str())

@@ -31,6 +31,7 @@
 //! | `own_program` | starts and switches the program, if the replica runs it itself |
 //! | `replay_program` | runs a program with checkpoints for `audit` and `doctor` |
 //! | `version_schedule` | knows which version of the program executes which entries |
+//! | `epochs` | tells what later members have changed |
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
@@ -56,6 +57,7 @@ mod call_queue;
 mod coding;
 mod connection;
 mod crashing_requests;
+mod epochs;
 #[cfg(test)]
 mod fake;
 mod findings;
@@ -87,6 +89,7 @@ mod version_schedule;
 mod worker;
 
 pub use body_rules::{BodyRule, BodyRules};
+pub use epochs::{LaterEpoch, LaterEpochs};
 pub use history::CallHistory;
 pub use instance::{CallRules, NoAnswer, ServiceInstance};
 pub use json::canonical_json;

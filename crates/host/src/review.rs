@@ -11,8 +11,9 @@ use super::{
     program::{ProgramPlan, versions::ProgramVersions},
     state_loss::StateLoss,
 };
+use crate::LaterEpochs;
 use quorate_ledger::Disk;
-use quorate_proof::PolicyChain;
+use quorate_proof::Policy;
 use quorate_replica::{
     acceptance::Acceptances,
     difference::{Difference, Parts},
@@ -44,8 +45,10 @@ const ENTRIES_PER_TURN: u64 = 256;
 
 /// The settings for a replay that differs from the log.
 pub struct ReviewPlan {
-    /// The chain's policy, which holds the operators' keys and the quorum.
-    pub policies: Arc<PolicyChain>,
+    /// The chain's first policy, which holds the operators' keys and the quorum.
+    pub policy: Policy,
+    /// The operators since then.
+    pub epochs: LaterEpochs,
     /// The number of operators who must accept a difference.
     pub quorum: usize,
     /// The longest wait between an instance's start and its replay.
@@ -57,6 +60,7 @@ pub struct ReviewPlan {
 /// The state of the attempts to replay the log.
 pub(super) struct ReplayReview {
     acceptances: Acceptances,
+    epochs: LaterEpochs,
     /// The entries that were searched for acceptances.
     searched: Range<Index>,
     /// The log's end when the replica started, and whether instances have answered since.
@@ -90,7 +94,8 @@ impl ReplayReview {
         // The file may be left from before the restart.
         let _ = fs::remove_file(&details_path);
         Self {
-            acceptances: Acceptances::of_chain(&plan.policies),
+            acceptances: Acceptances::new(plan.policy),
+            epochs: plan.epochs,
             searched: Index(u64::MAX)..Index(u64::MAX),
             started,
             others_answer: false,
@@ -285,6 +290,10 @@ impl ReplayReview {
     /// Searches the log for acceptances, up to its current end.
     async fn search<D: Disk>(&mut self, history: &CallHistory<D>) {
         let end = history.end();
+        for epoch in self.epochs.get().iter() {
+            self.acceptances.add_epoch(epoch.first, &epoch.policy);
+            self.quorum = epoch.quorum;
+        }
         // State transfer may have cut the log.
         self.searched.end = self.searched.end.min(end).max(Index(history.reader.pruned_below()));
         while self.searched.end < end {

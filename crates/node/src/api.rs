@@ -2,6 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
+//! | `current` | passes each call to the current epoch, and repeats it in the next |
 //! | `backend` | submits requests, and reports status and metrics |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
 //! | `deploy` | stores a new version of the service's program, and submits its acceptance |
@@ -15,6 +16,7 @@
 pub(crate) mod acceptance;
 pub(crate) mod backend;
 pub(crate) mod base_server;
+pub(crate) mod current;
 pub(crate) mod deploy;
 mod members;
 pub(crate) mod published;

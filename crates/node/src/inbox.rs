@@ -7,11 +7,10 @@
 //! signalled only while it sleeps.
 
 use quorate_crypto::counter::{CertifyRequest, CounterCertificate, CounterError};
-use quorate_proof::PolicyChain;
 use quorate_protocol::{Engine, Protocol};
 use quorate_replica::{Message, Ticket, epochs::Stance, reads::ReadSubmission};
 use quorate_system::locked;
-use quorate_types::{Batch, Refusal, ReplicaId, Request, Response, Slot, UnixMillis};
+use quorate_types::{Batch, Index, Refusal, ReplicaId, Request, Response, Slot, UnixMillis};
 use std::{
     collections::VecDeque,
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -41,6 +40,8 @@ pub(crate) struct Submit {
     pub(crate) request: Arc<Request>,
     /// If set, the request is not ordered. It gets its earlier response, or else this refusal.
     pub(crate) refusal: Option<Refusal>,
+    /// For a request that an earlier epoch has taken: the first entry that may answer it.
+    pub(crate) since: Option<Index>,
 }
 
 /// An event that another thread reports to the driver.
@@ -62,9 +63,8 @@ pub(crate) enum Notice {
     TakeSnapshot,
     /// What to approve, and the peers that can read approvals.
     Approve { stance: Stance, receivers: Vec<ReplicaId> },
-    /// A peer has proven that this replica's epoch is over.
-    LaterEpoch(Arc<PolicyChain>),
-    /// The process ends.
+
+    /// The process or the epoch ends.
     Stop,
     /// The read instance has answered a batch.
     ReadAnswered { id: u64, answers: Vec<Option<Response>> },

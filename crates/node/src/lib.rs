@@ -26,6 +26,7 @@
 //! | `status` | collects status, readiness, metrics and evidence |
 //! | [`counter`] | runs the trusted counter, if the engine needs one |
 //! | `link` | connects to peers over TLS |
+//! | `tasks` | ends the tasks of an epoch together |
 //! | `error` | reports why a process did not start or has stopped |
 //! | [`codes`] | explains the error codes of this crate, `quorate_config` and `quorate_host` |
 //!
@@ -47,6 +48,7 @@ pub mod run;
 mod sequencer;
 mod status;
 mod storage;
+mod tasks;
 
 pub use api::{
     acceptance::sign_acceptance,

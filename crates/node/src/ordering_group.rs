@@ -6,7 +6,7 @@
 use crate::{
     error::RunError,
     inbox::{Inbox, Notice},
-    other_groups,
+    other_groups, tasks,
 };
 use quorate_client::{Call, Client, Endpoint};
 use quorate_config::Config;
@@ -64,7 +64,7 @@ impl OrderingGroup {
             view_timeout: config.file().ordering.view_timeout(),
         };
         let shared = Arc::clone(&poster.shared);
-        tokio::spawn(poster.run(Arc::clone(inbox)));
+        tasks::spawn(poster.run(Arc::clone(inbox)));
         Ok(Some(shared))
     }
 

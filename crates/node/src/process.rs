@@ -23,15 +23,6 @@ pub struct RunOptions {
     pub with_parent: bool,
 }
 
-/// Why a replica has stopped without an error.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Ended {
-    /// It was told to.
-    Stopped,
-    /// Its epoch is over. The process must start again, and then finds the next one on its disk.
-    Epoch,
-}
-
 /// Tells when the process is to stop.
 #[derive(Clone)]
 pub(crate) struct Stopping(watch::Receiver<bool>);
@@ -43,14 +34,15 @@ impl Stopping {
     }
 }
 
-/// Calls `start`, waits for a signal, the parent's end or a halt, and then calls `stop`.
+/// Calls `start`, waits for a signal, the parent's end, a halt or the end of `serve`, and then calls
+/// `stop`.
 pub(crate) fn run_until_stopped<R>(
     options: &RunOptions,
     fatal: &Fatal,
     start: impl AsyncFnOnce(Stopping) -> Result<R, RunError>,
+    serve: impl AsyncFnOnce(&mut R),
     stop: impl AsyncFnOnce(R),
-    epoch_end: impl Future<Output = ()>,
-) -> Result<Ended, RunError> {
+) -> Result<(), RunError> {
     descriptors::raise_limit();
     use_small_pages();
     let runtime = Runtime::new().map_err(|error| RunError::new("runtime", error))?;
@@ -59,15 +51,14 @@ pub(crate) fn run_until_stopped<R>(
         end_with_parent(stopping.clone())?;
     }
     let ended = runtime.block_on(async {
-        let running = start(Stopping(stopped)).await?;
+        let mut running = start(Stopping(stopped)).await?;
         let signal = end_signal().map_err(|error| RunError::new("runtime", error))?;
-        tokio::pin!(signal);
-        let is_epoch_over = tokio::select! {
-            () = &mut signal => false,
-            () = Stopping(stopping.subscribe()).wait() => false,
-            () = fatal.halted() => false,
-            () = epoch_end => true,
-        };
+        tokio::select! {
+            () = signal => {}
+            () = Stopping(stopping.subscribe()).wait() => {}
+            () = fatal.halted() => {}
+            () = serve(&mut running) => {}
+        }
         if let Some(reason) = fatal.reason() {
             Fatal::force_exit_later(1);
             return Err(reason);
@@ -75,9 +66,7 @@ pub(crate) fn run_until_stopped<R>(
         info!("stopping");
         let _ = stopping.send(true);
         stop(running).await;
-        // A signal that came meanwhile must not be lost.
-        let goes_on = is_epoch_over && timeout(Duration::ZERO, signal).await.is_err();
-        fatal.reason().map_or(Ok(if goes_on { Ended::Epoch } else { Ended::Stopped }), Err)
+        fatal.reason().map_or(Ok(()), Err)
     });
     runtime.shutdown_timeout(Duration::from_millis(200));
     ended

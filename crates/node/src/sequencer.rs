@@ -64,7 +64,7 @@ pub fn run_sequencer(
 ) -> Result<(), RunError> {
     let fatal = Fatal::of("sequencer");
     let start = async |stopping| Running::start(config, service, &fatal, stopping).await;
-    run_until_stopped(options, &fatal, start, Running::stop, std::future::pending()).map(drop)
+    run_until_stopped(options, &fatal, start, async |_| std::future::pending().await, Running::stop)
 }
 
 /// A running sequencer.

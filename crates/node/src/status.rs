@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `reachability` | tracks whether the reachable replicas form a quorum |
 //! | `readiness` | decides whether the replica is ready, without flapping |
+//! | `epoch` | tells when the epoch has begun, and when it has ended |
 //! | `evidence` | stores evidence against other replicas |
 //! | `disk_use` | measures the data folder and the free space |
 
 pub(crate) mod disk_use;
+mod epoch;
 pub(crate) mod evidence;
 pub(crate) mod reachability;
 mod readiness;
@@ -39,6 +41,7 @@ use tracing::{info, warn};
 pub(crate) struct NodeStatus {
     latest: Mutex<LatestStatus>,
     pub(crate) evidence: Evidence,
+    pub(crate) epoch: epoch::EpochProgress,
     pub(crate) metrics: NodeMetrics,
     pub(crate) reachability: Reachability,
     barrier: Arc<BarrierMetrics>,
@@ -92,7 +95,7 @@ pub(crate) struct BarrierMetrics {
 }
 
 /// The replica's counters.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct NodeMetrics {
     pub(crate) requests: Counter,
     pub(crate) refused: Counter,
@@ -118,6 +121,7 @@ impl NodeStatus {
     ) -> Self {
         Self {
             latest: Mutex::default(),
+            epoch: Default::default(),
             evidence,
             metrics: NodeMetrics::default(),
             reachability,
@@ -126,6 +130,14 @@ impl NodeStatus {
             instance,
             divergent_instances: Mutex::default(),
         }
+    }
+
+    /// Continues the counters and the readiness of the previous epoch.
+    pub(crate) fn after(self, previous: &Self) -> Self {
+        let mut latest = previous.latest();
+        latest.replica.iter_mut().for_each(|it| it.proposals = Arc::default());
+        latest.works = false;
+        Self { latest: latest.into(), metrics: previous.metrics.clone(), ..self }
     }
 
     /// Returns the status of this replica's service instance, if it has one.
@@ -255,6 +267,10 @@ impl NodeStatus {
             exec_us: micros(slot.duration),
             sign_us: micros(answered.saturating_duration_since(slot.at)),
         }
+    }
+
+    pub(crate) fn certified_size(&self) -> u64 {
+        locked(&self.latest).certificate.as_ref().map_or(0, |it| it.head.size)
     }
 
     pub(crate) fn latest(&self) -> LatestStatus {

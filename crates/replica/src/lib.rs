@@ -67,6 +67,7 @@ pub use deploy::Deployments;
 pub use execute::{Diverged, Execution, ExecutionRules};
 pub use message::Message;
 pub use outcome::is_valid_double_report;
+pub use pipeline::log::Handover;
 pub use pipeline::sites::SiteLink;
 pub use port::{Comparison, Effect, Input, Record, Recovered, Reply, Submission, Ticket, Timer};
 pub use replica::Replica;

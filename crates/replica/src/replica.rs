@@ -15,6 +15,7 @@ use crate::{
         demand::{Demand, FORWARD_MAX, Overdue},
         execute::Execution,
         judge::Judge,
+        log::Handover,
         log::Log,
         order::{Ordered, Voter},
         record::Recorded,
@@ -102,6 +103,18 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             unreachable: BTreeSet::new(),
             config,
         }
+    }
+
+    /// Ends this replica, and returns its service and its state. Both are lost only after a halt.
+    #[must_use]
+    pub fn hand_over(self) -> Option<(Box<dyn Service>, Handover)> {
+        self.log.hand_over()
+    }
+
+    /// Takes over the state of an earlier epoch's replica, whose effects were all carried out.
+    /// [`Input::Start`] must then bring neither a snapshot nor items.
+    pub fn resume(&mut self, handover: Handover) {
+        self.log.resume(handover);
     }
 
     /// Whether this replica may vote. After a lost disk it may not until it has rejoined.

@@ -72,7 +72,7 @@ use ordering_group::OrderingGroup;
 use process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName};
 use quorate_crypto::{Counter, Verifier};
 use quorate_protocol::{Accusation, To, wire::RingRequest};
-use quorate_replica::{Message, Ticket, message::Sync};
+use quorate_replica::{Handover, Message, Ticket, message::Sync};
 use quorate_types::{Epoch, Index, LogItem, ReplicaId, StableCertificate, Time};
 use readers::Readers;
 use rng::Rng;
@@ -429,7 +429,7 @@ impl World {
                     self.schedule(later, Event::Fault(fault));
                 }
             }
-            Event::Start { id } => self.start(id),
+            Event::Start { id } => self.start(id, None),
             Event::RestoreLinks { links } => {
                 for (from, to) in &links {
                     self.transport.restore(from.position(), to.position());
@@ -450,7 +450,7 @@ impl World {
 
     // --- faults --------------------------------------------------------------------------------
 
-    fn start(&mut self, id: MachineId) {
+    fn start(&mut self, id: MachineId, handover: Option<Handover>) {
         let (replica, nonce) = (self.replica_of(id), self.rng.draw());
         let mut actions = Vec::new();
         if self.machines[id.position()].process.is_some() || self.delays_start(id) {
@@ -460,7 +460,7 @@ impl World {
         machine.begin_incarnation();
         let (disk, skew_ms) = (machine.disk.clone(), machine.skew_ms);
         let (counter, watch) = (machine.counter.clone(), machine.watch.take());
-        let options = StartOptions { disk, nonce, skew_ms, counter, watch };
+        let options = StartOptions { handover, disk, nonce, skew_ms, counter, watch };
         match Process::start(&machine.configured, replica, options, self.now, &mut actions) {
             Ok(mut process) => {
                 (machine.could_vote, machine.transfer) = (process.replica().may_vote(), None);

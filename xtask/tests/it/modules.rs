@@ -3,7 +3,7 @@
 use crate::tree::{TextFile, assert_none, files};
 
 /// The modules of `node`. Each may use only those after it.
-const NODE_LAYERS: [&str; 16] = [
+const NODE_LAYERS: [&str; 17] = [
     "run",
     "sequencer",
     "process",
@@ -18,6 +18,7 @@ const NODE_LAYERS: [&str; 16] = [
     "status",
     "counter",
     "link",
+    "tasks",
     "error",
     "codes",
 ];

@@ -122,6 +122,7 @@ impl FreshInstance {
         let body_max = config.map(|config| config.file().limits.body_bytes_max);
         let rules = CallRules {
             authority: policies.first().origin().name.clone(),
+            epochs: config.map(|it| it.later_epochs().clone()).unwrap_or_default(),
             public_urls: config.map(|it| it.public_urls().to_vec()).unwrap_or_default(),
             chain,
             coverage: answers.coverage(),

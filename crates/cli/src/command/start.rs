@@ -1,10 +1,9 @@
 //! `quorate start`: runs one replica or one sequencer. `quorate sequencer` runs only the latter.
 
-mod next_epoch;
-
 use crate::{Console, Exit, Failure, Program, files, log::LogArgument};
 use quorate_config::{SequencerConfig, create_service};
 use quorate_node::{Ended, RunOptions, changed_settings};
+use quorate_types::Epoch;
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -38,12 +37,8 @@ impl Start {
 
     fn run_replica(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config = files::load_config(&self.config)?;
-        next_epoch::wait_for_old_instances(&config);
         if config.is_retired() {
-            let epoch = config.policies().epoch().0;
-            let text = format!("retired: epoch {epoch} does not list this member's keys");
-            console.result(&serde_json::json!({ "retired": true, "epoch": epoch }), text);
-            return Ok(Exit::Done);
+            return Ok(report_retired(config.policies().epoch(), console));
         }
         let service = config
             .service(program.services())
@@ -55,7 +50,7 @@ impl Start {
         })?;
         match ended {
             Ended::Stopped => Ok(Exit::Done),
-            Ended::Epoch => Err(next_epoch::restart()),
+            Ended::Retired(epoch) => Ok(report_retired(epoch, console)),
         }
     }
 
@@ -101,4 +96,10 @@ impl Start {
         let ended = run(&RunOptions { with_parent: self.with_parent });
         ended.inspect_err(|failure| self.log.record_failure(failure))
     }
+}
+
+fn report_retired(Epoch(epoch): Epoch, console: &Console) -> Exit {
+    let text = format!("retired: epoch {epoch} does not list this member's keys");
+    console.result(&serde_json::json!({ "retired": true, "epoch": epoch }), text);
+    Exit::Done
 }

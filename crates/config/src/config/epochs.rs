@@ -1,11 +1,13 @@
 //! The configuration of later epochs. A membership config overrides the members in `quorate.toml`.
 
-use super::{Config, ConfigError, ConfigFile, read_text};
+use super::{Config, ConfigError, ConfigFile, public_urls, read_text};
 use crate::member::{Member, MemberFile, parse_members};
+use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
-    ChainRules, MembershipLine, Policy, PolicyChain, PolicyChainError, Strict, Successor,
+    ChainRules, MembershipLine, Policy, PolicyChain, PolicyChainError, PublicUrl, Strict, Successor,
 };
-use quorate_types::{Epoch, PublicKey};
+use quorate_replica::epochs::committee_of;
+use quorate_types::{Epoch, Index, PublicKey};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -49,7 +51,7 @@ pub(crate) fn refused(reason: impl std::fmt::Display) -> ConfigError {
 
 /// What only a chain with changed members has.
 #[derive(Clone, Debug)]
-pub(super) struct LaterEpoch {
+pub(super) struct Overrides {
     /// The file as the operator wrote it.
     local: ConfigFile,
     membership: MembershipConfig,
@@ -61,13 +63,6 @@ impl Config {
     pub fn check_changeable(&self) -> Result<(), ConfigError> {
         let file = &self.file;
         let obstacles = [
-            // All of them would be fenced at once, because the replicas restart.
-            (
-                self.instance
-                    .as_ref()
-                    .is_some_and(|it| it.reset.is_none() && it.snapshots.is_none()),
-                "`copy.restore` of `fence`",
-            ),
             (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
             (!file.layer2.is_empty(), "layer 2"),
             (file.groups.is_some(), "groups"),
@@ -82,6 +77,33 @@ impl Config {
     #[must_use]
     pub fn membership(&self) -> Option<&MembershipConfig> {
         self.later.as_ref().map(|it| &it.membership)
+    }
+
+    /// The later epochs, as this configuration's instances see them.
+    #[must_use]
+    pub fn later_epochs(&self) -> &LaterEpochs {
+        &self.later_epochs
+    }
+
+    fn list_epochs(&self, chain: &PolicyChain) -> Result<Vec<LaterEpoch>, ConfigError> {
+        let (local, mut epochs, mut known) = (self.local_file(), Vec::new(), Vec::new());
+        for (proof, config) in chain.proofs().zip(MembershipConfig::all(chain)?) {
+            if epochs.is_empty() {
+                known = public_urls::resolve(&ConfigFile {
+                    members: config.previous,
+                    ..local.clone()
+                })?;
+            }
+            let urls = config.public_urls.iter().filter_map(|it| PublicUrl::parse(it));
+            let new_urls: Vec<_> =
+                urls.filter(|it| local.public_urls.is_empty() && !known.contains(it)).collect();
+            known.extend_from_slice(&new_urls);
+            let first = Index(proof.certificate.head.size);
+            let policy = chain.covering(first.next().0).clone();
+            let quorum = committee_of(&policy).unwrap_or(self.committee).quorum_min();
+            epochs.push(LaterEpoch { first, policy, quorum, new_urls });
+        }
+        Ok(epochs)
     }
 
     /// The file without what later epochs override.
@@ -140,7 +162,7 @@ impl Config {
         if file.public_urls.is_empty() {
             file.public_urls.clone_from(&membership.public_urls);
         }
-        let later = Some(Arc::new(LaterEpoch { local, membership, is_retired }));
+        let later = Some(Arc::new(Overrides { local, membership, is_retired }));
         Ok(Self { later, ..Self::check(file, self.folder.clone())? })
     }
 
@@ -182,7 +204,8 @@ impl Config {
         self.with_chain(chain)
     }
 
-    pub(crate) fn with_chain(mut self, chain: PolicyChain) -> Result<Self, ConfigError> {
+    /// Moves to the newest epoch of a verified chain.
+    pub fn with_chain(mut self, chain: PolicyChain) -> Result<Self, ConfigError> {
         if chain.at(Epoch(0)).is_none() {
             let message = "a replica's policy file must begin at epoch 0; \
                            write it with `quorate policy chain`"
@@ -195,6 +218,7 @@ impl Config {
             return self.check_policy_text(chain.first().text().to_owned(), path).map(|()| self);
         };
         let current = self.with_successor(successor)?;
+        current.later_epochs.set(self.list_epochs(&chain)?.into());
         Ok(Self { policies: Arc::new(chain), ..current })
     }
 }

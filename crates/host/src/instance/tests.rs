@@ -7,6 +7,7 @@ fn rules() -> CallRules {
     CallRules {
         authority: "shop.example".to_owned(),
         public_urls: Vec::new(),
+        epochs: Default::default(),
         chain: ChainRules::V1,
         coverage: Coverage { request: Vec::new(), response: vec!["x-total".to_owned()] },
         volatile: Vec::new(),

@@ -127,6 +127,7 @@ impl Fixture {
         let rules = CallRules {
             authority: "shop.example".to_owned(),
             public_urls: Vec::new(),
+            epochs: Default::default(),
             chain: quorate_proof::ChainRules::NEWEST,
             coverage: Coverage::default(),
             volatile: Vec::new(),

@@ -130,7 +130,8 @@ impl Replica {
             reset: Some(ResetMethod::Program(Box::new(site.plan()))),
             snapshots: None,
             review: ReviewPlan {
-                policies: quorate_proof::PolicyChain::of(policy.clone()).unwrap().into(),
+                policy: policy.clone(),
+                epochs: Default::default(),
                 quorum: 3,
                 wait_max,
                 data_dir,

@@ -38,6 +38,7 @@ pub(crate) fn call_rules() -> CallRules {
     CallRules {
         authority: NAME.to_owned(),
         public_urls: Vec::new(),
+        epochs: Default::default(),
         chain: ChainRules::NEWEST,
         coverage: Coverage::default(),
         volatile: Vec::new(),

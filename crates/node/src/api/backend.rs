@@ -1,4 +1,4 @@
-//! Implements the backends of the gateway and of the operations listener.
+//! What one epoch's replica does for the gateway and for the operations listener.
 
 use crate::{
     api::{
@@ -24,9 +24,8 @@ use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
     AnswerStatus, Backend, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead,
-    LogStatus, NewAcceptance, NewVersion, OperationsBackend, PeerStatus, ProgramWarning,
-    RecordedAcceptance, Resource, ResourceBody, StagedVersion, Status, TimedResponse, Timing,
-    codes, proposals::Proposals, wait_for_response,
+    LogStatus, OperationsBackend, PeerStatus, ProgramWarning, Resource, ResourceBody, Status,
+    TimedResponse, Timing, codes, proposals::Proposals, wait_for_response,
 };
 use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
 use quorate_proof::{GroupId, ReadKind};
@@ -59,6 +58,7 @@ pub(crate) struct Node(pub(crate) Arc<NodeParts>);
 /// The components that a [`Node`] reads from and submits to.
 pub(crate) struct NodeParts {
     pub(crate) config: Config,
+    pub(crate) policy: Arc<quorate_proof::Policy>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) carrier: Arc<BodyCarrier>,
     pub(crate) replies: Arc<Replies>,
@@ -280,7 +280,7 @@ impl Node {
             .transpose()
     }
 
-    fn current_status(&self) -> Status {
+    pub(super) fn current_status(&self) -> Status {
         let (config, latest) = (&self.config, self.status.latest());
         let reason = self.not_ready_reason(&latest);
         let (view, primary, height, lag) = match &latest.replica {
@@ -431,25 +431,30 @@ impl Drop for TicketGuard<'_> {
     }
 }
 
-impl Backend for Node {
-    fn switch_end(&self) -> Option<std::time::Instant> {
+impl Node {
+    pub(super) fn switch_end(&self) -> Option<std::time::Instant> {
         self.status.instance()?.switch.end()
     }
 
-    async fn read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
+    pub(super) async fn read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
         let (proven, metrics) = (self.try_read(request, kind).await, &self.status.metrics);
         if proven.is_some() { &metrics.reads_proven } else { &metrics.reads_ordered }.inc();
         proven.map(|it| self.faults.serve(it))
     }
 
-    async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
-        self.status.metrics.requests.inc();
+    pub(super) async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
+        self.order(Arc::new(request), None).await
+    }
+
+    /// Orders a request. An earlier epoch may have answered it in an entry from `since` on.
+    pub(super) async fn order(
+        &self,
+        request: Arc<Request>,
+        since: Option<Index>,
+    ) -> Result<TimedResponse, Refusal> {
+        self.status.metrics.requests.inc_by(since.is_none().into());
         self.links.check_understood(&request)?;
-        if self.replies.has_ended() {
-            return Err(
-                codes::EPOCH_CHANGE.refusal("the members change; the request was not taken")
-            );
-        }
+
         let started = Instant::now();
         let _permit = tokio::select! {
             biased;
@@ -461,7 +466,7 @@ impl Backend for Node {
         // This check follows the registration, so an outage that begins later finds the ticket.
         let outage = self.status.reachability.outage().or_else(|| self.order_outage());
         let is_queued = outage.is_none();
-        let submit = Submit { ticket, request: Arc::new(request), refusal: outage };
+        let submit = Submit { ticket, request, refusal: outage, since };
         if self.inbox.submit(submit).is_err() {
             self.replies.cancel(ticket);
             self.status.metrics.refused.inc();
@@ -485,7 +490,10 @@ impl Backend for Node {
                 return Err(codes::NOT_READY.refusal("the request was not ordered"));
             }
             Reply::Refused(refusal) => {
-                self.status.metrics.refused.inc();
+                self.status
+                    .metrics
+                    .refused
+                    .inc_by((refusal.code != codes::EPOCH_CHANGE.name).into());
                 return Err(refusal);
             }
         };
@@ -496,7 +504,7 @@ impl Backend for Node {
         Ok(TimedResponse { proven: self.faults.serve(proven), timing })
     }
 
-    async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
+    pub(super) async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         if resource == Resource::Proposals {
             let body = serde_json::to_vec(&*locked(&self.proposals)).unwrap_or_default().into();
             return Ok(ResourceBody { content_type: "application/json", body });
@@ -507,20 +515,12 @@ impl Backend for Node {
         self.read_log(move |log| log.fetch(resource)).await?
     }
 
-    async fn status(&self) -> Status {
-        self.current_status()
-    }
-
-    fn policy(&self) -> Option<&quorate_proof::Policy> {
-        Some(self.config.policy())
-    }
-
-    fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
+    pub(super) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
         self.rounds.iter().try_for_each(|it| it.admit(request))?;
         self.router.as_ref().map_or(Ok(None), |it| it.route(request))
     }
 
-    async fn forward(
+    pub(super) async fn forward(
         &self,
         group: GroupId,
         request: Request,
@@ -547,12 +547,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
     spawn_blocking(read).await.map_err(failed)
 }
 
-impl OperationsBackend for Node {
-    async fn ready(&self) -> Result<(), Refusal> {
-        self.not_ready_reason(&self.status.latest()).map_or(Ok(()), Err)
-    }
-
-    fn metrics_text(&self) -> String {
+impl Node {
+    pub(super) fn metrics_text(&self) -> String {
         let (latest, committee) = (self.status.latest(), self.config.committee());
         let is_ready = self.not_ready_reason(&latest).is_none();
         let mut metrics = self.status.exposition(&self.links, is_ready);
@@ -594,23 +590,7 @@ impl OperationsBackend for Node {
         text
     }
 
-    async fn status(&self) -> Status {
-        self.current_status()
-    }
-
-    async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
-        self.fetch(resource).await
-    }
-
-    async fn deploy(&self, version: NewVersion) -> Result<StagedVersion, Refusal> {
-        self.add_version(version).await
-    }
-
-    async fn accept(&self, new: NewAcceptance) -> Result<RecordedAcceptance, Refusal> {
-        self.order_acceptance(new).await
-    }
-
-    async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {
+    pub(super) async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {
         if !self.config.file().development {
             let detail = "faults can be injected in development clusters only";
             return Err(Refusal::new(403, "faults-refused", detail));

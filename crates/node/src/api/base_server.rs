@@ -9,6 +9,8 @@ use crate::{
     inbox::Notice,
     link::duplex::{LinkEvent, Outbox},
     peers::sequencers::{ServerEvent, ServerFeed},
+    tasks,
+    tasks::Tasks,
 };
 use quorate_gateway::{Backend as _, codes, wait_for_response};
 use quorate_host::{ResetMethod, agreed::read_program_secret, program::versions::ProgramVersions};
@@ -21,7 +23,7 @@ use std::{
     sync::mpsc::{Receiver, RecvTimeoutError},
     time::{Duration, Instant},
 };
-use tokio::{runtime::Handle, time::sleep};
+use tokio::time::sleep;
 
 /// The interval of [`ServerInput::Timer`].
 const PERIOD: Duration = Duration::from_millis(50);
@@ -37,7 +39,7 @@ pub(crate) fn start(
     fatal: &Fatal,
 ) -> Result<(), RunError> {
     if let Some(versions) = node.program_versions() {
-        tokio::spawn(list_states(versions, feed.clone()));
+        tasks::spawn(list_states(versions, feed.clone()));
     }
     let sequencers = node.config.layer2().len();
     let server = Server {
@@ -45,7 +47,7 @@ pub(crate) fn start(
         outboxes: (0..sequencers).map(|_| None).collect(),
         node: node.clone(),
         feed,
-        runtime: Handle::current(),
+        tasks: Tasks::current(),
         started: Instant::now(),
     };
     fatal.spawn("sequencers", move || server.run(&events)).map(drop)
@@ -67,7 +69,7 @@ struct Server {
     outboxes: Vec<Option<Outbox<FromReplica>>>,
     node: Node,
     feed: ServerFeed,
-    runtime: Handle,
+    tasks: Tasks,
     started: Instant,
 }
 
@@ -117,7 +119,7 @@ impl Server {
                 }
                 ServerEffect::Work(sequencer, job, work) => {
                     let (node, feed) = (self.node.clone(), self.feed.clone());
-                    self.runtime.spawn(async move {
+                    self.tasks.spawn(async move {
                         feed.send(ServerInput::Done(sequencer, job, node.perform(work).await));
                     });
                 }

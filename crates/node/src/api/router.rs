@@ -6,6 +6,7 @@
 use crate::{
     error::RunError,
     other_groups::{client, endpoints},
+    tasks,
 };
 use quorate_client::{Call, Client, Endpoint, SendError, TransportError};
 use quorate_config::Config;
@@ -103,7 +104,7 @@ impl Router {
                 waiting: Semaphore::new(WAITING_MAX),
                 error: Mutex::default(),
             });
-            tokio::spawn(Arc::clone(&gateways).restore_preferred(client.clone()));
+            tasks::spawn(Arc::clone(&gateways).restore_preferred(client.clone()));
             others.insert(group, gateways);
         }
         Ok(Some(Self {

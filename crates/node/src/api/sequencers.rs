@@ -1,6 +1,7 @@
 //! Polls the sequencers of layer 2 for their status. The results are unverified, and appear only in
 //! this replica's status and metrics.
 
+use crate::tasks;
 use quorate_client::{Authorities, Client, Options, Url};
 use quorate_config::Config;
 use quorate_gateway::{Layer2Status, SequencerStatus};
@@ -64,7 +65,7 @@ impl SequencerPoller {
         // Each has its own task, so that one that hangs does not delay the news of the other.
         for (at, SequencerStatus { url, .. }) in poller.status().sequencers.into_iter().enumerate()
         {
-            tokio::spawn(Arc::clone(&poller).poll(client.clone(), at, url, Arc::clone(&pages)));
+            tasks::spawn(Arc::clone(&poller).poll(client.clone(), at, url, Arc::clone(&pages)));
         }
         Some(poller)
     }

@@ -59,6 +59,7 @@ use crate::{
         keys::{membership, verifier},
         log_writer::LogWriter,
     },
+    tasks,
 };
 use application::Application;
 use bodies::BlockBodies;
@@ -172,16 +173,16 @@ impl CometBft {
         };
         let parts = Arc::new(server_parts(config, keys, replica).map_err(failed)?);
         let listener = parts.home.listen(ABCI_SOCKET).map_err(failed)?;
-        tokio::spawn(Arc::clone(&parts.bodies).sweep(certified.subscribe(), log));
-        tokio::spawn(Arc::clone(&parts.exchange).announce(certified.subscribe()));
-        tokio::spawn(Arc::clone(&parts.exchange).serve_anchors());
+        tasks::spawn(Arc::clone(&parts.bodies).sweep(certified.subscribe(), log));
+        tasks::spawn(Arc::clone(&parts.exchange).announce(certified.subscribe()));
+        tasks::spawn(Arc::clone(&parts.exchange).serve_anchors());
         let (batches, waiting) = mpsc::channel(PENDING_BATCHES_MAX);
         let (member, domain) = (config.me(), parts.domain.clone());
         let sealer = Sealer { member, signer: keys.vote_signer(), domain };
-        tokio::spawn(submit_batches(Arc::clone(&parts), sealer, waiting));
+        tasks::spawn(submit_batches(Arc::clone(&parts), sealer, waiting));
         let status = Arc::<CometBftStatus>::default();
         let supervisor = Supervisor { program, parts, status: Arc::clone(&status), listener };
-        tokio::spawn(supervisor.supervise());
+        tasks::spawn(supervisor.supervise());
         Ok((Self { batches, passed, certified, backlog }, status))
     }
 

@@ -9,12 +9,11 @@ use crate::{
     inbox::{Inbox, Notice},
     ordering_group::OrderingGroup,
     peers::{faults::Faults, pages::PageSender, sequencers::ServerFeed},
-    status::BarrierMetrics,
+    status::{BarrierMetrics, NodeStatus},
     storage::{full_disk::retry_while_full, log_writer::LogWriter, snapshots::SnapshotSaver},
 };
 use bytes::Bytes;
 use quorate_crypto::counter::{CertifyRequest, CounterError};
-use quorate_gateway::codes::EPOCH_CHANGE;
 use quorate_host::Host;
 use quorate_ledger::Seal;
 use quorate_proof::PolicyChain;
@@ -22,9 +21,11 @@ use quorate_protocol::{To, orderer::ToOrderer};
 use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::EntriesRequest};
 use quorate_rollup::base::server::ServerInput;
 use quorate_system::files;
-use quorate_types::{Batch, Call, Committee, Index, LogItem, ReplicaId, Slot, StableCertificate};
+use quorate_types::{
+    Batch, Call, Committee, Epoch, Index, LogItem, ReplicaId, Slot, StableCertificate,
+};
 use std::{io::ErrorKind, path::PathBuf, sync::Arc};
-use tracing::{debug, info, warn};
+use tracing::{debug, warn};
 
 /// An effect that the barrier has released.
 #[derive(Debug)]
@@ -95,6 +96,8 @@ pub(crate) enum Action {
 pub(crate) struct Outlet {
     pub(crate) me: ReplicaId,
     pub(crate) committee: Committee,
+    pub(crate) epoch: Epoch,
+    pub(crate) status: Arc<NodeStatus>,
     pub(crate) log: Arc<LogWriter>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) faults: Arc<Faults>,
@@ -102,7 +105,7 @@ pub(crate) struct Outlet {
     pub(crate) snapshots: SnapshotSaver,
     pub(crate) fatal: Fatal,
     pub(crate) pages: PageSender,
-    pub(crate) host: Option<Host>,
+    pub(crate) host: Option<Arc<Host>>,
     pub(crate) read_instance: ReadInstance,
     /// The trusted counter, if the engine needs one.
     pub(crate) counter: Option<CounterProcess>,
@@ -131,21 +134,6 @@ impl Outlet {
         self.read_instance.advance(from.0 + items.len() as u64);
     }
 
-    fn end_epoch(&self, chain: &PolicyChain) {
-        if self.replies.has_ended() {
-            return;
-        }
-        if let Err(error) =
-            retry_while_full(&self.metrics.stuck, || self.log.lock().put_policies(chain))
-        {
-            return self.fatal.halt(error.code(), error.to_string());
-        }
-        info!(epoch = %chain.epoch(), "the members have changed");
-        let detail = "the members change; the request may have taken effect: repeat it with the \
-                      same Idempotency-Key";
-        self.replies.end(&EPOCH_CHANGE.refusal(detail));
-    }
-
     fn certify(&self, certificate: Arc<StableCertificate>) {
         let stored = self.log.lock().put_certificate(&certificate);
         if let Err(error) = stored {
@@ -155,6 +143,9 @@ impl Outlet {
                 self.fatal.halt(error.code(), error.to_string());
             }
             return;
+        }
+        if certificate.record.epoch == self.epoch {
+            let _ = self.status.epoch.begun.set(());
         }
         if let Some(cometbft) = &self.cometbft {
             cometbft.certified(&certificate);
@@ -244,7 +235,7 @@ impl barrier::Outlet<Action> for Outlet {
             Action::DiskLost => self.with_host(Host::on_disk_lost),
             Action::Agreed { slot, kept_up } => self.with_host(|it| it.on_agreed(slot, kept_up)),
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),
-            Action::EndEpoch(chain) => self.end_epoch(&chain),
+            Action::EndEpoch(chain) => drop(self.status.epoch.end.set(chain)),
             Action::Halt(reason) => self.fatal.halt("halted", reason),
             Action::ToOrderer(ToOrderer::Ring(request)) => {
                 if let Some(group) = &self.ordering_group {

@@ -47,14 +47,6 @@ impl Replies {
         self.refuse_all(refusal);
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
-        self.end.initialized()
-    }
-
-    pub(crate) async fn ended(&self) {
-        self.end.wait().await;
-    }
-
     /// Sends a reply to the holder of the ticket, if it still waits.
     pub(crate) fn answer(&self, ticket: Ticket, reply: Reply) {
         if let Some(sender) = locked(&self.waiting).remove(&ticket) {

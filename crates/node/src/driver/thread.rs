@@ -16,6 +16,7 @@ use crate::{
     status::NodeStatus,
 };
 use quorate_crypto::{Domain, Inbound, ProvenRecord, Verifier, verify_batch, verify_one};
+use quorate_gateway::codes::CERTIFY_TIMEOUT;
 use quorate_protocol::{
     Engine, Protocol, To,
     orderer::{Block, FromOrderer},
@@ -25,7 +26,7 @@ use quorate_replica::{
 };
 use quorate_rollup::base::server::ServerInput;
 use quorate_system::clock::wall_clock;
-use quorate_types::{Refusal, ReplicaId, Request, Time, View, Wire};
+use quorate_types::{Asked, Index, Refusal, ReplicaId, Request, Time, View, Wire};
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -84,7 +85,10 @@ impl Driver {
     }
 
     /// Starts the replica from its recovered state, and runs it until [`Notice::Stop`].
-    pub(crate) fn run(mut self, recovered: Recovered<<Engine as Protocol>::Record>) {
+    pub(crate) fn run(
+        mut self,
+        recovered: Recovered<<Engine as Protocol>::Record>,
+    ) -> Replica<Engine> {
         if let (Some(sequencers), Some(newest)) = (&self.parts.sequencers, &recovered.certificate) {
             sequencers.send(ServerInput::Certified(Arc::clone(newest)));
         }
@@ -99,7 +103,7 @@ impl Driver {
             self.fire_timers();
             for notice in round.notices.drain(..) {
                 match notice {
-                    Notice::Stop => return,
+                    Notice::Stop => return self.parts.replica,
                     Notice::TakeSnapshot => {
                         self.owes_snapshot = true;
                         self.offer_snapshot();
@@ -109,10 +113,7 @@ impl Driver {
                         self.approval_receivers = To::Group(receivers.into());
                         self.feed(Input::Approve(stance));
                     }
-                    Notice::LaterEpoch(chain) => {
-                        self.steps.push(Step::Release(Action::EndEpoch(chain)));
-                        self.parts.barrier.pass(&mut self.steps);
-                    }
+
                     Notice::Abandon(ticket) => self.feed(Input::Abandon(ticket)),
                     Notice::Attested { request, answer } => {
                         self.feed(Input::Attested { request, answer });
@@ -231,14 +232,21 @@ impl Driver {
         let via = self.parts.me;
         let (tickets, inbound): (Vec<_>, Vec<_>) = submits
             .drain(..)
-            .map(|Submit { ticket, request, refusal }| {
-                ((ticket, refusal), Inbound { via, message: request })
+            .map(|Submit { ticket, request, refusal, since }| {
+                ((ticket, refusal, since), Inbound { via, message: request })
             })
             .unzip();
         let verified = verify_batch(&self.parts.verifier, &self.parts.domain, inbound);
         let mut submissions = Vec::with_capacity(tickets.len());
-        for ((ticket, refusal), verified) in tickets.into_iter().zip(verified) {
+        for ((ticket, refusal, since), verified) in tickets.into_iter().zip(verified) {
             match (verified, refusal) {
+                (Ok(delivery), _)
+                    if since.is_some_and(|it| self.is_forgotten(delivery.message.get(), it)) =>
+                {
+                    let detail = "the request may have taken effect before the members changed";
+                    let reply = Reply::Refused(CERTIFY_TIMEOUT.refusal(detail));
+                    self.steps.push(Step::Release(Action::Reply { ticket, reply }));
+                }
                 (Ok(delivery), None) => {
                     submissions.push(Submission { ticket, request: delivery.message });
                 }
@@ -254,6 +262,12 @@ impl Driver {
             }
         }
         self.feed(Input::Submit(submissions));
+    }
+
+    /// Whether the replay table may have forgotten an earlier attempt (rule `bounded-deduplication`).
+    fn is_forgotten(&self, request: &Arc<Request>, since: Index) -> bool {
+        let asked = Asked { request: request.clone(), since };
+        self.parts.replica.execution().is_none_or(|it| it.is_expired(&asked))
     }
 
     /// Answers a request that cannot be ordered now, with its earlier response or else the refusal.

@@ -32,15 +32,15 @@ impl Fatal {
     }
 
     /// Starts a thread whose panic halts the process, which must not keep running without it.
-    pub(crate) fn spawn(
+    pub(crate) fn spawn<T: Send + 'static>(
         &self,
         name: &'static str,
-        work: impl FnOnce() + Send + 'static,
-    ) -> Result<JoinHandle<()>, RunError> {
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<JoinHandle<T>, RunError> {
         let guard = self.guard(name);
         let run = move || {
             let _guard = guard;
-            work();
+            work()
         };
         thread::Builder::new().name(name.into()).spawn(run).map_err(RunError::no_thread)
     }

@@ -5,6 +5,7 @@ use super::{
     handshakes::Handshakes,
     tls::{Acceptor, Dialler, code_of},
 };
+use crate::tasks;
 use quorate_system::locked;
 use std::{
     fmt::Display,
@@ -48,7 +49,7 @@ pub(super) async fn keep_accepting(
         };
         let mut permit = handshakes.begin(address.ip());
         let shared = Arc::clone(&shared);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let (acceptor, refusals, begin) = &*shared;
             let _ = stream.set_nodelay(true);
             let handshake = tokio::select! {

@@ -19,6 +19,7 @@ use super::{
     takeovers::Takeovers,
     tls::{Acceptor, Connector, Dialler, code_of},
 };
+use crate::tasks;
 use outbox::Queue;
 use quorate_rollup::base::wire::MESSAGE_BYTES_MAX;
 use quorate_types::Wire;
@@ -84,7 +85,7 @@ impl Incoming {
 
     /// Accepts the other sequencer's connections at a sequencer's link port.
     pub(crate) fn listen(self, listener: TcpListener, acceptor: Acceptor) {
-        tokio::spawn(keep_accepting(listener, acceptor, move |from, accepted| {
+        tasks::spawn(keep_accepting(listener, acceptor, move |from, accepted| {
             debug_assert!(matches!(from, Dialler::Sequencer(_)), "no replica's key is pinned");
             self.begin(accepted);
         }));
@@ -109,7 +110,7 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
 
     /// Keeps a connection to `address` open until the process ends.
     pub(crate) fn dial(self, address: String, connector: Connector) {
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let (peer, mut backoff, mut last_reason) = (&self.peer, BACKOFF.0, String::new());
             loop {
                 match dial(&address, &connector).await {
@@ -138,7 +139,7 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
     /// Serves the connections that the peer dials. A new one replaces the one before.
     pub(crate) fn accept(self) -> Incoming {
         let (sender, mut connections) = mpsc::channel(REPLACEMENTS_MAX);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let (peer, mut takeovers) = (&self.peer, Takeovers::default());
             let mut next = connections.recv().await;
             while let Some(Accepted { address, stream }) = next {

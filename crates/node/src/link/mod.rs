@@ -32,6 +32,7 @@ mod settings;
 mod takeovers;
 pub(crate) mod tls;
 
+use crate::tasks;
 use accept::{Accepted, keep_accepting};
 use blocked::Blocked;
 use bytes::Bytes;
@@ -169,7 +170,7 @@ impl Links {
                 mismatch,
             });
             let connector = identity.connector(peer.key)?;
-            tokio::spawn(keep_dialling(
+            tasks::spawn(keep_dialling(
                 peer.clone(),
                 connector,
                 link.clone(),
@@ -181,7 +182,7 @@ impl Links {
         let current = Mutex::new((0..size).map(|_| None).collect());
         let incoming =
             IncomingLinks { receive, blocked: blocked.clone(), current, peers: links.clone() };
-        tokio::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
+        tasks::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
             Dialler::Replica(replica) => incoming.begin(replica, accepted),
             Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
         }));
@@ -280,6 +281,8 @@ async fn keep_dialling(
                 last_reason = cause.to_string();
                 info!(peer = %peer.id, reason = last_reason, "link down");
             }
+            // One of both is about to enter the other's epoch.
+            Err(error) if code_of(&error, "") == "link-epoch-differs" && backoff < BACKOFF.1 => {}
             // The same error is logged as a warning only once.
             Err(error) if error.to_string() == last_reason => {
                 debug!(peer = %peer.id, %error, "peer still not reached");
@@ -379,7 +382,7 @@ impl<R: Receive> IncomingLinks<R> {
         let (receive, blocked) = (Arc::clone(&self.receive), self.blocked.clone());
         let Some(Some(peer)) = self.peers.get(from.position()) else { return };
         let open = peer.directions.open(Direction::Incoming, from, &receive);
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             let _open = open;
             if let Ok(Err(error)) = blocked.guard(from, receive_all(from, stream, &*receive)).await
             {
@@ -398,7 +401,7 @@ impl<R: Receive> IncomingLinks<R> {
             }
             previous.link.abort();
         }
-        *newest = Some(IncomingLink { link: task.abort_handle(), from: address, takeovers });
+        *newest = task.map(|link| IncomingLink { link, from: address, takeovers });
     }
 }
 

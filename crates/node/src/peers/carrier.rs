@@ -1,7 +1,10 @@
 //! Drives [`quorate_replica::bodies`], which sends large bodies separately from their messages.
 
 use super::offers::{Round, Takers};
-use crate::inbox::{Inbox, PeerMessage};
+use crate::{
+    inbox::{Inbox, PeerMessage},
+    tasks::Tasks,
+};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use quorate_replica::bodies::{
@@ -16,7 +19,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    runtime::Handle,
     sync::{Semaphore, SemaphorePermit, watch},
     task::spawn_blocking,
     time::{sleep, timeout},
@@ -73,7 +75,7 @@ pub(crate) struct CarrierParts<M> {
 /// Encodes messages without their large bodies, and transfers those bodies separately.
 pub(crate) struct BodyCarrier<M = PeerMessage> {
     parts: CarrierParts<M>,
-    runtime: Handle,
+    tasks: Tasks,
     started: Instant,
     bodies: Mutex<Bodies>,
     send: OnceLock<Sender>,
@@ -92,7 +94,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     pub(crate) fn new(parts: CarrierParts<M>) -> Arc<Self> {
         let n = parts.committee.n();
         Arc::new(Self {
-            runtime: Handle::current(),
+            tasks: Tasks::current(),
             started: Instant::now(),
             bodies: Mutex::new(Bodies::new(parts.me, n)),
             send: OnceLock::new(),
@@ -109,7 +111,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     pub(crate) fn start(self: &Arc<Self>, send: Sender) {
         let _ = self.send.set(send);
         let carrier = Arc::clone(self);
-        self.runtime.spawn(async move {
+        self.tasks.spawn(async move {
             loop {
                 sleep(bodies::TICK).await;
                 locked(&carrier.holders).retain(|_, holders| !holders.is_closed());
@@ -280,7 +282,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
                     self.send_to(to, &message);
                 }
                 Effect::Deliver(from, whole) => {
-                    self.runtime.spawn(Arc::clone(self).deliver(from, whole));
+                    self.tasks.spawn(Arc::clone(self).deliver(from, whole));
                 }
                 Effect::PeerHas(peer, name) => self.note(&name, |it| it.holding.add(peer)),
                 Effect::Malformed(peer) => self.count_malformed(peer),

@@ -210,7 +210,14 @@ impl SyncDriver {
         work: impl FnOnce(&ProgramVersions) -> Result<T, E> + Send + 'static,
     ) -> Option<T> {
         let versions = self.checkpoints.versions.clone();
-        let result = spawn_blocking(move || work(&versions)).await.ok()?;
+        // The previous epoch's last operation may still be running.
+        static FILES: Mutex<()> = Mutex::new(());
+        let result = spawn_blocking(move || {
+            let _alone = locked(&FILES);
+            work(&versions)
+        })
+        .await
+        .ok()?;
         // Another state may have replaced this one meanwhile.
         result.inspect_err(|error| info!(%error, "an instance's state is unavailable")).ok()
     }

@@ -3,7 +3,7 @@
 //! Faults change what the replica sends, signs and serves, outside the replica itself. The replica
 //! stays correct, and does not know of them.
 
-use crate::link::Links;
+use crate::{link::Links, tasks};
 use bytes::Bytes;
 use quorate_config::Config;
 use quorate_gateway::Fault;
@@ -52,7 +52,7 @@ struct Delayed {
 /// Starts a task that passes on frames, in order, when they are due.
 fn delay_line(send: impl Fn(ReplicaId, Bytes) + Send + 'static) -> mpsc::Sender<Delayed> {
     let (delayed, mut receiver) = mpsc::channel(DELAYED_MAX);
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         while let Some(Delayed { due, to, bytes }) = receiver.recv().await {
             tokio::time::sleep_until(due.into()).await;
             send(to, bytes);

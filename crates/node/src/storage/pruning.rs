@@ -27,6 +27,7 @@ use std::{
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 /// How often the pruner checks for exchanges that have become too old.
@@ -67,6 +68,19 @@ impl PruningStatus {
     }
 }
 
+/// What the pruner needs of the current epoch.
+pub(crate) struct PrunedEpoch {
+    policies: Arc<PolicyChain>,
+    /// The checkpoints that replace old requests for service instances.
+    pub(crate) checkpoints: Option<Arc<Checkpoints>>,
+}
+
+impl PrunedEpoch {
+    pub(crate) fn of(config: &Config) -> Self {
+        Self { policies: config.policies().clone(), checkpoints: Checkpoints::open(config) }
+    }
+}
+
 /// Archives and prunes old exchanges.
 pub(crate) struct Pruner {
     log: Arc<LogWriter>,
@@ -78,11 +92,9 @@ pub(crate) struct Pruner {
     entries_min: u64,
     age_min: Duration,
     archive: Option<PathBuf>,
-    policies: Arc<PolicyChain>,
+    epoch: watch::Receiver<PrunedEpoch>,
     writer: String,
     status: Arc<PruningStatus>,
-    /// The checkpoints that replace old requests for service instances.
-    checkpoints: Option<Arc<Checkpoints>>,
     /// The sizes of the log at the two newest snapshots, the older one first.
     saved: [Option<u64>; 2],
     /// The time of the next step.
@@ -96,7 +108,7 @@ impl Pruner {
         log: &Arc<LogWriter>,
         reader: &LogReader<FileDisk>,
         newest: Option<&Snapshot>,
-        checkpoints: Option<Arc<Checkpoints>>,
+        epoch: watch::Receiver<PrunedEpoch>,
     ) -> Self {
         let status = Arc::new(PruningStatus::default());
         let table = &config.file().log;
@@ -108,7 +120,8 @@ impl Pruner {
         };
         let mut age_max = table.keep_days.map(|days| Duration::from_secs(days * 24 * 60 * 60));
         let mut bytes_max = table.keep_bytes;
-        if table.has_limit() && config.instance().is_some() && checkpoints.is_none() {
+        if table.has_limit() && config.instance().is_some() && epoch.borrow().checkpoints.is_none()
+        {
             (age_max, bytes_max) = (None, None);
             let reason = "a fresh instance of the service replays the log from its beginning; \
                           a program can avoid that with `checkpoint_entries`";
@@ -122,10 +135,9 @@ impl Pruner {
             entries_min: entries.max(lag),
             age_min,
             archive: config.archive(),
-            policies: config.policies().clone(),
-            writer: config.me().to_string(),
+            epoch,
+            writer: config.owner().replica.to_string(),
             status,
-            checkpoints,
             saved: [None, newest.map(|snapshot| snapshot.frontier.size())],
             next: Instant::now(),
         }
@@ -190,7 +202,10 @@ impl Pruner {
     /// Reports an obstacle if instances with different checkpoints keep the log from being pruned.
     fn report_overdue_checkpoint(&self) {
         let has_limit = self.age_max.is_some() || self.bytes_max.is_some();
-        let Some(checkpoints) = self.checkpoints.as_ref().filter(|_| has_limit) else { return };
+        let Some(checkpoints) = self.epoch.borrow().checkpoints.clone().filter(|_| has_limit)
+        else {
+            return;
+        };
         let since = checkpoints.overdue_since(self.reader.pruned_below(), self.reader.size());
         self.status.set(since.map(|since| Obstacle {
             code: "log-needed",
@@ -249,7 +264,7 @@ impl Pruner {
             return Ok(0);
         }
         let mut limit = saved.min(size.saturating_sub(self.entries_min));
-        if let Some(checkpoints) = &self.checkpoints {
+        if let Some(checkpoints) = &self.epoch.borrow().checkpoints {
             limit = limit.min(checkpoints.vouched());
         }
         if !self.age_min.is_zero()
@@ -287,11 +302,11 @@ impl Pruner {
         let Some(folder) = &self.archive else { return Ok((wanted, false)) };
         // The disk is opened each time, because it keeps its files open.
         let disk = FileDisk::open(folder)?;
-        let mut archived = pruned;
+        let (mut archived, policies) = (pruned, self.epoch.borrow().policies.clone());
         for part in archive::parts(&disk)? {
             if (part.first..part.end).contains(&archived) && archived < wanted {
                 // A file with this name may be damaged, or belong to another chain.
-                let file = ArchiveReader::open(FileDisk::open(folder)?, part, &self.policies)?;
+                let file = ArchiveReader::open(FileDisk::open(folder)?, part, &policies)?;
                 file.items().try_for_each(|item| item.map(drop))?;
                 archived = part.end;
             }
@@ -299,7 +314,7 @@ impl Pruner {
         if archived >= wanted {
             return Ok((archived, false));
         }
-        quorate_ledger::policies::update(&disk, &self.policies)?;
+        quorate_ledger::policies::update(&disk, &policies)?;
         let written = archive::write(&self.reader, archived, wanted, &disk, &self.writer)?;
         Ok((written.map_or(archived, |part| part.end), written.is_some()))
     }

@@ -88,6 +88,26 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     Ok(OpenedLedger { wal: wal.wal, log, snapshots, recovered })
 }
 
+/// Opens the vote log for a later epoch's replica, which gets its state from the one before.
+pub(crate) fn reopen<R: Wire>(
+    config: &Config,
+    log: &LogReader<FileDisk>,
+) -> Result<(Wal<FileDisk>, Recovered<R>), RunError> {
+    let disk = DataFolder::open_wal(&config.data()).map_err(|e| RunError::new(e.code(), e))?;
+    let wal = Wal::open(disk, config.owner()).map_err(|e| RunError::new(e.code(), e))?;
+    let recovered = Recovered {
+        records: records(wal.records)?,
+        lost: !wal.is_complete,
+        has_voted: true,
+        items: Vec::new(),
+        certificate: log.certificate_within()?.map(Arc::new),
+        snapshot: None,
+        log_size: log.size(),
+        nonce: nonce()?,
+    };
+    Ok((wal.wal, recovered))
+}
+
 /// Records the settings while nothing depends on them yet, and compares them from then on.
 fn check_settings(config: &Config, log_size: u64) -> Result<(), RunError> {
     if log_size > 1 {

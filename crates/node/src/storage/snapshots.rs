@@ -28,6 +28,7 @@ const WAITING_MAX: usize = 1;
 const WRITE_BACK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Passes snapshots to the thread.
+#[derive(Clone)]
 pub(crate) struct SnapshotSaver(SyncSender<Arc<Snapshot>>);
 
 impl SnapshotSaver {

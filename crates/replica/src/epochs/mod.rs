@@ -11,8 +11,8 @@ mod pool;
 mod state;
 
 pub use approval::{Approval, ApprovalKind, Approvals, MEMBERS_PATH};
-pub use state::EpochRules;
 pub(crate) use state::EpochState;
+pub use state::{EpochRules, committee_of};
 
 use crate::{
     Config, Effect, Message, Record,

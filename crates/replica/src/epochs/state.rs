@@ -46,14 +46,16 @@ impl Decision {
         let policy = Policy::parse(&approvals.next.successors.first()?.policy).ok()?;
         Some(Arc::new(Self { line: MembershipLine::of(&policy).ok()??, approvals, policy }))
     }
+}
 
-    fn committee(&self) -> Option<Committee> {
-        let n = self.policy.witnesses().len().try_into().ok()?;
-        let committee = Committee::new(n, self.policy.origin().model).ok()?;
-        match self.policy.site_names().len() {
-            0 => Some(committee),
-            sites => committee.with_sites(sites.try_into().ok()?).ok(),
-        }
+/// The members that a policy lists, with their sites.
+#[must_use]
+pub fn committee_of(policy: &Policy) -> Option<Committee> {
+    let n = policy.witnesses().len().try_into().ok()?;
+    let committee = Committee::new(n, policy.origin().model).ok()?;
+    match policy.site_names().len() {
+        0 => Some(committee),
+        sites => committee.with_sites(sites.try_into().ok()?).ok(),
     }
 }
 
@@ -70,7 +72,9 @@ pub(crate) struct EpochState {
 
 impl EpochState {
     pub(crate) fn first(rules: &ExecutionRules) -> Self {
-        Self { policy: rules.policy, committee: rules.committee, last: None, is_ending: false }
+        let changed = rules.epochs.as_deref().filter(|it| it.policies.end().is_some());
+        let committee = changed.map_or(rules.committee, |it| committee_of(it.policies.first()));
+        Self { policy: rules.policy, committee, last: None, is_ending: false }
     }
 
     /// Restores the state after a slot of `epoch`, from the last deciding request's body.
@@ -103,7 +107,7 @@ impl EpochState {
     pub(crate) fn enter(&mut self) -> Option<Epoch> {
         let last = self.ending()?;
         let epoch = last.line.epoch;
-        (self.policy, self.committee) = (last.policy.digest(), last.committee());
+        (self.policy, self.committee) = (last.policy.digest(), committee_of(&last.policy));
         self.is_ending = false;
         Some(epoch)
     }

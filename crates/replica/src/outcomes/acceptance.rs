@@ -170,6 +170,13 @@ impl Acceptances {
         Self { epochs: starts.map(epoch).collect() }
     }
 
+    /// Adds the epoch that begins at an index, unless it is known.
+    pub fn add_epoch(&mut self, first: Index, policy: &Policy) {
+        if self.epochs.last().is_some_and(|it| it.0 < first) {
+            self.epochs.push((first, EpochScopes::new(policy.clone())));
+        }
+    }
+
     /// Reads a logged exchange. Returns whether it is a new, valid acceptance.
     pub fn read(&mut self, entry: Index, exchange: &Exchange) -> bool {
         self.epochs

@@ -355,7 +355,8 @@ impl Execution {
     /// Whether the replay table may have forgotten a request since its gateway took it. Execution
     /// skips such a request, and the log does not hold it. A signed request never expires, because
     /// the table remembers it for longer than its signature is valid.
-    pub(crate) fn is_expired(&self, asked: &Asked) -> bool {
+    #[must_use]
+    pub fn is_expired(&self, asked: &Asked) -> bool {
         let Asked { request, since } = asked;
         let reached = since.0.saturating_add(self.rules.replay_window);
         request.signature.is_none()

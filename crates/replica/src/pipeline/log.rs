@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     epochs::names_policy,
     message::{Cosign, ExecProof, Progress},
+    pipeline::execute::Savepoint,
     port::{Effect, Effects, Ticket},
     recovery::{snapshot::Snapshot, sync::by_slot},
 };
@@ -337,6 +338,20 @@ impl Log {
 
     // --- slots from the disk -------------------------------------------------------------------
 
+    pub(crate) fn hand_over(mut self) -> Option<(Box<dyn Service>, Handover)> {
+        let frontier = self.before_store.take().unwrap_or_else(|| self.frontier().clone());
+        let execution = self.execution?;
+        let handover = Handover { state: execution.savepoint(), frontier };
+        Some((execution.into_service(), handover))
+    }
+
+    pub(crate) fn resume(&mut self, Handover { state, frontier }: Handover) {
+        if let Some(execution) = &mut self.execution {
+            execution.roll_back(state);
+        }
+        self.recorder = Recorder::new(frontier);
+    }
+
     /// Executes the stored log again. A crash may have torn the last slot, so that slot is cut
     /// unless a certificate covers it; the engine then commits it again.
     pub(crate) fn restore<P: Protocol>(
@@ -351,7 +366,11 @@ impl Log {
             Some(snapshot) => self
                 .restore_snapshot(snapshot)
                 .map_err(|error| format!("this replica's snapshot is invalid: {error}"))?,
-            None => self.restore_genesis(log_size, out)?,
+            None => match self.frontier().size() {
+                0 => self.restore_genesis(log_size, out)?,
+                // The state was handed over. An unfinished transfer may have stored more entries.
+                size => out.extend((size < log_size).then_some(Effect::Truncate { size })),
+            },
         }
         let certified = certificate.as_ref().map_or(0, |certificate| certificate.head.size);
         let mut slots = by_slot(items);
@@ -493,4 +512,10 @@ impl Log {
             self.recorder = Recorder::new(frontier);
         }
     }
+}
+
+/// The executed state that a replica leaves to the one of a later epoch, in the same process.
+pub struct Handover {
+    state: Savepoint,
+    frontier: Frontier,
 }

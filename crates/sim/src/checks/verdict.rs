@@ -192,7 +192,14 @@ impl World {
             }
             let (disk, mut actions) = (process.disk().crash(seed), Vec::new());
             let counter = self.cluster.counter(seed);
-            let options = StartOptions { disk, nonce: seed, skew_ms: 0, counter, watch: None };
+            let options = StartOptions {
+                handover: None,
+                disk,
+                nonce: seed,
+                skew_ms: 0,
+                counter,
+                watch: None,
+            };
             let configured = &self.machines[id.position()].configured;
             let started = Process::start(configured, replica, options, self.now, &mut actions);
             let halted = actions.iter().find_map(|action| match action {

@@ -306,10 +306,16 @@ impl World {
 
     /// Crashes a process. With `power`, its machine also loses power.
     pub(crate) fn kill(&mut self, id: MachineId, power: bool) {
+        self.take_down(id, power);
+    }
+
+    /// Does the same, and returns what the process held in memory.
+    pub(crate) fn take_down(&mut self, id: MachineId, power: bool) -> Option<Process> {
         let [seed, snapshot_writes, front_writes] = [(); 3].map(|()| self.disks.rng.draw());
         let replica = self.replica_of(id);
         let machine = &mut self.machines[id.position()];
-        if let Some(mut process) = machine.process.take() {
+        let mut ended = machine.process.take();
+        if let Some(process) = &mut ended {
             machine.watch = process.take_watch();
             process.die(snapshot_writes, front_writes);
         }
@@ -321,6 +327,7 @@ impl World {
         }
         self.collect_disk_faults(id);
         self.clear_process(id);
+        ended
     }
 
     /// Crashes a process and empties its disk.

@@ -3,7 +3,10 @@
 //! A simulated membership config lists the numbers of the members' keys. A new member takes over
 //! the machine of the one that it replaces, with an empty disk, and inherits its role in the plan.
 
-use super::{Event, InFlight, World, cluster::Cluster, machine::Input, machine_id::MachineId};
+use super::{
+    Event, InFlight, World, cluster::Cluster, machine::Input, machine_id::MachineId,
+    process::Process,
+};
 use crate::faults::members::Change;
 use quorate_crypto::Domain;
 use quorate_proof::{
@@ -116,10 +119,13 @@ impl World {
         }
     }
 
-    /// Restarts a machine whose process has stored a longer chain.
+    /// Moves a machine on whose process has stored a longer chain. It may crash at that moment.
     pub(crate) fn end_epoch(&mut self, id: MachineId, policies: &PolicyChain) {
         self.note_chain(policies);
-        self.kill(id, false);
+        let process = self.take_down(id, false);
+        if self.rng.permille(600) {
+            return self.start(id, process.and_then(Process::hand_over));
+        }
         let pause = Duration::from_millis(self.rng.range(1, 100));
         self.schedule(self.now.plus(pause), Event::Start { id });
     }

@@ -26,8 +26,8 @@ use quorate_protocol::{
     wire::RingRequest,
 };
 use quorate_replica::{
-    Comparison, Effect, Input, Message, Replica, Reply, Signatures, Snapshot, Submission, Ticket,
-    Timer,
+    Comparison, Effect, Handover, Input, Message, Replica, Reply, Signatures, Snapshot, Submission,
+    Ticket, Timer,
     entries::{EntriesRequest, answer},
     reads::{ReadInput, ReadSubmission},
 };
@@ -129,8 +129,9 @@ pub(crate) struct PageRequest {
     pub(crate) question: EntriesRequest,
 }
 
-#[derive(Debug)]
 pub(crate) struct StartOptions {
+    /// The state of the previous epoch's replica, if the process goes on.
+    pub(crate) handover: Option<Handover>,
     pub(crate) disk: MemoryDisk,
     /// Distinguishes this start from all others.
     pub(crate) nonce: u64,
@@ -213,14 +214,14 @@ impl Process {
         now: Time,
         actions: &mut Vec<Action>,
     ) -> Result<Self, (Option<Halt>, Option<Box<CrashWatch>>)> {
-        let StartOptions { disk, nonce, skew_ms, counter, mut watch } = options;
+        let StartOptions { handover, disk, nonce, skew_ms, counter, mut watch } = options;
         let before = watch.as_mut().map(|watch| watch.begin(&disk));
         let opened = Opened::open(cluster, me, &disk, nonce);
         let dies = match (&mut watch, before) {
             (Some(watch), Some(before)) => watch.end(CrashSite::Start, &disk, before),
             _ => false,
         };
-        let Opened { cluster, wal, log, snapshots, recovered } = match opened {
+        let Opened { cluster, wal, log, snapshots, mut recovered } = match opened {
             Ok(opened) => opened,
             Err(_) if dies => return Err((None, watch)),
             Err(halt) => return Err((Some(halt), watch)),
@@ -254,12 +255,22 @@ impl Process {
             watch,
             ended: false,
         };
+        if let Some(handover) = handover {
+            (recovered.snapshot, recovered.items) = (None, Vec::new());
+            process.replica.resume(handover);
+        }
         if dies {
             process.end(Action::Die, actions);
         } else {
             process.handle(now, Input::Start(Box::new(recovered)), actions);
         }
         Ok(process)
+    }
+
+    /// Returns the state, if the log holds all of its entries.
+    pub(crate) fn hand_over(self) -> Option<Handover> {
+        let is_stored = self.replica.execution()?.record().next_index.0 <= self.log.size();
+        Some(self.replica.hand_over().filter(|_| is_stored)?.1)
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {

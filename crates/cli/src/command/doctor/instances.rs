@@ -399,6 +399,7 @@ pub(super) fn default_rules(is_managed: bool) -> CallRules {
     CallRules {
         authority: "doctor.localhost".to_owned(),
         public_urls: Vec::new(),
+        epochs: Default::default(),
         chain: quorate_proof::ChainRules::NEWEST,
         coverage: Coverage::default(),
         volatile: Vec::new(),

@@ -22,7 +22,8 @@ fn policy() -> Policy {
 
 pub(super) fn plan(data: &Path) -> ReviewPlan {
     ReviewPlan {
-        policies: quorate_proof::PolicyChain::of(policy()).unwrap().into(),
+        policy: policy(),
+        epochs: Default::default(),
         quorum: 3,
         wait_max: WAIT_MAX,
         data_dir: data.to_owned(),

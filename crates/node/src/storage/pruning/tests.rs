@@ -85,7 +85,13 @@ impl Fixture {
         }
         log.sync().unwrap();
         let reader = log.reader();
-        let pruner = Pruner::new(&config, &Arc::new(LogWriter::new(log)), &reader, None, None);
+        let pruner = Pruner::new(
+            &config,
+            &Arc::new(LogWriter::new(log)),
+            &reader,
+            None,
+            watch::channel(PrunedEpoch::of(&config)).1,
+        );
         Self { folder, pruner }
     }
 

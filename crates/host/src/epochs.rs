@@ -1,0 +1,41 @@
+//! What an instance must know about changes of members. It keeps running across them.
+
+use quorate_proof::{Policy, PublicUrl};
+use quorate_system::locked;
+use quorate_types::Index;
+use std::sync::{Arc, Mutex};
+
+/// An epoch after the first.
+#[derive(Debug)]
+pub struct LaterEpoch {
+    /// The index of its first entry.
+    pub first: Index,
+    /// Its operators' keys.
+    pub policy: Policy,
+    /// How many of them must accept a difference.
+    pub quorum: usize,
+    /// The public URLs that earlier epochs did not have.
+    pub new_urls: Vec<PublicUrl>,
+}
+
+/// The later epochs so far, in order. Clones share the list.
+#[derive(Clone, Debug, Default)]
+pub struct LaterEpochs(Arc<Mutex<Arc<[LaterEpoch]>>>);
+
+impl LaterEpochs {
+    /// Returns the list.
+    #[must_use]
+    pub fn get(&self) -> Arc<[LaterEpoch]> {
+        locked(&self.0).clone()
+    }
+
+    /// Replaces the list with a longer one, before any entry of its last epoch is executed.
+    pub fn set(&self, epochs: Arc<[LaterEpoch]>) {
+        *locked(&self.0) = epochs;
+    }
+
+    /// The first entry in which a URL counts, if a later epoch has added it.
+    pub(crate) fn first_use(&self, url: &PublicUrl) -> Option<Index> {
+        locked(&self.0).iter().find(|it| it.new_urls.contains(url)).map(|it| it.first)
+    }
+}

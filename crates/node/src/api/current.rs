@@ -1,0 +1,143 @@
+//! The backend of both listeners. They outlast epochs, and so do the requests that wait in them.
+
+use super::backend::Node;
+use crate::driver::thread::MAY_TAKE_EFFECT;
+use quorate_gateway::{
+    Backend, Fault, NewAcceptance, NewVersion, OperationsBackend, RecordedAcceptance, Resource,
+    ResourceBody, StagedVersion, Status, TimedResponse, codes::EPOCH_CHANGE,
+};
+use quorate_proof::{GroupId, Policy, ReadKind};
+use quorate_types::{Index, Proven, Refusal, Request};
+use std::{sync::Arc, time::Instant};
+use tokio::sync::watch;
+
+#[derive(Clone)]
+pub(crate) struct CurrentNode(pub(crate) watch::Receiver<Node>);
+
+impl CurrentNode {
+    fn get(&self) -> Node {
+        self.0.borrow().clone()
+    }
+
+    /// Waits until an epoch runs and has a certificate.
+    async fn running(&self) -> Result<Node, Refusal> {
+        let mut nodes = self.0.clone();
+        loop {
+            let node = nodes.borrow_and_update().clone();
+            let (epoch, reachability) = (&node.status.epoch, &node.status.reachability);
+            let mut refusal = tokio::select! {
+                biased;
+                _ = epoch.end.wait() => match nodes.changed().await {
+                    Ok(()) => continue,
+                    Err(_) => EPOCH_CHANGE.refusal("the replica is stopping"),
+                },
+                _ = epoch.begun.wait() => return Ok(node.clone()),
+                () = reachability.outage_begins() => reachability.refusal(),
+            };
+            refusal.detail.push_str(MAY_TAKE_EFFECT);
+            return Err(refusal);
+        }
+    }
+
+    /// Repeats a call for as long as changes of members interrupt it.
+    async fn across_epochs<T, F: Future<Output = Result<T, Refusal>>>(
+        &self,
+        mut node: Node,
+        mut call: impl FnMut(Node) -> F,
+    ) -> Result<T, Refusal> {
+        loop {
+            match call(node).await {
+                Err(refusal) if refusal.code == EPOCH_CHANGE.name => {}
+                result => return result,
+            }
+            node = Box::pin(self.running()).await?;
+        }
+    }
+}
+
+impl Backend for CurrentNode {
+    async fn submit(&self, request: Request) -> Result<TimedResponse, Refusal> {
+        let (request, node, mut since) = (Arc::new(request), self.get(), None);
+        let certified = Index(node.status.certified_size());
+        let attempt = |node: Node| {
+            let (request, since) = (request.clone(), since.replace(certified));
+            async move { node.order(request, since).await }
+        };
+        self.across_epochs(node, attempt).await
+    }
+
+    async fn read(&self, request: &Request, kind: ReadKind) -> Option<Proven> {
+        self.get().read(request, kind).await
+    }
+
+    async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
+        self.across_epochs(self.get(), |node| async move { node.fetch(resource).await }).await
+    }
+
+    fn switch_end(&self) -> Option<Instant> {
+        self.0.borrow().switch_end()
+    }
+
+    async fn status(&self) -> Status {
+        self.get().current_status()
+    }
+
+    fn policy(&self) -> Option<Arc<Policy>> {
+        Some(self.0.borrow().policy.clone())
+    }
+
+    fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
+        self.get().route(request)
+    }
+
+    async fn forward(
+        &self,
+        group: GroupId,
+        request: Request,
+        hops: u8,
+        read: Option<ReadKind>,
+    ) -> Result<Proven, Refusal> {
+        self.get().forward(group, request, hops, read).await
+    }
+}
+
+impl OperationsBackend for CurrentNode {
+    async fn ready(&self) -> Result<(), Refusal> {
+        let node = self.get();
+        node.not_ready_reason(&node.status.latest()).map_or(Ok(()), Err)
+    }
+
+    fn metrics_text(&self) -> String {
+        self.get().metrics_text()
+    }
+
+    async fn status(&self) -> Status {
+        self.get().current_status()
+    }
+
+    async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
+        self.get().fetch(resource).await
+    }
+
+    async fn set_fault(&self, fault: Option<Fault>) -> Result<(), Refusal> {
+        self.get().set_fault(fault).await
+    }
+
+    async fn deploy(&self, version: NewVersion) -> Result<StagedVersion, Refusal> {
+        let version = &version;
+        self.across_epochs(
+            self.get(),
+            |node| async move { node.add_version(version.clone()).await },
+        )
+        .await
+    }
+
+    async fn accept(&self, new: NewAcceptance) -> Result<RecordedAcceptance, Refusal> {
+        let new = &new;
+        self.across_epochs(
+            self.get(),
+            |node| async move { node.order_acceptance(new.clone()).await },
+        )
+        .await
+    }
+}

@@ -1,0 +1,218 @@
+//! Starts and stops the parts of a replica's process that live for one epoch.
+
+use super::{
+    lasting::Lasting,
+    links::{PeerServices, start_links},
+    replica::{VoteTrust, fault_filter, replica},
+};
+use crate::{
+    api::{
+        backend::{Node, NodeParts},
+        base_server,
+        published::PublishedLog,
+        router::Router,
+        sequencers::SequencerPoller,
+        ticks::order_ticks,
+    },
+    cometbft::{CometBft, CometBftStatus},
+    counter::CounterProcess,
+    driver::{
+        barrier::Barrier,
+        outlet::{Action, Outlet},
+        read_instance::ReadInstance,
+        thread::{Driver, DriverParts},
+    },
+    error::RunError,
+    inbox::{Inbox, Notice},
+    ordering_group::OrderingGroup,
+    peers::{carrier::BodyCarrier, pages::PageSender},
+    status::{NodeStatus, disk_use::DiskUse, evidence::Evidence, reachability::Reachability},
+    storage::{
+        keys::{membership, verifier},
+        log_writer::LogWriter,
+    },
+    tasks::{self, Tasks},
+};
+use quorate_config::Config;
+use quorate_crypto::ReplicaKeys;
+use quorate_ledger::{FileDisk, Wal};
+use quorate_protocol::{Engine, EngineKind, Protocol};
+use quorate_replica::{Handover, Recovered, Replica};
+use quorate_service::Service;
+use std::{
+    sync::{Arc, OnceLock},
+    thread::JoinHandle,
+};
+
+/// The open vote log, and what the disk holds.
+pub(super) type Votes = (Wal<FileDisk>, Recovered<<Engine as Protocol>::Record>);
+
+/// What an epoch begins with.
+pub(super) struct Beginning {
+    pub(super) service: Box<dyn Service>,
+    pub(super) votes: Votes,
+    /// The state and the status of an earlier epoch in this process.
+    pub(super) previous: Option<(Handover, Arc<NodeStatus>)>,
+}
+
+pub(super) struct RunningEpoch {
+    pub(super) node: Node,
+    pub(super) counter: Option<CounterProcess>,
+    driver: JoinHandle<Replica<Engine>>,
+    tasks: Tasks,
+}
+
+impl RunningEpoch {
+    pub(super) fn start(
+        config: &Config,
+        lasting: &Lasting,
+        beginning: Beginning,
+    ) -> Result<Self, RunError> {
+        Tasks::new().enter(|| {
+            let epoch = Self::assemble(config, lasting, beginning)?;
+            tasks::spawn(epoch.node.clone().refuse_without_quorum());
+            tasks::spawn(epoch.node.clone().log_first_start());
+            tasks::spawn(epoch.node.clone().follow_proposals());
+            tasks::spawn(order_ticks(epoch.node.clone()));
+            Ok(epoch)
+        })
+    }
+
+    /// Returns the replica once all its effects are carried out, unless it has panicked.
+    pub(super) async fn stop(self) -> Option<Replica<Engine>> {
+        self.node.inbox.notify(Notice::Stop);
+        let replica = tokio::task::spawn_blocking(|| self.driver.join().ok()).await;
+        self.tasks.end().await;
+        replica.ok()?
+    }
+
+    fn assemble(
+        config: &Config,
+        lasting: &Lasting,
+        beginning: Beginning,
+    ) -> Result<Self, RunError> {
+        let Beginning { service, votes: (wal, recovered), previous } = beginning;
+        let Lasting { keys, coverage, fatal, log, .. } = lasting;
+        let (membership, trust) = (membership(config), VoteTrust::of(config)?);
+        let mut replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;
+        let mut status = node_status(config, lasting);
+        if let Some((handover, previous)) = previous {
+            replica.resume(handover);
+            status = status.after(&previous);
+        }
+        status.recovered(recovered.certificate.as_deref());
+        let status = Arc::new(status);
+        let inbox =
+            Arc::new(Inbox::new(config.committee().n(), config.file().ordering.waiting_max));
+        lasting.enter(config, &inbox);
+        let PeerServices { links, faults, carrier, pages, server } =
+            start_links(config, lasting, &inbox, &status)?;
+        let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, log)?.unzip();
+        let node = Node(Arc::new(NodeParts {
+            config: config.clone(),
+            policy: Arc::new(config.policy().clone()),
+            ordering_group: OrderingGroup::start(config, &inbox)?,
+            inbox,
+            carrier,
+            replies: Arc::default(),
+            published: PublishedLog::new(config, keys.cosigner(), lasting.reader.clone()),
+            pruning: Arc::clone(&lasting.pruning),
+            status,
+            vote_signer: keys.vote_signer(),
+            links,
+            faults,
+            cometbft: health,
+            sequencers: SequencerPoller::start(config),
+            counters: OnceLock::new(),
+            proposals: Default::default(),
+            disk_use: DiskUse::of(config.data()),
+            router: Router::start(config)?,
+            rounds: crate::other_groups::rounds(config)?,
+        }));
+        let sequencers = server.as_ref().map(|(feed, _)| feed.clone());
+        let outlet = Outlet {
+            counter: trust.counter.clone(),
+            cometbft,
+            sequencers: sequencers.clone(),
+            ..outlet(&node, lasting, pages)
+        };
+        let driver = Driver::new(DriverParts {
+            me: config.me(),
+            replica,
+            inbox: Arc::clone(&node.inbox),
+            carrier: Arc::clone(&node.carrier),
+            barrier: start_barrier(wal, outlet, recovered.lost)?,
+            verifier: verifier(&membership)?,
+            domain: trust.domain,
+            status: Arc::clone(&node.status),
+            filter: fault_filter(config, keys, Arc::clone(&node.faults)),
+            sequencers,
+        });
+        let driver = fatal.spawn("replica", move || driver.run(recovered))?;
+        server.map(|(feed, events)| base_server::start(&node, feed, events, fatal)).transpose()?;
+        Ok(Self { node, counter: trust.counter, driver, tasks: Tasks::current() })
+    }
+}
+
+/// Connects the destinations that every engine has.
+fn outlet(node: &Node, lasting: &Lasting, pages: PageSender) -> Outlet {
+    Outlet {
+        me: node.config.me(),
+        committee: node.config.committee(),
+        epoch: node.config.policies().epoch(),
+        status: Arc::clone(&node.status),
+        log: Arc::clone(&lasting.log),
+        inbox: Arc::clone(&node.inbox),
+        faults: Arc::clone(&node.faults),
+        replies: Arc::clone(&node.replies),
+        snapshots: lasting.saver.clone(),
+        fatal: lasting.fatal.clone(),
+        pages,
+        host: lasting.host.clone(),
+        read_instance: ReadInstance {
+            host: lasting.read_host.clone(),
+            inbox: Arc::clone(&node.inbox),
+        },
+        ordering_group: node.ordering_group.clone(),
+        metrics: Arc::clone(&lasting.metrics),
+        voted_marker: node.config.voted_marker(),
+        counter: None,
+        cometbft: None,
+        sequencers: None,
+    }
+}
+
+fn node_status(config: &Config, lasting: &Lasting) -> NodeStatus {
+    let instance = lasting.host.as_ref().map(|host| Arc::clone(host.metrics()));
+    let reachable = Reachability::new(config.me(), config.committee());
+    let evidence = Evidence::open(&config.data()).under(config.policies());
+    NodeStatus::new(Arc::clone(&lasting.metrics), evidence, instance, reachable)
+}
+
+fn start_barrier(
+    wal: Wal<FileDisk>,
+    outlet: Outlet,
+    is_disk_lost: bool,
+) -> Result<Barrier<Action, Outlet>, RunError> {
+    if !is_disk_lost {
+        outlet.mark_voted();
+    }
+    let metrics = Arc::clone(&outlet.metrics);
+    Barrier::start(wal, Arc::new(outlet), metrics).map_err(RunError::no_thread)
+}
+
+/// Starts CometBFT, if it is the ordering engine.
+fn start_cometbft(
+    config: &Config,
+    keys: &ReplicaKeys,
+    inbox: &Arc<Inbox>,
+    carrier: &Arc<BodyCarrier>,
+    log: &Arc<LogWriter>,
+) -> Result<Option<(CometBft, Arc<CometBftStatus>)>, RunError> {
+    if config.engine() != EngineKind::CometBft {
+        return Ok(None);
+    }
+    let inbox = Arc::clone(inbox);
+    let notices = move |notice| inbox.notify(Notice::CometBft(notice));
+    CometBft::start(config, keys, Arc::clone(carrier), Arc::clone(log), notices).map(Some)
+}

@@ -1,0 +1,172 @@
+//! The parts of a replica's process that outlast its epochs: the log, its threads and the instances.
+
+use super::{epoch::Votes, replica::replica_config};
+use crate::{
+    error::{RunError, fatal::Fatal},
+    inbox::{Inbox, Notice},
+    process::check_confinement,
+    status::BarrierMetrics,
+    storage::{
+        log_writer::LogWriter,
+        pruning::{PrunedEpoch, Pruner, PruningStatus},
+        recovery::{self, OpenedLedger},
+        snapshots::SnapshotSaver,
+    },
+};
+use quorate_config::{Config, data::DataFolder};
+use quorate_crypto::{KeyLock, ReplicaKeys};
+use quorate_host::{
+    AnswerCallback, CallHistory, Host, InstanceSnapshots, LaterEpochs, ReadHost, ResetMethod,
+    ServiceInstance, Unbatcher,
+};
+use quorate_ledger::{FileDisk, LogReader};
+use quorate_proof::Coverage;
+use quorate_protocol::{Engine, Protocol};
+use quorate_replica::{ExecutionRules, Record, Recovered};
+use quorate_types::{Slot, StableCertificate};
+use std::sync::Arc;
+use tokio::{net::TcpListener, sync::watch};
+
+pub(super) struct Lasting {
+    pub(super) keys: ReplicaKeys,
+    pub(super) coverage: Coverage,
+    pub(super) fatal: Fatal,
+    pub(super) log: Arc<LogWriter>,
+    pub(super) reader: LogReader<FileDisk>,
+    pub(super) saver: SnapshotSaver,
+    pub(super) pruning: Arc<PruningStatus>,
+    pub(super) pruned_epoch: watch::Sender<PrunedEpoch>,
+    pub(super) host: Option<Arc<Host>>,
+    pub(super) read_host: Option<Arc<ReadHost>>,
+    pub(super) metrics: Arc<BarrierMetrics>,
+    /// Where the instance's answers go, for the slots after the one given.
+    answers_to: watch::Sender<Option<(Slot, Arc<Inbox>)>>,
+    epochs: LaterEpochs,
+    link_listener: std::net::TcpListener,
+    _lock: KeyLock,
+}
+
+impl Lasting {
+    pub(super) fn open(
+        config: &Config,
+        (keys, lock): (ReplicaKeys, KeyLock),
+        coverage: Coverage,
+        link_listener: TcpListener,
+        fatal: &Fatal,
+    ) -> Result<(Self, Votes), RunError> {
+        let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
+        let (reader, log) = (log.reader(), Arc::new(LogWriter::new(log)));
+        let (answers_to, receiver) = watch::channel(None::<(Slot, Arc<Inbox>)>);
+        let on_answers = Arc::new(move |slot, answers| {
+            if let Some((_, inbox)) = receiver.borrow().as_ref().filter(|it| it.0 < slot) {
+                inbox.notify(Notice::Answered { slot, answers });
+            }
+        });
+        let host = start_host(config, &coverage, &reader, &recovered, on_answers)?;
+        let read_host =
+            start_read_host(config, host.as_ref(), history(config, &coverage, &reader))?;
+        let (pruned_epoch, epoch) = watch::channel(PrunedEpoch::of(config));
+        let pruner = Pruner::new(config, &log, &reader, recovered.snapshot.as_deref(), epoch);
+        let pruning = pruner.status();
+        let saver = SnapshotSaver::start(snapshots, Arc::clone(&log), pruner, fatal.clone());
+        let lasting = Self {
+            keys,
+            coverage,
+            fatal: fatal.clone(),
+            log,
+            reader,
+            saver: saver.map_err(RunError::no_thread)?,
+            pruning,
+            pruned_epoch,
+            host: host.map(Arc::new),
+            read_host: read_host.map(Arc::new),
+            metrics: Arc::default(),
+            answers_to,
+            epochs: config.later_epochs().clone(),
+            link_listener: link_listener
+                .into_std()
+                .map_err(|error| RunError::new("listen", error))?,
+            _lock: lock,
+        };
+        Ok((lasting, (wal, recovered)))
+    }
+
+    /// Lets the instances and the pruner work for an epoch's replica.
+    pub(super) fn enter(&self, config: &Config, inbox: &Arc<Inbox>) {
+        let base = config.policies().end().map(StableCertificate::slot).unwrap_or_default();
+        self.answers_to.send_replace(Some((base, Arc::clone(inbox))));
+        self.epochs.set(config.later_epochs().get());
+        self.pruned_epoch.send_replace(PrunedEpoch::of(config));
+    }
+
+    /// The port stays open between epochs, so peers wait instead of backing off.
+    pub(super) fn link_listener(&self) -> Result<TcpListener, RunError> {
+        self.link_listener
+            .try_clone()
+            .and_then(TcpListener::from_std)
+            .map_err(|error| RunError::new("listen", error))
+    }
+}
+
+fn start_read_host(
+    config: &Config,
+    first: Option<&Host>,
+    history: CallHistory<FileDisk>,
+) -> Result<Option<ReadHost>, RunError> {
+    let routes = &config.file().instance.read_routes;
+    let first = first.filter(|_| config.program().is_some() && !routes.is_empty());
+    let host = first.zip(config.instance_rules()).map(|(first, rules)| {
+        ReadHost::start(history, rules, routes.clone(), Arc::clone(first.metrics()))
+    });
+    host.transpose().map_err(RunError::no_thread)
+}
+
+fn history(
+    config: &Config,
+    coverage: &Coverage,
+    reader: &LogReader<FileDisk>,
+) -> CallHistory<FileDisk> {
+    CallHistory {
+        reader: reader.clone(),
+        rules: ExecutionRules::from(&replica_config(config, coverage.clone())),
+    }
+}
+
+/// Starts the host of this replica's service instance, if the service is an external program.
+fn start_host(
+    config: &Config,
+    coverage: &Coverage,
+    reader: &LogReader<FileDisk>,
+    recovered: &Recovered<<Engine as Protocol>::Record>,
+    on_answers: AnswerCallback,
+) -> Result<Option<Host>, RunError> {
+    let Some(instance) = config.instance() else { return Ok(None) };
+    let Some(rules) = config.instance_rules() else { return Ok(None) };
+    if matches!(instance.reset, Some(ResetMethod::Program(_))) {
+        check_confinement(config.sandbox(), &config.file().name, "replica")?;
+    }
+    // With only genesis and no vote, the instance was never called. If a disk turns out to be lost,
+    // the replica tells the host.
+    let is_vote = |record: &Record<_>| !matches!(record, Record::Disks(_) | Record::Epoch { .. });
+    let may_be_first = !recovered.lost || config.file().bootstrap && !recovered.has_voted;
+    let is_at_genesis = recovered.log_size <= 1
+        && !recovered.records.iter().any(is_vote)
+        && may_be_first
+        && config.membership().is_none();
+    let snapshots = instance.snapshots.clone().map(|plan| -> Result<_, RunError> {
+        let disk = DataFolder::open_instance_snapshots(&config.data())
+            .map_err(|error| RunError::new(error.code(), error))?;
+        Ok(InstanceSnapshots::new(plan, disk, config.owner(), config.committee().n()))
+    });
+    let host = Host::start(quorate_host::HostParts {
+        instance: ServiceInstance::new(instance.endpoint.clone(), rules),
+        layer2: Unbatcher::of(config.policy(), coverage),
+        history: history(config, coverage, reader),
+        reset: instance.reset.clone(),
+        snapshots: snapshots.transpose()?,
+        review: config.review_plan(),
+        is_at_genesis,
+        on_answers,
+    });
+    host.map(Some).map_err(RunError::no_thread)
+}

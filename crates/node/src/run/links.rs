@@ -1,0 +1,107 @@
+//! Links one epoch's replica with its peers.
+
+use super::lasting::Lasting;
+use crate::{
+    error::RunError,
+    inbox::Inbox,
+    link::{Links, Peer, epochs::EpochHandshake, tls::Identity},
+    peers::{
+        carrier::{self, BodyCarrier},
+        dispatch::Dispatcher,
+        faults::Faults,
+        pages::PageSender,
+        secret_copies::SecretCopies,
+        secret_shares::SecretShares,
+        sequencers::{ServerEvent, ServerFeed},
+    },
+    status::NodeStatus,
+    tasks,
+};
+use quorate_config::{Config, settings::SharedSettings};
+use quorate_proof::ChainRules;
+use quorate_replica::Message;
+use std::sync::{Arc, mpsc::Receiver};
+
+/// The links to the peers, and the services that use them besides the replicas' protocol.
+pub(super) struct PeerServices {
+    pub(super) links: Links,
+    pub(super) faults: Arc<Faults>,
+    pub(super) carrier: Arc<BodyCarrier>,
+    pub(super) pages: PageSender,
+    /// The events for the server of sequencers, if the chain has any.
+    pub(super) server: Option<(ServerFeed, Receiver<ServerEvent>)>,
+}
+
+pub(super) fn start_links(
+    config: &Config,
+    lasting: &Lasting,
+    inbox: &Arc<Inbox>,
+    status: &Arc<NodeStatus>,
+) -> Result<PeerServices, RunError> {
+    let (keys, log, listener) = (&lasting.keys, &lasting.reader, lasting.link_listener()?);
+    let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
+    let (committee, policy) = (config.committee(), config.policy().digest());
+    let bundle = config.policy().group().map(|_| config.pinned_policy().digest().to_string());
+    let settings =
+        SharedSettings::from_config(config.file()).with(bundle.map(|it| ("policy".to_owned(), it)));
+    let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
+    let identity = identity.with_epochs(epoch_handshake(config, status)?);
+    let others = committee.replicas().filter(|id| *id != config.me());
+    let peers: Vec<_> = others
+        .map(|id| &config.members()[id.position()])
+        .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
+        .collect();
+    let (shares, checkpoints) =
+        (SecretShares::open(config), lasting.pruned_epoch.borrow().checkpoints.clone());
+    let carrier = BodyCarrier::new(carrier::CarrierParts {
+        me: config.me(),
+        committee,
+        outlines: config.rules() >= ChainRules::V2,
+        inbox: Arc::clone(inbox),
+        malformed: status.metrics.messages_malformed.clone(),
+        is_forward: |message| matches!(message, Message::Forward(_)),
+        is_transfer: |message| matches!(message, Message::Sync(_)),
+    });
+    let secret = SecretCopies::open(config);
+    let receive = Arc::new(Dispatcher {
+        secret: secret.clone(),
+        carrier: Arc::clone(&carrier),
+        inbox: Arc::clone(inbox),
+        status: Arc::clone(status),
+        shares: shares.clone(),
+        checkpoints: checkpoints.clone(),
+    });
+    let server = (!config.layer2().is_empty()).then(ServerFeed::new);
+    let sequencers = server.iter().flat_map(|(feed, _)| feed.links(&config.sequencer_keys()));
+    let links =
+        Links::start(listener, &identity, &peers, sequencers.collect(), receive).map_err(failed)?;
+    if let Some(secret) = secret {
+        tasks::spawn(secret.fetch(links.clone()));
+    }
+    if let Some(shares) = shares {
+        tasks::spawn(shares.gather(links.clone()));
+    }
+    if let Some(checkpoints) = checkpoints {
+        tasks::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status)));
+    }
+    let faults = Arc::new(Faults::new(links.clone(), config));
+    let sender = Arc::clone(&faults);
+    carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
+    let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
+    let pages = pages.map_err(RunError::no_thread)?;
+    Ok(PeerServices { links, faults, carrier, pages, server })
+}
+
+fn epoch_handshake(config: &Config, status: &Arc<NodeStatus>) -> Result<EpochHandshake, RunError> {
+    let earlier = config.earlier_members().map_err(|error| RunError::new(error.code(), error))?;
+    let removed = earlier.iter().filter(|it| config.member_with(&it.keys.cosign).is_none());
+    let (ending, status) = (Arc::clone(status), Arc::clone(status));
+    Ok(EpochHandshake {
+        policies: config.policies().clone(),
+        former: removed.map(|it| it.keys.tls).collect(),
+        stable_slot: Box::new(move || {
+            status.latest().replica.map(|it| it.stable).unwrap_or_default()
+        }),
+        on_later: Box::new(move |chain| drop(ending.epoch.end.set(chain.into()))),
+    })
+}
