@@ -176,13 +176,7 @@ pub(crate) async fn audit(
     }
     bar.finish_and_clear();
     let summary = walk.finish()?;
-    Ok(report::AuditReport::new(
-        policies.first(),
-        &certified,
-        summary,
-        source.notes(),
-        started.elapsed(),
-    ))
+    Ok(report::AuditReport::new(policies, &certified, summary, source.notes(), started.elapsed()))
 }
 
 /// Checks the entries of one bundle.

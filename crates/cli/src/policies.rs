@@ -1,7 +1,7 @@
 //! Follows changes of members, from a trusted policy.
 
 use crate::{
-    Console, Failure,
+    Console, Failure, http,
     trust::{pin_failure, trust_failure},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -64,7 +64,34 @@ pub(crate) async fn follow(
         Failure::failed("policy-unserved", format!("{endpoint} serves no policy chain"))
             .hint("name the gateway of a replica that runs this release")
     })?;
-    Ok(chain.merge(&served)?)
+    let first_trusted = MembershipLine::epoch_of(chain.first())?;
+    let mut merged = chain.clone();
+    merged.merge(&served)?;
+    // Only the keys of its own epoch vouch for an earlier end head.
+    for proof in merged.proofs().take_while(|it| it.certificate.record.epoch < first_trusted) {
+        let text = fetch_proof(endpoint, authorities, proof.certificate.head.size - 1).await?;
+        if !proof.is_confirmed(&text, merged.newest(), &Strict) {
+            let (epoch, reason) =
+                (proof.certificate.record.epoch, "the current members do not confirm it");
+            return Err(PolicyChainError::Link { epoch, reason }.into());
+        }
+    }
+    *chain = merged;
+    Ok(())
+}
+
+/// Fetches an entry's proof, which a gateway gives under a head of its current epoch.
+pub(crate) async fn fetch_proof(
+    endpoint: &Endpoint,
+    authorities: &Authorities,
+    index: u64,
+) -> Result<String, Failure> {
+    let response =
+        http::get(authorities, endpoint, &format!("/.well-known/quorate/proof/{index}")).await?;
+    match response.status {
+        200 => Ok(String::from_utf8_lossy(&response.body).into_owned()),
+        _ => Err(http::unexpected(endpoint, &response)),
+    }
 }
 
 /// Adds what a log's folder or an archive can prove. Its files fail later if they are unrelated.
@@ -96,7 +123,14 @@ pub(crate) fn for_response<'a>(chain: &'a PolicyChain, response: &ReceivedRespon
         Some(TlogProof::parse(str::from_utf8(&text).ok()?).ok()?.checkpoint.head.size)
     };
     let named = chain.at(named_epoch(response)).unwrap_or(chain.newest());
-    size().filter(|_| !has_read_proof(response)).map_or(named, |size| chain.covering(size))
+    // No policy counts for an epoch after its own.
+    let is_not_older =
+        |it: &&Policy| MembershipLine::epoch_of(it).is_ok_and(|it| it >= named_epoch(response));
+    size()
+        .filter(|_| !has_read_proof(response))
+        .map(|size| chain.covering(size))
+        .filter(is_not_older)
+        .unwrap_or(named)
 }
 
 fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {

@@ -34,8 +34,8 @@ impl Stopping {
     }
 }
 
-/// Calls `start`, waits for a signal, the parent's end, a halt or the end of `serve`, and then calls
-/// `stop`.
+/// Calls `start`, waits for a signal, the parent's end, a halt or the end of `serve`, and then
+/// calls `stop`.
 pub(crate) fn run_until_stopped<R>(
     options: &RunOptions,
     fatal: &Fatal,

@@ -13,7 +13,7 @@ pub use error::PolicyChainError;
 pub use line::MembershipLine;
 pub use text::CHAIN_BYTES_MAX;
 
-use crate::{Policy, sha256};
+use crate::{Entry, Policy, SignatureCheck, TlogProof, sha256, verify_proof_text};
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, StableCertificate};
 
@@ -110,4 +110,22 @@ pub struct EpochProof {
     pub certificate: StableCertificate,
     /// What the certified entry names.
     pub next: NextEpoch,
+}
+
+impl EpochProof {
+    /// Whether the text proves this end head to be a prefix of a head that `policy` certifies.
+    #[must_use]
+    pub fn is_confirmed(&self, text: &str, policy: &Policy, check: &impl SignatureCheck) -> bool {
+        let (Ok(entry), Ok(proof)) =
+            (Entry::parse(&self.certificate.last_entry), TlogProof::parse(text))
+        else {
+            return false;
+        };
+        // A prefix's last leaf has only left siblings, and they stay the same in a larger tree.
+        let (index, last) = (proof.index.0, proof.checkpoint.head.size - 1);
+        let levels = (0..u64::BITS).filter(|level| (index >> level) ^ 1 <= last >> level);
+        let left = levels.zip(&proof.path).filter(|(level, _)| index >> level & 1 == 1);
+        left.map(|it| it.1).eq(&self.certificate.path)
+            && verify_proof_text(policy, check, &entry, text).is_ok()
+    }
 }

@@ -726,6 +726,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         let engine = recorded.engine.clone();
         let tickets = self.demand.on_executed(&recorded, out);
         self.recovery.on_executed(&recorded, &self.log);
+        if self.log.has_ended() {
+            Outcomes::persist_settled(out);
+        }
         out.push(Effect::Append { from: recorded.from, items: recorded.items.clone() });
         self.log.sync_end(out);
         let cosign = self.log.cosign(recorded, tickets);

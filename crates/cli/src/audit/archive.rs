@@ -160,5 +160,5 @@ pub(crate) async fn audit(
     let summary = walk.finish()?;
     let count = files.parts.len();
     let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
-    Ok(report::AuditReport::new(policies.first(), &certified, summary, notes, started.elapsed()))
+    Ok(report::AuditReport::new(policies, &certified, summary, notes, started.elapsed()))
 }

@@ -2,7 +2,7 @@
 
 use super::walk::WalkSummary;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_proof::{Policy, Witnessed, digest_value};
+use quorate_proof::{PolicyChain, Witnessed, digest_value};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,6 +10,9 @@ use std::{collections::BTreeMap, time::Duration};
 #[derive(Serialize)]
 pub(crate) struct AuditReport {
     verified: bool,
+    /// Whether only former members vouch for the log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    epoch_ended: bool,
     origin: String,
     development: bool,
     size: u64,
@@ -40,14 +43,23 @@ pub(crate) struct AuditReport {
 impl AuditReport {
     /// Builds the report for a log with this certified head.
     pub(super) fn new(
-        policy: &Policy,
+        policies: &PolicyChain,
         certified: &Witnessed,
         summary: WalkSummary,
-        notes: Vec<String>,
+        mut notes: Vec<String>,
         elapsed: Duration,
     ) -> Self {
+        let (policy, epoch_ended) =
+            (policies.first(), certified.head.size <= policies.first_index().0);
+        if epoch_ended {
+            notes.push(
+                "the newest head's epoch has ended, so the log is only as safe as its old keys"
+                    .to_owned(),
+            );
+        }
         Self {
             verified: true,
+            epoch_ended,
             origin: policy.origin_text().to_owned(),
             development: policy.is_development(),
             size: certified.head.size,

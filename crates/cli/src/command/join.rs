@@ -59,6 +59,12 @@ impl Join {
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
         }
+        if config.instance().is_some_and(|it| it.reset.is_none() && it.snapshots.is_none()) {
+            let advice = "a new member's instance must replay the log: before you start, set \
+             `restore = \"replay\"` \
+ and `reset_url` or `reset_command` under [copy]";
+            console.warning("copy-fenced", advice);
+        }
         let rules = Preamble::of_names(&config.file().instance.agree).unwrap_or_default();
         for error in rules.mechanisms.iter().flatten().filter_map(|it| it.check().err()) {
             console.warning(error.code(), &error.to_string());

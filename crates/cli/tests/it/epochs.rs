@@ -233,6 +233,14 @@ fn check_copies(members: &mut Consortium<'_>) {
     let (user, url) = (members.user, members.url(4));
     let chain = user.line(&format!("policy chain {url} --policy {POLICY}")).exits(0).stdout;
     user.write("chain.txt", format!("\u{feff}{}", chain.replace('\n', "\r\n")));
+    // The newest policy leads back to the first, once its members confirm both end heads.
+    user.write("newest.txt", user.line(&format!("policy show --raw {url}")).exits(0).stdout);
+    assert_eq!(
+        user.line(&format!("policy chain {url} --policy newest.txt")).exits(0).stdout,
+        chain
+    );
+    let old_archive = user.line("audit --output json --policy chain.txt archive").exits(0);
+    assert_eq!(old_archive.json()["epoch_ended"], true);
     let verify =
         "verify --policy chain.txt --request saved/request.http --response saved/response.http";
     assert!(user.line(verify).exits(0).stderr.contains("epoch has ended"));

@@ -466,7 +466,8 @@ fn a_replica_does_not_start_where_it_cannot_write_on_ext4() {
         );
     };
     run_on_image(
-        r#"for size in 64k 1k; do dd if=/dev/zero bs=$size status=none >> "$1/ballast" || sync; done"#,
+        r#"for size in 64k 1k; do dd if=/dev/zero bs=$size status=none >> "$1/ballast" || sync; \
+         done"#,
     );
     fixture.start_and_fail("ext4").fails(1, "disk-full");
     fixture.write("after", 3);

@@ -107,8 +107,9 @@ impl Client {
             let page =
                 fetch_from(&transport, endpoint, "/.well-known/quorate/policies", limit.into())
                     .await?;
-            if let Ok(served) =
-                PolicyChain::parse(&String::from_utf8_lossy(&page.body), &*self.signatures)
+            if let Some(known) = self.policies()
+                && let Ok(served) =
+                    known.parse_sequel(&String::from_utf8_lossy(&page.body), &*self.signatures)
             {
                 self.known.merge(&served);
             }
@@ -176,9 +177,13 @@ impl Client {
     }
 }
 
-/// Whether another policy might accept the response.
+/// Whether another policy might accept the response. A retry whose key was first sent in
+/// another form fails with `NotInLog`.
 fn is_about_signers(reason: &Reason) -> bool {
-    matches!(reason, Reason::Verify(VerifyError::NoLog | VerifyError::Quorum { .. }))
+    matches!(
+        reason,
+        Reason::Verify(VerifyError::NoLog | VerifyError::NotInLog | VerifyError::Quorum { .. })
+    )
 }
 
 pub(super) fn not_verified(

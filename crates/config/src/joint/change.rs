@@ -11,8 +11,9 @@ pub use describe::describe;
 
 use super::roster::Roster;
 use crate::{
-    Config, ConfigError, ConfigFile, InitError, MemberFile, MembershipConfig,
-    config::{epochs::refused, public_urls},
+    config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},
+    init::InitError,
+    member::MemberFile,
 };
 use quorate_crypto::CommonSecret;
 use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PublicUrl, Successor, sha256};
@@ -118,9 +119,14 @@ fn has_secret(config: &Config) -> bool {
     config.members().iter().all(|it| it.share.is_some())
 }
 
+/// A service that needs no secret runs although a member has withheld its share.
 fn secret_hash(config: &Config) -> Result<Option<String>, ConfigError> {
+    if let Some(membership) = config.membership() {
+        return Ok(membership.secret.clone());
+    }
     match has_secret(config).then(|| CommonSecret::read(&config.keys())).transpose() {
         Ok(secret) => Ok(secret.map(|it| it.hash().to_string())),
+        Err(_) if config.program().is_none() => Ok(None),
         Err(error) => {
             Err(ConfigError::Referenced { code: error.code(), message: error.to_string() })
         }

@@ -6,12 +6,15 @@ use super::{
     roster::Roster,
 };
 use crate::{
-    ClusterPlan, Config, ConfigError, ConfigFile, InitError, JointSetupError, MembershipConfig,
-    config::{epochs::read_chain, folder_of, is_external, read_text},
-    init::{
-        NewCluster, POLICY_FILE, ProgramSpec, begin_staging, commit_staging, config_file,
-        config_text_with, copy_program, write_new,
+    config::{
+        Config, ConfigError, ConfigFile, MembershipConfig, epochs::read_chain, folder_of,
+        is_external, read_text,
     },
+    init::{
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging,
+        commit_staging, config_file, config_text_with, copy_program, write_new,
+    },
+    joint_error::JointSetupError,
     member::MEMBER_FILE,
     secrets::Secrets,
 };
@@ -38,8 +41,8 @@ impl LateMember {
         self.dir.join("quorate.toml")
     }
 
-    /// Writes the member's files, if the newest epoch of a verified chain lists its keys. It gets no
-    /// vote log, so it will rejoin. If the files exist, only the policy file is updated.
+    /// Writes the member's files, if the newest epoch of a verified chain lists its keys. It gets
+    /// no vote log, so it will rejoin. If the files exist, only the policy file is updated.
     pub fn join(&self, chain: &PolicyChain) -> Result<Option<Config>, InitError> {
         let path = self.config_path();
         if path.exists() {

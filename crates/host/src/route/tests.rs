@@ -80,7 +80,7 @@ proptest! {
     }
 
     #[test]
-    fn no_spelling_names_another_tenant_than_the_one_that_was_routed(path in paths(), has_end: bool) {
+    fn no_spelling_names_another_tenant_than_the_routed_one(path in paths(), has_end: bool) {
         let path = if has_end { path + "/shops/coffee" } else { path };
         let Some(routed) = admitted_tenant(&path) else { return Ok(()) };
         for reading in readings(&path) {

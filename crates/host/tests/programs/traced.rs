@@ -87,7 +87,8 @@ pub(crate) fn outside_calls_are_noticed_in_every_edition_and_refused_offline() {
     let call = |rules: Preamble, before: &str| {
         let (site, port) = (Site::with_common_secret(), address.port());
         let script = format!(
-            "from socket import *; at = ('127.0.0.1', {port}); {before}; print(socket().connect_ex(at))"
+            "from socket import *; at = ('127.0.0.1', {port}); {before}; \
+             print(socket().connect_ex(at))"
         );
         let errno: i32 =
             run(&site, &rules, &format!("python3 -c \"{script}\""))[0].parse().unwrap();

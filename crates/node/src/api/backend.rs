@@ -23,9 +23,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
-    AnswerStatus, Backend, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead,
-    LogStatus, OperationsBackend, PeerStatus, ProgramWarning, Resource, ResourceBody, Status,
-    TimedResponse, Timing, codes, proposals::Proposals, wait_for_response,
+    AnswerStatus, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead, LogStatus,
+    PeerStatus, ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
+    proposals::Proposals, wait_for_response,
 };
 use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
 use quorate_proof::{GroupId, ReadKind};

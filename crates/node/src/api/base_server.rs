@@ -12,7 +12,7 @@ use crate::{
     tasks,
     tasks::Tasks,
 };
-use quorate_gateway::{Backend as _, codes, wait_for_response};
+use quorate_gateway::{codes, wait_for_response};
 use quorate_host::{ResetMethod, agreed::read_program_secret, program::versions::ProgramVersions};
 use quorate_rollup::base::{
     server::{BaseServer, CHECKPOINT_PART_BYTES, ServerEffect, ServerInput, Work},

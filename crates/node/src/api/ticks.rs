@@ -1,7 +1,7 @@
 //! Orders ticks while forced requests of layer 2 wait. [`Ticker`] decides when.
 
 use crate::api::backend::Node;
-use quorate_gateway::Backend as _;
+
 use quorate_rollup::ticker::{Ticker, tick};
 use quorate_types::Salt;
 use std::time::{Duration, Instant};

@@ -264,7 +264,8 @@ impl Driver {
         self.feed(Input::Submit(submissions));
     }
 
-    /// Whether the replay table may have forgotten an earlier attempt (rule `bounded-deduplication`).
+    /// Whether the replay table may have forgotten an earlier attempt (rule
+    /// `bounded-deduplication`).
     fn is_forgotten(&self, request: &Arc<Request>, since: Index) -> bool {
         let asked = Asked { request: request.clone(), since };
         self.parts.replica.execution().is_none_or(|it| it.is_expired(&asked))

@@ -7,7 +7,7 @@ use super::frame::{put_frame, read_bytes, read_length};
 use quorate_config::settings::SharedSettings;
 use quorate_proof::{PolicyChain, Strict};
 use quorate_types::{Epoch, PublicKey, Slot};
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
 /// The setting that names the epoch, from epoch 1 on.
@@ -22,6 +22,8 @@ pub(crate) struct EpochHandshake {
     pub(crate) policies: Arc<PolicyChain>,
     /// The TLS keys of earlier members. They get the chain, and no link.
     pub(crate) former: Vec<PublicKey>,
+    /// The TLS keys of the current ones. Only they may send a chain, and each only one at a time.
+    pub(crate) members: BTreeMap<PublicKey, tokio::sync::Mutex<()>>,
     pub(crate) stable_slot: Box<dyn Fn() -> Slot + Send + Sync>,
     pub(crate) on_later: Box<dyn Fn(PolicyChain) + Send + Sync>,
 }
@@ -31,6 +33,7 @@ impl EpochHandshake {
     pub(super) async fn check(
         &self,
         link: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        peer: &PublicKey,
         theirs: &SharedSettings,
     ) -> io::Result<()> {
         let named = theirs.get(EPOCH_FIELD).unwrap_or("0").trim_matches('"');
@@ -46,7 +49,8 @@ impl EpochHandshake {
             );
             link.write_all(&buffer).await?;
             link.shutdown().await?;
-        } else {
+        } else if let Some(turn) = self.members.get(peer) {
+            let _turn = turn.lock().await;
             let length = read_length(link).await?.unwrap_or(0);
             let chain = self.extended(&read_bytes(link, length).await?);
             (self.on_later)(

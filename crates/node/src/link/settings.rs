@@ -10,6 +10,7 @@ use super::{
     tls::OtherPolicy,
 };
 use quorate_config::settings::{SettingDifference, SharedSettings};
+use quorate_types::PublicKey;
 use std::io;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tracing::warn;
@@ -56,7 +57,7 @@ pub(super) async fn compare(
     link: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ours: &SharedSettings,
     compared: Compared,
-    epochs: Option<&EpochHandshake>,
+    epochs: Option<(&EpochHandshake, PublicKey)>,
     dials: bool,
 ) -> io::Result<()> {
     if dials {
@@ -70,8 +71,8 @@ pub(super) async fn compare(
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
     let theirs = SharedSettings::parse(text).ok_or_else(malformed)?;
-    if let Some(epochs) = epochs {
-        epochs.check(link, &theirs).await?;
+    if let Some((epochs, peer)) = epochs {
+        epochs.check(link, &peer, &theirs).await?;
     }
     let mut differences = ours.differences(&theirs);
     differences.retain(|difference| compared.includes(difference));

@@ -90,6 +90,19 @@ pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'stati
     }
 }
 
+/// What a TLS handshake has established.
+struct Agreed {
+    name: Option<Vec<u8>>,
+    peer: Option<PublicKey>,
+}
+
+impl Agreed {
+    fn of(session: &rustls::CommonState) -> Self {
+        let peer = session.peer_certificates().and_then(|all| key_in(all.first()?));
+        Self { name: session.alpn_protocol().map(<[u8]>::to_vec), peer }
+    }
+}
+
 /// The ALPN names that one side offers, best first, and its settings.
 #[derive(Clone)]
 struct LinkProtocol {
@@ -112,7 +125,7 @@ impl LinkProtocol {
     /// passes the TLS handshake, but fails here.
     async fn check(
         &self,
-        agreed: Option<Vec<u8>>,
+        Agreed { name: agreed, peer }: Agreed,
         link: &mut (impl AsyncRead + AsyncWrite + Unpin),
         dials: bool,
     ) -> io::Result<()> {
@@ -122,7 +135,7 @@ impl LinkProtocol {
                     link,
                     &self.settings,
                     self.compared,
-                    self.epochs.as_deref(),
+                    self.epochs.as_deref().zip(peer),
                     dials,
                 )
                 .await
@@ -281,11 +294,8 @@ impl Acceptor {
         stream: TcpStream,
     ) -> io::Result<(Dialler, server::TlsStream<TcpStream>)> {
         let mut stream = self.tls.accept(stream).await?;
-        let (_, session) = stream.get_ref();
-        let agreed = session.alpn_protocol().map(<[u8]>::to_vec);
-        let presented = session.peer_certificates().and_then(|all| all.first());
-        let key = presented.and_then(|key| key_in(key));
-        let dialler = self.diallers.iter().find(|(_, known)| Some(*known) == key);
+        let agreed = Agreed::of(stream.get_ref().1);
+        let dialler = self.diallers.iter().find(|(_, known)| Some(*known) == agreed.peer);
         let Some((peer, _)) = dialler else {
             self.replicas.check(agreed, &mut stream, false).await?;
             return Err(io::Error::other("the peer is no longer a member"));
@@ -312,7 +322,7 @@ impl Connector {
         stream: TcpStream,
     ) -> io::Result<client::TlsStream<TcpStream>> {
         let mut stream = self.connect_unchecked(stream).await?;
-        let agreed = stream.get_ref().1.alpn_protocol().map(<[u8]>::to_vec);
+        let agreed = Agreed::of(stream.get_ref().1);
         self.protocol.check(agreed, &mut stream, true).await?;
         Ok(stream)
     }

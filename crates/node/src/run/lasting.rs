@@ -1,4 +1,5 @@
-//! The parts of a replica's process that outlast its epochs: the log, its threads and the instances.
+//! The parts of a replica's process that outlast its epochs: the log, its threads and the
+//! instances.
 
 use super::{epoch::Votes, replica::replica_config};
 use crate::{

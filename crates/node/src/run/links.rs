@@ -98,6 +98,7 @@ fn epoch_handshake(config: &Config, status: &Arc<NodeStatus>) -> Result<EpochHan
     let (ending, status) = (Arc::clone(status), Arc::clone(status));
     Ok(EpochHandshake {
         policies: config.policies().clone(),
+        members: config.members().iter().map(|it| (it.keys.tls, Default::default())).collect(),
         former: removed.map(|it| it.keys.tls).collect(),
         stable_slot: Box::new(move || {
             status.latest().replica.map(|it| it.stable).unwrap_or_default()

@@ -113,8 +113,8 @@ impl Evidence {
         Self { epoch: Epoch(0), folder: data.join(FOLDER), items: Mutex::new(found.collect()) }
     }
 
-    /// Continues in a chain's newest epoch. Evidence against a removed member stays on the disk, but
-    /// does not mark the next holder of its id.
+    /// Continues in a chain's newest epoch. Evidence against a removed member stays on the disk,
+    /// but does not mark the next holder of its id.
     pub(crate) fn under(self, policies: &PolicyChain) -> Self {
         locked(&self.items).retain(|_, Item { divergent, .. }| {
             let holder = |epoch| policies.at(epoch)?.witnesses().get(usize::from(divergent.id));

@@ -134,8 +134,8 @@ impl PolicyChain {
     /// Adds the earlier and later epochs of a chain that shares a policy with this one.
     ///
     /// # Errors
-    /// [`PolicyChainError::Unrelated`] or [`PolicyChainError::Fork`]. A rival from before the policy
-    /// that the user gave is ignored instead, or old keys could stop every client.
+    /// [`PolicyChainError::Unrelated`] or [`PolicyChainError::Fork`]. A rival from before the
+    /// policy that the user gave is ignored instead, or old keys could stop every client.
     pub fn merge(&mut self, other: &Self) -> Result<(), PolicyChainError> {
         let (from, through) =
             (self.first_epoch.max(other.first_epoch), self.epoch().min(other.epoch()));

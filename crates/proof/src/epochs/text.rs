@@ -55,6 +55,31 @@ impl PolicyChain {
         Ok(chain)
     }
 
+    /// Reads the part of an untrusted text that follows the policy that the user gave. Only old
+    /// keys vouch for earlier end heads, and anybody can make a long chain that begins elsewhere.
+    ///
+    /// # Errors
+    /// [`PolicyChainError::Unrelated`] if the text lacks that policy, or the first invalid proof.
+    pub fn parse_sequel(
+        &self,
+        text: &str,
+        check: &impl SignatureCheck,
+    ) -> Result<Self, PolicyChainError> {
+        let given = self.at(self.given).unwrap_or(self.first());
+        let line = format!("\npolicy {}\n", base64(given.text()));
+        let (before, rest) = text.split_once(&line).ok_or(PolicyChainError::Unrelated)?;
+        let mut lines = Lines { rest, number: before.lines().count() + 1 };
+        if before != FIRST_LINE {
+            lines.text("config BASE64")?;
+        }
+        let mut chain = Self::of(given.clone())?;
+        while !lines.rest.is_empty() {
+            let proof = lines.proof(given.origin_text())?;
+            chain.push(proof, check)?;
+        }
+        Ok(chain)
+    }
+
     /// The text that [`Self::parse`] reads.
     #[must_use]
     pub fn text(&self) -> String {

@@ -231,3 +231,38 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_fetched_text_counts_only_from_the_given_policy_on() {
+    let whole = chain(&["a", "b", "c"]);
+    for epoch in (0..3).map(Epoch) {
+        let known = PolicyChain::of(whole.at(epoch).unwrap().clone()).unwrap();
+        assert_eq!(known.parse_sequel(&whole.text(), &Strict).ok(), whole.since(epoch));
+    }
+    let stranger = PolicyChain::of(chain(&["z"]).newest().clone()).unwrap();
+    assert_eq!(stranger.parse_sequel(&whole.text(), &Strict), Err(PolicyChainError::Unrelated));
+}
+
+#[test]
+fn recorded_responses_verify_under_the_policy_of_their_epoch() {
+    use quorate_proof::{parse_request, parse_response, verify, verify_read};
+    let read = |name: &str| {
+        std::fs::read(format!("{}/testdata/epochs/recorded/{name}", env!("CARGO_MANIFEST_DIR")))
+            .unwrap()
+    };
+    let chain = PolicyChain::parse(str::from_utf8(&read("chain.txt")).unwrap(), &Strict).unwrap();
+    let verifies = |kind, recorded, epoch| {
+        let sent = parse_request(&read(&format!("{kind}-{recorded}/request.http"))).unwrap();
+        let received =
+            parse_response(&read(&format!("{kind}-{recorded}/response.http")), &sent.method)
+                .unwrap();
+        let policy = chain.at(Epoch(epoch)).unwrap();
+        match kind {
+            "read" => verify_read(policy, &Strict, &sent, &received).is_ok(),
+            _ => verify(policy, &Strict, &sent, &received).is_ok(),
+        }
+    };
+    for kind in ["read", "write"] {
+        assert!((0..3).all(|it| verifies(kind, it, it)) && !verifies(kind, 2, 0), "{kind}");
+    }
+}

@@ -10,7 +10,8 @@ use std::sync::Arc;
 /// What a replica needs to check approvals.
 #[derive(Clone, Debug)]
 pub struct EpochRules {
-    /// The chain from epoch 0. Execution reads only its first policy, and finds the rest in the log.
+    /// The chain from epoch 0. Execution reads only its first policy, and finds the rest in the
+    /// log.
     pub policies: Arc<PolicyChain>,
     /// Stands in for signatures in simulations.
     pub keyring: Option<MacKeyring>,

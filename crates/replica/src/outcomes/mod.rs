@@ -192,6 +192,16 @@ impl Outcomes {
 
     // --- the log -------------------------------------------------------------------------------
 
+    /// Makes the agreed answers durable before the end slot is. No later vote would, and recovery
+    /// does not cut that slot, so nobody would order its outcome for a peer (rule `durable-end`).
+    pub(crate) fn persist_settled<P: Protocol>(out: &mut Effects<P>) {
+        for effect in out {
+            if let Effect::Note { slot, record: record @ Record::Settled { .. } } = effect {
+                *effect = Effect::Persist { slot: *slot, record: record.clone() };
+            }
+        }
+    }
+
     /// Restores one of this replica's reports, or agreed answers, from the write-ahead log.
     pub(crate) fn restore<R>(&mut self, record: Record<R>, stable: Slot) {
         match record {

@@ -63,6 +63,8 @@ pub(crate) struct Waiting {
     pub(crate) is_escalated: bool,
     /// Whether it is ordered, and waits only for the service instances or an external orderer.
     pub(crate) ordered: bool,
+    /// Whether it was ordered as older than it is, and so was skipped.
+    was_backdated: bool,
     /// The request does not time out until the instances have executed this slot.
     pub(crate) excused: Option<Slot>,
     /// How many views began while it waited.
@@ -253,6 +255,7 @@ impl Batcher {
             since: now,
             is_escalated: false,
             ordered: false,
+            was_backdated: false,
             excused: None,
             views: 0,
             peer,
@@ -324,7 +327,7 @@ impl Batcher {
             if let Item::Request(asked) = item
                 && let Some(waiting) = self.waiting.get_mut(&self.id_of(&asked.request))
             {
-                waiting.ordered = true;
+                waiting.ordered |= !waiting.was_backdated || asked.since >= waiting.asked;
             }
         }
     }
@@ -390,7 +393,9 @@ impl Batcher {
 
     /// Removes a request that was ordered too late, unless this replica knows it to be newer.
     pub(crate) fn expire(&mut self, asked: &Asked) -> Option<Waiting> {
-        let waiting = self.waiting.get(&self.id_of(&asked.request))?;
+        let waiting = self.waiting.get_mut(&self.id_of(&asked.request))?;
+        // A proposer that lied about the request's age still owes it, and cannot do so again.
+        (waiting.ordered, waiting.was_backdated) = (false, true);
         if waiting.asked > asked.since { None } else { self.remove(&asked.request) }
     }
 

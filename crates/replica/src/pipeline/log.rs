@@ -109,7 +109,8 @@ impl Log {
         self.execution().is_some_and(|it| it.epoch().ending().is_some())
     }
 
-    /// Whether this epoch's end slot is executed. No later one will be (rule `nothing-after-the-end`).
+    /// Whether this epoch's end slot is executed. No later one will be (rule
+    /// `nothing-after-the-end`).
     pub(crate) fn has_ended(&self) -> bool {
         self.is_at_end_slot()
             && self.execution().is_some_and(|it| it.record().epoch == self.config.epoch())

@@ -372,10 +372,14 @@ fn the_newer_of_two_claims_about_the_age_of_a_request_counts() {
     // Another request with this salt waits beside it, and says nothing about its age.
     assert_eq!(batcher.add(Time(3), byzantine, other, Index(9)), Ok(()));
     let asked = |since| Asked { request: Arc::new(put(1, "a", "v")), since };
+    let backdated = Batch { time: GENESIS, items: vec![Item::Request(asked(Index(0)))] };
+    batcher.on_ordered(&backdated);
     assert!(
         batcher.expire(&asked(Index(0))).is_none(),
         "the waiting request is newer than the expired one"
     );
+    batcher.on_ordered(&backdated);
+    assert!(batcher.waiting().all(|it| !it.ordered), "the primary still owes it");
     batcher.enqueue(&put(1, "a", "v"));
     let batch = batcher.next(START, false).unwrap();
     assert_eq!(batch.items, [Item::Request(asked(AT))]);

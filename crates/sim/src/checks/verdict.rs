@@ -84,7 +84,8 @@ impl World {
             let (epoch, ready, committed) =
                 (machine.cluster.epoch(), machine.ready, engine.committed());
             states.push(format!(
-                "{id}{role}: epoch {epoch}, ready {ready}, committed {committed}, {status:?}, {engine:?}"
+                "{id}{role}: epoch {epoch}, ready {ready}, committed {committed}, {status:?}, \
+                 {engine:?}"
             ));
         }
         let phase = if self.probing { "after the probes" } else { "before the probes" };

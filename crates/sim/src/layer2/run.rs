@@ -24,7 +24,7 @@ use crate::{
 };
 use quorate_crypto::{Role as KeyRole, SecretKey};
 use quorate_proof::{
-    ChainRules, Policy,
+    ChainRules, Policy, PolicyChain,
     receipt::{LayerMember, layer_lines, layer_members},
     sha256,
 };
@@ -115,6 +115,7 @@ fn cluster(plan: &Plan, keys: &[SecretKey; 2]) -> Cluster {
     ];
     let text = lines.concat() + cluster.policy.text();
     cluster.policy = Policy::parse(&text).expect("the lines are comments");
+    cluster.policies = PolicyChain::of(cluster.policy.clone()).expect("it names no epoch").into();
     cluster.limits.body_max = BODY_BYTES_MAX;
     cluster.instances = plan.is_program();
     cluster.service = layered_service;

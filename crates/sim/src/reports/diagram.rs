@@ -92,6 +92,7 @@ const TRANSFER: &[&str] = &[
     "AskState",
     "State",
     "Greeting",
+    "Approvals",
     "RejoinAsk",
     "RejoinReport",
     "RejoinOffer",

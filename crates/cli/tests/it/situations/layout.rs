@@ -177,7 +177,8 @@ fn write_sequencer(site: &Site, member: u16) {
         false => "service = 'kv'",
     };
     let text = format!(
-        "member = {member}\npolicy = '../policy.txt'\nkey = 'client.key'\ndata = 'data'\n{service}\n\
+        "member = {member}\npolicy = '../policy.txt'\nkey = 'client.key'\ndata = \
+         'data'\n{service}\n\
          gateway = '{}'\nlink = '{}'\npeer = '{}'\nreplicas = {gateways:?}\nsynced = true\n{}",
         address(0, member),
         address(200, member),

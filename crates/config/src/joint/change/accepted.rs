@@ -1,6 +1,6 @@
 //! The file in which an operator tells the replica which proposal to accept.
 
-use crate::{Config, config::read_text};
+use crate::config::{Config, read_text};
 use quorate_proof::{EpochKind, NextEpoch, Successor};
 use quorate_system::files;
 use quorate_types::UnixMillis;

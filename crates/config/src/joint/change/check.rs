@@ -2,9 +2,8 @@
 
 use super::{has_secret, secret_hash, settings};
 use crate::{
-    Config, ConfigError, Member, MembershipConfig,
-    config::epochs::refused,
-    member::{named_keys, parse_members},
+    config::{Config, ConfigError, MembershipConfig, epochs::refused},
+    member::{Member, named_keys, parse_members},
 };
 use quorate_proof::{NextEpoch, epochs::CHAIN_BYTES_MAX};
 use quorate_replica::epochs::approval::{REQUEST_BYTES_MAX, is_quorum, required_members};
@@ -33,7 +32,8 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
     {
         return Err(refused("it lists other current members"));
     }
-    if membership.secret != secret_hash(config)? || has_secret(&after) != has_secret(config) {
+    let is_other_secret = config.program().is_some() && membership.secret != secret_hash(config)?;
+    if is_other_secret || has_secret(&after) != has_secret(config) {
         return Err(refused("it names another common secret"));
     }
     if !after.public_urls().starts_with(config.public_urls()) {

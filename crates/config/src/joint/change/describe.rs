@@ -1,7 +1,10 @@
 //! Tells an operator everything that a proposal changes. Vote and TLS keys are in no policy.
 
 use super::url_text;
-use crate::{Config, Member, MemberFile};
+use crate::{
+    config::Config,
+    member::{Member, MemberFile},
+};
 use quorate_replica::epochs::approval::required_members;
 
 /// Lists the differences between the current epoch and a checked next one, one in each line.

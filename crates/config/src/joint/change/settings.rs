@@ -1,7 +1,7 @@
 //! The settings that a membership config publishes for new members. No command line is among them.
 
 use crate::{
-    ConfigFile, PROGRAM_SERVICE,
+    config::{ConfigFile, PROGRAM_SERVICE},
     settings::{SettingDifference, SharedSettings},
 };
 use std::collections::BTreeMap;

@@ -214,7 +214,7 @@ impl Connection {
         let is_tracked = |it: &crate::gate::sql::Statement| {
             it.effect != Effect::None || matches!(it.form, SqlForm::Commit | SqlForm::Rollback)
         };
-        if script.statements.iter().any(is_tracked) {
+        if script.statements.iter().any(is_tracked) || script.names.iter().any(|it| it.is_new) {
             for tag in frames(part).filter(|it| it.tag() == b'C') {
                 self.apply_completed(&script, next, &tag);
                 next += 1;
