@@ -8,7 +8,7 @@ use quorate_config::{
 };
 use quorate_gateway::{Status, proposals::Proposals};
 use quorate_proof::NextEpoch;
-use quorate_replica::epochs::approval::required_members;
+use quorate_replica::epochs::{approval::is_quorum, approval::required_members, staying};
 use quorate_system::clock::wall_clock;
 use serde_json::json;
 use std::path::Path;
@@ -77,10 +77,11 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
         all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
     }
 
+    all.extend(released_clients(config, after).map(str::to_owned));
     for removed in config.members().iter().filter(|it| after.member_with(&it.keys.cosign).is_none())
     {
         let id = removed.id;
-        all.push("clients of releases up to 0.4.0 need the new policy afterwards".to_owned());
+
         if id == config.me() || status.peers.iter().any(|it| it.id == id.0 && it.connected) {
             all.push(format!(
                 "{id} still runs, and its place is empty until the new member has joined"
@@ -93,6 +94,20 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
         );
     }
     all
+}
+
+/// Says whether clients that follow no changes can keep the first policy.
+fn released_clients(config: &Config, after: &Config) -> Option<&'static str> {
+    let first = config.policies().first();
+    let lasts = !after.committee().has_sites()
+        && is_quorum(first, staying(first, after.policy()).into_keys());
+    (after.policy().witnesses() != config.policy().witnesses()).then_some(match lasts {
+        true => {
+            "clients of releases up to 0.4.0 can keep the first policy, but only at the \
+         first members' gateways, and while a quorum of those is up"
+        }
+        false => "clients of releases up to 0.4.0 need the new policy afterwards",
+    })
 }
 
 fn refusal(error: ConfigError) -> Failure {

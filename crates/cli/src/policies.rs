@@ -133,7 +133,7 @@ pub(crate) fn for_response<'a>(chain: &'a PolicyChain, response: &ReceivedRespon
         .unwrap_or(named)
 }
 
-fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
+pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {
     response.fields.iter().find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1.trim())
 }
 

@@ -2,6 +2,7 @@
 
 mod archive;
 mod evidence;
+mod refresh;
 
 use crate::{
     Console, Exit, Failure, files, policies,
@@ -25,7 +26,7 @@ use std::path::{Path, PathBuf};
     quorate status --output json http://127.0.0.1:7400 | quorate verify --evidence -\n  \
     quorate verify --policy policy.txt --config r0/quorate.toml --evidence evidence.json\n  \
     quorate verify --policy policy.txt --archive archive --entry 4711\n\n\
-    The command does not use the network. The exit code is 3 if anything in these files is\n\
+    Only --refresh uses the network. The exit code is 3 if anything in these files is\n\
     malformed or does not verify.")]
 pub(crate) struct Verify {
     #[command(flatten)]
@@ -43,6 +44,12 @@ pub(crate) struct Verify {
     /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
     max_age: Option<u64>,
+    /// Prove the exchange under a head of this gateway's current members, so that old keys do not
+    /// count
+    #[arg(long, value_name = "URL", requires = "request")]
+    refresh: Option<String>,
+    #[command(flatten)]
+    cacert: crate::trust::CacertArgument,
     /// Check evidence: the output of `quorate status --output json`, one element of its
     /// `divergent`, or a file of evidence against a sequencer; - reads standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "response", "max_age"])]
@@ -91,7 +98,7 @@ impl Verify {
         }
         let (saved_request, saved_response) =
             (SavedMessage::read(request)?, SavedMessage::read(response)?);
-        let report = self.check(&chain, &saved_request, &saved_response, console);
+        let report = self.check(&mut chain, &saved_request, &saved_response, console);
         report.map_err(|failure| match saved_request.edit_hint().or(saved_response.edit_hint()) {
             Some(hint) if failure.hint.is_none() => failure.hint(hint),
             _ => failure,
@@ -100,7 +107,7 @@ impl Verify {
 
     fn check(
         &self,
-        chain: &PolicyChain,
+        chain: &mut PolicyChain,
         saved_request: &SavedMessage,
         saved_response: &SavedMessage,
         console: &Console,
@@ -111,8 +118,14 @@ impl Verify {
         let sent =
             parse_request(&saved_request.bytes).map_err(|error| malformed(saved_request, error))?;
         let received = parse_response(&saved_response.bytes, &sent.method);
-        let received = received.map_err(|error| malformed(saved_response, error))?;
-        let policy = policies::for_response(chain, &received);
+        let mut received = received.map_err(|error| malformed(saved_response, error))?;
+        let policy = match &self.refresh {
+            Some(url) => {
+                refresh::replace_proof(chain, &mut received, url, &self.cacert.authorities())?;
+                chain.newest()
+            }
+            None => policies::for_response(chain, &received),
+        };
         let is_other_epoch = chain.at(policies::named_epoch(&received)).is_none();
         let unverified = |error: VerifyError| {
             let hint = "the members have changed; get all policies with `quorate policy chain`";
@@ -143,8 +156,10 @@ impl Verify {
         };
         check_age(report.time(), self.max_age)?;
         if policy != chain.newest() {
-            console
-                .note("note: this epoch has ended, so the proof is only as safe as its old keys");
+            console.note(
+                "note: this epoch has ended, so the proof is only as safe as its old keys; \
+                 see --refresh",
+            );
         }
         // A saved request may lack headers that its client added, so this is no error.
         if let Some(salt) = salt_of(&received)
@@ -210,7 +225,7 @@ mod tests {
         let check = |max_age: u64| {
             let line = format!("verify --request a --response b --max-age {max_age}");
             parse(&line).unwrap().check(
-                &PolicyChain::of(policy.clone()).unwrap(),
+                &mut PolicyChain::of(policy.clone()).unwrap(),
                 &request,
                 &response,
                 &Console::new(crate::console::OutputFormat::Json),

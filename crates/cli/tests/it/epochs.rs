@@ -244,6 +244,7 @@ fn check_copies(members: &mut Consortium<'_>) {
     let verify =
         "verify --policy chain.txt --request saved/request.http --response saved/response.http";
     assert!(user.line(verify).exits(0).stderr.contains("epoch has ended"));
+    assert!(!user.line(&format!("{verify} --refresh {url}")).exits(0).stderr.contains("has ended"));
     members.operate(1, "archive --out archive").exits(0);
     members.operate(1, "snapshot backup").exits(0);
     for (policy, source) in

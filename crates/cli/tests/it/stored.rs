@@ -218,7 +218,16 @@ fn the_audit_log_of_an_earlier_gate_is_read_as_that_gate_read_it() {
 
 #[test]
 fn a_stored_chain_replaces_a_dead_member() {
-    let (user, dir) = (User::new(), format!("{STORED}/format-3"));
+    replace_dead_member("format-3");
+}
+
+#[test]
+fn the_oldest_stored_chain_replaces_a_dead_member() {
+    replace_dead_member("format-2");
+}
+
+fn replace_dead_member(name: &str) {
+    let (user, dir) = (User::new(), format!("{STORED}/{name}"));
     let mut members = Consortium::start(&user, unpack(&user, &dir), &[0, 1, 2]);
     members.replace(3, 4, &[]);
     members.wait_until_ready(4, 1);

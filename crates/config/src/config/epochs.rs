@@ -4,7 +4,7 @@ use super::{Config, ConfigError, ConfigFile, public_urls, read_text};
 use crate::member::{Member, MemberFile, parse_members};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
-    ChainRules, MembershipLine, Policy, PolicyChain, PolicyChainError, PublicUrl, Strict, Successor,
+    MembershipLine, Policy, PolicyChain, PolicyChainError, PublicUrl, Strict, Successor,
 };
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Epoch, Index, PublicKey};
@@ -66,7 +66,6 @@ impl Config {
             (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
             (!file.layer2.is_empty(), "layer 2"),
             (file.groups.is_some(), "groups"),
-            (self.rules == ChainRules::V1, "`rules` of 1"),
         ];
         let Some((_, mode)) = obstacles.into_iter().find(|it| it.0) else { return Ok(()) };
         let message = format!("members cannot change in a cluster with {mode}");

@@ -22,13 +22,14 @@ use crate::{
 };
 use pool::Pool;
 use quorate_crypto::Cosigner;
-use quorate_proof::{EpochProof, NextEpoch, PolicyChain, sha256};
+use quorate_proof::{EpochProof, NextEpoch, Policy, PolicyChain, sha256};
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Digest, Epoch, Moment, ReplicaId, Request, Salt, StableCertificate, Time, UnixMillis,
+    Digest, Epoch, Moment, PublicKey, ReplicaId, Request, Salt, StableCertificate, Time,
+    UnixMillis,
     bug::{Bug, seeded},
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long an approval counts. A withdrawal is certain after this time.
 const LIFETIME_MS: u64 = 60_000;
@@ -270,4 +271,15 @@ fn next_id(me: ReplicaId, next: &NextEpoch, rules: &EpochRules) -> Option<Replic
 /// Whether an entry's text names a policy. After entry 0, only an end slot's last entry does.
 pub(crate) fn names_policy(entry: &str) -> bool {
     entry.starts_with("quorate-policy/")
+}
+
+/// The members of one policy whose keys another lists too, with their ids in both.
+#[must_use]
+pub fn staying(from: &Policy, to: &Policy) -> BTreeMap<ReplicaId, ReplicaId> {
+    let members = (0..).map(ReplicaId).zip(from.witnesses());
+    members.filter_map(|(id, it)| Some((id, id_in(to, &it.key)?))).collect()
+}
+
+fn id_in(policy: &Policy, key: &PublicKey) -> Option<ReplicaId> {
+    policy.witnesses().iter().position(|it| it.key == *key)?.try_into().ok().map(ReplicaId)
 }

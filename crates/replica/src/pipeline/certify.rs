@@ -8,12 +8,15 @@
 //! With sites, a quorum of this replica's site releases the responses. Only a majority of sites
 //! makes the head stable (rule `global-stable`).
 
+pub(crate) mod first_members;
+
 use crate::{
     config::Config,
     message::{Cosign, ExecProof},
     pipeline::record::Recorded,
     port::{Reply, Ticket},
 };
+use first_members::FirstMembers;
 use quorate_crypto::{Cosigner, Verifier};
 use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text, read::ReadStatement};
 use quorate_protocol::Accusation;
@@ -173,6 +176,7 @@ pub(crate) struct Certifier {
     recent: BTreeMap<Slot, Arc<StableCertificate>>,
     accused: BTreeSet<ReplicaId>,
     epoch: Epoch,
+    first_members: Option<Box<FirstMembers>>,
     window: u64,
 }
 
@@ -193,6 +197,7 @@ impl Certifier {
             accused: BTreeSet::new(),
             window: config.window,
             epoch: config.epoch(),
+            first_members: FirstMembers::of(config),
         }
     }
 
@@ -265,7 +270,11 @@ impl Certifier {
     /// Whether a peer's cosignature could still be useful.
     pub(crate) fn wants(&self, from: ReplicaId, cosign: &Cosign) -> bool {
         if cosign.slot <= self.stable_slot() {
-            return self.contradicts(from, cosign);
+            return self.contradicts(from, cosign)
+                || self
+                    .first_members
+                    .as_ref()
+                    .is_some_and(|it| it.is_back(from, cosign.slot, self.stable_slot()));
         }
         match self.open.get(&cosign.slot) {
             Some(open)
@@ -327,7 +336,11 @@ impl Certifier {
             return Ok(None);
         }
         if cosign.slot <= self.stable_slot() {
-            return Ok(self.convict(from, cosign));
+            self.first_members.iter_mut().for_each(|it| it.await_again(from));
+            return Ok(self
+                .contradicts(from, &cosign)
+                .then(|| self.convict(from, cosign))
+                .flatten());
         }
         let Some(open) = self.open.get_mut(&cosign.slot) else {
             self.early.entry(cosign.slot).or_default().insert(from, cosign);
@@ -545,6 +558,21 @@ impl Certifier {
         Some((ExecProof { head, time, signatures }, replies))
     }
 
+    /// Returns whether a wait for the chain's first members begins.
+    pub(crate) fn start_wait(&mut self) -> bool {
+        let stable = self.stable_slot();
+        self.first_members.as_mut().is_some_and(|it| it.start_timer(stable))
+    }
+
+    /// Certifies the slot that has waited, with the cosignatures that it has.
+    pub(crate) fn end_wait(&mut self) -> Certification {
+        let Some(first) = &mut self.first_members else { return Ok(None) };
+        let timed = first.take_timed().and_then(|it| self.open.get_key_value(&it));
+        let Some((&slot, open)) = timed else { return Ok(None) };
+        first.give_up(&open.signed);
+        self.stabilise(slot)
+    }
+
     fn stabilise(&mut self, slot: Slot) -> Certification {
         let Some(open) = self.open.get(&slot) else { return Ok(None) };
         let (committee, signers) = (self.committee, open.signers(self.committee));
@@ -561,6 +589,14 @@ impl Certifier {
         let mut cosignatures: Vec<_> =
             sites.flat_map(|site| open.of_site(committee, site)).collect();
         cosignatures.sort_unstable_by_key(|it| it.replica);
+        if let Some(first) = &mut self.first_members {
+            if first.holds(slot, &open.signed) {
+                return Ok(None);
+            }
+            let all =
+                open.signed.iter().map(|(&replica, &signature)| Cosignature { replica, signature });
+            cosignatures = all.collect();
+        }
         let certificate = open.recorded.certificate(cosignatures).map(Arc::new);
         Ok(certificate.map(|certificate| self.settle(certificate)))
     }

@@ -10,7 +10,8 @@ use super::{
 use crate::faults::members::Change;
 use quorate_crypto::Domain;
 use quorate_proof::{
-    Entry, EntryKind, EpochKind, MembershipLine, NextEpoch, PolicyChain, Successor, sha256,
+    Entry, EntryKind, EpochKind, MembershipLine, NextEpoch, PolicyChain, ReceivedResponse,
+    Successor, sha256,
 };
 use quorate_replica::epochs::Stance;
 use quorate_types::{Epoch, LogItem, ReplicaId};
@@ -166,6 +167,29 @@ impl World {
             self.lose_disk(id);
             self.machines[id.position()].configured = self.newest_cluster();
             self.schedule(self.now, Event::Start { id });
+        }
+    }
+
+    /// Counts how a client that follows no changes fares at a first member's gateway.
+    pub(crate) fn try_first_policy(
+        &mut self,
+        id: MachineId,
+        operation: usize,
+        received: &ReceivedResponse,
+    ) {
+        let cluster = self.cluster_of(id);
+        if cluster.epoch() == Epoch(1) && cluster.shares(self.replica_of(id), &self.cluster) {
+            let result = super::answer::check(
+                &self.cluster,
+                &self.verifier,
+                &self.history[operation].request,
+                received,
+            );
+            self.outcome.count_checked(if result.is_ok() {
+                "first-policy-verifies"
+            } else {
+                "first-policy-fails"
+            });
         }
     }
 

@@ -1,0 +1,27 @@
+//! `verify --refresh`: gets a new proof for a saved exchange.
+
+use crate::{Failure, arguments::parse_url, policies, runtime::block_on};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_client::Authorities;
+use quorate_proof::{PolicyChain, ReceivedResponse, read::has_read_proof};
+
+/// Extends the chain, and gives the response the gateway's proof, which is not verified yet.
+pub(super) fn replace_proof(
+    chain: &mut PolicyChain,
+    response: &mut ReceivedResponse,
+    url: &str,
+    authorities: &Authorities,
+) -> Result<(), Failure> {
+    let index = policies::header(response, "quorate-index").and_then(|it| it.parse().ok());
+    let index = index.filter(|_| !has_read_proof(response)).ok_or_else(|| {
+        Failure::usage("arguments", "--refresh needs a response with its own entry in the log")
+    })?;
+    let endpoint = parse_url(url)?.endpoint;
+    let proof = block_on(async {
+        policies::follow(chain, &endpoint, authorities).await?;
+        policies::fetch_proof(&endpoint, authorities, index).await
+    })??;
+    response.fields.retain(|it| !it.0.eq_ignore_ascii_case("quorate-proof"));
+    response.fields.push(("quorate-proof".to_owned(), format!(":{}:", STANDARD.encode(proof))));
+    Ok(())
+}
