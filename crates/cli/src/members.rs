@@ -3,7 +3,7 @@
 use crate::{Console, Exit, Failure, files, http, operations, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::{
-    Config, ConfigError,
+    Config, ConfigError, Standing,
     joint::change::{Accepted, check_next, describe, id_of},
 };
 use quorate_gateway::{Status, proposals::Proposals};
@@ -25,6 +25,12 @@ impl OwnReplica {
         config.check_changeable().map_err(refusal)?;
         if config.is_retired() {
             return Err(Failure::usage("retired", "this member was removed from the cluster"));
+        }
+        if !matches!(config.standing(), Standing::Member(_)) {
+            return Err(Failure::usage(
+                "join-unlisted",
+                "a new member has no say before its epoch",
+            ));
         }
         Ok(Self { listener: operations::listener(config.file().listen.operations)?, config })
     }
@@ -82,7 +88,9 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
     {
         let id = removed.id;
 
-        if id == config.me() || status.peers.iter().any(|it| it.id == id.0 && it.connected) {
+        let runs = id == config.me() || status.peers.iter().any(|it| it.id == id.0 && it.connected);
+        if runs && after.committee().contains(id) && !required_members(after.policy()).contains(&id)
+        {
             all.push(format!(
                 "{id} still runs, and its place is empty until the new member has joined"
             ));

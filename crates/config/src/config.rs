@@ -18,6 +18,7 @@ pub(crate) mod public_urls;
 mod replay_table;
 mod service;
 mod sites;
+pub(crate) mod standing;
 
 pub use crate::error::ConfigError;
 pub use bounds::PORT_STEP;
@@ -30,6 +31,7 @@ pub use log::LogTable;
 pub use replay_table::chain_limits;
 pub use service::create_service;
 pub use sites::WAN_DELAY_MS_MAX;
+pub use standing::Standing;
 
 use crate::{
     answers::AnswerRules,
@@ -365,7 +367,10 @@ pub struct Config {
     members: Vec<Member>,
     policy: Policy,
     policies: Arc<PolicyChain>,
-    later: Option<Arc<epochs::Overrides>>,
+    /// The file as the operator wrote it, if a membership config overrides it.
+    local: Option<Arc<ConfigFile>>,
+    membership: Option<Arc<MembershipConfig>>,
+    standing: Standing,
     later_epochs: LaterEpochs,
     /// The policies of all groups, once their file is read.
     bundle: Option<Policy>,
@@ -412,7 +417,11 @@ impl Config {
         if file.replica.is_none() && file.sequencer.is_some() {
             return Err(ConfigError::IsSequencer);
         }
-        Self::check_either(file, folder)
+        let config = Self::check_either(file, folder)?;
+        match config.committee.contains(config.me()) {
+            true => Ok(config),
+            false => Err(ConfigError::NotAMember(config.me().0)),
+        }
     }
 
     /// Checks a replica's or a sequencer's configuration. The result for a sequencer must stay in
@@ -455,9 +464,7 @@ impl Config {
         let committee = sites::divide(committee, &file, &members, engine)?;
         let window_max = window_max(n).min(counter::window_max(engine));
         check_range("ordering.window", file.ordering.window, 4..=window_max)?;
-        if let Some(id) = file.replica.filter(|id| !committee.contains(ReplicaId(*id))) {
-            return Err(ConfigError::NotAMember(id));
-        }
+
         if engine == EngineKind::CometBft {
             check_cometbft_ports(&file)?;
         }
@@ -466,6 +473,7 @@ impl Config {
         Ok(Self {
             policies: Arc::new(PolicyChain::of(policy.clone())?),
             counter_identities: counter::parse_identities(&file, engine)?,
+            standing: Standing::Member(ReplicaId(file.number())),
             sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,
             folder,
@@ -476,7 +484,8 @@ impl Config {
             members,
             policy,
             bundle: None,
-            later: None,
+            local: None,
+            membership: None,
             later_epochs: LaterEpochs::default(),
             layer2,
             instance,
@@ -511,13 +520,16 @@ impl Config {
 
     /// Returns this replica's id.
     pub fn me(&self) -> ReplicaId {
-        ReplicaId(self.file.number())
+        match self.standing {
+            Standing::Member(id) | Standing::Learner(id, _) => id,
+            Standing::Retired | Standing::Unlisted => self.owner().replica,
+        }
     }
 
     /// Returns the owner of the data folder. Each data file names its chain and replica, and any
     /// other replica refuses it.
     pub fn owner(&self) -> Owner {
-        Owner { chain: self.chain, replica: self.me() }
+        Owner { chain: self.chain, replica: ReplicaId(self.file.number()) }
     }
 
     /// Returns the ordering engine.

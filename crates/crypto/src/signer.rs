@@ -61,6 +61,15 @@ impl Cosigner {
         Self::Mac { keyring, cosign, log }
     }
 
+    /// The public key of the cosignatures.
+    #[must_use]
+    pub fn public(&self) -> PublicKey {
+        match self {
+            Self::Ed25519(keys) => keys.cosign.public(),
+            Self::Mac { cosign, .. } => *cosign,
+        }
+    }
+
     /// Cosigns the bytes of a cosignature message (timestamp and head).
     #[must_use]
     pub fn cosign(&self, message: &[u8]) -> Signature {

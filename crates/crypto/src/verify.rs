@@ -132,7 +132,10 @@ fn member_fault(
     via: ReplicaId,
     message: &impl Claims,
 ) -> Option<MessageFault> {
-    [Some(via), message.signer()]
+    // A learner may send what nobody signs. The replica decides what it takes.
+    let is_linked =
+        via.position() < verifier.committee().ids_with_learners() && message.signer().is_none();
+    [Some(via).filter(|_| !is_linked), message.signer()]
         .into_iter()
         .flatten()
         .find(|&replica| !verifier.committee().contains(replica))

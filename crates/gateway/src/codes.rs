@@ -194,6 +194,13 @@ codes! {
     EPOCH_CHANGE = 503 "epoch-change" retry 1:
         "The members are changing, or this gateway still answers for the previous ones. Repeat the \
          request with the same Idempotency-Key, here or at another gateway.";
+    RETIRED = 503 "retired" retry 1:
+        "This member was removed from the cluster. Clients: repeat the request at another gateway, \
+         with the same Idempotency-Key. Operators: the replica erases its keys and exits once the \
+         others have begun the next epoch. Disable its service then.";
+    LEARNER_BEHIND = 503 "learner-behind" retry 2:
+        "This new member is still fetching the log, or its instance is still executing it. The \
+         change of members waits for it. `quorate status` shows its progress.";
     NO_QUORUM = 503 "no-quorum" retry 2:
         "Too many replicas are down or unreachable for the others to order requests. The message \
          names the replicas that this one cannot reach. The service is unavailable until enough of \

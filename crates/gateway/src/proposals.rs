@@ -36,6 +36,9 @@ pub struct OpenProposal {
     pub policy: String,
     /// The next membership config.
     pub config: String,
+    /// The proposal with its signed approvals, in wire form and base64.
+    #[serde(default)]
+    pub approvals: String,
 }
 
 /// A member for whom a proposal waits.

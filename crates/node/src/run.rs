@@ -13,14 +13,22 @@ use crate::{
     process::{
         SHUTDOWN_TIMEOUT, Stopping, bind, descriptors, drain, load_certificate, run_until_stopped,
     },
-    storage::{full_disk::retry_while_full, keys::load_keys, recovery},
+    storage::{
+        full_disk::retry_while_full,
+        keys::{check_listed, erase_keys, load_keys},
+        recovery,
+    },
 };
 use epoch::{Beginning, RunningEpoch};
 use lasting::Lasting;
 use quorate_config::Config;
-use quorate_gateway::{Gateway, GatewayConfig, Limits, codes::EPOCH_CHANGE, serve_operations};
+use quorate_gateway::{
+    Gateway, GatewayConfig, Limits,
+    codes::{EPOCH_CHANGE, RETIRED},
+    serve_operations,
+};
 use quorate_proof::{Coverage, PolicyChain};
-use quorate_replica::Replica;
+use quorate_replica::{Replica, epochs::departure::may_leave};
 use quorate_service::Service;
 use std::time::Duration;
 use tokio::{sync::watch, task::JoinHandle as Task, time::timeout};
@@ -46,6 +54,10 @@ pub fn run(
     service: Box<dyn Service>,
     options: &RunOptions,
 ) -> Result<Ended, RunError> {
+    if config.is_retired() {
+        erase_keys(&config);
+        return Ok(Ended::Retired(config.policies().epoch()));
+    }
     let (fatal, mut ended) = (Fatal::default(), Ended::Stopped);
     let start = async |stopping| Running::start(&config, service, &fatal, stopping).await;
     let serve = async |running: &mut Running| match running.follow_epochs().await {
@@ -135,9 +147,7 @@ impl Running {
     async fn follow_epochs(&mut self) -> Result<Ended, RunError> {
         loop {
             let node = self.node.borrow().clone();
-            let chain = PolicyChain::clone(node.status.epoch.end.wait().await);
-            let next =
-                node.config.clone().with_chain(chain).map_err(|e| RunError::new(e.code(), e))?;
+            let next = wait_for_next_epoch(&node).await?;
             let Some(ended) = self.epoch.take() else { return Ok(Ended::Stopped) };
             let state = ended.stop().await.and_then(Replica::hand_over);
             node.replies.end(&EPOCH_CHANGE.refusal("the members change"));
@@ -148,8 +158,10 @@ impl Running {
             };
             self.store_chain(&next).await?;
             if next.is_retired() {
+                erase_keys(&next);
                 return Ok(Ended::Retired(next.policies().epoch()));
             }
+            check_listed(&next)?;
             let votes = recovery::reopen(&next, &self.lasting.reader)?;
             let beginning =
                 Beginning { service, votes, previous: Some((handover, node.status.clone())) };
@@ -195,4 +207,23 @@ impl Running {
             counter.end();
         }
     }
+}
+
+/// Waits until the epoch has ended, and no peer needs this replica in it any more.
+async fn wait_for_next_epoch(node: &Node) -> Result<Config, RunError> {
+    let (config, epoch) = (&node.config, &node.status.epoch);
+    let with_chain = |chain: &PolicyChain| {
+        config.clone().with_chain(chain.clone()).map_err(|e| RunError::new(e.code(), e))
+    };
+    let next = with_chain(&*epoch.ended().await)?;
+    if next.is_retired() {
+        info!("this member was removed; it stays until the others have begun the next epoch");
+        let detail = "this member was removed; the request may have taken effect: repeat it at \
+         another gateway, with the same Idempotency-Key";
+        node.replies.end(&RETIRED.refusal(detail));
+    }
+    let chain = epoch
+        .ended_and(|chain, ahead| may_leave(config.me(), config.policies().epoch(), chain, ahead))
+        .await;
+    if chain.epoch() == next.policies().epoch() { Ok(next) } else { with_chain(&chain) }
 }

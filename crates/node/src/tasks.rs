@@ -45,6 +45,11 @@ impl Tasks {
         Some(running.spawn_on(task, &self.runtime))
     }
 
+    /// Cancels all tasks.
+    pub(crate) fn cancel(&self) {
+        let _cancelled = locked(&self.running).take();
+    }
+
     /// Cancels all tasks, and waits until they are dropped.
     pub(crate) async fn end(&self) {
         let running = locked(&self.running).take();

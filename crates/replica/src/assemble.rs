@@ -58,7 +58,9 @@ pub fn assemble(
     cosigner: Cosigner,
 ) -> Result<Replica<Engine>, AssembleError> {
     let EngineOptions { kind, view_timeout, domain, counter, endorsement } = options;
-    let (me, committee) = (config.me, membership.committee);
+    let committee = membership.committee;
+    // A learner never starts its engine.
+    let me = Some(config.me).filter(|it| committee.contains(*it)).unwrap_or_default();
     let keyring = match membership.vote_keys {
         VoteKeys::Mac(keyring) => Some(keyring),
         VoteKeys::Ed25519(_) => None,

@@ -66,6 +66,15 @@ impl Config {
         self.epochs.as_ref()?.policies.end()
     }
 
+    pub(crate) fn is_learner(&self) -> bool {
+        !self.committee.contains(self.me)
+    }
+
+    /// The number of members besides this replica.
+    pub(crate) fn peers(&self) -> u64 {
+        self.committee.n() as u64 - u64::from(!self.is_learner())
+    }
+
     /// The slot after which this epoch begins.
     pub(crate) fn base_slot(&self) -> Slot {
         self.previous_end().map_or(Slot(0), StableCertificate::slot)

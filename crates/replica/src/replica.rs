@@ -5,7 +5,7 @@
 
 use crate::{
     config::Config,
-    epochs::{Epochs, Stance},
+    epochs::{Epochs, Stance, learners},
     message::{Cosign, ExecProof, Message, Sync},
     outcomes::Outcomes,
     pipeline::{
@@ -184,9 +184,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// the configuration. The service's state and the log grow with users' data, and have none.
     #[must_use]
     pub fn queue_usage(&self) -> Vec<QueueUsage> {
-        let others = self.config.committee.n().saturating_sub(1) as u64;
+        let (others, linked) = (self.config.peers(), self.config.committee.ids_with_learners());
         let unreachable = QueueUsage::new("replica.unreachable", self.unreachable.len(), others);
-        let mut usage = vec![unreachable, self.quota.queue_usage(others)];
+        let mut usage = vec![unreachable, self.quota.queue_usage(linked as u64)];
         usage.extend(self.demand.queue_usage());
         usage.extend(self.judge.queue_usage());
         usage.extend(self.outcomes.queue_usage());
@@ -201,6 +201,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     pub fn wants(&self, from: ReplicaId, message: &Message<P::Message>) -> bool {
         let votes = self.voter.votes();
         match message {
+            _ if !self.config.committee.contains(from) && !learners::may_send(message) => false,
+            _ if self.config.is_learner() && !learners::may_receive(message) => false,
             Message::Engine(message) => votes && self.voter.engine().wants(from, message),
             Message::Cosign(cosign) => self.log.certifier().wants(from, cosign),
             Message::ExecProof(proof) => {
@@ -371,6 +373,12 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             Message::Read(it) => self.reads.on_message(at, via, it, read_facts!(self), out),
             Message::Approvals(it) => self.epochs.on_message(via, it, &mut self.quota),
             Message::ExecProof(proof) => self.add_proof(at, via, proof, out),
+            Message::Progress(_) if !self.config.committee.contains(via) => {
+                let message = Message::Progress(self.log.progress());
+                out.extend(
+                    self.quota.take(via).then_some(Effect::Send { to: To::One(via), message }),
+                );
+            }
             Message::Progress(progress) => {
                 let is_stuck = self.recovery.on_progress(via, progress);
                 if is_stuck && self.config.has_collectors && self.quota.take(via) {
@@ -429,6 +437,9 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if self.epochs.has_begun_later() {
             // The log's folder was lost. A peer will bring the chain again.
             return self.voter.retire();
+        }
+        if self.config.is_learner() {
+            return self.tick(at, out);
         }
         if epoch > Epoch(0) {
             self.voter.defer_start(votes);
@@ -847,7 +858,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     fn approve(&mut self, at: Moment, stance: Stance, out: &mut Effects<P>) {
         let facts = Facts { votes: self.may_vote() && !self.is_transferring(), ..facts!(self) };
-        self.epochs.approve(at, stance, facts, out);
+        let is_ready = facts.votes
+            || self.config.is_learner()
+                && learners::keeps_up(at.clock, self.recovery.peers(), &self.log);
+        self.epochs.approve(at, stance, Facts { votes: is_ready, ..facts }, out);
         let is_waiting = self.epochs.submitted().is_some_and(|it| self.is_running(it));
         if facts.votes
             && !is_waiting

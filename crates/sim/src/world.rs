@@ -40,6 +40,7 @@ pub(crate) mod readers;
 pub(crate) mod recovery;
 pub mod regions;
 pub mod rng;
+pub(crate) mod seats;
 pub(crate) mod transport;
 
 use crate::{
@@ -286,7 +287,7 @@ impl World {
         let (tuning, seed) = (plan.tuning, plan.seed);
         let cluster = Arc::new(cluster);
         let mut rng = Rng::new(plan.seed ^ 0x5157_4f52_4154_4531);
-        let layout = MachineLayout::new(plan.n, &plan.roles.twins);
+        let layout = plan.layout();
         let machine = |id| Machine::new(id, layout.replica_of(id), &cluster, &plan, &mut rng);
         let machines: Vec<Machine> = layout.all().map(machine).collect();
         let transport = Transport::new(plan.network.clone(), machines.len(), &mut rng.fork());
@@ -436,7 +437,13 @@ impl World {
                 }
                 self.notify_links(&links, true);
             }
-            Event::Link { id, peer, up } => self.submit_input(id, Input::Link { peer, up }),
+            Event::Link { id, peer, up } => {
+                let cluster = self.cluster_of(id);
+                if let Some(peer) = cluster.id_of(peer).filter(|it| cluster.committee.contains(*it))
+                {
+                    self.submit_input(id, Input::Link { peer, up });
+                }
+            }
             Event::Order { id, incarnation, request } => self.order(id, incarnation, &request),
             Event::Heal => self.heal(),
             Event::Approve => self.approve(),
@@ -492,7 +499,14 @@ impl World {
         })
     }
 
-    fn inject_fault(&mut self, fault: Fault) {
+    fn inject_fault(&mut self, mut fault: Fault) {
+        // A change's faults may name machines that an edit of the plan has removed.
+        let exists = |id: &MachineId| id.position() < self.machines.len();
+        match &mut fault {
+            Fault::Crash { machines, .. } => machines.retain(exists),
+            Fault::Cut { links, .. } => links.retain(|it| exists(&it.0) && exists(&it.1)),
+            _ => {}
+        }
         match fault {
             Fault::Crash { machines, power, down, empty } => {
                 self.outcome.count_injected(match (empty, power) {
@@ -603,7 +617,9 @@ impl World {
                 Action::Call { slot, calls } => self.call_instance(id, slot, &calls),
                 Action::ReadCalls(batch) => self.call_read_instance(id, batch),
                 Action::Agreed { slot, kept_up } => self.on_agreed(id, slot, &kept_up),
-                Action::Heard { slot, replica, heard } => self.on_heard(id, slot, replica, heard),
+                Action::Heard { slot, replica, heard } => {
+                    self.on_heard(id, slot, self.holder_at(id, replica), heard)
+                }
                 Action::Appended { from, items } => self.check_append(id, from, &items),
                 Action::Certified(certificate) => self.check_certificate(id, &certificate),
                 Action::Ready(ready) => {
@@ -640,7 +656,7 @@ impl World {
                 }
                 Action::Reply { ticket, reply } => self.reply(id, ticket, reply),
                 Action::Accuse(accusation) => self.check_accusation(id, &accusation),
-                Action::Forged(forged) if self.is_byzantine(forged.via) => {
+                Action::Forged(forged) if self.is_byzantine(self.holder_at(id, forged.via)) => {
                     self.outcome.count_checked("forged-refused")
                 }
                 Action::Forged(forged) => {
@@ -746,13 +762,19 @@ impl World {
     }
 
     fn check_accusation(&mut self, id: MachineId, accusation: &Accusation) {
-        let (accuser, accused) = (self.replica_of(id), accusation.replica);
+        let (accuser, accused) = (self.replica_of(id), self.holder_at(id, accusation.replica));
         if !self.is_correct(id) {
             return;
         }
         let is_faulty = self.is_byzantine(accused) || self.disks.was_ever_untrusted(accused);
-        match witness::check_accusation(self.cluster_of(id), &self.verifier, accusation, is_faulty)
-        {
+        let later =
+            (self.cluster_of(id).epoch() > Epoch(0)).then(|| self.cluster_of(id).verifier());
+        match witness::check_accusation(
+            self.cluster_of(id),
+            later.as_ref().unwrap_or(&self.verifier),
+            accusation,
+            is_faulty,
+        ) {
             Ok(evidence) => {
                 *self.outcome.accusations.entry(accusation.charge).or_default() += 1;
                 if evidence {
@@ -767,7 +789,7 @@ impl World {
 
     /// Sends a message. The adversary of a Byzantine replica may alter it first.
     fn send_message(&mut self, id: MachineId, to: &To, message: PeerMessage) {
-        let from = self.replica_of(id);
+        let from = self.id_of(id);
         match &message {
             Message::Sync(Sync::Page(page)) => {
                 self.outcome.pages += 1;
@@ -779,7 +801,7 @@ impl World {
         }
         self.observe_for_order(id, &message);
         self.observe_for_reads(id, &message);
-        let receivers = self.cluster.receivers(from, to);
+        let receivers = self.receivers(id, to, &message);
         let intent = self.intent(&message, &receivers);
         let misbehaves = self.is_adversary_active();
         let machine = &mut self.machines[id.position()];
@@ -792,7 +814,7 @@ impl World {
                 if self.is_correct(id) {
                     let signed = match &message {
                         Message::Cosign(cosign) => self.reference_log.check_head(&cosign.head),
-                        _ if !self.plan.roles.faulty.contains(&from) => {
+                        _ if !self.plan.roles.faulty.contains(&self.replica_of(id)) => {
                             witness::check_no_gap(&message)
                         }
                         _ => Ok(()),
@@ -819,7 +841,10 @@ impl World {
         let mut deliveries = Vec::new();
         let mut last_sized: Option<(Arc<PeerMessage>, u64)> = None;
         for Outgoing { to, message, after } in outgoing {
-            if self.plan.separates(self.now, self.replica_of(id), to) {
+            let to = self.holder_at(id, to);
+            if to.0 >= self.layout.members()
+                || self.plan.separates(self.now, self.replica_of(id), to)
+            {
                 continue;
             }
             let bytes = match &last_sized {

@@ -233,6 +233,12 @@ bugs! {
     ReadRightAfterStart = "read-right-after-start",
     /// An epoch ends although its next members are not ready.
     EndsWithoutReady = "ends-without-ready",
+    /// A removed member leaves as soon as it holds the epoch proof.
+    RetiresAtOnce = "retires-at-once",
+    /// A removed member leaves on the word of new members.
+    RetiresOnNewMembers = "retires-on-new-members",
+    /// Operators accept a change after which too few members stay.
+    TooFewStay = "too-few-stay",
     /// A replica executes the old engine's slots after the end slot.
     ExecutesPastEnd = "executes-past-end",
     /// A replica cosigns the end slot, and leaves the epoch, without syncing its log.

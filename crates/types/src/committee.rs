@@ -152,6 +152,19 @@ impl Committee {
         SiteId(replica.0 / self.site().n)
     }
 
+    /// The number of ids that links may have. Those from `n` on belong to learners: new members
+    /// that follow the log before their epoch, and count in no quorum.
+    #[must_use]
+    pub fn ids_with_learners(&self) -> usize {
+        2 * self.n()
+    }
+
+    /// Returns a member's site, or the site from which a learner fetches first.
+    #[must_use]
+    pub fn home_of(&self, replica: ReplicaId) -> SiteId {
+        self.site_of(ReplicaId(replica.0 % self.n))
+    }
+
     /// Whether two members are in different sites.
     #[must_use]
     pub fn are_apart(&self, one: ReplicaId, other: ReplicaId) -> bool {

@@ -62,10 +62,9 @@ impl DataFolder {
         let unreadable = |error| Failure::failed("file", error);
         let disk = FileDisk::open(log).map_err(unreadable)?;
         let overlay = Overlay::new(disk.clone()).map_err(unreadable)?;
-        let mut foreign = None;
-        for replica in 0..policy.witnesses().len() {
-            let replica = ReplicaId(u16::try_from(replica).unwrap_or(u16::MAX));
-            let owner = Owner { chain: policy.origin().chain, replica };
+        // The files name the number of their folder, which no policy tells.
+        let mut owner = Owner { chain: policy.origin().chain, replica: ReplicaId(0) };
+        loop {
             match Log::open(overlay.clone(), owner) {
                 Ok(opened) => {
                     return Ok(Self {
@@ -79,12 +78,12 @@ impl DataFolder {
                         service: configured_service(log),
                     });
                 }
-                Err(error @ LogError::Foreign { .. }) => foreign = Some(error),
+                Err(LogError::Foreign { found, .. }) if found.replica > owner.replica => {
+                    owner.replica = found.replica
+                }
                 Err(error) => return Err(log_error(error)),
             }
         }
-        let reason = foreign.map_or_else(String::new, |error| error.to_string());
-        Err(Finding::new("foreign-data", reason).into())
     }
 
     /// Returns the newest certified head.

@@ -8,8 +8,13 @@ use crate::{
     setup::{ProgramArguments, failure, print_tls_advice},
     trust::PolicyArgument,
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_client::Endpoint;
 use quorate_config::{Config, joint::late::LateMember};
 use quorate_host::program::Preamble;
+use quorate_proof::{NextEpoch, PolicyChain, Strict};
+use quorate_replica::epochs::approval::{Approvals, REQUEST_BYTES_MAX};
+use quorate_types::Wire;
 use serde_json::json;
 use std::{
     path::PathBuf,
@@ -23,7 +28,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
     quorate join https://a.example:7400 --policy policy.txt --dir replica\n  \
     quorate start --config replica/quorate.toml\n\n\
     The policy may be that of any epoch. In a folder that has a quorate.toml, the command only\n\
-    updates policy.txt.\n\n\
+    updates policy.txt and joining.txt.\n\n\
     For a program, pass --files and --run of its first version. Its rules come from the cluster.\n\
     Supply later versions with `quorate deploy` when `quorate status` asks for them.")]
 pub(crate) struct Join {
@@ -34,7 +39,7 @@ pub(crate) struct Join {
     /// The folder that `quorate member new` has made
     #[arg(long)]
     dir: PathBuf,
-    /// How long to wait for the change that admits this member
+    /// How long to wait for a quorum to accept this member
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     max_time: u64,
     /// The URL of an instance of the service that you run yourself
@@ -72,8 +77,15 @@ impl Join {
         let (me, epoch, exposed) = (config.me(), config.policies().epoch(), config.is_exposed());
         let json = json!({
             "replica": me.0, "epoch": epoch.0, "config": path.to_string_lossy(), "exposed": exposed,
+            "learner": config.joining().is_some(),
         });
-        console.result(&json, format_args!("replica {me} in epoch {epoch}"));
+        let text = match config.joining() {
+            Some(_) => format!(
+                "learner in epoch {epoch}: the members change once it runs and has caught up"
+            ),
+            None => format!("replica {me} in epoch {epoch}"),
+        };
+        console.result(&json, text);
         if !console.is_json() {
             console.note(format_args!(
                 "start it with\n  {} start --config {}",
@@ -87,6 +99,24 @@ impl Join {
         Ok(Exit::Done)
     }
 
+    /// Extends the chain, and returns the proposal that a quorum of its newest members accepts.
+    async fn fetch(
+        &self,
+        chain: &mut PolicyChain,
+        endpoint: &Endpoint,
+    ) -> Result<Option<NextEpoch>, Failure> {
+        let authorities = self.policy.authorities();
+        policies::follow(chain, endpoint, &authorities).await?;
+        let open = crate::members::fetch(&authorities, endpoint).await?.proposals;
+        let mut signed = open.iter().filter_map(|it| {
+            Approvals::from_wire(&STANDARD.decode(&it.approvals).ok()?, REQUEST_BYTES_MAX).ok()
+        });
+        let current = chain.newest();
+        let accepted = signed
+            .find(|it| it.proves_acceptance(current, &Strict) && it.next.check(current).is_ok());
+        Ok(accepted.map(|it| NextEpoch::clone(&it.next)))
+    }
+
     fn wait_until_listed(&self, member: &LateMember, console: &Console) -> Result<Config, Failure> {
         let given = self.policy.given().ok_or_else(|| {
             Failure::usage("policy-needed", "joining needs a trusted policy")
@@ -95,20 +125,22 @@ impl Join {
         let (mut chain, endpoint) = (policies::read(&given)?, parse_url(&self.url)?.endpoint);
         let (started, mut reported) = (Instant::now(), None);
         loop {
-            let obstacle = match block_on(policies::follow(
-                &mut chain,
-                &endpoint,
-                &self.policy.authorities(),
-            ))? {
-                Ok(()) => match member.join(&chain).map_err(|error| failure(&error))? {
+            let obstacle = match block_on(self.fetch(&mut chain, &endpoint))? {
+                Ok(accepted) => match member
+                    .join(&chain, accepted.as_ref())
+                    .map_err(|error| failure(&error))?
+                {
                     Some(config) => return Ok(config),
                     None => Failure::failed(
                         "join-unlisted",
-                        format!("epoch {} does not list this member's keys", chain.epoch()),
+                        format!(
+                            "neither epoch {} nor an accepted proposal admits this member's keys",
+                            chain.epoch()
+                        ),
                     )
                     .hint("`quorate proposals URL` shows what the change waits for"),
                 },
-                // The gateway may be restarting for this very change.
+
                 Err(failure) if failure.exit == Exit::Failed => failure,
                 Err(failure) => return Err(failure),
             };

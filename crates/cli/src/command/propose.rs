@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub(crate) enum Propose {
     /// Give a member's id to a new member
     #[command(after_help = "Examples:\n  \
-        quorate propose replace r2 --member e.toml --without r2 --config replica/quorate.toml")]
+        quorate propose replace r2 --member e.toml --config replica/quorate.toml")]
     Replace {
         /// The member that leaves, such as r2
         #[arg(value_parser = parse_replica)]

@@ -136,7 +136,7 @@ impl Snapshot {
         let manifest = Manifest {
             format: FORMAT.to_owned(),
             origin: config.policy().origin_text().to_owned(),
-            replica: config.me().0,
+            replica: config.owner().replica.0,
             service: config.file().service.clone(),
             size: head.size,
             root: quorate_proof::digest_value(&head.root),

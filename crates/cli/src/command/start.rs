@@ -37,9 +37,7 @@ impl Start {
 
     fn run_replica(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let config = files::load_config(&self.config)?;
-        if config.is_retired() {
-            return Ok(report_retired(config.policies().epoch(), console));
-        }
+
         let service = config
             .service(program.services())
             .map_err(|error| Failure::config(&self.config, &error))?;

@@ -4,7 +4,7 @@ use super::{Config, ConfigError, ConfigFile, public_urls, read_text};
 use crate::member::{Member, MemberFile, parse_members};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
-    MembershipLine, Policy, PolicyChain, PolicyChainError, PublicUrl, Strict, Successor,
+    MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PublicUrl, Strict, Successor,
 };
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Epoch, Index, PublicKey};
@@ -49,15 +49,6 @@ pub(crate) fn refused(reason: impl std::fmt::Display) -> ConfigError {
     }
 }
 
-/// What only a chain with changed members has.
-#[derive(Clone, Debug)]
-pub(super) struct Overrides {
-    /// The file as the operator wrote it.
-    local: ConfigFile,
-    membership: MembershipConfig,
-    is_retired: bool,
-}
-
 impl Config {
     /// Refuses a mode whose members cannot change.
     pub fn check_changeable(&self) -> Result<(), ConfigError> {
@@ -75,7 +66,7 @@ impl Config {
     /// The current epoch's config, from epoch 1 on.
     #[must_use]
     pub fn membership(&self) -> Option<&MembershipConfig> {
-        self.later.as_ref().map(|it| &it.membership)
+        self.membership.as_deref()
     }
 
     /// The later epochs, as this configuration's instances see them.
@@ -108,13 +99,7 @@ impl Config {
     /// The file without what later epochs override.
     #[must_use]
     pub fn local_file(&self) -> &ConfigFile {
-        self.later.as_ref().map_or(&self.file, |it| &it.local)
-    }
-
-    /// Whether this folder's member was removed. Its id then belongs to another one.
-    #[must_use]
-    pub fn is_retired(&self) -> bool {
-        self.later.as_ref().is_some_and(|it| it.is_retired)
+        self.local.as_deref().unwrap_or(&self.file)
     }
 
     /// The members of all earlier epochs.
@@ -145,9 +130,17 @@ impl Config {
         &self,
         membership: MembershipConfig,
     ) -> Result<Self, ConfigError> {
+        let config = self.with_members(&membership.members, &membership.public_urls)?;
+        Ok(Self { membership: Some(membership.into()), ..config })
+    }
+
+    pub(super) fn with_members(
+        &self,
+        members: &[MemberFile],
+        urls: &[String],
+    ) -> Result<Self, ConfigError> {
         let local = self.local_file().clone();
-        let mut file = ConfigFile { members: membership.members.clone(), ..local.clone() };
-        let mut is_retired = true;
+        let mut file = ConfigFile { members: members.to_vec(), ..local.clone() };
         for member in &mut file.members {
             // Operators may reach each other through tunnels or private networks.
             if let Some(known) =
@@ -155,14 +148,12 @@ impl Config {
             {
                 member.address.clone_from(&known.address);
                 member.operations.clone_from(&known.operations);
-                is_retired &= Some(known.id) != local.replica;
             }
         }
         if file.public_urls.is_empty() {
-            file.public_urls.clone_from(&membership.public_urls);
+            file.public_urls = urls.to_vec();
         }
-        let later = Some(Arc::new(Overrides { local, membership, is_retired }));
-        Ok(Self { later, ..Self::check(file, self.folder.clone())? })
+        Ok(Self { local: Some(local.into()), ..Self::check_either(file, self.folder.clone())? })
     }
 
     /// Applies a successor, whose policy must follow from its config and from this file.
@@ -204,7 +195,17 @@ impl Config {
     }
 
     /// Moves to the newest epoch of a verified chain.
-    pub fn with_chain(mut self, chain: PolicyChain) -> Result<Self, ConfigError> {
+    pub fn with_chain(self, chain: PolicyChain) -> Result<Self, ConfigError> {
+        let joining = self.read_joining()?;
+        self.with_chain_and_proposal(chain, joining)
+    }
+
+    /// `joining` is the proposal that admits this folder's member, if it is new.
+    pub(crate) fn with_chain_and_proposal(
+        mut self,
+        chain: PolicyChain,
+        joining: Option<NextEpoch>,
+    ) -> Result<Self, ConfigError> {
         if chain.at(Epoch(0)).is_none() {
             let message = "a replica's policy file must begin at epoch 0; \
                            write it with `quorate policy chain`"
@@ -213,12 +214,18 @@ impl Config {
         }
         let Some(successor) = chain.proofs().next_back().and_then(|it| it.next.successors.first())
         else {
+            if let Some(next) = &joining {
+                // A new member's own file lists the next members.
+                self =
+                    self.with_members(&MembershipConfig::of(&next.successors[0])?.previous, &[])?;
+            }
             let path = self.folder.join(self.file.policy.clone().unwrap_or_default());
-            return self.check_policy_text(chain.first().text().to_owned(), path).map(|()| self);
+            self.check_policy_text(chain.first().text().to_owned(), path)?;
+            return self.with_standing(joining);
         };
         let current = self.with_successor(successor)?;
         current.later_epochs.set(self.list_epochs(&chain)?.into());
-        Ok(Self { policies: Arc::new(chain), ..current })
+        Self { policies: Arc::new(chain), ..current }.with_standing(joining)
     }
 }
 

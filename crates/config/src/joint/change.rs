@@ -124,6 +124,9 @@ fn secret_hash(config: &Config) -> Result<Option<String>, ConfigError> {
     if let Some(membership) = config.membership() {
         return Ok(membership.secret.clone());
     }
+    if config.joining().is_some() {
+        return Ok(config.first_secret());
+    }
     match has_secret(config).then(|| CommonSecret::read(&config.keys())).transpose() {
         Ok(secret) => Ok(secret.map(|it| it.hash().to_string())),
         Err(_) if config.program().is_none() => Ok(None),

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     config::{
-        Config, ConfigError, ConfigFile, MembershipConfig, epochs::read_chain, folder_of,
-        is_external, read_text,
+        Config, ConfigError, ConfigFile, MembershipConfig, Standing, epochs::read_chain, folder_of,
+        is_external, read_text, standing::ProposalFile,
     },
     init::{
         ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging,
@@ -18,7 +18,7 @@ use crate::{
     member::MEMBER_FILE,
     secrets::Secrets,
 };
-use quorate_proof::PolicyChain;
+use quorate_proof::{NextEpoch, PolicyChain};
 use quorate_system::files;
 use std::path::PathBuf;
 use toml::{Table, Value};
@@ -41,24 +41,30 @@ impl LateMember {
         self.dir.join("quorate.toml")
     }
 
-    /// Writes the member's files, if the newest epoch of a verified chain lists its keys. It gets
-    /// no vote log, so it will rejoin. If the files exist, only the policy file is updated.
-    pub fn join(&self, chain: &PolicyChain) -> Result<Option<Config>, InitError> {
+    /// Writes the member's files, if the newest epoch of a verified chain lists its keys, or if a
+    /// proposal that a quorum accepts makes it a learner. An existing `quorate.toml` stays as it
+    /// is.
+    pub fn join(
+        &self,
+        chain: &PolicyChain,
+        accepted: Option<&NextEpoch>,
+    ) -> Result<Option<Config>, InitError> {
         let path = self.config_path();
         if path.exists() {
-            return self.update(chain.clone()).map(Some);
+            return self.update(chain.clone(), accepted);
         }
         let (own, keys) =
             (Roster::read_replica(&self.dir.join(MEMBER_FILE))?, self.dir.join("keys"));
         if !own.matches_secrets(&Secrets::read(&keys)?) {
             return Err(JointSetupError::NotListed(keys).into());
         }
-        let Some(MembershipConfig { settings, members, .. }) = MembershipConfig::all(chain)?.pop()
-        else {
-            return Ok(None);
+        let proposed = accepted.map(|it| MembershipConfig::of(&it.successors[0])).transpose()?;
+        let own_id = |config: &MembershipConfig| {
+            Some(config.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&own.cosign))?.id)
         };
-        let Some(id) =
-            members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&own.cosign)).map(|it| it.id)
+        let mut configs = MembershipConfig::all(chain)?.pop().into_iter().chain(proposed);
+        let Some((id, MembershipConfig { settings, members, .. })) =
+            configs.find_map(|it| Some((own_id(&it)?, it)))
         else {
             return Ok(None);
         };
@@ -70,7 +76,11 @@ impl LateMember {
         let file =
             with_settings(config_file(&plan, &cluster, id, own.port, &contact.host()), &settings)?;
         let text = config_text_with(&file, true);
-        let config = Config::parse(&text, folder_of(&path)?)?.with_chain(chain.clone())?;
+        let config = Config::parse(&text, folder_of(&path)?)?
+            .with_chain_and_proposal(chain.clone(), accepted.cloned())?;
+        if *config.standing() == Standing::Unlisted {
+            return Ok(None);
+        }
         let staging = begin_staging(&self.dir)?;
         copy_program(&plan, staging.path())?;
         self.write_chain(&config)?;
@@ -79,18 +89,25 @@ impl LateMember {
         Ok(Some(config))
     }
 
-    fn update(&self, mut chain: PolicyChain) -> Result<Config, InitError> {
+    fn update(
+        &self,
+        mut chain: PolicyChain,
+        accepted: Option<&NextEpoch>,
+    ) -> Result<Option<Config>, InitError> {
         let path = self.config_path();
         let config = Config::parse(&read_text(&path)?, folder_of(&path)?)?;
         // A gateway that lags must not set the file back.
         if let Ok(known) = read_chain(&self.policy_path(&config)) {
             chain.merge(&known).map_err(ConfigError::from)?;
         }
-        let config = config.with_chain(chain)?;
-        if config.policies().end().is_some() {
+        if accepted.is_none() && chain.end().is_none() && config.joining_path().exists() {
+            return Ok(None);
+        }
+        let config = config.with_chain_and_proposal(chain, accepted.cloned())?;
+        if config.policies().end().is_some() || config.joining().is_some() {
             self.write_chain(&config)?;
         }
-        Ok(config)
+        Ok(Some(config).filter(|it| *it.standing() != Standing::Unlisted))
     }
 
     fn policy_path(&self, config: &Config) -> PathBuf {
@@ -98,9 +115,16 @@ impl LateMember {
     }
 
     fn write_chain(&self, config: &Config) -> Result<(), InitError> {
-        let path = self.policy_path(config);
-        files::write(&path, config.policies().text())
-            .map_err(|source| InitError::Write { path, source })
+        let write = |path: PathBuf, text| {
+            files::write(&path, text).map_err(|source| InitError::Write { path, source })
+        };
+        if let Some(next) = config.joining() {
+            write(
+                config.joining_path(),
+                toml::to_string(&ProposalFile::of(next)).map_err(mismatch)?,
+            )?;
+        }
+        write(self.policy_path(config), config.policies().text())
     }
 
     fn plan(&self, name: &str, settings: &Settings) -> Result<ClusterPlan, ConfigError> {

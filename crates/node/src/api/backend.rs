@@ -95,7 +95,11 @@ impl Node {
         let routes = &self.config.file().instance.read_routes;
         let has_route =
             self.config.instance().is_none() || route::is_read_path(routes, &request.path);
-        if !has_route || !is_eligible(request) || !self.links.all_take_reads() {
+        if !has_route
+            || !is_eligible(request)
+            || !self.links.all_take_reads()
+            || self.refusal_of_outsider().is_some()
+        {
             return None;
         }
         let (ticket, receiver) = self.replies.register();
@@ -108,6 +112,9 @@ impl Node {
     /// Returns the reason why the replica could not answer a request now.
     pub(super) fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
         let status = &self.status;
+        if let Some(refusal) = self.refusal_of_outsider() {
+            return Some(refusal);
+        }
         let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
         if !status.disk_takes_writes() {
             return not_ready("the disk is full, or read-only");
@@ -188,7 +195,7 @@ impl Node {
     }
 
     /// Appends the cause of an outage to its refusal, if the cause is known.
-    fn with_cause(&self, mut outage: Refusal) -> Refusal {
+    pub(super) fn with_cause(&self, mut outage: Refusal) -> Refusal {
         if let Some(mismatch) = self.settings_mismatch() {
             outage.detail += &format!("; {mismatch}");
         }
@@ -454,6 +461,7 @@ impl Node {
     ) -> Result<TimedResponse, Refusal> {
         self.status.metrics.requests.inc_by(since.is_none().into());
         self.links.check_understood(&request)?;
+        self.refusal_of_outsider().map_or(Ok(()), Err)?;
 
         let started = Instant::now();
         let _permit = tokio::select! {
@@ -508,6 +516,11 @@ impl Node {
         if resource == Resource::Proposals {
             let body = serde_json::to_vec(&*locked(&self.proposals)).unwrap_or_default().into();
             return Ok(ResourceBody { content_type: "application/json", body });
+        }
+        if matches!(resource, Resource::Proof(_) | Resource::Checkpoint)
+            && self.config.joining().is_some()
+        {
+            self.refusal_of_outsider().map_or(Ok(()), Err)?;
         }
         if let Resource::Proof(index) = resource {
             self.await_certificate(index).await;

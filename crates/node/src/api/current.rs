@@ -27,7 +27,7 @@ impl CurrentNode {
             let (epoch, reachability) = (&node.status.epoch, &node.status.reachability);
             let mut refusal = tokio::select! {
                 biased;
-                _ = epoch.end.wait() => match nodes.changed().await {
+                _ = epoch.ended() => match nodes.changed().await {
                     Ok(()) => continue,
                     Err(_) => EPOCH_CHANGE.refusal("the replica is stopping"),
                 },

@@ -235,7 +235,7 @@ impl barrier::Outlet<Action> for Outlet {
             Action::DiskLost => self.with_host(Host::on_disk_lost),
             Action::Agreed { slot, kept_up } => self.with_host(|it| it.on_agreed(slot, kept_up)),
             Action::Reply { ticket, reply } => self.replies.answer(ticket, reply),
-            Action::EndEpoch(chain) => drop(self.status.epoch.end.set(chain)),
+            Action::EndEpoch(chain) => self.status.epoch.end_with(chain, None),
             Action::Halt(reason) => self.fatal.halt("halted", reason),
             Action::ToOrderer(ToOrderer::Ring(request)) => {
                 if let Some(group) = &self.ordering_group {

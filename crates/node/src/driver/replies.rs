@@ -47,6 +47,11 @@ impl Replies {
         self.refuse_all(refusal);
     }
 
+    /// What all requests get, if the epoch has ended.
+    pub(crate) fn final_refusal(&self) -> Option<&Refusal> {
+        self.end.get()
+    }
+
     /// Sends a reply to the holder of the ticket, if it still waits.
     pub(crate) fn answer(&self, ticket: Ticket, reply: Reply) {
         if let Some(sender) = locked(&self.waiting).remove(&ticket) {

@@ -6,7 +6,7 @@
 use super::frame::{put_frame, read_bytes, read_length};
 use quorate_config::settings::SharedSettings;
 use quorate_proof::{PolicyChain, Strict};
-use quorate_types::{Epoch, PublicKey, Slot};
+use quorate_types::{Epoch, PublicKey, ReplicaId, Slot};
 use std::{collections::BTreeMap, io, sync::Arc};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
@@ -23,9 +23,10 @@ pub(crate) struct EpochHandshake {
     /// The TLS keys of earlier members. They get the chain, and no link.
     pub(crate) former: Vec<PublicKey>,
     /// The TLS keys of the current ones. Only they may send a chain, and each only one at a time.
-    pub(crate) members: BTreeMap<PublicKey, tokio::sync::Mutex<()>>,
+    pub(crate) members: BTreeMap<PublicKey, (ReplicaId, tokio::sync::Mutex<()>)>,
     pub(crate) stable_slot: Box<dyn Fn() -> Slot + Send + Sync>,
-    pub(crate) on_later: Box<dyn Fn(PolicyChain) + Send + Sync>,
+    /// Gets a peer's longer chain, and the stable slot that it claims.
+    pub(crate) on_later: Box<dyn Fn(ReplicaId, Slot, PolicyChain) + Send + Sync>,
 }
 
 impl EpochHandshake {
@@ -49,23 +50,23 @@ impl EpochHandshake {
             );
             link.write_all(&buffer).await?;
             link.shutdown().await?;
-        } else if let Some(turn) = self.members.get(peer) {
+        } else if let Some((id, turn)) = self.members.get(peer) {
             let _turn = turn.lock().await;
             let length = read_length(link).await?.unwrap_or(0);
-            let chain = self.extended(&read_bytes(link, length).await?);
-            (self.on_later)(
-                chain.ok_or_else(|| io::Error::other("the peer does not prove its epoch"))?,
-            );
+            let (stable, chain) = self
+                .extended(&read_bytes(link, length).await?)
+                .ok_or_else(|| io::Error::other("the peer does not prove its epoch"))?;
+            (self.on_later)(*id, stable, chain);
         }
         Err(io::Error::other(OtherEpoch(epoch)))
     }
 
-    fn extended(&self, frame: &[u8]) -> Option<PolicyChain> {
-        let (_, text) = str::from_utf8(frame).ok()?.split_once('\n')?;
+    fn extended(&self, frame: &[u8]) -> Option<(Slot, PolicyChain)> {
+        let (stable, text) = str::from_utf8(frame).ok()?.split_once('\n')?;
         // Anybody can make a long valid chain that begins elsewhere.
         text.strip_prefix(&PolicyChain::of(self.policies.newest().clone()).ok()?.text())?;
         let mut chain = PolicyChain::clone(&self.policies);
         chain.merge(&PolicyChain::parse(text, &Strict).ok()?).ok()?;
-        (chain.epoch() > self.policies.epoch()).then_some(chain)
+        (chain.epoch() > self.policies.epoch()).then_some((Slot(stable.parse().ok()?), chain))
     }
 }

@@ -7,6 +7,7 @@
 //! | `handshakes` | limits the handshakes in progress |
 //! | `accept` | accepts connections at a link port |
 //! | `blocked` | cuts links, as an injected fault |
+//! | `learners` | lists the new members that may link before their epoch |
 //! | `frame` | delimits messages |
 //! | `queue` | buffers the frames for a peer |
 //! | `takeovers` | detects two processes with one peer's keys |
@@ -27,18 +28,20 @@ pub(crate) mod duplex;
 pub(crate) mod epochs;
 pub(crate) mod frame;
 mod handshakes;
+mod learners;
 mod queue;
 mod settings;
 mod takeovers;
 pub(crate) mod tls;
 
-use crate::tasks;
+use crate::tasks::{self, Tasks};
 use accept::{Accepted, keep_accepting};
 use blocked::Blocked;
 use bytes::Bytes;
 use directions::{Direction, Directions};
 use duplex::Incoming;
 use frame::{put_frame, read_bytes, read_length};
+use learners::{ClearOnDrop, LearnerLink, Learners};
 use queue::SendQueue;
 use quorate_config::FRAME_BYTES_MAX;
 use quorate_gateway::codes::KEY_FORM;
@@ -46,6 +49,7 @@ use quorate_proof::idempotency::has_bare_key;
 use quorate_system::locked;
 use quorate_types::{PublicKey, Refusal, ReplicaId, Request};
 use std::{
+    collections::BTreeMap,
     io,
     net::SocketAddr,
     sync::{
@@ -59,6 +63,7 @@ use tls::{Connector, Dialler, Identity, code_of};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, split},
     net::{TcpListener, TcpStream},
+    sync::watch,
     task::AbortHandle,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
@@ -84,7 +89,7 @@ const WRITE_BYTES: usize = 256 << 10;
 const UNKNOWN_PEER: &str = "link-stranger";
 
 /// Another replica, as a link sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Peer {
     pub(crate) id: ReplicaId,
     pub(crate) address: String,
@@ -106,6 +111,8 @@ pub(crate) trait Receive: Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct Links {
     peers: Arc<[Option<Arc<Outgoing>>]>,
+    learners: Learners,
+    admitted: watch::Sender<Vec<Peer>>,
     blocked: Blocked,
 }
 
@@ -155,38 +162,30 @@ impl Links {
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
         let (keys, sequencers): (Vec<_>, Vec<_>) = sequencers.into_iter().unzip();
         let acceptor = identity.acceptor(members, &keys)?;
-        let blocked = acceptor.blocked.clone();
+        let (blocked, learners) = (acceptor.blocked.clone(), acceptor.learners.clone());
+        let dialler = LinkStarter {
+            identity: identity.clone(),
+            blocked: blocked.clone(),
+            receive: receive.clone(),
+        };
         let mut links = vec![None; size];
         for peer in peers {
-            let (up, sent_bytes, needs_quoted_keys, mismatch) = Default::default();
-            let link = Arc::new(Outgoing {
-                queue: SendQueue::new(),
-                up,
-                directions: Directions::default(),
-                sent_bytes,
-                needs_quoted_keys,
-                lacks_reads: AtomicBool::default(),
-                takes_approvals: AtomicBool::default(),
-                mismatch,
-            });
-            let connector = identity.connector(peer.key)?;
-            tasks::spawn(keep_dialling(
-                peer.clone(),
-                connector,
-                link.clone(),
-                blocked.clone(),
-                receive.clone(),
-            ));
-            links[peer.id.position()] = Some(link);
+            links[peer.id.position()] = Some(dialler.start(peer)?);
         }
-        let current = Mutex::new((0..size).map(|_| None).collect());
-        let incoming =
-            IncomingLinks { receive, blocked: blocked.clone(), current, peers: links.clone() };
+        let (admitted, changes) = watch::channel(Vec::new());
+        tasks::spawn(dialler.follow(changes, learners.clone()));
+        let incoming = IncomingLinks {
+            receive,
+            blocked: blocked.clone(),
+            current: Mutex::default(),
+            peers: links.clone(),
+            learners: learners.clone(),
+        };
         tasks::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
             Dialler::Replica(replica) => incoming.begin(replica, accepted),
             Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
         }));
-        Ok(Self { peers: links.into(), blocked })
+        Ok(Self { peers: links.into(), learners, admitted, blocked })
     }
 
     /// Queues a frame for a peer. Never waits; see [`SendQueue`].
@@ -200,7 +199,25 @@ impl Links {
                 peer.sent_bytes.fetch_add(bytes.len() as u64, Relaxed);
             }
             peer.queue.push(bytes);
+        } else if let Some((learner, _)) = self.learners.get(to) {
+            learner.queue.push(bytes);
         }
+    }
+
+    /// Links with these learners, and with no others.
+    pub(crate) fn set_learners(&self, learners: Vec<Peer>) {
+        if *self.admitted.borrow() != learners {
+            self.admitted.send_replace(learners);
+        }
+    }
+
+    /// The learners whose links are up.
+    pub(crate) fn linked_learners(&self) -> Vec<Peer> {
+        locked(&self.learners.0)
+            .iter()
+            .filter(|it| it.outgoing.directions.are_up())
+            .map(|it| it.peer.clone())
+            .collect()
     }
 
     /// Closes and refuses the links with these peers, and allows all others.
@@ -248,6 +265,52 @@ impl Links {
     fn outgoing(&self) -> impl Iterator<Item = (ReplicaId, &Outgoing)> {
         let all = (0..).map(ReplicaId).zip(self.peers.iter());
         all.filter_map(|(peer, link)| Some((peer, link.as_deref()?)))
+    }
+}
+
+/// Starts to dial peers.
+struct LinkStarter<R> {
+    identity: Identity,
+    blocked: Blocked,
+    receive: Arc<R>,
+}
+
+impl<R: Receive> LinkStarter<R> {
+    fn start(&self, peer: &Peer) -> Result<Arc<Outgoing>, rustls::Error> {
+        let (up, directions, sent_bytes, mismatch) = Default::default();
+        let (needs_quoted_keys, lacks_reads, takes_approvals) = Default::default();
+        let link = Arc::new(Outgoing {
+            queue: SendQueue::new(),
+            up,
+            directions,
+            sent_bytes,
+            needs_quoted_keys,
+            lacks_reads,
+            takes_approvals,
+            mismatch,
+        });
+        let connector = self.identity.connector(peer.key)?;
+        tasks::spawn(keep_dialling(
+            peer.clone(),
+            connector,
+            link.clone(),
+            self.blocked.clone(),
+            self.receive.clone(),
+        ));
+        Ok(link)
+    }
+
+    /// Keeps links with the admitted learners, until this task ends.
+    async fn follow(self, mut admitted: watch::Receiver<Vec<Peer>>, learners: Learners) {
+        let learners = ClearOnDrop(learners);
+        while admitted.changed().await.is_ok() {
+            let link = |peer: &Peer| {
+                let tasks = Tasks::new();
+                let outgoing = tasks.enter(|| self.start(peer)).ok()?;
+                Some(LearnerLink { peer: peer.clone(), outgoing, tasks })
+            };
+            *locked(&learners.0.0) = admitted.borrow_and_update().iter().filter_map(link).collect();
+        }
     }
 }
 
@@ -366,8 +429,9 @@ struct IncomingLinks<R> {
     receive: Arc<R>,
     blocked: Blocked,
     peers: Vec<Option<Arc<Outgoing>>>,
+    learners: Learners,
     /// The newest link of each peer. A peer that dials again has lost the one before.
-    current: Mutex<Vec<Option<IncomingLink>>>,
+    current: Mutex<BTreeMap<ReplicaId, IncomingLink>>,
 }
 
 /// A peer's newest link.
@@ -380,9 +444,11 @@ struct IncomingLink {
 impl<R: Receive> IncomingLinks<R> {
     fn begin(&self, from: ReplicaId, Accepted { address, stream }: Accepted) {
         let (receive, blocked) = (Arc::clone(&self.receive), self.blocked.clone());
-        let Some(Some(peer)) = self.peers.get(from.position()) else { return };
+        let member =
+            self.peers.get(from.position()).cloned().flatten().map(|it| (it, Tasks::current()));
+        let Some((peer, tasks)) = member.or_else(|| self.learners.get(from)) else { return };
         let open = peer.directions.open(Direction::Incoming, from, &receive);
-        let task = tasks::spawn(async move {
+        let task = tasks.spawn(async move {
             let _open = open;
             if let Ok(Err(error)) = blocked.guard(from, receive_all(from, stream, &*receive)).await
             {
@@ -390,9 +456,9 @@ impl<R: Receive> IncomingLinks<R> {
             }
         });
         let mut current = locked(&self.current);
-        let Some(newest) = current.get_mut(from.position()) else { return };
+
         let mut takeovers = Takeovers::default();
-        if let Some(previous) = newest.take() {
+        if let Some(previous) = current.remove(&from) {
             takeovers = previous.takeovers;
             if !previous.link.is_finished() && takeovers.count(Instant::now()) {
                 let (one, other) = (previous.from, address);
@@ -401,7 +467,7 @@ impl<R: Receive> IncomingLinks<R> {
             }
             previous.link.abort();
         }
-        *newest = task.map(|link| IncomingLink { link, from: address, takeovers });
+        current.extend(task.map(|link| (from, IncomingLink { link, from: address, takeovers })));
     }
 }
 

@@ -19,6 +19,7 @@
 
 use super::{
     epochs::{EPOCH_FIELD, EpochHandshake, OtherEpoch},
+    learners::Learners,
     settings::{self, Compared, POLICY_FIELD, SettingsDiffer},
 };
 use quorate_config::settings::{SettingDifference, SharedSettings};
@@ -152,6 +153,7 @@ impl LinkProtocol {
 }
 
 /// This process's side of every handshake.
+#[derive(Clone)]
 pub(crate) struct Identity {
     chain: Chain,
     protocol: LinkProtocol,
@@ -215,7 +217,9 @@ impl Identity {
     ) -> Result<Acceptor, Error> {
         let former = self.protocol.epochs.iter().flat_map(|it| it.former.iter().copied());
         let keys = diallers.iter().map(|(_, key)| *key).chain(former).collect();
-        let verifier = PinnedKeys { keys, provider: self.provider.clone() };
+        let learners = Learners::default();
+        let verifier =
+            PinnedKeys { keys, learners: learners.clone(), provider: self.provider.clone() };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
@@ -230,6 +234,7 @@ impl Identity {
             sequencers,
             diallers,
             blocked: Default::default(),
+            learners,
         })
     }
 
@@ -249,7 +254,11 @@ impl Identity {
     }
 
     fn connector_for(&self, key: PublicKey, protocol: LinkProtocol) -> Result<Connector, Error> {
-        let verifier = PinnedKeys { keys: vec![key], provider: self.provider.clone() };
+        let verifier = PinnedKeys {
+            keys: vec![key],
+            learners: Learners::default(),
+            provider: self.provider.clone(),
+        };
         let resolver = AlwaysResolvesClientRawPublicKeys::new(self.key.clone());
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
@@ -284,6 +293,7 @@ pub(crate) struct Acceptor {
     sequencers: LinkProtocol,
     diallers: Vec<(Dialler, PublicKey)>,
     pub(super) blocked: super::Blocked,
+    pub(super) learners: Learners,
 }
 
 impl Acceptor {
@@ -297,8 +307,12 @@ impl Acceptor {
         let agreed = Agreed::of(stream.get_ref().1);
         let dialler = self.diallers.iter().find(|(_, known)| Some(*known) == agreed.peer);
         let Some((peer, _)) = dialler else {
+            let key = agreed.peer;
             self.replicas.check(agreed, &mut stream, false).await?;
-            return Err(io::Error::other("the peer is no longer a member"));
+            let learner = key
+                .and_then(|it| self.learners.id_of(&it))
+                .ok_or_else(|| io::Error::other("the peer is no longer a member"))?;
+            return Ok((Dialler::Replica(learner), stream));
         };
         let protocol = match peer {
             Dialler::Replica(id) => self.blocked.check(*id).map(|()| &self.replicas)?,
@@ -365,12 +379,15 @@ fn key_in(presented: &[u8]) -> Option<PublicKey> {
 #[derive(Debug)]
 struct PinnedKeys {
     keys: Vec<PublicKey>,
+    learners: Learners,
     provider: Arc<CryptoProvider>,
 }
 
 impl PinnedKeys {
     fn check(&self, presented: &CertificateDer<'_>) -> Result<(), Error> {
-        if key_in(presented).is_some_and(|key| self.keys.contains(&key)) {
+        if key_in(presented)
+            .is_some_and(|key| self.keys.contains(&key) || self.learners.id_of(&key).is_some())
+        {
             return Ok(());
         }
         let reason = OtherError(Arc::new(io::Error::other("the peer's key belongs to no member")));

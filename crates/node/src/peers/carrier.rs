@@ -92,7 +92,7 @@ pub(crate) struct BodyCarrier<M = PeerMessage> {
 impl<M: Wire + Send + 'static> BodyCarrier<M> {
     /// Creates a carrier that sends nothing before [`Self::start`].
     pub(crate) fn new(parts: CarrierParts<M>) -> Arc<Self> {
-        let n = parts.committee.n();
+        let n = parts.committee.ids_with_learners();
         Arc::new(Self {
             tasks: Tasks::current(),
             started: Instant::now(),
@@ -192,6 +192,10 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     pub(crate) fn receive(self: &Arc<Self>, from: ReplicaId, frame: &[u8]) -> bool {
         let bytes = frame.strip_prefix(PREFIX).filter(|_| self.parts.outlines);
         let message = bytes.and_then(|bytes| Message::from_wire(bytes, bytes.len()).ok());
+        // A learner only fetches bodies.
+        if !self.parts.committee.contains(from) && !matches!(message, Some(Message::Ask(..))) {
+            return message.is_some();
+        }
         if let (Some(Message::Piece(_, SIDE_MESSAGE_OFFSET, side_message)), Some(handler)) =
             (&message, self.side_message.get())
         {

@@ -107,7 +107,9 @@ impl Checkpoints {
         loop {
             let outgoing = tokio::select! {
                 _ = period.tick() => {
-                    let up = links.states().filter(|link| link.up).map(|link| link.peer).collect();
+                    let members = links.states().filter(|link| link.up).map(|link| link.peer);
+                    let learners = links.linked_learners().into_iter().map(|it| it.id);
+                    let up = members.chain(learners).collect();
                     let blocked = status.instance().and_then(InstanceMetrics::blocked_at);
                     let needed = blocked.map_or(0, |entry| entry.next().0);
                     sync.tick(up, needed.max(log.pruned_below())).await

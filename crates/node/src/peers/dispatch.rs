@@ -36,7 +36,8 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
         if self.carrier.receive(from, &bytes)
             || self.secret.as_ref().is_some_and(|it| it.receive(from, &bytes))
-            || self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
+            || self.status.reachability.is_member(from)
+                && self.shares.as_ref().is_some_and(|shares| shares.receive(from, &bytes))
             || self.checkpoints.as_ref().is_some_and(|it| it.receive(from, &bytes))
         {
             return Ok(());
@@ -54,8 +55,10 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     }
 
     fn link(&self, peer: ReplicaId, up: bool) {
-        self.status.reachability.link(peer, up);
-        self.inbox.notify(Notice::Link { peer, up });
+        if self.status.reachability.is_member(peer) {
+            self.status.reachability.link(peer, up);
+            self.inbox.notify(Notice::Link { peer, up });
+        }
     }
 }
 

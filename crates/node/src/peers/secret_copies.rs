@@ -25,9 +25,12 @@ pub(crate) struct SecretCopies {
 }
 
 impl SecretCopies {
-    /// Returns `None` in epoch 0, and for a chain without a secret.
+    /// Returns `None` for a chain without a secret.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
-        let (keys, hash) = (config.keys(), config.membership()?.secret.clone()?);
+        let keys = config.keys();
+        let hash = config
+            .first_secret()
+            .or_else(|| Some(CommonSecret::read(&keys).ok()?.hash().to_string()))?;
         let secret = Mutex::new(CommonSecret::read(&keys).ok());
         Some(Arc::new(Self { keys, hash, secret, links: OnceLock::new() }))
     }

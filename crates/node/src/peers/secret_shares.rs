@@ -27,7 +27,7 @@ pub(crate) struct SecretShares {
 impl SecretShares {
     /// Loads the replica's share. Returns `None` in clusters that were created without shares.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
-        if config.membership().is_some() {
+        if config.membership().is_some() || config.joining().is_some() {
             // Other members' shares would give another secret.
             return None;
         }

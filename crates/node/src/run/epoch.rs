@@ -102,8 +102,10 @@ impl RunningEpoch {
         }
         status.recovered(recovered.certificate.as_deref());
         let status = Arc::new(status);
-        let inbox =
-            Arc::new(Inbox::new(config.committee().n(), config.file().ordering.waiting_max));
+        let inbox = Arc::new(Inbox::new(
+            config.committee().ids_with_learners(),
+            config.file().ordering.waiting_max,
+        ));
         lasting.enter(config, &inbox);
         let PeerServices { links, faults, carrier, pages, server } =
             start_links(config, lasting, &inbox, &status)?;

@@ -153,7 +153,8 @@ fn start_host(
     let is_at_genesis = recovered.log_size <= 1
         && !recovered.records.iter().any(is_vote)
         && may_be_first
-        && config.membership().is_none();
+        && config.membership().is_none()
+        && config.joining().is_none();
     let snapshots = instance.snapshots.clone().map(|plan| -> Result<_, RunError> {
         let disk = DataFolder::open_instance_snapshots(&config.data())
             .map_err(|error| RunError::new(error.code(), error))?;

@@ -98,11 +98,17 @@ fn epoch_handshake(config: &Config, status: &Arc<NodeStatus>) -> Result<EpochHan
     let (ending, status) = (Arc::clone(status), Arc::clone(status));
     Ok(EpochHandshake {
         policies: config.policies().clone(),
-        members: config.members().iter().map(|it| (it.keys.tls, Default::default())).collect(),
+        members: config
+            .members()
+            .iter()
+            .map(|it| (it.keys.tls, (it.id, Default::default())))
+            .collect(),
         former: removed.map(|it| it.keys.tls).collect(),
         stable_slot: Box::new(move || {
             status.latest().replica.map(|it| it.stable).unwrap_or_default()
         }),
-        on_later: Box::new(move |chain| drop(ending.epoch.end.set(chain.into()))),
+        on_later: Box::new(move |peer, stable, chain| {
+            ending.epoch.end_with(chain.into(), Some((peer, stable)))
+        }),
     })
 }

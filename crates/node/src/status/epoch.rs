@@ -1,13 +1,47 @@
 //! How far this replica's epoch has come.
 
 use quorate_proof::PolicyChain;
+use quorate_replica::epochs::departure::PeersAhead;
+use quorate_types::{ReplicaId, Slot};
 use std::sync::Arc;
-use tokio::sync::SetOnce;
+use tokio::sync::{SetOnce, watch};
 
 #[derive(Default)]
 pub(crate) struct EpochProgress {
     /// Set once this epoch has a certificate, under which earlier responses can be proven.
     pub(crate) begun: SetOnce<()>,
-    /// The chain that proves its end.
-    pub(crate) end: SetOnce<Arc<PolicyChain>>,
+    /// The longest chain that proves its end, and the peers that are known to be past it.
+    end: watch::Sender<(Option<Arc<PolicyChain>>, PeersAhead)>,
+}
+
+impl EpochProgress {
+    pub(crate) fn end_with(&self, chain: Arc<PolicyChain>, peer: Option<(ReplicaId, Slot)>) {
+        self.end.send_modify(|(known, ahead)| {
+            ahead.extend(peer);
+            if known.as_ref().is_none_or(|it| it.epoch() < chain.epoch()) {
+                *known = Some(chain);
+            }
+        });
+    }
+
+    pub(crate) async fn ended(&self) -> Arc<PolicyChain> {
+        self.ended_and(|_, _| true).await
+    }
+
+    /// Waits until the epoch has ended and a condition holds. Returns the chain.
+    pub(crate) async fn ended_and(
+        &self,
+        holds: impl Fn(&PolicyChain, &PeersAhead) -> bool,
+    ) -> Arc<PolicyChain> {
+        let mut end = self.end.subscribe();
+        loop {
+            if let (Some(chain), ahead) = &*end.borrow_and_update()
+                && holds(chain, ahead)
+            {
+                return chain.clone();
+            }
+            // This cannot fail, because `self` owns the sender.
+            let _ = end.changed().await;
+        }
+    }
 }

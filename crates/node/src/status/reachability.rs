@@ -53,6 +53,11 @@ impl Reachability {
         Self { me, committee, links: watch::Sender::new(links) }
     }
 
+    /// Whether an id is a member's. A learner's links do not count.
+    pub(crate) fn is_member(&self, id: ReplicaId) -> bool {
+        self.committee.contains(id)
+    }
+
     /// Records that a link came up or went down.
     pub(crate) fn link(&self, peer: ReplicaId, up: bool) {
         self.links.send_modify(|links| {
@@ -84,7 +89,7 @@ impl Reachability {
         links.silent =
             self.committee.sites().filter(|it| !voters.has_site_quorum(*it)).map(since).collect();
         let is_quorum =
-            voters.is_quorum() && voters.has_site_quorum(self.committee.site_of(self.me));
+            voters.is_quorum() && voters.has_site_quorum(self.committee.home_of(self.me));
         links.outage_at = match is_quorum || links.up.len() + 1 == self.committee.n() {
             true => None,
             false => links.outage_at.or_else(|| Some(Instant::now() + OUTAGE_GRACE)),

@@ -1,15 +1,20 @@
 //! Loads and locks private keys, and builds the verifier for the signatures of a replica's peers.
 
 use crate::error::RunError;
-use quorate_config::{Config, SequencerConfig};
-use quorate_crypto::{KeyError, KeyLock, Membership, ReplicaKeys, SecretKey, Verifier, VoteKeys};
+use quorate_config::{Config, SequencerConfig, Standing};
+use quorate_crypto::{
+    KeyError, KeyLock, Membership, ReplicaKeys, Role, SecretKey, Verifier, VoteKeys,
+};
+use quorate_system::files;
 use std::fs::File;
+use tracing::warn;
 
 /// Loads the replica's keys. No other process on this host can use them while the lock is held.
 pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
+    check_listed(config)?;
     let (keys, lock) =
         ReplicaKeys::load(&config.keys()).map_err(|error| RunError::new(error.code(), error))?;
-    let listed = config.members().get(config.me().position()).map(|member| member.keys);
+    let listed = config.own_member().map(|member| member.keys);
     if listed != Some(keys.public()) {
         let message = format!(
             "the keys in {} are not those that the configuration lists for {}",
@@ -19,6 +24,34 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
         return Err(RunError::new("key-not-listed", message));
     }
     Ok((keys, lock))
+}
+
+/// Refuses a new member whose proposal was overtaken.
+pub(crate) fn check_listed(config: &Config) -> Result<(), RunError> {
+    if *config.standing() != Standing::Unlisted {
+        return Ok(());
+    }
+    let epoch = config.policies().epoch();
+    Err(RunError::new(
+        "join-unlisted",
+        format!(
+            "epoch {epoch} began without this member; run `quorate join` again once it is \
+             proposed anew"
+        ),
+    ))
+}
+
+/// Erases a removed member's private keys, which old policy files still trust.
+pub(crate) fn erase_keys(config: &Config) {
+    for role in [Role::Vote, Role::Cosign, Role::Log, Role::Tls] {
+        let path = config.keys().join(role.file_name());
+        if let Err(error) = files::ignore_not_found(std::fs::remove_file(&path))
+            .and_then(|_| files::sync_parent(&path))
+        {
+            warn!(path = %path.display(), %error, code = "key-io", "erase this removed key by \
+             hand");
+        }
+    }
 }
 
 /// Keeps every other process on this host from using the seal key while the lock is held.

@@ -43,7 +43,9 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
         info!(wal, log, "truncated writes that a crash left unfinished");
     }
     let has_voted = config.voted_marker().is_some_and(|marker| marker.exists());
-    if !wal.is_complete && config.file().bootstrap && !has_voted {
+    if config.joining().is_some() {
+        info!("this new member follows the log until the members change");
+    } else if !wal.is_complete && config.file().bootstrap && !has_voted {
         info!("no vote log: asking the peers whether this is a first start or a lost disk");
     } else if !wal.is_complete {
         warn!(code = "disk-lost", "no vote log: the disk was lost; this replica must rejoin");

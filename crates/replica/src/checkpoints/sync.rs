@@ -156,6 +156,12 @@ impl CheckpointSync {
                 }
                 FetchInput::Need { needed, up }
             }
+            // A learner vouches for nothing.
+            SyncInput::Message(peer, StateMessage::Holds(_) | StateMessage::Part { .. })
+                if !self.committee.contains(peer) =>
+            {
+                return;
+            }
             SyncInput::Message(peer, StateMessage::Holds(states)) => {
                 FetchInput::Announced(peer, states)
             }

@@ -130,25 +130,31 @@ impl Approvals {
         is_quorum(current, self.accepted_by())
     }
 
+    /// Whether a quorum has signed acceptances, and no acceptance is invalid.
+    #[must_use]
+    pub fn proves_acceptance(&self, current: &Policy, check: &impl SignatureCheck) -> bool {
+        let digest = self.next.digest();
+        self.is_accepted(current)
+            && self
+                .approvals
+                .iter()
+                .filter(|it| it.accepts())
+                .all(|it| it.is_valid(current, &digest, check))
+    }
+
     /// Whether the approvals end the epoch of `current` at this agreed time.
     pub fn decides(&self, current: &Policy, time: UnixMillis, check: &impl SignatureCheck) -> bool {
         let (digest, mut seen) = (self.next.digest(), BTreeSet::new());
         let counts = |it: &Approval| it.expires >= time && seen.insert((it.accepts(), it.member));
-        let (accepts, ready): (Vec<_>, Vec<_>) = self.approvals.iter().partition(|it| it.accepts());
-        let are_valid =
-            |all: &[&Approval], policy| all.iter().all(|it| it.is_valid(policy, &digest, check));
         // The next policy is costly to parse, so a quorum must vouch for it first.
-        if !(self.approvals.iter().all(counts)
-            && self.is_accepted(current)
-            && are_valid(&accepts, current))
-        {
+        if !(self.approvals.iter().all(counts) && self.proves_acceptance(current, check)) {
             return false;
         }
         let Ok(next) = self.next.check(current) else { return false };
         let (required, present) = (required_members(&next), BTreeSet::from_iter(self.ready()));
         (required.iter().all(|it| present.contains(it)) || seeded(Bug::EndsWithoutReady))
             && is_quorum(&next, required)
-            && are_valid(&ready, &next)
+            && self.approvals.iter().all(|it| it.accepts() || it.is_valid(&next, &digest, check))
     }
 }
 

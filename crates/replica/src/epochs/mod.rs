@@ -7,6 +7,8 @@
 //! The driver then stores the policy chain, and starts another replica from the same disk.
 
 pub mod approval;
+pub mod departure;
+pub(crate) mod learners;
 mod pool;
 mod state;
 
@@ -74,7 +76,10 @@ impl Epochs {
     }
 
     pub(crate) fn check_invariants(&self, votes: bool) {
-        assert!(self.pool.senders() <= self.config.committee.n(), "only members send approvals");
+        assert!(
+            self.pool.senders() <= self.config.committee.ids_with_learners(),
+            "only peers send approvals"
+        );
         assert!(!(self.has_ended && votes), "nobody votes in an epoch that has ended");
     }
 
@@ -163,13 +168,15 @@ impl Epochs {
         let Some(rules) = self.config.epochs.clone().filter(|_| !self.has_ended) else { return };
         let (me, current, time) =
             (self.config.me, rules.policies.newest(), agreed_time(at, facts.log));
-        let accepted = stance.accepts.filter(|it| it.check(current).is_ok());
+        let accepted =
+            stance.accepts.filter(|it| !self.config.is_learner() && it.check(current).is_ok());
         let mut own =
             Vec::from_iter(accepted.map(|it| self.approval(it, me, ApprovalKind::Accept, time)));
         let fit = self.pool.open().iter().find(|it| Some(it.next.digest()) == stance.is_fit_for);
         if let Some(Approvals { next, .. }) =
             fit.filter(|it| facts.votes && it.is_accepted(current)).cloned()
-            && let Some(member) = next_id(me, &next, &rules)
+            && let Some(member) =
+                next.check(current).ok().and_then(|it| id_in(&it, &self.cosigner.public()))
         {
             let kind =
                 ApprovalKind::Ready { successor: 0, disk: self.name_disk(out), counter: None };
@@ -227,6 +234,10 @@ impl Epochs {
         if let Some((name, _)) = self.disk {
             return name;
         }
+        if self.config.is_learner() {
+            // It has never voted under this name, so its empty vote log is complete.
+            out.push(Effect::Rejoined);
+        }
         self.disk = Some((self.nonce, self.config.epoch()));
         self.persist_disk(out);
         self.nonce
@@ -258,14 +269,6 @@ impl Epochs {
 /// The time that the next slot would get. Agreed time may be ahead of the clocks.
 fn agreed_time(at: Moment, log: &Log) -> UnixMillis {
     log.execution().map_or(at.clock, |it| it.record().time.max(at.clock))
-}
-
-/// The id that a member's key has in the proposed policy.
-fn next_id(me: ReplicaId, next: &NextEpoch, rules: &EpochRules) -> Option<ReplicaId> {
-    let current = rules.policies.newest();
-    let key = current.witnesses().get(me.position())?.key;
-    let position = next.check(current).ok()?.witnesses().iter().position(|it| it.key == key)?;
-    position.try_into().ok().map(ReplicaId)
 }
 
 /// Whether an entry's text names a policy. After entry 0, only an end slot's last entry does.

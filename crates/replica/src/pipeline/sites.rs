@@ -83,7 +83,7 @@ pub(crate) struct SiteRelay {
 
 impl SiteRelay {
     pub(crate) fn new(config: Arc<Config>) -> Self {
-        let (committee, own) = (config.committee, config.committee.site_of(config.me));
+        let (committee, own) = (config.committee, config.committee.home_of(config.me));
         let link = |site| {
             let representatives = (committee.member_at(own, 0), committee.member_at(site, 0));
             (site, SiteLink { representatives, height: 0, excused: 0, owed: None })

@@ -18,7 +18,7 @@ use quorate_protocol::{Protocol, To};
 use quorate_types::{LogItem, ReplicaId};
 
 /// Whether a message asks for data, as opposed to delivering some.
-pub(super) fn is_request(message: &Sync) -> bool {
+pub(crate) fn is_request(message: &Sync) -> bool {
     matches!(
         message,
         Sync::AskCertificate

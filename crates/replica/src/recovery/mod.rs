@@ -10,9 +10,9 @@
 
 pub mod bootstrap;
 mod candidates;
-mod catch_up;
+pub(crate) mod catch_up;
 pub mod entries;
-mod progress;
+pub(crate) mod progress;
 pub mod rejoin;
 pub mod snapshot;
 mod sources;
@@ -75,7 +75,7 @@ impl Recovery {
     }
 
     pub(crate) fn queue_usage(&self) -> impl Iterator<Item = QueueUsage> {
-        let others = self.config.committee.n().saturating_sub(1) as u64;
+        let others = self.config.peers();
         // An end slot has one more entry.
         let slot_items = self.config.limits.batch_items_max as u64 + 1;
         let reports = self.rejoining.as_ref().map_or(0, Rejoining::reports);

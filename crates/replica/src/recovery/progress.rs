@@ -34,7 +34,7 @@ impl PeerProgress {
     /// By how many slots f + 1 peers are ahead. Returns `None` until enough peers have reported.
     pub(crate) fn slots_ahead_of(&self, executed: Slot) -> Option<u64> {
         let known = Tally::of(self.committee, self.claims.keys().copied().chain([self.me]));
-        let has_quorum = known.has_site_quorum(self.committee.site_of(self.me));
+        let has_quorum = known.has_site_quorum(self.committee.home_of(self.me));
         has_quorum.then(|| self.credible_stable().0.saturating_sub(executed.0))
     }
 
@@ -98,6 +98,9 @@ impl PeerProgress {
     /// tell the other sites, so a site that lags learns of it whoever represents it.
     pub(super) fn audience(&self) -> To {
         let (committee, size) = (self.committee, self.committee.site().n() as u64);
+        if !committee.contains(self.me) {
+            return To::All;
+        }
         let turn = self.ticks + u64::from(self.me.0);
         if !committee.has_sites() || !turn.is_multiple_of(size) {
             return To::site_of(self.me, committee);

@@ -21,7 +21,8 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new(me: ReplicaId, committee: Committee) -> Self {
-        let is_representative = committee.member_at(committee.site_of(me), 0) == me;
+        let is_representative =
+            !committee.contains(me) || committee.member_at(committee.site_of(me), 0) == me;
         Self {
             me,
             committee,
@@ -45,7 +46,7 @@ impl Sources {
     }
 
     pub(super) fn pick(&mut self) -> ReplicaId {
-        let (committee, own) = (self.committee, self.committee.site_of(self.me));
+        let (committee, own) = (self.committee, self.committee.home_of(self.me));
         self.attempts += 1;
         let may_leave_site = self.is_representative || self.attempts > LOCAL_ATTEMPTS;
         let others: Vec<_> = committee.sites().filter(|site| *site != own).collect();

@@ -24,6 +24,7 @@ impl World {
         let roles = &self.plan.roles;
         !self.is_byzantine(replica)
             && !self.plan.loses(replica)
+            && self.newest_cluster().id_of(replica).is_some()
             && (roles.clocks_fixed || !roles.clocks.contains_key(&replica))
     }
 
@@ -52,7 +53,13 @@ impl World {
                 return false;
             }
         }
-        common.is_some()
+        // After one change, a correct member that was removed must be able to leave.
+        let has_left = |id: MachineId| {
+            self.newest_cluster().id_of(self.replica_of(id)).is_some()
+                || !self.is_correct(id)
+                || self.machines[id.position()].process.is_none()
+        };
+        common.is_some() && (self.plan.changes.len() != 1 || self.layout.all().all(has_left))
     }
 
     /// Returns whether every replica that must serve is ready.
@@ -73,6 +80,7 @@ impl World {
             let role = match (self.is_byzantine(replica), self.must_serve(replica)) {
                 (true, _) => " (Byzantine replica)",
                 _ if self.plan.loses(replica) => " (lost site)",
+                _ if self.newest_cluster().id_of(replica).is_none() => " (no member)",
                 (_, false) => " (wrong clock)",
                 _ => "",
             };

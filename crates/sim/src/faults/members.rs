@@ -11,7 +11,7 @@ use crate::{
         rng::Rng,
     },
 };
-use quorate_types::{ReplicaId, Time};
+use quorate_types::{Committee, ReplicaId, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -27,7 +27,19 @@ pub struct Change {
     /// The replica whose id goes to a new member, which is exempt.
     #[serde(with = "crate::faults::plain", skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ReplicaId>,
-    /// How long after the end of the epoch the new member starts.
+    /// New members, which begin as learners. Their numbers follow those of the first members.
+    #[serde(with = "crate::faults::plain")]
+    pub adds: BTreeSet<ReplicaId>,
+    /// The members that leave.
+    #[serde(with = "crate::faults::plain")]
+    pub removes: BTreeSet<ReplicaId>,
+    /// How long the operators first accept another proposal, whose new member never comes.
+    #[serde(with = "crate::faults::plain")]
+    pub in_vain_for: Duration,
+    /// What the Byzantine members and the network do from the end slot on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ambush: Option<Ambush>,
+    /// How long after its proposal a learner starts, or an exempt member after the change.
     #[serde(with = "crate::faults::plain")]
     pub joins_after: Duration,
     /// Other exempt members.
@@ -37,6 +49,22 @@ pub struct Change {
     pub at_end_slot: Vec<Fault>,
     /// What fails when the first replica has stored the epoch proof.
     pub at_proof: Vec<Fault>,
+}
+
+impl Change {
+    pub(crate) fn drops_keys_of(&self, member: ReplicaId) -> bool {
+        self.removes.contains(&member)
+    }
+}
+
+/// Byzantine members talk only to those who leave, and those are not heard for a while.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Ambush {
+    /// The members who stay get no epoch proof.
+    Proof,
+    /// They and the learners get the epoch proof, but not the end state.
+    State,
 }
 
 /// The same members begin a new epoch.
@@ -57,11 +85,18 @@ pub(crate) fn replace(seed: u64, replicas: Option<u16>) -> Plan {
 }
 
 impl Plan {
+    pub(crate) fn layout(&self) -> MachineLayout {
+        let last = self.changes.iter().flat_map(|it| &it.adds).max();
+        MachineLayout::new(self.n, &self.roles.twins)
+            .with_spares(last.map_or(0, |it| it.0.saturating_add(1).saturating_sub(self.n)))
+    }
+
     /// Adds up to three changes of members, with faults at their critical moments. Only faulty
-    /// replicas are replaced or exempt, because an exempt member counts among the f.
+    /// replicas are exempt, because an exempt member counts among the f.
     pub(crate) fn with_changes(mut self) -> Self {
         let mut rng = Rng::new(self.seed ^ MEMBERS_STREAM);
         let faulty = Vec::from_iter(self.roles.faulty.iter().copied());
+        let mut members = Vec::from_iter((0..self.n).map(ReplicaId));
         let may_refuse =
             |it: &ReplicaId| self.roles.is_byzantine(*it) || self.roles.clocks.contains_key(it);
         let without: BTreeSet<_> = faulty.iter().copied().filter(may_refuse).collect();
@@ -69,13 +104,17 @@ impl Plan {
         for _ in 0..rng.range(1, 3) {
             let change = Change {
                 at: Time(rng.below(self.healed.0 / 2)),
-                replaces: rng.pick(&faulty).copied().filter(|_| rng.permille(600)),
+                in_vain_for: Duration::from_millis(rng.below(8_000).saturating_sub(6_000)),
                 joins_after: Duration::from_millis(rng.below(2_000)),
                 without: without.clone(),
-                at_end_slot: self.draw_sudden_faults(&mut rng),
-                at_proof: self.draw_sudden_faults(&mut rng),
+                ..self.draw_members(&mut members, &mut rng)
             };
             self.changes.push(change);
+            // These may hit the change's own learners.
+            let [at_end_slot, at_proof] = [(); 2].map(|()| self.draw_sudden_faults(&mut rng));
+            if let Some(change) = self.changes.last_mut() {
+                (change.at_end_slot, change.at_proof) = (at_end_slot, at_proof);
+            }
             self.end = self.end.plus(settle_time / 2);
         }
         let about_epochs =
@@ -86,8 +125,46 @@ impl Plan {
         Self { has_readers: rng.permille(400), ..self }
     }
 
+    /// Draws who comes and goes, and updates the members. One correct member always keeps its
+    /// keys, because a replica that was offline hears only those whom it knows.
+    fn draw_members(&self, members: &mut Vec<ReplicaId>, rng: &mut Rng) -> Change {
+        let is_faulty = |it: &ReplicaId| self.roles.faulty.contains(it);
+        let anchor = (0..self.n).rev().map(ReplicaId).find(|it| !is_faulty(it));
+        let mut others: Vec<_> = members.iter().copied().filter(|it| Some(*it) != anchor).collect();
+        others.sort_by_cached_key(|_| rng.draw());
+        let ambush =
+            rng.pick(&[None, None, Some(Ambush::Proof), Some(Ambush::State)]).copied().flatten();
+        let (added, removed) = match rng.below(12) {
+            0 => return Change::default(),
+            1..=3 => {
+                return Change {
+                    replaces: others.into_iter().find(is_faulty),
+                    ..Change::default()
+                };
+            }
+            4..=10 => (1, 1),
+            _ => (2, 2),
+        };
+        let adds: BTreeSet<_> = (self.layout().members()..).map(ReplicaId).take(added).collect();
+        let removes: BTreeSet<_> = others.into_iter().take(removed).collect();
+        let next: Vec<_> =
+            members.iter().chain(&adds).copied().filter(|it| !removes.contains(it)).collect();
+        let committee = |all: &[ReplicaId]| {
+            Committee::new(all.len().try_into().ok()?, self.engine.fault_model()).ok()
+        };
+        let tolerates = |it: &Committee| it.f() >= self.faults_max();
+        let Some((old, new)) = committee(members).zip(committee(&next).filter(tolerates)) else {
+            return Change::default();
+        };
+        // Otherwise the operators refuse it.
+        if old.quorum() > removed + old.f().min(new.f()) {
+            *members = next;
+        }
+        Change { adds, removes, ambush, ..Change::default() }
+    }
+
     fn draw_sudden_faults(&self, rng: &mut Rng) -> Vec<Fault> {
-        let layout = MachineLayout::new(self.n, &self.roles.twins);
+        let layout = self.layout();
         let (machines, down) = (layout.all().collect(), Duration::from_millis(rng.below(500)));
         match rng.below(6) {
             0 => vec![Fault::Crash { machines, power: rng.permille(700), down, empty: false }],

@@ -211,7 +211,7 @@ fn without_clients(plan: &Plan) -> Vec<Candidate> {
 
 /// Removes the last replica and all its faults.
 fn without_last_replica(plan: &Plan) -> Vec<Candidate> {
-    if plan.sites.is_some() {
+    if plan.sites.is_some() || !plan.changes.is_empty() {
         return Vec::new();
     }
     let excess = |plan: &Plan| plan.roles.faulty.len().saturating_sub(plan.faults_max());

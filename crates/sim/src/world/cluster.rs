@@ -1,5 +1,6 @@
 //! Keys, policy and configuration of a simulated cluster.
 
+use super::seats::Seat;
 use crate::{
     faults::wrong_service::WrongService,
     world::{
@@ -149,6 +150,8 @@ pub struct Cluster {
     pub committee: Committee,
     /// The keys of all replicas and clients.
     pub keys: Keys,
+    /// Who has each id. Those after the committee's are learners.
+    pub(crate) seats: Vec<Seat>,
     /// The trust root of clients.
     pub policy: Policy,
     /// The policies from the first epoch to this one.
@@ -265,6 +268,7 @@ impl Cluster {
         let domain = Domain::of(&policy);
         let (executes_wrongly, wrong_results) = (BTreeSet::new(), Arc::default());
         Some(Self {
+            seats: committee.replicas().map(Seat::first).collect(),
             committee,
             keys,
             policy,
@@ -347,7 +351,7 @@ impl Cluster {
             counter: self.engine.has_counters().then_some(counter),
             endorsement: None,
         };
-        let service: Box<dyn Service> = match self.executes_wrongly.contains(&me) {
+        let service: Box<dyn Service> = match self.executes_wrongly.contains(&self.holder(me)) {
             _ if self.instances => Box::new(Elsewhere::default()),
             true => Box::new(WrongService { wrong_results: self.wrong_results.clone() }),
             false => (self.service)(self),

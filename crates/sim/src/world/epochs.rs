@@ -1,81 +1,41 @@
 //! Changes of members: the operators, the handshake between epochs, and new members.
-//!
-//! A simulated membership config lists the numbers of the members' keys. A new member takes over
-//! the machine of the one that it replaces, with an empty disk, and inherits its role in the plan.
 
 use super::{
-    Event, InFlight, World, cluster::Cluster, machine::Input, machine_id::MachineId,
-    process::Process,
+    Event, InFlight, World,
+    cluster::Cluster,
+    machine::Input,
+    machine_id::MachineId,
+    process::{PeerMessage, Process},
+    transport::Hop,
 };
-use crate::faults::members::Change;
-use quorate_crypto::Domain;
-use quorate_proof::{
-    Entry, EntryKind, EpochKind, MembershipLine, NextEpoch, PolicyChain, ReceivedResponse,
-    Successor, sha256,
+use crate::faults::members::{Ambush, Change};
+use quorate_proof::{Entry, EntryKind, NextEpoch, PolicyChain, ReceivedResponse};
+use quorate_protocol::To;
+use quorate_replica::{
+    Message,
+    epochs::{Stance, departure::enough_stay},
+    message::Progress,
 };
-use quorate_replica::epochs::Stance;
-use quorate_types::{Epoch, LogItem, ReplicaId};
+use quorate_types::{Epoch, LogItem, ReplicaId, Slot, Time};
 use std::{sync::Arc, time::Duration};
 
+/// How long an ambush delays the messages of correct members.
+const AMBUSH_TIME: Duration = Duration::from_secs(4);
 const APPROVE_PERIOD: Duration = Duration::from_millis(150);
 
 /// How far the plan's changes have come.
 #[derive(Default)]
 pub(crate) struct ChangeProgress {
-    /// The proposal of each change that was made so far.
-    proposals: Vec<Arc<NextEpoch>>,
+    /// The last proposal for each epoch so far, and that epoch with its learners.
+    proposals: Vec<(Arc<NextEpoch>, Arc<Cluster>)>,
+    /// Until when the operators accept a proposal whose new member never comes.
+    in_vain_until: Option<Time>,
+    /// The ambush that was sprung, with its epoch and its time.
+    ambush: Option<(Ambush, Epoch, Time)>,
     /// How many end slots some replica has executed.
     decided: usize,
     /// The newest epoch that some replica has stored, from epoch 1 on.
     newest: Option<Arc<Cluster>>,
-}
-
-impl Cluster {
-    pub(crate) fn epoch(&self) -> Epoch {
-        self.policies.epoch()
-    }
-
-    /// The same cluster in the newest epoch of a chain, unless that is no later.
-    pub(crate) fn at(self: &Arc<Self>, policies: &PolicyChain) -> Arc<Self> {
-        let Some(last) = policies.proofs().next_back().filter(|_| policies.epoch() > self.epoch())
-        else {
-            return self.clone();
-        };
-        let numbers = last.next.successors[0].config.split(' ').filter_map(|it| it.parse().ok());
-        Arc::new(Self {
-            keys: self.keys.with_numbers(numbers.collect()),
-            policy: policies.newest().clone(),
-            domain: Domain::of(policies.newest()),
-            policies: Arc::new(policies.clone()),
-            ..Self::clone(self)
-        })
-    }
-
-    /// Whether an id belongs to the same member in both clusters.
-    pub(crate) fn shares(&self, replica: ReplicaId, other: &Self) -> bool {
-        self.keys.numbers.get(replica.position()) == other.keys.numbers.get(replica.position())
-    }
-
-    fn propose(&self, change: &Change) -> Option<NextEpoch> {
-        let mut numbers = self.keys.numbers.clone();
-        if let Some(replica) = change.replaces {
-            *numbers.get_mut(replica.position())? = numbers.iter().max()? + 1;
-        }
-        let config = numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(" ");
-        let is_exempt =
-            |it: &ReplicaId| change.replaces == Some(*it) || change.without.contains(it);
-        let line = MembershipLine {
-            epoch: self.epoch().next(),
-            kind: EpochKind::Next,
-            previous: self.policy.digest(),
-            config: sha256(config.as_bytes()),
-            exempt: self.committee.replicas().filter(is_exempt).collect(),
-        };
-        let signers =
-            self.keys.with_numbers(numbers).policy(self.policy.origin(), self.committee).ok()?;
-        let successor = Successor { policy: line.text() + signers.text(), config };
-        Some(NextEpoch { kind: line.kind, successors: vec![successor] })
-    }
 }
 
 impl World {
@@ -84,7 +44,7 @@ impl World {
         &self.machines[id.position()].cluster
     }
 
-    fn newest_cluster(&self) -> Arc<Cluster> {
+    pub(crate) fn newest_cluster(&self) -> Arc<Cluster> {
         self.changes.newest.as_ref().unwrap_or(&self.cluster).clone()
     }
 
@@ -92,15 +52,77 @@ impl World {
     pub(crate) fn approve(&mut self) {
         let newest = self.newest_cluster();
         let done = newest.policies.proofs().count();
-        let Some(change) = self.plan.changes.get(done) else { return };
+        let Some(change) = self.plan.changes.get(done).cloned() else { return };
         if self.changes.proposals.len() == done && change.at <= self.now {
-            self.changes.proposals.extend(newest.propose(change).map(Arc::new));
+            self.changes.in_vain_until = Some(self.now.plus(change.in_vain_for));
+            let absent = [ReplicaId(self.layout.members())].into();
+            self.open_proposal(&Change {
+                adds: absent,
+                without: change.without.clone(),
+                ..Change::default()
+            });
         }
-        if let Some(next) = self.changes.proposals.last().cloned() {
+        if self.changes.in_vain_until.take_if(|it| *it <= self.now).is_some() {
+            self.changes.proposals.pop();
+            self.open_proposal(&change);
+            change
+                .adds
+                .iter()
+                .for_each(|it| self.schedule(self.now.plus(change.joins_after), Event::Join(*it)));
+        }
+        if let Some((next, _)) = self.changes.proposals.last().cloned() {
             let stance = Stance { is_fit_for: Some(next.digest()), accepts: Some(next) };
             self.layout.all().for_each(|id| self.submit_input(id, Input::Approve(stance.clone())));
         }
         self.schedule(self.now.plus(APPROVE_PERIOD), Event::Approve);
+    }
+
+    /// Operators refuse a change after which too few stay, and only renew the epoch instead.
+    fn open_proposal(&mut self, change: &Change) {
+        let newest = self.newest_cluster();
+        let is_safe = |next: &NextEpoch| {
+            next.check(&newest.policy).is_ok_and(|it| enough_stay(&newest.policy, &it))
+        };
+        let renewal =
+            || newest.propose(&Change { without: change.without.clone(), ..Change::default() });
+        if let Some(next) = newest.propose(change).filter(is_safe).or_else(renewal) {
+            let linked = Arc::new(newest.with_learners(&next));
+            self.changes.proposals.push((Arc::new(next), linked));
+        }
+    }
+
+    /// An epoch with its learners.
+    pub(crate) fn linked<'a>(&'a self, cluster: &'a Arc<Cluster>) -> &'a Arc<Cluster> {
+        let mut all = self.changes.proposals.iter().map(|it| &it.1);
+        all.find(|it| it.epoch() == cluster.epoch()).unwrap_or(cluster)
+    }
+
+    /// The id that a machine has in its epoch.
+    pub(crate) fn id_of(&self, machine: MachineId) -> ReplicaId {
+        let holder = self.replica_of(machine);
+        self.cluster_of(machine).id_of(holder).unwrap_or(holder)
+    }
+
+    /// The member that a machine means by an id.
+    pub(crate) fn holder_at(&self, machine: MachineId, id: ReplicaId) -> ReplicaId {
+        self.linked(self.cluster_of(machine)).holder(id)
+    }
+
+    /// The ids that a machine's message goes to. Learners get the approvals too.
+    pub(crate) fn receivers(
+        &self,
+        from: MachineId,
+        to: &To,
+        message: &PeerMessage,
+    ) -> Vec<ReplicaId> {
+        let (cluster, me) = (self.linked(self.cluster_of(from)), self.id_of(from));
+        let mut receivers = cluster.receivers(me, to);
+        if matches!(message, Message::Approvals(_)) && cluster.committee.contains(me) {
+            let learners =
+                (0..).map(ReplicaId).take(cluster.seats.len()).skip(cluster.committee.n());
+            receivers.extend(learners.filter(|it| cluster.holder(*it).0 < self.layout.members()));
+        }
+        receivers
     }
 
     pub(crate) fn watch_for_end_slot(&mut self, items: &[LogItem]) {
@@ -111,8 +133,10 @@ impl World {
                 .changes
                 .proposals
                 .get(self.changes.decided)
-                .is_some_and(|it| it.digest() == digest)
+                .is_some_and(|it| it.0.digest() == digest)
         {
+            self.changes.ambush =
+                change.ambush.map(|it| (it, Epoch(self.changes.decided as u64), self.now));
             self.changes.decided += 1;
             for fault in change.at_end_slot.clone() {
                 self.schedule(self.now, Event::Fault(fault));
@@ -137,8 +161,9 @@ impl World {
             return;
         }
         self.note_chain(&cluster.policies);
+        let me = cluster.id_of(self.replica_of(id)).unwrap_or_default();
         let machine = &mut self.machines[id.position()];
-        machine.adversary.iter_mut().for_each(|it| it.enter_epoch(&cluster));
+        machine.adversary.iter_mut().for_each(|it| it.enter_epoch(me, &cluster));
         machine.cluster = cluster;
         let running = self.layout.all().filter(|it| self.machines[it.position()].process.is_some());
         self.notify_links(&running.map(|other| (other, id)).collect(), true);
@@ -160,12 +185,15 @@ impl World {
         }
     }
 
-    /// Starts the new member with this id.
+    /// Starts a new member, as a learner unless the newest epoch lists it.
     pub(crate) fn join(&mut self, replica: ReplicaId) {
-        self.outcome.count_injected("member-replaced");
+        let newest = self.newest_cluster();
+        let is_listed = newest.id_of(replica).is_some();
+        self.outcome.count_injected(if is_listed { "member-replaced" } else { "learner" });
+        let configured = if is_listed { &newest } else { self.linked(&newest) }.clone();
         for id in self.layout.machines_of(replica) {
             self.lose_disk(id);
-            self.machines[id.position()].configured = self.newest_cluster();
+            self.machines[id.position()].configured = configured.clone();
             self.schedule(self.now, Event::Start { id });
         }
     }
@@ -195,16 +223,79 @@ impl World {
 
     /// Stands in for the handshake (rule `links-stay-in-one-epoch`). Returns what arrives.
     pub(crate) fn pass_link(
-        &self,
+        &mut self,
         InFlight { from, to, message, sender, .. }: InFlight,
     ) -> Option<Input> {
-        let (from, receiver) = (self.replica_of(from), self.cluster_of(to));
-        if sender.epoch() == receiver.epoch() {
-            return Some(Input::Deliver { from, message });
+        let (holder, receiver) = (self.replica_of(from), self.cluster_of(to).clone());
+        if self.is_ambushed(from, &sender, to) {
+            return None;
         }
-        let missing =
-            sender.policies.since(receiver.epoch()).filter(|_| receiver.shares(from, &sender))?;
+        if sender.epoch() == receiver.epoch() {
+            return Some(Input::Deliver { from: sender.id_of(holder)?, message });
+        }
+        if sender.epoch() < receiver.epoch() {
+            if matches!(*message, Message::Progress(_)) {
+                self.answer_handshake(to, from);
+            }
+            return None;
+        }
+        // A replica takes the chain only from members whose keys it knows.
+        let linked = self.linked(&receiver);
+        let peer = linked.id_of(holder).filter(|_| linked.shares(holder, &sender))?;
         let mut policies = PolicyChain::clone(&receiver.policies);
-        policies.merge(&missing).ok().map(|()| Input::Policies(policies.into()))
+        policies.merge(&sender.policies.since(receiver.epoch())?).ok()?;
+        let stable = if let Message::Progress(it) = *message { it.stable } else { Slot(0) };
+        Some(Input::Policies {
+            peer,
+            stable,
+            policies: receiver.committee.contains(peer).then(|| policies.into()),
+        })
+    }
+
+    fn answer_handshake(&mut self, from: MachineId, to: MachineId) {
+        let Some(status) =
+            self.machines[from.position()].process.as_ref().map(|it| it.replica().status())
+        else {
+            return;
+        };
+        let is_mute = self.is_byzantine(self.replica_of(from)) && self.changes.ambush.is_none();
+        if is_mute {
+            return;
+        }
+        let message = Arc::new(Message::Progress(Progress {
+            executed: status.executed,
+            stable: status.stable,
+        }));
+        for Hop { at, stage } in
+            self.transport.send(self.now, from.position(), to.position(), 0).into_iter().flatten()
+        {
+            let transit = InFlight {
+                from,
+                to,
+                bytes: 0,
+                message: message.clone(),
+                sender: self.cluster_of(from).clone(),
+            };
+            self.schedule(at, Event::Transit(transit, stage));
+        }
+    }
+
+    fn is_ambushed(&self, from: MachineId, sender: &Cluster, to: MachineId) -> bool {
+        let Some((ambush, epoch, since)) = self.changes.ambush else { return false };
+        let change = &self.plan.changes[self.changes.decided - 1];
+        let receiver = self.cluster_of(to).epoch();
+        let is_handshake = sender.epoch() != receiver;
+        let (from, to) = (self.replica_of(from), self.replica_of(to));
+        if change.drops_keys_of(to) && receiver == epoch || self.is_byzantine(to) {
+            return false;
+        }
+        match self.is_byzantine(from) {
+            true => !(ambush == Ambush::State && is_handshake),
+            false => {
+                change.drops_keys_of(from)
+                    && self.now < since.plus(AMBUSH_TIME)
+                    && (ambush == Ambush::State || !change.adds.contains(&to))
+            }
+        }
     }
 }

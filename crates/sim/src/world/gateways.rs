@@ -68,7 +68,7 @@ impl World {
     fn send(&mut self, number: usize, operation: usize) {
         self.attempts += 1;
         let ticket = Ticket(self.attempts);
-        let replica = self.clients[number].gateway(self.plan.n);
+        let replica = self.clients[number].gateway(self.layout.members());
         let machines: Vec<MachineId> = self.layout.machines_of(replica).collect();
         let gateway = self.rng.pick(&machines).copied().unwrap_or_default();
         let (salt, is_reused) = self.clients[number].salt(!self.plan.checks_blame);
@@ -103,7 +103,7 @@ impl World {
         if gateway != id {
             return;
         }
-        let (machine, replica) = (&self.machines[id.position()], self.replica_of(id));
+        let (machine, replica) = (&self.machines[id.position()], self.id_of(id));
         let is_faulty = !self.is_correct(id);
         let Some(process) = &machine.process else { return };
         let written = match &reply {
@@ -245,7 +245,7 @@ impl World {
         }
         self.probing = true;
         let gateways: Vec<ReplicaId> =
-            self.cluster.committee.replicas().filter(|&id| self.must_serve(id)).collect();
+            (0..self.layout.members()).map(ReplicaId).filter(|&id| self.must_serve(id)).collect();
         for gateway in gateways {
             let number = self.clients.len();
             let (cluster, rng) = (self.cluster.clone(), self.rng.fork());

@@ -26,8 +26,6 @@ pub struct Keys {
     seed: u64,
     /// Each replica's signers. They are cached, because a public key costs a few hundred MACs.
     replicas: Vec<(VoteSigner, Cosigner)>,
-    /// The number of each replica's keys. It identifies a member across epochs.
-    pub(crate) numbers: Vec<u16>,
 }
 
 impl Keys {
@@ -64,7 +62,6 @@ impl Keys {
             signatures,
             seed,
             replicas: (0..).map(ReplicaId).zip(&numbers).map(replica).collect(),
-            numbers,
         }
     }
 
@@ -135,7 +132,7 @@ impl Keys {
             VoteSigner::Ed25519(key) => Some(key.public()),
             VoteSigner::Mac { .. } => None,
         };
-        let vote_keys = match self.replicas.iter().map(key).collect() {
+        let vote_keys = match self.replicas.iter().take(committee.n()).map(key).collect() {
             Some(keys) => VoteKeys::Ed25519(keys),
             None => VoteKeys::Mac(MacKeyring::new(self.seed)),
         };

@@ -79,7 +79,7 @@ pub(crate) enum Input {
     Submit { ticket: Ticket, request: Box<Request>, operation: usize },
     Read(ReadSubmission),
     Approve(Stance),
-    Policies(Arc<PolicyChain>),
+    Policies { peer: ReplicaId, stable: Slot, policies: Option<Arc<PolicyChain>> },
     ReadsAnswered { id: u64, answers: Vec<Option<Response>> },
     Abandon { ticket: Ticket },
     Answered { slot: Slot, answers: Vec<Option<Response>> },
@@ -247,6 +247,7 @@ impl World {
                 self.outcome.count_injected(if up { "link-up" } else { "link-down" });
                 process.handle(now, ReplicaInput::Link { peer, up }, actions);
             }
+            Input::Submit { .. } | Input::Read(_) if process.is_learner() => {}
             Input::Submit { ticket, request, operation } => {
                 let accepted = process.submit(now, ticket, *request, actions);
                 if !accepted && !self.history[operation].is_valid {
@@ -263,7 +264,9 @@ impl World {
                 actions,
             ),
             Input::Approve(stance) => process.handle(now, ReplicaInput::Approve(stance), actions),
-            Input::Policies(policies) => process.end_epoch(policies, actions),
+            Input::Policies { peer, stable, policies } => {
+                process.on_later_epoch((peer, stable), policies, actions)
+            }
             Input::Read(read) => process.read(now, read, actions),
             Input::Abandon { ticket } => {
                 self.outcome.count_injected("client-abandons");

@@ -32,20 +32,34 @@ impl fmt::Display for MachineId {
 pub struct MachineLayout {
     n: u16,
     twins: Vec<ReplicaId>,
+    /// The machines after the twins, for new members. The plan numbers those from `n` on.
+    spares: u16,
 }
 
 impl MachineLayout {
     /// Creates one machine for each of `n` replicas, and a second for each twinned replica.
     #[must_use]
     pub fn new(n: u16, twins: &BTreeSet<ReplicaId>) -> Self {
-        Self { n, twins: twins.iter().copied().collect() }
+        Self { n, twins: twins.iter().copied().collect(), spares: 0 }
+    }
+
+    pub(crate) fn with_spares(self, spares: u16) -> Self {
+        Self { spares, ..self }
+    }
+
+    /// The number of members, first and new.
+    pub(crate) fn members(&self) -> u16 {
+        self.n + self.spares
+    }
+
+    fn twin_count(&self) -> u16 {
+        // Each replica has at most one twin.
+        u16::try_from(self.twins.len()).unwrap_or(self.n)
     }
 
     /// Returns all machines.
     pub fn all(&self) -> impl Iterator<Item = MachineId> + use<> {
-        // Each replica has at most one twin.
-        let twins = u16::try_from(self.twins.len()).unwrap_or(self.n);
-        (0..self.n.saturating_add(twins)).map(MachineId)
+        (0..self.members().saturating_add(self.twin_count())).map(MachineId)
     }
 
     /// Returns the replica of a machine, which must be one of [`MachineLayout::all`].
@@ -53,7 +67,11 @@ impl MachineLayout {
     pub fn replica_of(&self, id: MachineId) -> ReplicaId {
         match id.0.checked_sub(self.n) {
             None => ReplicaId(id.0),
-            Some(twin) => self.twins.get(usize::from(twin)).copied().unwrap_or_default(),
+            Some(twin) => self
+                .twins
+                .get(usize::from(twin))
+                .copied()
+                .unwrap_or_else(|| ReplicaId(id.0 - self.twin_count())),
         }
     }
 
@@ -62,14 +80,19 @@ impl MachineLayout {
         let twin = self.twins.iter().position(|&twin| twin == replica);
         let second =
             twin.and_then(|position| Some(MachineId(self.n + u16::try_from(position).ok()?)));
-        std::iter::once(MachineId::first(replica)).chain(second)
+        let skipped = if replica.0 < self.n { 0 } else { self.twin_count() };
+        std::iter::once(MachineId(replica.0 + skipped)).chain(second)
     }
 
     /// Returns the replica's name, with a prime for the second machine of a twinned replica.
     #[must_use]
     pub fn name(&self, id: MachineId) -> String {
         let replica = self.replica_of(id);
-        if MachineId::first(replica) == id { replica.to_string() } else { format!("{replica}'") }
+        if self.machines_of(replica).next() == Some(id) {
+            replica.to_string()
+        } else {
+            format!("{replica}'")
+        }
     }
 }
 

@@ -29,6 +29,7 @@ use quorate_replica::{
     Comparison, Effect, Handover, Input, Message, Replica, Reply, Signatures, Snapshot, Submission,
     Ticket, Timer,
     entries::{EntriesRequest, answer},
+    epochs::departure::{PeersAhead, may_leave},
     reads::{ReadInput, ReadSubmission},
 };
 use quorate_types::{
@@ -147,6 +148,9 @@ pub(crate) struct Process {
     me: ReplicaId,
     cluster: Arc<Cluster>,
     verifier: Verifier,
+    /// The chain that proves the end of its epoch, while it must stay.
+    later: Option<Arc<PolicyChain>>,
+    peers_ahead: PeersAhead,
     replica: Replica<Engine>,
     wal: Wal<MemoryDisk>,
     log: Log<MemoryDisk>,
@@ -221,7 +225,7 @@ impl Process {
             (Some(watch), Some(before)) => watch.end(CrashSite::Start, &disk, before),
             _ => false,
         };
-        let Opened { cluster, wal, log, snapshots, mut recovered } = match opened {
+        let Opened { cluster, me, wal, log, snapshots, mut recovered } = match opened {
             Ok(opened) => opened,
             Err(_) if dies => return Err((None, watch)),
             Err(halt) => return Err((Some(halt), watch)),
@@ -232,6 +236,8 @@ impl Process {
             me,
             cluster: cluster.clone(),
             verifier: cluster.verifier(),
+            later: None,
+            peers_ahead: PeersAhead::new(),
             replica: cluster.replica(me, &domain, key),
             wal,
             log,
@@ -278,11 +284,30 @@ impl Process {
     }
 
     /// Ends the epoch with a chain from a peer.
-    pub(crate) fn end_epoch(&mut self, policies: Arc<PolicyChain>, actions: &mut Vec<Action>) {
-        if !self.queue.iter().any(|it| matches!(it, Effect::EndEpoch(_))) {
-            self.queue.push_back(Effect::EndEpoch(policies));
-            self.flush(actions);
+    pub(crate) fn on_later_epoch(
+        &mut self,
+        (peer, stable): (ReplicaId, Slot),
+        policies: Option<Arc<PolicyChain>>,
+        actions: &mut Vec<Action>,
+    ) {
+        let known = self.peers_ahead.entry(peer).or_default();
+        *known = stable.max(*known);
+        self.leave_epoch(policies);
+        self.flush(actions);
+    }
+
+    fn leave_epoch(&mut self, policies: Option<Arc<PolicyChain>>) {
+        self.later = policies.into_iter().chain(self.later.take()).max_by_key(|it| it.epoch());
+        if let Some(chain) = &self.later
+            && may_leave(self.me, self.cluster.epoch(), chain, &self.peers_ahead)
+            && !self.queue.iter().any(|it| matches!(it, Effect::EndEpoch(_)))
+        {
+            self.queue.push_back(Effect::EndEpoch(chain.clone()));
         }
+    }
+
+    pub(crate) fn is_learner(&self) -> bool {
+        !self.cluster.committee.contains(self.me)
     }
 
     pub(crate) fn replica(&self) -> &Replica<Engine> {
@@ -490,14 +515,19 @@ impl Process {
         if !quorate_types::bug::is_any_seeded() {
             self.replica.engine().check_invariants();
         }
+        let mut end = None;
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Timer { timer, after } => actions.push(Action::Timer { timer, after }),
                 Effect::Accuse(accusation) => actions.push(Action::Accuse(accusation)),
                 Effect::Ready(ready) => actions.push(Action::Ready(ready)),
                 Effect::View { .. } => {}
+                Effect::EndEpoch(chain) => end = Some(chain),
                 effect => self.queue.push_back(effect),
             }
+        }
+        if end.is_some() {
+            self.leave_epoch(end);
         }
         self.flush(actions);
     }

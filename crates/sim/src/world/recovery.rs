@@ -19,6 +19,7 @@ pub(crate) const RETIRED: &str = "retired";
 pub(crate) struct Opened {
     /// The cluster in the newest epoch that the disk knows.
     pub(crate) cluster: Arc<Cluster>,
+    pub(crate) me: ReplicaId,
     pub(crate) wal: Wal<MemoryDisk>,
     pub(crate) log: Log<MemoryDisk>,
     pub(crate) snapshots: Snapshots<MemoryDisk>,
@@ -35,9 +36,8 @@ impl Opened {
         let owner = configured.owner(me);
         probe(disk)?;
         let cluster = read_epoch(configured, disk)?;
-        if !cluster.shares(me, configured) {
-            return Err(Halt::new(RETIRED, "its keys were removed"));
-        }
+        let me =
+            cluster.find(me, configured).ok_or_else(|| Halt::new(RETIRED, "it is no member"))?;
         let votes = Wal::open(disk.clone(), owner).map_err(|e| Halt::new(e.code(), e))?;
         let mut log = Log::open(disk.clone(), owner).map_err(|e| Halt::new(e.code(), e))?.log;
         let mut snapshots = Snapshots::new(disk.clone(), owner);
@@ -68,7 +68,7 @@ impl Opened {
             certificate,
             nonce: quorate_proof::sha256(&nonce.to_be_bytes()),
         };
-        Ok(Self { cluster, wal: votes.wal, log, snapshots, recovered })
+        Ok(Self { cluster, me, wal: votes.wal, log, snapshots, recovered })
     }
 }
 

@@ -259,9 +259,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "No member accepts a proposal with this ID. It may be mistyped or withdrawn, its seven \
          days may be over, or another proposal has ended its epoch. `quorate proposals URL` \
          lists the open ones.";
-    "retired":
-        "The other members have removed this one, and its keys no longer count. Disable its \
-         service, and erase its private keys.";
+
     "link-epoch-differs":
         "Two replicas are in different epochs. The earlier one gets the policy chain and \
          restarts, so this passes within seconds. If it lasts, that replica runs an earlier \

@@ -1,7 +1,7 @@
 //! The file in which an operator tells the replica which proposal to accept.
 
-use crate::config::{Config, read_text};
-use quorate_proof::{EpochKind, NextEpoch, Successor};
+use crate::config::{Config, read_text, standing::ProposalFile};
+use quorate_proof::{EpochKind, NextEpoch};
 use quorate_system::files;
 use quorate_types::UnixMillis;
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,8 @@ const LIFETIME_MS: u64 = 7 * 24 * 3_600_000;
 #[derive(Deserialize, Serialize)]
 pub struct Accepted {
     until_ms: u64,
-    policy: String,
-    config: String,
+    #[serde(flatten)]
+    proposal: ProposalFile,
 }
 
 impl Accepted {
@@ -28,15 +28,14 @@ impl Accepted {
     #[must_use]
     pub fn read(config: &Config, now: UnixMillis) -> Option<NextEpoch> {
         let file: Self = toml::from_str(&read_text(&Self::path(config)).ok()?).ok()?;
-        let successor = Successor { policy: file.policy, config: file.config };
-        let next = NextEpoch { kind: EpochKind::Next, successors: vec![successor] };
+        let next = file.proposal.into_proposal(EpochKind::Next);
         (now.0 < file.until_ms && next.check(config.policy()).is_ok()).then_some(next)
     }
 
     /// Accepts a checked proposal instead of any other.
     pub fn write(config: &Config, next: &NextEpoch, now: UnixMillis) -> io::Result<()> {
-        let Successor { policy, config: text } = next.successors[0].clone();
-        let file = Self { until_ms: now.0.saturating_add(LIFETIME_MS), policy, config: text };
+        let file =
+            Self { until_ms: now.0.saturating_add(LIFETIME_MS), proposal: ProposalFile::of(next) };
         files::write(&Self::path(config), toml::to_string(&file).map_err(io::Error::other)?)
     }
 

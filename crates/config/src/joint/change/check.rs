@@ -6,7 +6,10 @@ use crate::{
     member::{Member, named_keys, parse_members},
 };
 use quorate_proof::{NextEpoch, epochs::CHAIN_BYTES_MAX};
-use quorate_replica::epochs::approval::{REQUEST_BYTES_MAX, is_quorum, required_members};
+use quorate_replica::{
+    epochs::approval::{REQUEST_BYTES_MAX, is_quorum, required_members},
+    epochs::departure::enough_stay,
+};
 use quorate_types::Wire;
 use std::collections::BTreeSet;
 
@@ -55,22 +58,19 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
     }
     let all = [&config.earlier_members()?, config.members()].concat();
     let used: BTreeSet<_> = named_keys(&all).map(|(_, key)| key).collect();
-    let mut removed = 0;
+
     for (old, new) in config.members().iter().zip(after.members()) {
         if identity(old) == identity(new) {
             continue;
         }
-        removed += 1;
-        let Member { id, name, .. } = new;
+
+        let name = &new.name;
         if named_keys(std::slice::from_ref(new)).any(|(_, key)| used.contains(&key)) {
             return Err(refused(format!("{name} has a key that a member has, or once had")));
         }
-        if required.contains(id) {
-            return Err(refused(format!("the new member joins afterwards, so add --without {id}")));
-        }
     }
     // Otherwise no correct member of the next epoch is sure to hold the end state.
-    if committee.quorum() < removed + committee.one_correct() {
+    if !enough_stay(config.policy(), after.policy()) {
         return Err(refused("too few members stay; replace fewer at once"));
     }
     if !is_quorum(after.policy(), required) {

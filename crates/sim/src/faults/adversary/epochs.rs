@@ -18,10 +18,11 @@ use std::{sync::Arc, time::Duration};
 
 impl Adversary {
     /// Signs for another epoch from now on.
-    pub(crate) fn enter_epoch(&mut self, cluster: &Arc<Cluster>) {
+    pub(crate) fn enter_epoch(&mut self, me: ReplicaId, cluster: &Arc<Cluster>) {
         if self.cluster.epoch() == cluster.epoch() {
             return;
         }
+        self.me = me;
         let previous = std::mem::replace(&mut self.cluster, cluster.clone());
         self.previous = Some(previous).filter(|it| it.epoch() < cluster.epoch());
         self.old_messages = self.received.iter().cloned().collect();

@@ -28,7 +28,11 @@ pub(super) struct InventedReads {
 impl World {
     /// Asks a machine for a read at its last executed slot, or at the one before.
     pub(crate) fn invent_read(&mut self, to: MachineId) {
-        let byzantine = self.cluster.committee.replicas().find(|it| self.is_byzantine(*it));
+        let byzantine = self
+            .cluster_of(to)
+            .committee
+            .replicas()
+            .find(|it| self.is_byzantine(self.holder_at(to, *it)));
         let Some(from) = byzantine.filter(|_| self.plan.has_readers && self.is_correct(to)) else {
             return;
         };

@@ -1,0 +1,141 @@
+//! Finds a folder's member in an epoch. Ids change hands, so it goes by its cosigner key.
+
+use super::{Config, ConfigError, MembershipConfig, read_text, unreadable};
+use crate::member::{Member, parse_key};
+use quorate_proof::{EpochKind, NextEpoch, Successor};
+use quorate_replica::epochs::approval::required_members;
+use quorate_types::{PublicKey, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::{path::PathBuf, sync::Arc};
+
+/// The part that a folder's member has in the newest known epoch.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Standing {
+    /// It has this id.
+    Member(ReplicaId),
+    /// It follows the log under this id, until the proposal admits it.
+    Learner(ReplicaId, Arc<NextEpoch>),
+    /// It was removed.
+    Retired,
+    /// Another change has overtaken the one that was to admit it.
+    Unlisted,
+}
+
+/// A proposal in a file.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct ProposalFile {
+    policy: String,
+    config: String,
+}
+
+impl ProposalFile {
+    pub(crate) fn of(next: &NextEpoch) -> Self {
+        let Successor { policy, config } = next.successors[0].clone();
+        Self { policy, config }
+    }
+
+    pub(crate) fn into_proposal(self, kind: EpochKind) -> NextEpoch {
+        NextEpoch { kind, successors: vec![Successor { policy: self.policy, config: self.config }] }
+    }
+}
+
+impl Config {
+    /// The part that this folder's member has.
+    #[must_use]
+    pub fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// Whether this folder's member was removed.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.standing == Standing::Retired
+    }
+
+    /// The proposal that this folder's member waits for, if it is a learner.
+    #[must_use]
+    pub fn joining(&self) -> Option<&Arc<NextEpoch>> {
+        if let Standing::Learner(_, next) = &self.standing { Some(next) } else { None }
+    }
+
+    /// The entry of this folder's member, unless it has none.
+    #[must_use]
+    pub fn own_member(&self) -> Option<Member> {
+        match &self.standing {
+            Standing::Member(id) => self.members.get(id.position()).cloned(),
+            Standing::Learner(id, next) => self
+                .learners(&self.with_successor(&next.successors[0]).ok()?)
+                .into_iter()
+                .find(|it| it.id == *id),
+            Standing::Retired | Standing::Unlisted => None,
+        }
+    }
+
+    /// The new members that follow this epoch before `after` begins, with the ids of their links.
+    #[must_use]
+    pub fn learners(&self, after: &Self) -> Vec<Member> {
+        let required = required_members(after.policy());
+        let new = after
+            .members
+            .iter()
+            .filter(|it| required.contains(&it.id) && self.predecessor(it).is_none());
+        let ids = (0..).map(ReplicaId).skip(self.committee.n());
+        new.zip(ids).map(|(member, id)| Member { id, ..member.clone() }).collect()
+    }
+
+    /// The current member that goes on as a member of the next epoch.
+    #[must_use]
+    pub fn predecessor(&self, next: &Member) -> Option<&Member> {
+        self.member_with(&next.keys.cosign)
+    }
+
+    pub(crate) fn joining_path(&self) -> PathBuf {
+        self.folder.join("joining.txt")
+    }
+
+    pub(super) fn read_joining(&self) -> Result<Option<NextEpoch>, ConfigError> {
+        let Some(path) = Some(self.joining_path()).filter(|it| it.exists()) else {
+            return Ok(None);
+        };
+        let file: ProposalFile = toml::from_str(&read_text(&path)?)
+            .map_err(|error| unreadable(&path, &error.message()))?;
+        Ok(Some(file.into_proposal(EpochKind::Next)))
+    }
+
+    pub(super) fn with_standing(self, joining: Option<NextEpoch>) -> Result<Self, ConfigError> {
+        let Some(key) = self.own_key()? else { return Ok(self) };
+        let standing = if let Some(member) = self.member_with(&key) {
+            Standing::Member(member.id)
+        } else if self.earlier_members()?.iter().any(|it| it.keys.cosign == key) {
+            Standing::Retired
+        } else if let Some(next) = joining.filter(|it| it.check(&self.policy).is_ok())
+            && let Some(own) = self
+                .learners(&self.with_successor(&next.successors[0])?)
+                .iter()
+                .find(|it| it.keys.cosign == key)
+        {
+            Standing::Learner(own.id, next.into())
+        } else {
+            Standing::Unlisted
+        };
+        Ok(Self { standing, ..self })
+    }
+
+    fn own_key(&self) -> Result<Option<PublicKey>, ConfigError> {
+        let local = self.local_file();
+        let key = local
+            .members
+            .iter()
+            .find(|it| Some(it.id) == local.replica)
+            .and_then(|it| parse_key(&it.cosign));
+        Ok(key)
+    }
+
+    /// The hash of the chain's first common secret, if a config names it.
+    #[must_use]
+    pub fn first_secret(&self) -> Option<String> {
+        let first =
+            self.policies.proofs().next().map(|it| &it.next).or(self.joining().map(Arc::as_ref))?;
+        MembershipConfig::of(first.successors.first()?).ok()?.secret
+    }
+}

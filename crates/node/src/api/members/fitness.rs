@@ -1,0 +1,91 @@
+//! Decides whether this node could begin the next epoch now (rule `all-are-ready`).
+
+use crate::api::backend::Node;
+use quorate_config::{Config, Member};
+use quorate_gateway::codes;
+use quorate_host::InstanceState;
+use quorate_replica::epochs::approval::{is_quorum, required_members};
+use quorate_types::{Refusal, ReplicaId};
+
+impl Node {
+    /// Why a learner or a removed member serves no client.
+    pub(in crate::api) fn refusal_of_outsider(&self) -> Option<Refusal> {
+        if self.config.joining().is_some() {
+            let detail =
+                "this new member serves once the members have changed; see `quorate proposals`";
+            return Some(codes::NOT_READY.refusal(detail));
+        }
+        self.replies.final_refusal().filter(|it| it.code == codes::RETIRED.name).cloned()
+    }
+
+    pub(super) fn outdated_peers(&self) -> impl Iterator<Item = ReplicaId> {
+        self.links.states().filter(|it| it.up && !it.takes_approvals).map(|it| it.peer)
+    }
+
+    /// An earlier release would go on past the end slot, and so counts as faulty. Up to f that need
+    /// not be ready are tolerated, or they would have a veto.
+    pub(super) fn check_releases(&self, after: &Config) -> Result<(), Refusal> {
+        let (outdated, required) =
+            (Vec::from_iter(self.outdated_peers()), required_members(after.policy()));
+        let needed = after.members().iter().filter(|it| required.contains(&it.id));
+        let mut needed = needed.filter_map(|it| Some(self.config.predecessor(it)?.id));
+        match needed
+            .find(|it| outdated.contains(it))
+            .or(outdated.get(self.config.committee().f()).copied())
+        {
+            Some(id) => Err(Refusal::new(
+                409,
+                "members-needs-upgrade",
+                format!("{id} runs an earlier release; upgrade it first"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// `earlier_size` is the size of the certified log a moment ago.
+    pub(super) fn check_fit(&self, after: &Config, earlier_size: u64) -> Result<(), Refusal> {
+        let instance = self.status.instance().map(|it| it.state());
+        if self.config.joining().is_some() {
+            return self.check_learner(instance, earlier_size);
+        }
+        self.not_ready_reason(&self.status.latest()).map_or(Ok(()), Err)?;
+        if instance.is_some_and(|it| !matches!(it, InstanceState::InStep { .. })) {
+            return Err(codes::NOT_READY.refusal("its instance of the service is not in step"));
+        }
+        let linked = after.members().iter().filter(|it| self.reaches(it));
+        if !is_quorum(after.policy(), linked.map(|it| it.id)) {
+            return Err(codes::NOT_READY.refusal("it reaches no quorum of the next members"));
+        }
+        Ok(())
+    }
+
+    fn check_learner(
+        &self,
+        instance: Option<InstanceState>,
+        earlier_size: u64,
+    ) -> Result<(), Refusal> {
+        if self.status.reachability.lacks_quorum() {
+            let detail = "it has no links with a quorum; members link only while a quorum \
+             accepts its proposal";
+            return Err(self.with_cause(codes::NO_QUORUM.refusal(detail)));
+        }
+        match instance {
+            None => Ok(()),
+            Some(InstanceState::InStep { next }) if next.0 >= earlier_size => Ok(()),
+            Some(_) => {
+                let problem = self.status.instance().and_then(|it| it.problem());
+                let reason = problem.map_or("it is executing the log".to_owned(), |it| it.reason);
+                Err(codes::LEARNER_BEHIND
+                    .refusal(format!("its instance of the service is behind: {reason}")))
+            }
+        }
+    }
+
+    /// Whether a member of the next epoch has a link with this node.
+    pub(super) fn reaches(&self, next: &Member) -> bool {
+        match self.config.predecessor(next) {
+            Some(current) => self.status.reachability.reaches(current.id),
+            None => self.links.linked_learners().iter().any(|it| it.key == next.keys.tls),
+        }
+    }
+}

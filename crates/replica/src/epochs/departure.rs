@@ -1,0 +1,53 @@
+//! When a member whose keys were removed may leave (rule `stay-until-replaced`).
+//!
+//! It may be the only correct holder of the epoch proof, or of the end state.
+
+use super::{committee_of, staying};
+use quorate_proof::{Policy, PolicyChain};
+use quorate_types::{
+    Epoch, ReplicaId, Slot,
+    bug::{Bug, seeded},
+};
+use std::collections::BTreeMap;
+
+/// The stable slots that peers have shown from a later epoch, by their ids in the ended one.
+pub type PeersAhead = BTreeMap<ReplicaId, Slot>;
+
+/// Whether every quorum of the current members includes a correct one that stays.
+#[must_use]
+pub fn enough_stay(current: &Policy, next: &Policy) -> bool {
+    let removed = current.witnesses().len() - staying(current, next).len();
+    committee_of(current).is_some_and(|it| it.quorum() >= removed + one_correct(current, next))
+        || seeded(Bug::TooFewStay)
+}
+
+/// Whether a replica may leave an epoch whose end the chain proves.
+#[must_use]
+pub fn may_leave(me: ReplicaId, epoch: Epoch, chain: &PolicyChain, ahead: &PeersAhead) -> bool {
+    let Some(((current, next), end)) =
+        chain.at(epoch).zip(chain.at(epoch.next())).zip(chain.end_of(epoch))
+    else {
+        return false;
+    };
+    let staying = staying(current, next);
+    let is_removed = me.position() < current.witnesses().len() && !staying.contains_key(&me);
+    // A member that is behind may not know the keys of new ones.
+    let counts = |(peer, stable): &(&ReplicaId, &Slot)| {
+        (staying.contains_key(peer) || seeded(Bug::RetiresOnNewMembers))
+            && **stable >= end.certificate.slot()
+    };
+    !is_removed
+        || chain.epoch() > epoch.next()
+        || ahead.iter().filter(counts).count() >= one_correct(current, next)
+        || seeded(Bug::RetiresAtOnce)
+}
+
+/// How many members of both epochs include a correct one.
+fn one_correct(current: &Policy, next: &Policy) -> usize {
+    [current, next]
+        .into_iter()
+        .filter_map(committee_of)
+        .map(|it| it.one_correct())
+        .min()
+        .unwrap_or(1)
+}
