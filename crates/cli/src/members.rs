@@ -4,7 +4,7 @@ use crate::{Console, Exit, Failure, files, http, operations, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::{
     Config, ConfigError, Standing,
-    joint::change::{Accepted, check_next, describe, id_of},
+    joint::change::{Accepted, check_next, concentrations, describe, id_of},
 };
 use quorate_gateway::{Status, proposals::Proposals};
 use quorate_proof::NextEpoch;
@@ -21,7 +21,10 @@ pub(crate) struct OwnReplica {
 
 impl OwnReplica {
     pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
-        let config = files::load_config(path)?;
+        Self::of(files::load_config(path)?)
+    }
+
+    pub(crate) fn of(config: Config) -> Result<Self, Failure> {
         config.check_changeable().map_err(refusal)?;
         if config.is_retired() {
             return Err(Failure::usage("retired", "this member was removed from the cluster"));
@@ -78,7 +81,15 @@ impl OwnReplica {
 }
 
 fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
-    let mut all = Vec::new();
+    let mut all = concentrations(after);
+    let staying = after.members().iter().filter(|it| config.member_with(&it.keys.cosign).is_some());
+    if config.program().is_some() && staying.count() < config.members().len() {
+        all.push(
+            "whoever held the old keys knows the programs' secret; afterwards, run `propose \
+         renew --new-secret`"
+                .to_owned(),
+        );
+    }
     if config.policies().end().is_none() {
         all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
     }
@@ -89,7 +100,9 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
         let id = removed.id;
 
         let runs = id == config.me() || status.peers.iter().any(|it| it.id == id.0 && it.connected);
-        if runs && after.committee().contains(id) && !required_members(after.policy()).contains(&id)
+        if runs
+            && after.committee() == config.committee()
+            && !required_members(after.policy()).contains(&id)
         {
             all.push(format!(
                 "{id} still runs, and its place is empty until the new member has joined"

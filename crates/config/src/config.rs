@@ -16,6 +16,7 @@ pub(crate) mod paths;
 mod policy;
 pub(crate) mod public_urls;
 mod replay_table;
+mod secret;
 mod service;
 mod sites;
 pub(crate) mod standing;
@@ -37,7 +38,7 @@ use crate::{
     answers::AnswerRules,
     error::invalid,
     kind::FileKind,
-    member::{Member, MemberFile, parse_members},
+    member::{Member, MemberFile, override_addresses, parse_members},
 };
 use bounds::{
     check_bounds, check_cometbft_ports, check_gateway, check_listen, check_name, check_range,
@@ -58,6 +59,7 @@ use quorate_rollup::thresholds::Thresholds;
 use quorate_types::{Chain, Committee, ReplicaId, plain_text};
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeMap,
     fmt,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -194,6 +196,10 @@ pub struct ConfigFile {
     pub thresholds: Option<Thresholds>,
     /// The groups of the chain.
     pub groups: Option<GroupsTable>,
+    /// Link addresses by member name, such as `"org-e.example/r2" = "10.0.0.5:7600"`. They override
+    /// those that the members have published.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub addresses: BTreeMap<String, String>,
     /// All replicas.
     pub members: Vec<MemberFile>,
     /// The sequencers' addresses and TLS keys.
@@ -457,7 +463,8 @@ impl Config {
         check_bounds(&file)?;
         check_gateway(&file, rules)?;
         file.log.check(&quorate_replica::Limits::of(rules), file.development)?;
-        let members = parse_members(&file.members)?;
+        let mut members = parse_members(&file.members)?;
+        override_addresses(&mut members, &file.addresses)?;
         // `parse_members` has refused any number of members that does not fit.
         let n = u16::try_from(members.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, engine.fault_model()).map_err(ConfigError::Quorum)?;
@@ -486,7 +493,7 @@ impl Config {
             bundle: None,
             local: None,
             membership: None,
-            later_epochs: LaterEpochs::default(),
+            later_epochs: instance.as_ref().map(InstancePlan::later_epochs).unwrap_or_default(),
             layer2,
             instance,
             public_urls,

@@ -443,6 +443,7 @@ pub(crate) fn config_file(
         counter_identities: Vec::new(),
         policy: Some(POLICY_FILE.into()),
         public_urls: Vec::new(),
+        addresses: Default::default(),
         keys: "keys".into(),
         data: "data".into(),
         listen: listen_table(port, host),
@@ -519,6 +520,7 @@ fn member_entry(
     let keys = secrets.keys.public();
     let scheme = if is_loopback(host) { "http" } else { "https" };
     MemberFile {
+        renews: None,
         id,
         name: format!("{}/{label}", plan.name),
         site: plan.site_name(id),

@@ -35,6 +35,8 @@ pub struct MemberFile {
     pub tls: String,
     /// The SHA-256 of its share of the common secret, in hex. Older clusters have none.
     pub share: Option<String>,
+    /// In a membership config: the cosigner key that this member had before it rotated its keys.
+    pub renews: Option<String>,
 }
 
 /// A validated member of the cluster.
@@ -56,6 +58,8 @@ pub struct Member {
     pub keys: PublicKeys,
     /// The hash of its share ([`quorate_crypto::SecretShare`]), if the cluster has shares.
     pub share: Option<Digest>,
+    /// Its previous cosigner key, if it has rotated its keys.
+    pub renews: Option<PublicKey>,
 }
 
 /// Checks all members and sorts them by id.
@@ -78,6 +82,27 @@ pub(crate) fn parse_members(files: &[MemberFile]) -> Result<Vec<Member>, ConfigE
     }
     check_distinct_keys(named_keys(&members))?;
     Ok(members)
+}
+
+/// Applies `[addresses]`. A name may be that of a former or a future member.
+pub(crate) fn override_addresses(
+    members: &mut [Member],
+    addresses: &BTreeMap<String, String>,
+) -> Result<(), ConfigError> {
+    for (name, address) in addresses {
+        if !is_host_and_port(address) {
+            return Err(invalid(
+                format!("addresses.{name:?}"),
+                address,
+                "expected HOST:PORT, PORT above 0",
+            ));
+        }
+        members
+            .iter_mut()
+            .filter(|it| it.name.eq_ignore_ascii_case(name))
+            .for_each(|it| it.address.clone_from(address));
+    }
+    Ok(())
 }
 
 fn check_ids(members: &[Member]) -> Result<(), ConfigError> {
@@ -179,6 +204,7 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
             tls: key("tls", &file.tls)?,
         },
         share: file.share.as_deref().map(share).transpose()?,
+        renews: file.renews.as_deref().map(|it| key("renews", it)).transpose()?,
     })
 }
 

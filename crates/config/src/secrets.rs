@@ -10,6 +10,12 @@ pub(crate) const SEAL_FILE: &str = "seal.key";
 /// Writes the secret that all replicas share into a replica's `keys` folder.
 pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
     let io_error = |source| KeyError::Io { path: keys.to_owned(), source };
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(keys)
+        .and_then(|()| sync_parent(keys))
+        .map_err(io_error)?;
     let staging = Staging::begin(keys, "common").map_err(io_error)?;
     common.create(staging.path())?;
     staging.commit().map_err(io_error)
@@ -29,14 +35,7 @@ impl Secrets {
 
     /// Reads the secrets from `folder`, without disturbing a replica that is using them.
     pub(crate) fn read(folder: &Path) -> Result<Self, KeyError> {
-        let key = |role: Role| SecretKey::read(&folder.join(role.file_name()), role);
-        let keys = ReplicaKeys {
-            vote: key(Role::Vote)?,
-            cosign: key(Role::Cosign)?,
-            log: key(Role::Log)?,
-            tls: key(Role::Tls)?,
-        };
-        Ok(Self { keys, share: SecretShare::read(folder)? })
+        Ok(Self { keys: ReplicaKeys::read(folder)?, share: SecretShare::read(folder)? })
     }
 
     /// Writes the secrets into `folder`, which is created if necessary.

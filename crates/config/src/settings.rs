@@ -210,7 +210,8 @@ mod tests {
     use crate::config::Config;
 
     /// The top-level fields that the shared settings omit.
-    const LOCAL_FIELDS: [&str; 17] = [
+    const LOCAL_FIELDS: [&str; 18] = [
+        "addresses",
         "aliases",
         "cors_origins",
         // Operators set this one replica at a time, and released builds do not send it.
@@ -247,6 +248,7 @@ mod tests {
         file.limits.streams_max += 1;
         file.log.keep_days = Some(90);
         file.instance.call_timeout_ms += 1;
+        file.addresses.insert("name".to_owned(), "address".to_owned());
         file.bootstrap = true;
         file.counter_identities = vec!["key".to_owned()];
         file.layer2 = vec!["s0 key".to_owned()];

@@ -441,6 +441,20 @@ impl ReplicaKeys {
         File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_error)
     }
 
+    /// Reads the keys without locking them. They must not vote.
+    ///
+    /// # Errors
+    /// As for [`SecretKey::read`].
+    pub fn read(folder: &Path) -> Result<Self, KeyError> {
+        let key = |role: Role| SecretKey::read(&folder.join(role.file_name()), role);
+        Ok(Self {
+            vote: key(Role::Vote)?,
+            cosign: key(Role::Cosign)?,
+            log: key(Role::Log)?,
+            tls: key(Role::Tls)?,
+        })
+    }
+
     /// Reads the four files and locks the vote key. While the lock is held, no other process on
     /// this host can load the same keys, from this folder or from a copy.
     ///

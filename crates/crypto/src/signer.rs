@@ -88,3 +88,11 @@ impl Cosigner {
         }
     }
 }
+
+impl PartialEq for Cosigner {
+    fn eq(&self, other: &Self) -> bool {
+        self.public() == other.public()
+    }
+}
+
+impl Eq for Cosigner {}

@@ -10,8 +10,8 @@ mod secret;
 pub use quorate_replica::checkpoints::ProgramSecret;
 pub use secret::{read_program_secret, save_program_secret};
 
-use crate::program::remove_all;
-use quorate_types::{Digest, UnixMillis};
+use crate::{LaterEpochs, program::remove_all};
+use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     fs::{self, OpenOptions},
     io::{self, Write as _},
@@ -73,6 +73,8 @@ const MODULES: &[(&str, &str)] = embedded! {
 pub struct AgreedValues {
     /// The key folder, which holds the secret that all instances share.
     pub keys_dir: PathBuf,
+    /// The later epochs, which may have other secrets.
+    pub epochs: LaterEpochs,
     /// The seed for random values before the first request. It must differ for each start, unless
     /// every request is replayed after that start. Otherwise a program would give the ids of its
     /// last run to other users.
@@ -176,13 +178,25 @@ impl AgreedValues {
     /// Returns the values for a program that starts before the first request of the log.
     #[must_use]
     pub fn at_genesis(keys_dir: PathBuf, genesis_ms: u64) -> Self {
-        Self { keys_dir, start_seed: "genesis".to_owned(), start_ms: genesis_ms }
+        Self {
+            keys_dir,
+            epochs: LaterEpochs::default(),
+            start_seed: "genesis".to_owned(),
+            start_ms: genesis_ms,
+        }
     }
 
     /// Returns the values for a program that resumes with kept files, and executes every request
     /// from there on. The seed names the entry or the position at which it resumes.
     pub(super) fn resuming_at(self, start_seed: String, time: UnixMillis) -> Self {
         Self { start_seed, start_ms: time.0, ..self }
+    }
+
+    /// Takes the secret of the epoch that holds the entry before `next`.
+    pub(super) fn with_secret_before(self, next: Index) -> Self {
+        let later =
+            self.epochs.get().iter().rfind(|it| it.first < next).map(|it| it.secret_dir.clone());
+        Self { keys_dir: later.unwrap_or(self.keys_dir), ..self }
     }
 
     /// Returns the time of the clock before the first request.
@@ -294,6 +308,7 @@ mod tests {
             keys_dir,
             AgreedValues {
                 keys_dir: path,
+                epochs: LaterEpochs::default(),
                 start_seed: "chain".to_owned(),
                 start_ms: 1_700_000_000_000,
             },

@@ -3,10 +3,13 @@
 use quorate_proof::{Policy, PublicUrl};
 use quorate_system::locked;
 use quorate_types::Index;
-use std::sync::{Arc, Mutex};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
 
 /// An epoch after the first.
-#[derive(Debug)]
+#[derive(Debug, Eq, PartialEq)]
 pub struct LaterEpoch {
     /// The index of its first entry.
     pub first: Index,
@@ -16,11 +19,21 @@ pub struct LaterEpoch {
     pub quorum: usize,
     /// The public URLs that earlier epochs did not have.
     pub new_urls: Vec<PublicUrl>,
+    /// The folder of its common secret.
+    pub secret_dir: PathBuf,
 }
 
 /// The later epochs so far, in order. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct LaterEpochs(Arc<Mutex<Arc<[LaterEpoch]>>>);
+
+impl PartialEq for LaterEpochs {
+    fn eq(&self, other: &Self) -> bool {
+        self.get() == other.get()
+    }
+}
+
+impl Eq for LaterEpochs {}
 
 impl LaterEpochs {
     /// Returns the list.

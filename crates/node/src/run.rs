@@ -15,7 +15,7 @@ use crate::{
     },
     storage::{
         full_disk::retry_while_full,
-        keys::{check_listed, erase_keys, load_keys},
+        keys::{erase_keys, load_keys},
         recovery,
     },
 };
@@ -161,7 +161,7 @@ impl Running {
                 erase_keys(&next);
                 return Ok(Ended::Retired(next.policies().epoch()));
             }
-            check_listed(&next)?;
+            self.lasting.update_keys(&next)?;
             let votes = recovery::reopen(&next, &self.lasting.reader)?;
             let beginning =
                 Beginning { service, votes, previous: Some((handover, node.status.clone())) };

@@ -43,14 +43,14 @@ impl Accept {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let (id, started) = (&self.id, Instant::now());
         loop {
-            let own = OwnReplica::load(&self.config)?;
-            if let Some(proof) = own.config.policies().proofs().find(|it| id_of(&it.next) == *id) {
+            let config = crate::files::load_config(&self.config)?;
+            if let Some(proof) = config.policies().proofs().find(|it| id_of(&it.next) == *id) {
                 let epoch = proof.certificate.record.epoch.next().0;
                 let json = json!({ "proposal": id, "epoch": epoch, "decided": true });
                 console.result(&json, format_args!("already decided: it began epoch {epoch}"));
                 return Ok(Exit::Done);
             }
-            match block_on(self.attempt(&own, console))? {
+            match block_on(self.attempt(&OwnReplica::of(config)?, console))? {
                 Err(failure) if failure.exit == Exit::Failed && started.elapsed() < WAIT => {
                     std::thread::sleep(POLL_PERIOD)
                 }

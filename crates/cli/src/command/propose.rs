@@ -20,9 +20,37 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
-    /// Begin a new epoch with the same members, as a rehearsal
+    /// Add members. Each runs `quorate join` and `quorate start` before the change takes effect
+    #[command(after_help = "Examples:\n  \
+        quorate propose add --member e.toml f.toml g.toml --config replica/quorate.toml")]
+    Add {
+        /// The new members' files, from `quorate member new`
+        #[arg(long, value_name = "FILE", required = true, num_args = 1..)]
+        member: Vec<PathBuf>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove members. The last member takes a free id
+    #[command(after_help = "Examples:\n  quorate propose remove r4 --config replica/quorate.toml")]
+    Remove {
+        /// The members that leave, such as r4
+        #[arg(value_parser = parse_replica, required = true)]
+        replicas: Vec<ReplicaId>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Give your own replica new keys. It keeps running, with its data
+    #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
+    Rotate(Common),
+    /// Begin a new epoch with the same members, as a rehearsal or for a new secret
     #[command(after_help = "Examples:\n  quorate propose renew --config replica/quorate.toml")]
-    Renew(Common),
+    Renew {
+        /// Give programs a new common secret, from their next checkpoint or deployment on
+        #[arg(long)]
+        new_secret: bool,
+        #[command(flatten)]
+        common: Common,
+    },
 }
 
 #[derive(clap::Args)]
@@ -41,7 +69,14 @@ impl Propose {
             Self::Replace { replica, member, common } => {
                 (Change::Replace { replica, member }, common)
             }
-            Self::Renew(common) => (Change::Renew, common),
+            Self::Add { member, common } => (Change::Add(member), common),
+            Self::Remove { replicas, common } => {
+                (Change::Remove(replicas.into_iter().collect()), common)
+            }
+            Self::Rotate(common) => (Change::Rotate, common),
+            Self::Renew { new_secret, common } => {
+                (Change::Renew { has_new_secret: new_secret }, common)
+            }
         };
         let own = OwnReplica::load(&common.config)?;
         let next = propose(&own.config, &change, &common.without.into_iter().collect())

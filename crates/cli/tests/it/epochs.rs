@@ -75,14 +75,38 @@ impl<'a> Consortium<'a> {
     /// Lets all running members give an id to a new folder, and starts that.
     pub(crate) fn replace(&mut self, id: u16, folder: u16, program: &[&str]) {
         self.new_member(folder);
-        let first = *self.running.keys().next().unwrap();
-        let proposal = self.propose(first, &replacement(id, folder));
+        self.agree(&replacement(id, folder));
+        self.join(folder, program);
+    }
+
+    /// Lets the first running member propose a change, and all accept it.
+    fn agree(&self, change: &str) {
+        let proposal = self.propose(*self.running.keys().next().unwrap(), change);
         for other in self.running.keys() {
             self.operate(*other, &format!("accept {proposal}")).exits(0);
         }
-        let line = format!("join {} --policy {POLICY} --dir cluster/r{folder}", self.url(first));
-        self.user.run(&[&line.split(' ').collect::<Vec<_>>(), program].concat()).exits(0);
+    }
+
+    fn join(&mut self, folder: u16, program: &[&str]) {
+        let url = self.url(*self.running.keys().nth(1).unwrap());
+        self.run_with(&format!("join {url} --policy {POLICY} --dir cluster/r{folder}"), program)
+            .exits(0);
         self.launch(folder);
+    }
+
+    fn run_with(&self, line: &str, program: &[&str]) -> Run {
+        self.user.run(&[&line.split(' ').collect::<Vec<_>>(), program].concat())
+    }
+
+    fn wait_for_epoch(&self, epoch: u16) {
+        self.running.keys().for_each(|it| self.wait_until_ready(*it, epoch));
+    }
+
+    fn wait_until_retired(&mut self, folder: u16) {
+        wait_for("the retirement", || {
+            !fs::exists(self.user.path(&format!("cluster/r{folder}/keys/vote.key"))).unwrap()
+        });
+        assert!(self.running.remove(&folder).unwrap().wait().unwrap().success());
     }
 }
 
@@ -108,6 +132,16 @@ fn replacement(id: u16, folder: u16) -> String {
     format!("replace r{id} --member cluster/r{folder}/member.toml --without r{id}")
 }
 
+const PROGRAM: [&str; 4] = ["--files", "app", "--run", "python3 app.py {port}"];
+
+fn start_program<'a>(user: &'a User, port: u16, options: &str) -> Consortium<'a> {
+    fs::create_dir(user.path("app")).unwrap();
+    user.write("app/app.py", include_str!("../../testdata/sessions.py"));
+    let init = format!("init --dir cluster --name shop.example --port {port} {options}");
+    user.run(&[&init.split(' ').collect::<Vec<_>>(), &PROGRAM[..]].concat()).exits(0);
+    Consortium::start(user, port, &[0, 1, 2, 3])
+}
+
 /// Ends a writer's loop, also if the test fails.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
@@ -120,12 +154,7 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 fn all_members_of_a_program_are_replaced_while_a_client_writes() {
     let (user, port) = (User::new(), free_ports());
-    fs::create_dir(user.path("app")).unwrap();
-    user.write("app/app.py", include_str!("../../testdata/sessions.py"));
-    let program = ["--files", "app", "--run", "python3 app.py {port}"];
-    let init = format!("init --dir cluster --name shop.example --port {port} --read-route /count");
-    user.run(&[&init.split(' ').collect::<Vec<_>>(), &program[..]].concat()).exits(0);
-    let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
+    let mut members = start_program(&user, port, "--read-route /count");
     let urls: Vec<_> = (0..8).map(|it| members.url(it)).collect();
     let proxy = Proxy::start(
         &user,
@@ -149,9 +178,16 @@ fn all_members_of_a_program_are_replaced_while_a_client_writes() {
     let answered = std::thread::scope(|scope| {
         let (writer, stopping) = (scope.spawn(write), StopOnDrop(&stop));
         for id in 0..4 {
-            members.kill(id);
-            members.replace(id, id + 4, &program);
-            (id + 1..=id + 4).for_each(|it| members.wait_until_ready(it, id + 1));
+            if id % 2 == 1 {
+                members.kill(id);
+                members.replace(id, id + 4, &PROGRAM);
+            } else {
+                members.new_member(id + 4);
+                members.agree(&format!("replace r{id} --member cluster/r{}/member.toml", id + 4));
+                members.join(id + 4, &PROGRAM);
+                members.wait_until_retired(id);
+            }
+            members.wait_for_epoch(id + 1);
         }
         drop(stopping);
         writer.join().unwrap()
@@ -258,4 +294,64 @@ fn check_copies(members: &mut Consortium<'_>) {
     members.operate(3, "restore backup").exits(0);
     members.launch(3);
     members.wait_until_ready(3, 2);
+}
+
+#[test]
+fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
+    let (user, port) = (User::new(), free_ports());
+    let mut members = start_program(&user, port, "--checkpoint-entries 100000");
+    let url = members.url(3);
+    let curl =
+        |line: &str| user.line(&format!("curl --policy {POLICY} -X POST {line}")).exits(0).stdout;
+    let (session, stop) = (curl(&format!("{url}/login")), AtomicBool::new(false));
+    let instance = members.status(3)["copy"]["url"].clone();
+    let old_key = fs::read(user.path("cluster/r0/keys/vote.key")).unwrap();
+    for change in ["remove r1", "renew --new-secret"] {
+        members.operate(0, &format!("propose {change}")).fails(2, "proposal-invalid");
+    }
+    // This client has no keys, and repeats nothing.
+    let write = || {
+        (1..).take_while(|_| !stop.load(Relaxed)).for_each(|count| {
+            let answer = Command::new("curl")
+                .args(["-sd", "", "-b", &session, &format!("{url}/count")])
+                .output();
+            assert_eq!(String::from_utf8(answer.unwrap().stdout).unwrap(), count.to_string());
+        })
+    };
+    std::thread::scope(|scope| {
+        let _writing = (scope.spawn(write), StopOnDrop(&stop));
+        members.new_member(4);
+        members.agree("add --member cluster/r4/member.toml");
+        members.join(4, &PROGRAM);
+        members.wait_for_epoch(1);
+        members.agree("remove r1");
+        members.wait_until_retired(1);
+        members.wait_for_epoch(2);
+        for (change, epoch) in [("rotate", 3), ("renew --new-secret", 4)] {
+            members.agree(change);
+            members.wait_for_epoch(epoch);
+        }
+    });
+    assert!(instance.is_string() && members.status(3)["copy"]["url"] == instance);
+    assert_ne!(fs::read(user.path("cluster/r0/keys/vote.key")).unwrap(), old_key);
+    assert_eq!(members.status(4)["replica"], 1);
+
+    // The new secret counts from this deployment on, and an audit needs both.
+    user.write("app/version", "2");
+    for folder in [0, 2, 3, 4] {
+        members
+            .run_with(&format!("deploy --no-wait --config {}", config(folder)), &PROGRAM)
+            .exits(0);
+    }
+    curl(&format!("{url}/login"));
+    let audit = format!("audit --policy {POLICY} cluster/r4/data");
+    members.operate(4, &audit).exits(0);
+    let mut folders =
+        fs::read_dir(user.path("cluster/r4/keys")).unwrap().map(|it| it.unwrap().path());
+    fs::copy(
+        user.path("cluster/r4/keys/common.key"),
+        folders.find(|it| it.is_dir()).unwrap().join("common.key"),
+    )
+    .unwrap();
+    assert_eq!(members.operate(4, &audit).exit, 3);
 }

@@ -77,7 +77,9 @@ impl Config {
 
     fn list_epochs(&self, chain: &PolicyChain) -> Result<Vec<LaterEpoch>, ConfigError> {
         let (local, mut epochs, mut known) = (self.local_file(), Vec::new(), Vec::new());
-        for (proof, config) in chain.proofs().zip(MembershipConfig::all(chain)?) {
+        let configs = MembershipConfig::all(chain)?;
+        let first_secret = configs.first().and_then(|it| it.secret.clone());
+        for (proof, config) in chain.proofs().zip(configs) {
             if epochs.is_empty() {
                 known = public_urls::resolve(&ConfigFile {
                     members: config.previous,
@@ -91,7 +93,9 @@ impl Config {
             let first = Index(proof.certificate.head.size);
             let policy = chain.covering(first.next().0).clone();
             let quorum = committee_of(&policy).unwrap_or(self.committee).quorum_min();
-            epochs.push(LaterEpoch { first, policy, quorum, new_urls });
+            let secret_dir =
+                self.secret_folder(&config.secret.unwrap_or_default(), first_secret.as_ref());
+            epochs.push(LaterEpoch { secret_dir, first, policy, quorum, new_urls });
         }
         Ok(epochs)
     }
@@ -143,9 +147,12 @@ impl Config {
         let mut file = ConfigFile { members: members.to_vec(), ..local.clone() };
         for member in &mut file.members {
             // Operators may reach each other through tunnels or private networks.
-            if let Some(known) =
-                local.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&member.cosign))
-            {
+            let is_same = |it: &&MemberFile| {
+                it.cosign.eq_ignore_ascii_case(&member.cosign)
+                    || member.renews.is_some()
+                        && (&it.name, &it.share) == (&member.name, &member.share)
+            };
+            if let Some(known) = local.members.iter().find(is_same) {
                 member.address.clone_from(&known.address);
                 member.operations.clone_from(&known.operations);
             }

@@ -436,3 +436,11 @@ fn snapshot_plan(table: &InstanceTable) -> Result<Option<InstanceSnapshotPlan>, 
         }
     }
 }
+
+impl InstancePlan {
+    /// The list from which the program's starts take their secret.
+    pub(super) fn later_epochs(&self) -> quorate_host::LaterEpochs {
+        let Some(ResetMethod::Program(plan)) = &self.reset else { return Default::default() };
+        plan.agreed.as_ref().map(|it| it.epochs.clone()).unwrap_or_default()
+    }
+}

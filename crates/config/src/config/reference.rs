@@ -148,6 +148,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
         "Vec<quorate_host::BodyRule>" => "tables",
         "Vec<PathBuf>" => "paths",
         "Vec<u16>" => "integers",
+        "BTreeMap<String, String>" => "table of strings",
         "BTreeMap<String, Vec<String>>" => "table",
         "Limits" | "Thresholds" | "Vec<MemberFile>" => return None,
         table if table.contains("Table") => return None,

@@ -86,7 +86,13 @@ impl Config {
     /// The current member that goes on as a member of the next epoch.
     #[must_use]
     pub fn predecessor(&self, next: &Member) -> Option<&Member> {
-        self.member_with(&next.keys.cosign)
+        self.member_with(&next.keys.cosign).or_else(|| self.member_with(&next.renews?))
+    }
+
+    /// The folder of the keys that this member has proposed to rotate to.
+    #[must_use]
+    pub fn next_keys(&self) -> PathBuf {
+        self.keys().join("next")
     }
 
     pub(crate) fn joining_path(&self) -> PathBuf {
@@ -123,19 +129,18 @@ impl Config {
 
     fn own_key(&self) -> Result<Option<PublicKey>, ConfigError> {
         let local = self.local_file();
-        let key = local
+        let mut key = local
             .members
             .iter()
             .find(|it| Some(it.id) == local.replica)
             .and_then(|it| parse_key(&it.cosign));
+        for config in MembershipConfig::all(&self.policies)? {
+            let renewed = config
+                .members
+                .iter()
+                .find(|it| it.renews.as_deref().is_some_and(|old| parse_key(old) == key));
+            key = renewed.map_or(key, |it| parse_key(&it.cosign));
+        }
         Ok(key)
-    }
-
-    /// The hash of the chain's first common secret, if a config names it.
-    #[must_use]
-    pub fn first_secret(&self) -> Option<String> {
-        let first =
-            self.policies.proofs().next().map(|it| &it.next).or(self.joining().map(Arc::as_ref))?;
-        MembershipConfig::of(first.successors.first()?).ok()?.secret
     }
 }

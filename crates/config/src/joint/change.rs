@@ -3,31 +3,38 @@
 mod accepted;
 mod check;
 mod describe;
+mod members;
 pub(super) mod settings;
 
 pub use accepted::Accepted;
 pub use check::check_next;
-pub use describe::describe;
+pub use describe::{concentrations, describe};
 
-use super::roster::Roster;
 use crate::{
     config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},
     init::InitError,
     member::MemberFile,
+    secrets::save_common_secret,
 };
-use quorate_crypto::CommonSecret;
+use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PublicUrl, Successor, sha256};
 use quorate_types::ReplicaId;
-use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, path::PathBuf};
 
 /// What an operator proposes.
 #[derive(Clone, Debug)]
 pub enum Change {
     /// A new epoch with the same members.
-    Renew,
+    Renew {
+        /// Whether programs get another common secret, from their next start on.
+        has_new_secret: bool,
+    },
+    /// New members, by their public files.
+    Add(Vec<PathBuf>),
+    /// These members leave.
+    Remove(BTreeSet<ReplicaId>),
+    /// The proposer gets new keys.
+    Rotate,
     /// A new member takes over an id.
     Replace {
         /// The id.
@@ -37,7 +44,8 @@ pub enum Change {
     },
 }
 
-/// Builds a proposal that passes [`check_next`]. The members in `without` need not be ready.
+/// Builds a proposal that passes [`check_next`]. The members in `without` need not be ready. They
+/// go by their current ids, and new ones by those that they will get.
 pub fn propose(
     config: &Config,
     change: &Change,
@@ -46,18 +54,26 @@ pub fn propose(
     config.check_changeable()?;
     let mut previous = config.membership().map_or(&config.file().members, |it| &it.members).clone();
     previous.sort_by_key(|it| it.id);
-    let mut members = previous.clone();
-    if let Change::Replace { replica, member } = change {
-        let place = members.get_mut(replica.position());
-        *place.ok_or_else(|| refused(format!("there is no member {replica}")))? =
-            new_entry(config, member, *replica)?;
-    }
-    if let Some(unknown) = without.iter().find(|it| it.position() >= members.len()) {
-        return Err(refused(format!("there is no member {unknown}")).into());
-    }
+    let members = members::apply(config, change, previous.clone())?;
+    let next_id = |id: &ReplicaId| {
+        let found = match change {
+            Change::Remove(_) => previous
+                .get(id.position())
+                .and_then(|old| members.iter().find(|it| it.cosign == old.cosign)),
+            _ => members.get(id.position()),
+        };
+        found.map(|it| ReplicaId(it.id)).ok_or_else(|| {
+            refused(format!("{id} is no member of the next epoch, so it cannot be exempt"))
+        })
+    };
+    let without = &without.iter().map(next_id).collect::<Result<_, _>>()?;
+    let secret = match change {
+        Change::Renew { has_new_secret: true } => Some(draw_secret(config)?),
+        _ => secret_hash(config)?,
+    };
     let membership = MembershipConfig {
         public_urls: extended_urls(config, &members)?,
-        secret: secret_hash(config)?,
+        secret,
         settings: settings::of(config.local_file()),
         members,
         previous,
@@ -67,12 +83,12 @@ pub fn propose(
     Ok(next)
 }
 
-fn new_entry(config: &Config, path: &Path, id: ReplicaId) -> Result<MemberFile, InitError> {
-    let entry = Roster::read_replica(path)?.to_entry(id.0, &config.file().name);
-    if config.file().members.iter().any(|it| it.cosign.eq_ignore_ascii_case(&entry.cosign)) {
-        return Err(refused(format!("{} is a member already", entry.name)).into());
-    }
-    Ok(MemberFile { share: entry.share.filter(|_| has_secret(config)), ..entry })
+fn draw_secret(config: &Config) -> Result<String, InitError> {
+    check::check_new_secret(config)?;
+    let secret = CommonSecret::from_shares([&SecretShare::generate()?]);
+    let hash = secret.hash().to_string();
+    save_common_secret(&secret, &config.secret_folder(&hash, config.secrets().first()))?;
+    Ok(hash)
 }
 
 fn assemble(
@@ -88,7 +104,8 @@ fn assemble(
         config: sha256(text.as_bytes()),
         exempt: without.iter().copied().collect(),
     };
-    let policy = line.text() + config.with_membership(membership)?.policy().text();
+    let policy =
+        line.text() + config.with_membership(membership).map_err(check::explain)?.policy().text();
     Ok(NextEpoch { kind: line.kind, successors: vec![Successor { policy, config: text }] })
 }
 
@@ -125,7 +142,7 @@ fn secret_hash(config: &Config) -> Result<Option<String>, ConfigError> {
         return Ok(membership.secret.clone());
     }
     if config.joining().is_some() {
-        return Ok(config.first_secret());
+        return Ok(config.secrets().pop());
     }
     match has_secret(config).then(|| CommonSecret::read(&config.keys())).transpose() {
         Ok(secret) => Ok(secret.map(|it| it.hash().to_string())),

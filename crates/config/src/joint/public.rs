@@ -101,6 +101,7 @@ impl PublicMember {
         let is_local_development = is_development_name(name) && is_loopback(&host);
         let operations = self.port.saturating_add(PORT_STEP);
         MemberFile {
+            renews: None,
             id,
             name: self.name.clone(),
             site: self.site.clone(),

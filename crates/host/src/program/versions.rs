@@ -337,7 +337,7 @@ impl ProgramVersions {
             shipped: kept.shipped.as_ref().map(files),
         });
         let agreed = plan.agreed.clone().map(|agreed| match start.time {
-            Some(time) => agreed.resuming_at(start.seed(), time),
+            Some(time) => agreed.resuming_at(start.seed(), time).with_secret_before(start.next),
             None => agreed,
         });
         let files = Some(files(&start.version));

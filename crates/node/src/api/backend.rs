@@ -15,7 +15,7 @@ use crate::{
     inbox::{Inbox, Notice, Submit},
     link::{LinkState, Links},
     ordering_group::OrderingGroup,
-    peers::{carrier::BodyCarrier, faults::Faults},
+    peers::{carrier::BodyCarrier, faults::Faults, secret_copies::SecretCopies},
     status::{LatestStatus, NodeStatus, disk_use::DiskUse, reachability::names},
     storage::pruning::PruningStatus,
 };
@@ -67,6 +67,7 @@ pub(crate) struct NodeParts {
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,
+    pub(crate) secret: Arc<SecretCopies>,
     pub(crate) faults: Arc<Faults>,
     /// The status of CometBFT, if that is the ordering engine.
     pub(crate) cometbft: Option<Arc<cometbft::CometBftStatus>>,

@@ -57,10 +57,18 @@ impl Node {
             {
                 learners = self.config.learners(after);
             }
-            let obstacle = approvable.and_then(|after| self.check_fit(after, earlier_size)).err();
-            if obstacle.is_none() && is_accepted {
-                stance.is_fit_for = Some(approvals.next.digest());
+            let fit = approvable.and_then(|after| {
+                self.check_fit(after, earlier_size)?;
+                if is_accepted {
+                    self.check_secret(after)?;
+                }
+                self.next_cosigner(after)
+            });
+            if let Some(cosigner) = fit.as_ref().ok().filter(|_| is_accepted) {
+                (stance.is_fit_for, stance.next_cosigner) =
+                    (Some(approvals.next.digest()), cosigner.clone());
             }
+            let obstacle = fit.err();
             proposals.push(self.report(approvals, checked.as_ref().ok(), obstacle));
         }
         self.links.set_learners(

@@ -1,4 +1,4 @@
-//! Copies the common secret to new members. The membership config names its hash.
+//! Copies common secrets to members that lack them. Membership configs name their hashes.
 
 use crate::link::Links;
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use quorate_replica::shares::RETRY_INTERVAL_MS;
 use quorate_system::locked;
 use quorate_types::ReplicaId;
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
@@ -18,29 +19,39 @@ const REQUEST: &[u8] = b"quorate-secret/1 ?";
 const REPLY: &[u8] = b"quorate-secret/1 !";
 
 pub(crate) struct SecretCopies {
-    keys: PathBuf,
-    hash: String,
-    secret: Mutex<Option<CommonSecret>>,
+    config: Config,
+    first: Option<String>,
+    /// The hashes of the secrets that this replica needs, and may lack.
+    wanted: Mutex<BTreeSet<String>>,
     links: OnceLock<Links>,
 }
 
 impl SecretCopies {
-    /// Returns `None` for a chain without a secret.
-    pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
-        let keys = config.keys();
-        let hash = config
-            .first_secret()
-            .or_else(|| Some(CommonSecret::read(&keys).ok()?.hash().to_string()))?;
-        let secret = Mutex::new(CommonSecret::read(&keys).ok());
-        Some(Arc::new(Self { keys, hash, secret, links: OnceLock::new() }))
+    pub(crate) fn open(config: &Config) -> Arc<Self> {
+        let hashes = config.secrets();
+        let (first, wanted) = (hashes.first().cloned(), Mutex::new(hashes.into_iter().collect()));
+        Arc::new(Self { config: config.clone(), first, wanted, links: OnceLock::new() })
     }
 
-    /// Asks all peers until the file exists. The program that needs it reports any other error.
+    /// Returns whether this replica has a secret. Otherwise it fetches it.
+    pub(crate) fn require(&self, hash: &str) -> bool {
+        let is_held = self.read(hash).is_some();
+        locked(&self.wanted).extend((!is_held).then(|| hash.to_owned()));
+        is_held
+    }
+
+    /// Asks all peers while a file is missing. The program that needs it reports any other error.
     pub(crate) async fn fetch(self: Arc<Self>, links: Links) {
         let links = self.links.get_or_init(|| links);
-        let request = Bytes::from([REQUEST, self.hash.as_bytes()].concat());
-        while matches!(CommonSecret::read(&self.keys), Err(KeyError::Missing { .. })) {
-            links.states().filter(|it| it.up).for_each(|it| links.send(it.peer, request.clone()));
+        loop {
+            locked(&self.wanted).retain(|it| {
+                matches!(CommonSecret::read(&self.folder(it)), Err(KeyError::Missing { .. }))
+            });
+            for hash in locked(&self.wanted).iter() {
+                let request = Bytes::from([REQUEST, hash.as_bytes()].concat());
+                let peers = links.states().filter(|it| it.up && it.takes_approvals);
+                peers.for_each(|it| links.send(it.peer, request.clone()));
+            }
             tokio::time::sleep(Duration::from_millis(RETRY_INTERVAL_MS)).await;
         }
     }
@@ -49,7 +60,7 @@ impl SecretCopies {
     pub(crate) fn receive(&self, from: ReplicaId, frame: &[u8]) -> bool {
         if let Some(hash) = frame.strip_prefix(REQUEST) {
             let secret =
-                locked(&self.secret).clone().filter(|it| it.hash().to_string().as_bytes() == hash);
+                str::from_utf8(hash).ok().filter(|it| it.len() == 64).and_then(|it| self.read(it));
             if let Some((links, secret)) = self.links.get().zip(secret) {
                 links.send(from, [REPLY, secret.bytes()].concat().into());
             }
@@ -58,32 +69,26 @@ impl SecretCopies {
         frame.strip_prefix(REPLY).map(|bytes| self.save(bytes)).is_some()
     }
 
+    fn folder(&self, hash: &str) -> PathBuf {
+        self.config.secret_folder(hash, self.first.as_ref())
+    }
+
+    fn read(&self, hash: &str) -> Option<CommonSecret> {
+        CommonSecret::read(&self.folder(hash)).ok().filter(|it| it.hash().to_string() == hash)
+    }
+
     fn save(&self, bytes: &[u8]) {
-        let mut held = locked(&self.secret);
-        let copy = CommonSecret::from_peer(bytes).filter(|it| it.hash().to_string() == self.hash);
-        let Some(copy) = copy.filter(|_| held.is_none()) else { return };
-        match save_common_secret(&copy, &self.keys) {
+        let Some(copy) = CommonSecret::from_peer(bytes) else { return };
+        let (hash, mut wanted) = (copy.hash().to_string(), locked(&self.wanted));
+        if !wanted.contains(&hash) {
+            return;
+        }
+        match save_common_secret(&copy, &self.folder(&hash)) {
             Ok(()) => {
                 info!("saved the common secret");
-                *held = Some(copy);
+                wanted.remove(&hash);
             }
             Err(error) => warn!(%error, code = error.code(), "the common secret cannot be written"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_secret_with_the_named_hash_is_saved() {
-        let (folder, secret) = (tempfile::tempdir().unwrap(), CommonSecret::from_peer(&[1; 32]));
-        let (keys, hash) = (folder.path().to_owned(), secret.as_ref().unwrap().hash().to_string());
-        let copies = SecretCopies { keys, hash, secret: Mutex::default(), links: OnceLock::new() };
-        for (bytes, saved) in [(&[2; 32][..], None), (&[1; 31], None), (&[1; 32], secret)] {
-            assert!(copies.receive(ReplicaId(1), &[REPLY, bytes].concat()));
-            assert_eq!(CommonSecret::read(folder.path()).ok(), saved);
         }
     }
 }

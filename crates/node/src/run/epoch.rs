@@ -107,7 +107,7 @@ impl RunningEpoch {
             config.file().ordering.waiting_max,
         ));
         lasting.enter(config, &inbox);
-        let PeerServices { links, faults, carrier, pages, server } =
+        let PeerServices { links, faults, carrier, pages, secret, server } =
             start_links(config, lasting, &inbox, &status)?;
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, log)?.unzip();
         let node = Node(Arc::new(NodeParts {
@@ -117,6 +117,7 @@ impl RunningEpoch {
             inbox,
             carrier,
             replies: Arc::default(),
+            secret,
             published: PublishedLog::new(config, keys.cosigner(), lasting.reader.clone()),
             pruning: Arc::clone(&lasting.pruning),
             status,

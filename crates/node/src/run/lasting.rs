@@ -8,6 +8,7 @@ use crate::{
     process::check_confinement,
     status::BarrierMetrics,
     storage::{
+        keys::load_keys,
         log_writer::LogWriter,
         pruning::{PrunedEpoch, Pruner, PruningStatus},
         recovery::{self, OpenedLedger},
@@ -90,6 +91,14 @@ impl Lasting {
             _lock: lock,
         };
         Ok((lasting, (wal, recovered)))
+    }
+
+    /// Loads the keys that an epoch lists, if this member has rotated them.
+    pub(super) fn update_keys(&mut self, config: &Config) -> Result<(), RunError> {
+        if config.own_member().map(|it| it.keys) != Some(self.keys.public()) {
+            (self.keys, self._lock) = load_keys(config)?;
+        }
+        Ok(())
     }
 
     /// Lets the instances and the pruner work for an epoch's replica.

@@ -28,6 +28,7 @@ pub(super) struct PeerServices {
     pub(super) faults: Arc<Faults>,
     pub(super) carrier: Arc<BodyCarrier>,
     pub(super) pages: PageSender,
+    pub(super) secret: Arc<SecretCopies>,
     /// The events for the server of sequencers, if the chain has any.
     pub(super) server: Option<(ServerFeed, Receiver<ServerEvent>)>,
 }
@@ -64,7 +65,7 @@ pub(super) fn start_links(
     });
     let secret = SecretCopies::open(config);
     let receive = Arc::new(Dispatcher {
-        secret: secret.clone(),
+        secret: Some(secret.clone()),
         carrier: Arc::clone(&carrier),
         inbox: Arc::clone(inbox),
         status: Arc::clone(status),
@@ -75,9 +76,7 @@ pub(super) fn start_links(
     let sequencers = server.iter().flat_map(|(feed, _)| feed.links(&config.sequencer_keys()));
     let links =
         Links::start(listener, &identity, &peers, sequencers.collect(), receive).map_err(failed)?;
-    if let Some(secret) = secret {
-        tasks::spawn(secret.fetch(links.clone()));
-    }
+    tasks::spawn(secret.clone().fetch(links.clone()));
     if let Some(shares) = shares {
         tasks::spawn(shares.gather(links.clone()));
     }
@@ -89,7 +88,7 @@ pub(super) fn start_links(
     carrier.start(Box::new(move |to, frame| sender.send(to, frame)));
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
     let pages = pages.map_err(RunError::no_thread)?;
-    Ok(PeerServices { links, faults, carrier, pages, server })
+    Ok(PeerServices { links, faults, carrier, pages, secret, server })
 }
 
 fn epoch_handshake(config: &Config, status: &Arc<NodeStatus>) -> Result<EpochHandshake, RunError> {

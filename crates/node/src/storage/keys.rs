@@ -12,12 +12,22 @@ use tracing::warn;
 /// Loads the replica's keys. No other process on this host can use them while the lock is held.
 pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
     check_listed(config)?;
+    install_next_keys(config).map_err(|error| {
+        RunError::new(
+            "key-io",
+            format!(
+                "the keys in {} cannot be moved into place: {error}",
+                config.next_keys().display()
+            ),
+        )
+    })?;
     let (keys, lock) =
         ReplicaKeys::load(&config.keys()).map_err(|error| RunError::new(error.code(), error))?;
     let listed = config.own_member().map(|member| member.keys);
     if listed != Some(keys.public()) {
         let message = format!(
-            "the keys in {} are not those that the configuration lists for {}",
+            "the keys in {} are not those that the configuration lists for {}; if they were \
+             rotated, update policy.txt with `quorate join`",
             config.keys().display(),
             config.me()
         );
@@ -26,8 +36,29 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
     Ok((keys, lock))
 }
 
+/// Finishes a rotation, which erases the old keys. After a crash it moves the remaining ones.
+fn install_next_keys(config: &Config) -> std::io::Result<()> {
+    let Some(keys) = config.own_member().map(|it| it.keys) else { return Ok(()) };
+    for (role, listed) in [
+        (Role::Vote, keys.vote),
+        (Role::Cosign, keys.cosign),
+        (Role::Log, keys.log),
+        (Role::Tls, keys.tls),
+    ] {
+        let [next, current] =
+            [config.next_keys(), config.keys()].map(|it| it.join(role.file_name()));
+        if SecretKey::read(&next, role).is_ok_and(|it| it.public() == listed) {
+            std::fs::rename(next, &current)?;
+            files::sync_parent(&current)?;
+        }
+    }
+    // This removes only an empty folder.
+    let _ = std::fs::remove_dir(config.next_keys());
+    Ok(())
+}
+
 /// Refuses a new member whose proposal was overtaken.
-pub(crate) fn check_listed(config: &Config) -> Result<(), RunError> {
+fn check_listed(config: &Config) -> Result<(), RunError> {
     if *config.standing() != Standing::Unlisted {
         return Ok(());
     }

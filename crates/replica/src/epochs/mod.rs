@@ -50,6 +50,8 @@ pub struct Stance {
     pub accepts: Option<Arc<NextEpoch>>,
     /// The digest of a proposal whose epoch this node could begin now.
     pub is_fit_for: Option<Digest>,
+    /// The key that this member has in that proposal, if it rotates its keys.
+    pub next_cosigner: Option<Cosigner>,
 }
 
 /// Signs and collects approvals, and ends the epoch.
@@ -170,17 +172,19 @@ impl Epochs {
             (self.config.me, rules.policies.newest(), agreed_time(at, facts.log));
         let accepted =
             stance.accepts.filter(|it| !self.config.is_learner() && it.check(current).is_ok());
-        let mut own =
-            Vec::from_iter(accepted.map(|it| self.approval(it, me, ApprovalKind::Accept, time)));
+        let mut own = Vec::from_iter(
+            accepted.map(|it| self.approval(it, (me, &self.cosigner), ApprovalKind::Accept, time)),
+        );
         let fit = self.pool.open().iter().find(|it| Some(it.next.digest()) == stance.is_fit_for);
         if let Some(Approvals { next, .. }) =
             fit.filter(|it| facts.votes && it.is_accepted(current)).cloned()
+            && let cosigner = stance.next_cosigner.unwrap_or_else(|| self.cosigner.clone())
             && let Some(member) =
-                next.check(current).ok().and_then(|it| id_in(&it, &self.cosigner.public()))
+                next.check(current).ok().and_then(|it| id_in(&it, &cosigner.public()))
         {
             let kind =
                 ApprovalKind::Ready { successor: 0, disk: self.name_disk(out), counter: None };
-            own.push(self.approval(next, member, kind, time));
+            own.push(self.approval(next, (member, &cosigner), kind, time));
         }
         let is_due = !own.is_empty() && at.now.since(self.sent_at) >= RESEND_PERIOD;
         if is_due || self.pool.sent_by(me) != own {
@@ -247,7 +251,7 @@ impl Epochs {
     fn approval(
         &self,
         next: Arc<NextEpoch>,
-        member: ReplicaId,
+        (member, cosigner): (ReplicaId, &Cosigner),
         kind: ApprovalKind,
         time: UnixMillis,
     ) -> Approvals {
@@ -258,8 +262,7 @@ impl Epochs {
             || {
                 let new =
                     Approval::new(member, kind, UnixMillis(time.0.saturating_add(LIFETIME_MS)));
-                let signed =
-                    new.signed(self.config.domain.origin(), &next.digest(), &self.cosigner);
+                let signed = new.signed(self.config.domain.origin(), &next.digest(), cosigner);
                 Approvals { next, approvals: vec![signed] }
             },
         )

@@ -33,6 +33,9 @@ pub struct Change {
     /// The members that leave.
     #[serde(with = "crate::faults::plain")]
     pub removes: BTreeSet<ReplicaId>,
+    /// A member that gets new keys, and keeps its disk.
+    #[serde(with = "crate::faults::plain", skip_serializing_if = "Option::is_none")]
+    pub rotates: Option<ReplicaId>,
     /// How long the operators first accept another proposal, whose new member never comes.
     #[serde(with = "crate::faults::plain")]
     pub in_vain_for: Duration,
@@ -53,7 +56,7 @@ pub struct Change {
 
 impl Change {
     pub(crate) fn drops_keys_of(&self, member: ReplicaId) -> bool {
-        self.removes.contains(&member)
+        self.removes.contains(&member) || self.rotates == Some(member)
     }
 }
 
@@ -134,7 +137,7 @@ impl Plan {
         others.sort_by_cached_key(|_| rng.draw());
         let ambush =
             rng.pick(&[None, None, Some(Ambush::Proof), Some(Ambush::State)]).copied().flatten();
-        let (added, removed) = match rng.below(12) {
+        let (added, removed) = match rng.below(15) {
             0 => return Change::default(),
             1..=3 => {
                 return Change {
@@ -142,7 +145,13 @@ impl Plan {
                     ..Change::default()
                 };
             }
-            4..=10 => (1, 1),
+            4 | 5 => {
+                let rotates = others.into_iter().find(|it| !is_faulty(it));
+                return Change { rotates, ambush, ..Change::default() };
+            }
+            6 | 7 => (*rng.pick(&[1, 3, 4]).filter(|_| members.len() < 7).unwrap_or(&0), 0),
+            8 | 9 => (0, *rng.pick(&[1, 1, 3]).unwrap_or(&1)),
+            10..=13 => (1, 1),
             _ => (2, 2),
         };
         let adds: BTreeSet<_> = (self.layout().members()..).map(ReplicaId).take(added).collect();

@@ -71,8 +71,15 @@ impl World {
                 .for_each(|it| self.schedule(self.now.plus(change.joins_after), Event::Join(*it)));
         }
         if let Some((next, _)) = self.changes.proposals.last().cloned() {
-            let stance = Stance { is_fit_for: Some(next.digest()), accepts: Some(next) };
-            self.layout.all().for_each(|id| self.submit_input(id, Input::Approve(stance.clone())));
+            for id in self.layout.all() {
+                let next_cosigner = self.cluster_of(id).next_cosigner(self.replica_of(id), &next);
+                let stance = Stance {
+                    is_fit_for: Some(next.digest()),
+                    accepts: Some(next.clone()),
+                    next_cosigner,
+                };
+                self.submit_input(id, Input::Approve(stance));
+            }
         }
         self.schedule(self.now.plus(APPROVE_PERIOD), Event::Approve);
     }

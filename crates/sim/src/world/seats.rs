@@ -5,7 +5,7 @@
 
 use super::cluster::Cluster;
 use crate::faults::members::Change;
-use quorate_crypto::Domain;
+use quorate_crypto::{Cosigner, Domain};
 use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PolicyChain, Successor, sha256};
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Committee, Epoch, ReplicaId};
@@ -99,6 +99,15 @@ impl Cluster {
         })
     }
 
+    /// The key that a proposal gives to a member who rotates its keys.
+    pub(super) fn next_cosigner(&self, holder: ReplicaId, next: &NextEpoch) -> Option<Cosigner> {
+        let own = self.seat_of(holder)?;
+        let seat = Seat::all_in(next)
+            .into_iter()
+            .find(|it| it.first_keys == own.first_keys && *it != own)?;
+        Some(self.keys.with_numbers(vec![seat.keys]).cosigner(ReplicaId(0)).clone())
+    }
+
     /// The same epoch with a proposal's learners.
     pub(super) fn with_learners(&self, next: &NextEpoch) -> Self {
         let learners = Seat::all_in(next).into_iter().filter(|it| self.id_of(it.holder).is_none());
@@ -110,6 +119,9 @@ impl Cluster {
         let (epoch, mut seats) = (self.epoch().next(), self.seats.clone());
         if let Some(holder) = change.replaces {
             seats[self.id_of(holder)?.position()] = Seat::new(holder, epoch);
+        }
+        if let Some(holder) = change.rotates {
+            seats[self.id_of(holder)?.position()].keys = Seat::new(holder, epoch).keys;
         }
         seats.extend(change.adds.iter().map(|it| Seat::new(*it, epoch)));
         for holder in &change.removes {

@@ -2,11 +2,15 @@
 
 use quorate_protocol::EngineKind;
 use quorate_sim::{
-    faults::{members::Change, plan::Plan, scenario::Scenario},
-    world::run,
+    faults::{
+        members::Change,
+        plan::{Fault, Plan},
+        scenario::Scenario,
+    },
+    world::{machine_id::MachineId, run},
 };
 use quorate_types::{ReplicaId, Time};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 const ENGINES: [EngineKind; 2] = [EngineKind::Pbft, EngineKind::DqPbft];
 
@@ -41,6 +45,59 @@ fn all_members_are_replaced_in_turn_while_the_log_is_pruned() {
         let outcome = run(Plan { changes, faults, has_readers: true, ..plan("pruned", engine, 4) });
         assert_eq!(outcome.failures, [], "{engine:?}");
         assert_eq!(outcome.injected["member-replaced"], 4);
+        assert!(outcome.checked["entries-alone"] > 0);
+    }
+}
+
+fn ids(all: &[u16]) -> BTreeSet<ReplicaId> {
+    all.iter().copied().map(ReplicaId).collect()
+}
+
+#[test]
+fn another_proposal_overtakes_one_whose_new_member_never_comes() {
+    for engine in ENGINES {
+        let in_vain_for = Duration::from_secs(3);
+        let changes =
+            vec![Change { adds: ids(&[4]), removes: ids(&[0]), in_vain_for, ..Change::default() }];
+        let outcome = run(Plan { changes, requests: 40, ..plan("calm", engine, 4) });
+        assert_eq!(outcome.failures, [], "{engine:?}");
+        assert_eq!(
+            (outcome.injected["epoch-change"], outcome.injected["learner"], outcome.views),
+            (1, 1, 0)
+        );
+    }
+}
+
+#[test]
+fn a_cluster_grows_and_shrinks_while_a_replica_is_offline_and_the_log_is_pruned() {
+    let at = Time(0).plus(Duration::from_secs(4));
+    let change = |adds, removes| Change {
+        at,
+        adds: ids(adds),
+        removes: ids(removes),
+        without: ids(&[3]),
+        ..Change::default()
+    };
+    let stories = [
+        vec![change(&[4], &[]), change(&[5, 6], &[]), change(&[], &[0, 1, 5])],
+        vec![change(&[4, 5, 6, 7], &[])],
+    ];
+    for (engine, changes) in
+        ENGINES.into_iter().flat_map(|it| stories.clone().map(|story| (it, story)))
+    {
+        let (count, down) = (changes.len() as u64, Duration::from_secs(20));
+        let offline =
+            Fault::Crash { machines: vec![MachineId(3)], power: true, down, empty: false };
+        let (faults, healed) = (vec![(Time(1), offline)], at.plus(down));
+        let outcome = run(Plan {
+            changes,
+            faults,
+            healed,
+            end: healed.plus(down * 3),
+            ..plan("pruned", engine, 4)
+        });
+        assert_eq!(outcome.failures, [], "{engine:?}");
+        assert_eq!(outcome.injected["epoch-change"], count);
         assert!(outcome.checked["entries-alone"] > 0);
     }
 }

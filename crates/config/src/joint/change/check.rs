@@ -35,9 +35,17 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
     {
         return Err(refused("it lists other current members"));
     }
-    let is_other_secret = config.program().is_some() && membership.secret != secret_hash(config)?;
-    if is_other_secret || has_secret(&after) != has_secret(config) {
-        return Err(refused("it names another common secret"));
+    if has_secret(&after) != has_secret(config) {
+        return Err(refused("its members must have shares exactly if the current ones do"));
+    }
+    if config.program().is_some() && membership.secret != secret_hash(config)? {
+        check_new_secret(config)?;
+        let is_new = membership.secret.as_ref().is_some_and(|it| !config.secrets().contains(it));
+        if !is_new || after.policy().witnesses() != config.policy().witnesses() {
+            return Err(refused(
+                "another common secret must be new, and the members must stay the same",
+            ));
+        }
     }
     if !after.public_urls().starts_with(config.public_urls()) {
         return Err(refused("it drops or reorders this replica's public URLs"));
@@ -46,22 +54,56 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
     check_size(config, &after, next).map(|()| after)
 }
 
+pub(super) fn check_new_secret(config: &Config) -> Result<(), ConfigError> {
+    if config.program().is_none() || !has_secret(config) || !config.layer2().is_empty() {
+        return Err(refused(
+            "only a program with a common secret and without layer 2 can get a new one",
+        ));
+    }
+    match config.membership() {
+        Some(_) => Ok(()),
+        None => {
+            Err(refused("the first change must keep the common secret; run `propose renew` first"))
+        }
+    }
+}
+
+/// Says why the next members make no valid configuration.
+pub(super) fn explain(error: ConfigError) -> ConfigError {
+    match error {
+        ConfigError::Quorum(error) => {
+            refused(format!("the next members are no valid cluster: {error}"))
+        }
+        error => refused(format!("with the next members, {error}")),
+    }
+}
+
 /// What a member cannot change without becoming another.
 fn identity(member: &Member) -> impl PartialEq {
-    (member.id, &member.name, &member.site, member.keys, member.share)
+    (&member.name, &member.site, member.keys, member.share, member.renews)
 }
 
 fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
     let (committee, required) = (config.committee(), required_members(after.policy()));
-    if after.committee() != committee {
-        return Err(refused("this release cannot change the number of members"));
+    if after.members().iter().filter(|it| config.predecessor(it).is_none()).count() > committee.n()
+    {
+        return Err(refused(format!("at most {} members can join at once", committee.n())));
     }
     let all = [&config.earlier_members()?, config.members()].concat();
     let used: BTreeSet<_> = named_keys(&all).map(|(_, key)| key).collect();
 
-    for (old, new) in config.members().iter().zip(after.members()) {
-        if identity(old) == identity(new) {
+    let mut continued = BTreeSet::new();
+    for new in after.members() {
+        let old = config.predecessor(new);
+        if old.map_or(new.renews.is_some(), |old| old.name != new.name || !continued.insert(old.id))
+        {
+            return Err(refused(format!("{} claims the place of another member", new.name)));
+        }
+        if old.is_some_and(|old| identity(old) == identity(new)) {
             continue;
+        }
+        if old.is_some() && !required.contains(&new.id) {
+            return Err(refused("a member that rotates its keys cannot be exempt"));
         }
 
         let name = &new.name;
@@ -71,7 +113,10 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
     }
     // Otherwise no correct member of the next epoch is sure to hold the end state.
     if !enough_stay(config.policy(), after.policy()) {
-        return Err(refused("too few members stay; replace fewer at once"));
+        return Err(refused(
+            "too few members stay to be sure that a correct one holds the state; remove or \
+             replace fewer at once",
+        ));
     }
     if !is_quorum(after.policy(), required) {
         return Err(refused("the members that are not exempt must form a quorum"));

@@ -3,21 +3,30 @@
 use super::url_text;
 use crate::{
     config::Config,
+    init::groups::organisation,
     member::{Member, MemberFile},
 };
 use quorate_replica::epochs::approval::required_members;
+use std::collections::BTreeMap;
 
 /// Lists the differences between the current epoch and a checked next one, one in each line.
 #[must_use]
 pub fn describe(config: &Config, after: &Config) -> Vec<String> {
     let mut lines = Vec::new();
-    for Member { id, name, keys, .. } in config.members() {
-        if after.member_with(&keys.cosign).is_none() {
+    for Member { id, name, .. } in config.members() {
+        if !after.members().iter().any(|it| config.predecessor(it).is_some_and(|old| old.id == *id))
+        {
             lines.push(format!("remove {id} {name}"));
         }
     }
     for new in listed(after) {
-        let old = listed(config).iter().find(|it| it.cosign.eq_ignore_ascii_case(&new.cosign));
+        let old = listed(config).iter().find(|it| {
+            new.renews.iter().chain([&new.cosign]).any(|key| it.cosign.eq_ignore_ascii_case(key))
+        });
+        lines.extend(
+            old.filter(|it| it.id != new.id)
+                .map(|old| format!("renumber r{} {} as r{}", old.id, new.name, new.id)),
+        );
         let changed =
             details(new).into_iter().filter(|it| old.is_none_or(|old| !details(old).contains(it)));
         let changed: Vec<_> =
@@ -30,12 +39,45 @@ pub fn describe(config: &Config, after: &Config) -> Vec<String> {
     if lines.is_empty() {
         lines.push("keep all members".to_owned());
     }
+    let [old, new] = [config, after].map(Config::committee);
+    if old != new {
+        lines.push(format!(
+            "tolerate {} faulty of {} members, instead of {} of {}",
+            new.f(),
+            new.n(),
+            old.f(),
+            old.n()
+        ));
+    }
+    if config
+        .membership()
+        .zip(after.membership())
+        .is_some_and(|(old, new)| old.secret != new.secret)
+    {
+        lines.push("use a new common secret from the next checkpoint or deployment on".to_owned());
+    }
     let new_urls = after.public_urls().iter().skip(config.public_urls().len());
     lines.extend(new_urls.map(|it| format!("serve {}", url_text(it))));
     let required = required_members(after.policy());
     let exempt = after.committee().replicas().filter(|it| !required.contains(it));
     lines.extend(exempt.map(|id| format!("begin without {id}")));
     lines
+}
+
+/// Names each organisation that has more members than may be faulty, unless it has them all.
+#[must_use]
+pub fn concentrations(config: &Config) -> Vec<String> {
+    let (mut counts, committee) = (BTreeMap::<_, usize>::new(), config.committee().site());
+    config
+        .members()
+        .iter()
+        .for_each(|it| *counts.entry((organisation(&it.name), &it.site)).or_default() += 1);
+    let (f, n) = (committee.f(), committee.n());
+    counts
+        .into_iter()
+        .filter(|it| (f + 1..n).contains(&it.1))
+        .map(|((name, _), count)| format!("{name} has {count} members, but only {f} may be faulty"))
+        .collect()
 }
 
 /// The members without this operator's own addresses for them.

@@ -2,6 +2,7 @@
 
 use crate::api::backend::Node;
 use quorate_config::{Config, Member};
+use quorate_crypto::{Cosigner, ReplicaKeys};
 use quorate_gateway::codes;
 use quorate_host::InstanceState;
 use quorate_replica::epochs::approval::{is_quorum, required_members};
@@ -57,6 +58,33 @@ impl Node {
             return Err(codes::NOT_READY.refusal("it reaches no quorum of the next members"));
         }
         Ok(())
+    }
+
+    /// Fetches the proposed secret, if this replica runs a program.
+    pub(super) fn check_secret(&self, after: &Config) -> Result<(), Refusal> {
+        let hash = after
+            .membership()
+            .and_then(|it| it.secret.as_ref())
+            .filter(|_| after.program().is_some());
+        match hash.is_none_or(|it| self.secret.require(it)) {
+            true => Ok(()),
+            false => Err(codes::NOT_READY.refusal("it has not received the proposed secret yet")),
+        }
+    }
+
+    /// The key with which this member is ready, if the proposal rotates its keys.
+    pub(super) fn next_cosigner(&self, after: &Config) -> Result<Option<Cosigner>, Refusal> {
+        let own = self.config.own_member().map(|it| it.keys.cosign);
+        let Some(renewed) = after.members().iter().find(|it| it.renews == own) else {
+            return Ok(None);
+        };
+        let reason = match ReplicaKeys::read(&self.config.next_keys()) {
+            Ok(keys) if keys.public() == renewed.keys => return Ok(Some(keys.cosigner())),
+            Ok(_) => "it has made other ones".to_owned(),
+            Err(error) => error.code().to_owned(),
+        };
+        Err(codes::NOT_READY
+            .refusal(format!("it cannot read the keys that are proposed for it: {reason}")))
     }
 
     fn check_learner(

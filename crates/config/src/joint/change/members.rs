@@ -1,0 +1,74 @@
+//! Applies a change to the list of members.
+
+use super::{Change, has_secret};
+use crate::{
+    config::{Config, epochs::refused},
+    init::InitError,
+    joint::roster::Roster,
+    member::MemberFile,
+};
+use quorate_crypto::{KeyError, ReplicaKeys};
+use quorate_types::ReplicaId;
+use std::path::Path;
+
+/// Returns the next members. The last one takes the id of a removed one.
+pub(super) fn apply(
+    config: &Config,
+    change: &Change,
+    mut members: Vec<MemberFile>,
+) -> Result<Vec<MemberFile>, InitError> {
+    let position = |id: &ReplicaId| {
+        config
+            .committee()
+            .contains(*id)
+            .then_some(id.position())
+            .ok_or_else(|| refused(format!("there is no member {id}")))
+    };
+    match change {
+        Change::Renew { .. } => {}
+        Change::Replace { replica, member } => {
+            members[position(replica)?] = new_entry(config, member)?
+        }
+        Change::Add(files) => {
+            for file in files {
+                members.push(new_entry(config, file)?);
+            }
+        }
+        Change::Remove(ids) => {
+            for id in ids.iter().rev() {
+                members.swap_remove(position(id)?);
+            }
+        }
+        Change::Rotate => rotate(config, &mut members[position(&config.me())?])?,
+    }
+    (0..).zip(&mut members).for_each(|(id, member)| member.id = id);
+    Ok(members)
+}
+
+pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, InitError> {
+    let entry = Roster::read_replica(path)?.to_entry(0, &config.file().name);
+    if config.file().members.iter().any(|it| it.cosign.eq_ignore_ascii_case(&entry.cosign)) {
+        return Err(refused(format!("{} is a member already", entry.name)).into());
+    }
+    Ok(MemberFile { share: entry.share.filter(|_| has_secret(config)), ..entry })
+}
+
+/// Keeps the next keys of an earlier attempt, because that proposal may still be decided.
+fn rotate(config: &Config, own: &mut MemberFile) -> Result<(), KeyError> {
+    let folder = config.next_keys();
+    let keys = match ReplicaKeys::read(&folder) {
+        Err(KeyError::Missing { .. }) => {
+            let _ = std::fs::remove_dir_all(&folder);
+            let keys = ReplicaKeys::generate()?;
+            keys.save(&folder)?;
+            quorate_system::files::sync_parent(&folder)
+                .map_err(|source| KeyError::Io { path: folder, source })?;
+            keys
+        }
+        read => read?,
+    }
+    .public();
+    own.renews = Some(std::mem::replace(&mut own.cosign, keys.cosign.to_string()));
+    [own.vote, own.log, own.tls] = [keys.vote, keys.log, keys.tls].map(|it| it.to_string());
+    Ok(())
+}
