@@ -26,6 +26,7 @@ mod proposals;
 mod propose;
 mod proxy;
 mod receipt;
+mod recover;
 mod restore;
 mod run_program;
 mod session;
@@ -63,6 +64,8 @@ pub(crate) enum Command {
     Withdraw(accept::Withdraw),
     /// Write the files of a new member of a running cluster
     Join(join::Join),
+    /// Continue from a backup with new members, after too many were lost
+    Recover(recover::Recover),
     /// Accept a difference between an instance's replay and the log
     AcceptDifference(accept_difference::AcceptDifference),
     /// Send a request, verify the response, and print its body
@@ -138,6 +141,7 @@ impl Command {
             Self::Init(command) => command.run(program, console),
             Self::Member(command) => command.run(program, console),
             Self::Join(command) => command.run(program, console),
+            Self::Recover(command) => command.run(program, console),
             Self::Start(command) => command.run(program, console),
             Self::Deploy(command) => command.run(console),
             Self::Propose(command) => command.run(console),

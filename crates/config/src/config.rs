@@ -649,7 +649,7 @@ impl Config {
     /// Returns the path of the marker file that shows that the keys have voted. Only clusters with
     /// `bootstrap` use it.
     pub fn voted_marker(&self) -> Option<PathBuf> {
-        self.file.bootstrap.then(|| self.keys().join(VOTED_FILE))
+        (self.file.bootstrap || self.begins_together()).then(|| self.keys().join(VOTED_FILE))
     }
 
     /// Returns the paths of the gateway's certificate and key, if it has them.

@@ -19,7 +19,10 @@ use crate::{
 };
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
-use std::{fmt, path::Path};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
 use zeroize::Zeroizing;
 
 /// The first lines of the files.
@@ -76,7 +79,7 @@ impl SecretShare {
     /// # Errors
     /// [`KeyError::Missing`], [`KeyError::Mode`], [`KeyError::Malformed`] or [`KeyError::Io`].
     pub fn read(folder: &Path) -> Result<Self, KeyError> {
-        read(folder, Role::Share, SHARE).map(Self)
+        read(folder.join(Role::Share.file_name()), Role::Share, SHARE).map(Self)
     }
 }
 
@@ -138,7 +141,15 @@ impl CommonSecret {
     /// # Errors
     /// [`KeyError::Missing`], [`KeyError::Mode`], [`KeyError::Malformed`] or [`KeyError::Io`].
     pub fn read(folder: &Path) -> Result<Self, KeyError> {
-        read(folder, Role::Common, COMMON).map(Self)
+        Self::read_file(folder.join(Role::Common.file_name()))
+    }
+
+    /// Reads a copy of that file.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn read_file(path: PathBuf) -> Result<Self, KeyError> {
+        read(path, Role::Common, COMMON).map(Self)
     }
 }
 
@@ -151,8 +162,7 @@ fn create(folder: &Path, role: Role, format: &str, secret: &[u8; 32]) -> Result<
     create_secret(&folder.join(role.file_name()), &text)
 }
 
-fn read(folder: &Path, role: Role, format: &str) -> Result<Zeroizing<[u8; 32]>, KeyError> {
-    let path = folder.join(role.file_name());
+fn read(path: PathBuf, role: Role, format: &str) -> Result<Zeroizing<[u8; 32]>, KeyError> {
     let (bytes, _) = read_secret(&path, role)?;
     let text = key_text(&bytes);
     let line = text.as_ref().and_then(|text| text.strip_prefix(format)?.strip_suffix('\n'));

@@ -209,7 +209,13 @@ impl Verifier {
         &self,
         certificate: &StableCertificate,
     ) -> Result<(), VerifyError> {
-        let policy = self.policies.as_ref().and_then(|it| it.at(certificate.record.epoch));
+        let epoch = certificate.record.epoch;
+        let policy = self.policies.as_ref().and_then(|chain| {
+            let is_recovery = chain
+                .end_of(epoch)
+                .is_some_and(|it| it.is_recovery() && it.certificate.head == certificate.head);
+            chain.at(if is_recovery { epoch.next() } else { epoch })
+        });
         verify_stable(policy.unwrap_or(&self.policy), self, certificate)
     }
 

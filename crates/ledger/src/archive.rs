@@ -256,7 +256,7 @@ impl<D: Disk> ArchiveReader<D> {
     /// Opens a file, and verifies that a quorum certified its end.
     pub fn open(disk: D, part: ArchivePart, policies: &PolicyChain) -> Result<Self, ArchiveError> {
         let verify =
-            |it: &StableCertificate| verify_stable(policies.covering(it.head.size), &Strict, it);
+            |it: &StableCertificate| verify_stable(policies.certifying(it.head.size), &Strict, it);
         Self::open_with(disk, part, policies.first().origin().chain, verify)
     }
 

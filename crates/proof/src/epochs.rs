@@ -23,6 +23,9 @@ use quorate_types::{Digest, StableCertificate};
 pub enum EpochKind {
     /// A quorum of the previous members has decided on it.
     Next,
+    /// Too many members were lost, and new ones continue from a backup. They certify the end
+    /// themselves, so this counts only in a chain that the user gives.
+    Recover,
 }
 
 impl EpochKind {
@@ -31,11 +34,12 @@ impl EpochKind {
     pub fn word(self) -> &'static str {
         match self {
             Self::Next => "next",
+            Self::Recover => "recover",
         }
     }
 
     fn parse(word: &str) -> Option<Self> {
-        [Self::Next].into_iter().find(|kind| kind.word() == word)
+        [Self::Next, Self::Recover].into_iter().find(|kind| kind.word() == word)
     }
 }
 
@@ -113,6 +117,12 @@ pub struct EpochProof {
 }
 
 impl EpochProof {
+    /// Whether no member of the ended epoch vouches for it.
+    #[must_use]
+    pub fn is_recovery(&self) -> bool {
+        self.next.kind == EpochKind::Recover
+    }
+
     /// Whether the text proves this end head to be a prefix of a head that `policy` certifies.
     #[must_use]
     pub fn is_confirmed(&self, text: &str, policy: &Policy, check: &impl SignatureCheck) -> bool {

@@ -73,7 +73,12 @@ pub fn assemble(
         has_lanes: kind.has_lanes(),
         has_collectors: kind.collects_cosignatures(committee.n()),
         has_counters: kind.has_counters(),
-        bootstrap: config.bootstrap && membership.policies.end().is_none(),
+        // A recovery has no ready approvals, so its members begin as a new cluster does.
+        bootstrap: membership
+            .policies
+            .proofs()
+            .next_back()
+            .map_or(config.bootstrap, |it| it.is_recovery()),
         ..config
     };
     let order = OrderingConfig::new(me, committee, domain);

@@ -169,7 +169,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     /// This replica's status.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
-        ReplicaStatus::new(
+        let status = ReplicaStatus::new(
             &self.config,
             &self.demand,
             &self.recovery,
@@ -177,7 +177,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             &self.epochs,
             facts!(self),
         )
-        .behind_order(self.voter.engine().highest_ordered())
+        .behind_order(self.voter.engine().highest_ordered());
+        ReplicaStatus { is_between_epochs: self.voter.is_between_epochs(), ..status }
     }
 
     /// The size and the bound of each queue, map and set outside the engine. The bounds follow from
@@ -441,11 +442,12 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         if self.config.is_learner() {
             return self.tick(at, out);
         }
-        if epoch > Epoch(0) {
+        if epoch > Epoch(0) && !(self.config.bootstrap && self.log.stable_slot() == settled) {
             self.voter.defer_start(votes);
             return self.tick(at, out);
         }
-        let may_be_first = lost && !has_voted && (disks.is_some() || log_size <= 1);
+        let first_size = self.config.previous_end().map_or(1, |it| it.head.size);
+        let may_be_first = lost && !has_voted && (disks.is_some() || log_size <= first_size);
         self.recovery.start_bootstrap(disks, may_be_first, nonce, out);
         if lost {
             self.recovery.start_rejoin_unless_first(may_be_first, nonce);

@@ -34,6 +34,8 @@ pub struct ReplicaStatus {
     pub waiting: usize,
     /// Whether it may vote. After a lost disk it may not until it has rejoined.
     pub votes: bool,
+    /// Whether it does not vote only because its epoch is over, or because it lacks the end state.
+    pub is_between_epochs: bool,
     /// Whether a state transfer is running.
     pub syncing: bool,
     /// The replicas that the cluster's first start still waits for, or `None` at any other time.
@@ -76,6 +78,7 @@ impl ReplicaStatus {
             sites: sites.links(),
             proposals: epochs.proposals(),
             votes: facts.votes,
+            is_between_epochs: false,
             syncing: recovery.syncer().is_running(),
             first_start: recovery.missing_at_first_start(facts.votes),
             deployments: execution.map(|it| Deployments::of(it.state())).unwrap_or_default(),

@@ -92,7 +92,7 @@ pub(crate) fn to_audit_error(failure: Failure) -> AuditError {
 
 /// Returns a certificate's head with the names of its signers.
 pub(super) fn witnessed(policies: &PolicyChain, certificate: &StableCertificate) -> Witnessed {
-    let policy = policies.covering(certificate.head.size);
+    let policy = policies.certifying(certificate.head.size);
     let witness_key = |replica: ReplicaId| policy.witnesses().get(replica.position());
     let signers =
         certificate.cosignatures.iter().filter_map(|cosignature| witness_key(cosignature.replica));

@@ -251,7 +251,7 @@ fn check_certificate(
     certificate: &StableCertificate,
     index: u64,
 ) -> AuditResult<()> {
-    verify_stable(policies.covering(certificate.head.size), &Strict, certificate)
+    verify_stable(policies.certifying(certificate.head.size), &Strict, certificate)
         .map_err(|error| Finding::at(index, error.code(), &error).into())
 }
 

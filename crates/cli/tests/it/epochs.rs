@@ -336,12 +336,10 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     assert_ne!(fs::read(user.path("cluster/r0/keys/vote.key")).unwrap(), old_key);
     assert_eq!(members.status(4)["replica"], 1);
 
-    // The new secret counts from this deployment on, and an audit needs both.
+    // The new secret counts from this deployment on, so a replay with the old one differs.
     user.write("app/version", "2");
     for folder in [0, 2, 3, 4] {
-        members
-            .run_with(&format!("deploy --no-wait --config {}", config(folder)), &PROGRAM)
-            .exits(0);
+        members.run_with(&format!("deploy --config {}", config(folder)), &PROGRAM).exits(0);
     }
     curl(&format!("{url}/login"));
     let audit = format!("audit --policy {POLICY} cluster/r4/data");
@@ -353,5 +351,59 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
         folders.find(|it| it.is_dir()).unwrap().join("common.key"),
     )
     .unwrap();
-    assert_eq!(members.operate(4, &audit).exit, 3);
+    members.kill(4);
+    members.launch(4);
+    wait_for("the difference", || members.status(4)["copy"]["difference"].is_object());
+}
+
+#[test]
+fn new_members_continue_from_a_backup_once_clients_trust_them() {
+    let (user, port) = (User::new(), free_ports());
+    let mut members = start_program(&user, port, "--engine dqpbft");
+    let curl =
+        |policy: &str, line: &str| user.line(&format!("curl --policy {policy} -X POST {line}"));
+    let session = curl(POLICY, &format!("{}/login", members.url(0))).exits(0).stdout;
+    let [old, new] = [0, 4].map(|it| format!("-H Cookie:{session} {}/count", members.url(it)));
+    curl(POLICY, &old).exits(0);
+    members.operate(0, "snapshot backup").exits(0);
+    assert_eq!(curl(POLICY, &old).exits(0).stdout, "2");
+    (0..4).for_each(|it| members.kill(it));
+
+    (4..8).for_each(|it| members.new_member(it));
+    let files = |name, end| {
+        (4..end).map(|it| format!("cluster/r{it}/{name}")).collect::<Vec<_>>().join(" ")
+    };
+    let recover = |folder: u16, more: &str| {
+        let (old, all) = (config(0), files("member.toml", 8));
+        members.run_with(
+            &format!(
+                "recover --from backup --config {old} --member {all} --dir cluster/r{folder}{more}"
+            ),
+            &PROGRAM,
+        )
+    };
+    let secret = " --secret cluster/r1/keys/common.key";
+    recover(4, "").fails(2, "recovery-invalid");
+    (4..8).for_each(|it| drop(recover(it, secret).exits(0)));
+    recover(4, &format!("{secret} --signed {}", files("recovery.txt", 7)))
+        .fails(2, "recovery-invalid");
+    (4..8).for_each(|it| {
+        drop(recover(it, &format!("{secret} --signed {}", files("recovery.txt", 8))).exits(0))
+    });
+    (4..8).for_each(|it| members.launch(it));
+    members.wait_for_epoch(1);
+
+    let chain = "cluster/r4/policy.txt";
+    assert_eq!(curl(chain, &new).exits(0).stdout, "2", "the write after the backup is lost");
+    assert_eq!(curl(POLICY, &new).exit, 3);
+    // One starts from its snapshot of the forced slot, and one fetches that slot.
+    members.kill(5);
+    members.kill(6);
+    fs::remove_dir_all(user.path("cluster/r6/data")).unwrap();
+    [5, 6].into_iter().for_each(|it| members.launch(it));
+    members.wait_for_epoch(1);
+    members.agree("renew");
+    members.wait_for_epoch(2);
+    members.operate(6, &format!("audit --policy {chain} cluster/r6/data")).exits(0);
+    user.line(&format!("audit --policy {chain} {}", members.url(5))).exits(0);
 }

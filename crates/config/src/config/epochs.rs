@@ -19,6 +19,8 @@ pub struct MembershipConfig {
     pub public_urls: Vec<String>,
     /// The hash of the common secret, if the chain has one.
     pub secret: Option<String>,
+    /// In a recovery: the size and the root of the last head that survives.
+    pub recovers: Option<String>,
     /// What a new member needs for its own file. This overrides nothing.
     pub settings: BTreeMap<String, toml::Value>,
     /// The epoch's members.
@@ -98,6 +100,12 @@ impl Config {
             epochs.push(LaterEpoch { secret_dir, first, policy, quorum, new_urls });
         }
         Ok(epochs)
+    }
+
+    /// Whether all members of this epoch must meet before it begins.
+    #[must_use]
+    pub fn begins_together(&self) -> bool {
+        self.policies.proofs().next_back().map_or(self.file.bootstrap, |it| it.is_recovery())
     }
 
     /// The file without what later epochs override.

@@ -4,6 +4,7 @@ mod accepted;
 mod check;
 mod describe;
 mod members;
+pub mod recovery;
 pub(super) mod settings;
 
 pub use accepted::Accepted;
@@ -52,8 +53,7 @@ pub fn propose(
     without: &BTreeSet<ReplicaId>,
 ) -> Result<NextEpoch, InitError> {
     config.check_changeable()?;
-    let mut previous = config.membership().map_or(&config.file().members, |it| &it.members).clone();
-    previous.sort_by_key(|it| it.id);
+    let previous = listed(config);
     let members = members::apply(config, change, previous.clone())?;
     let next_id = |id: &ReplicaId| {
         let found = match change {
@@ -74,6 +74,7 @@ pub fn propose(
     let membership = MembershipConfig {
         public_urls: extended_urls(config, &members)?,
         secret,
+        recovers: None,
         settings: settings::of(config.local_file()),
         members,
         previous,
@@ -81,6 +82,13 @@ pub fn propose(
     let next = assemble(config, membership, without)?;
     check_next(config, &next)?;
     Ok(next)
+}
+
+/// The members in order, without this operator's own addresses for them.
+fn listed(config: &Config) -> Vec<MemberFile> {
+    let mut members = config.membership().map_or(&config.file().members, |it| &it.members).clone();
+    members.sort_by_key(|it| it.id);
+    members
 }
 
 fn draw_secret(config: &Config) -> Result<String, InitError> {
@@ -99,7 +107,7 @@ fn assemble(
     let text = toml::to_string(&membership).map_err(refused)?;
     let line = MembershipLine {
         epoch: config.policies().epoch().next(),
-        kind: EpochKind::Next,
+        kind: membership.recovers.as_ref().map_or(EpochKind::Next, |_| EpochKind::Recover),
         previous: config.policy().digest(),
         config: sha256(text.as_bytes()),
         exempt: without.iter().copied().collect(),

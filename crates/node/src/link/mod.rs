@@ -451,6 +451,8 @@ impl<R: Receive> IncomingLinks<R> {
         let task = tasks.spawn(async move {
             let _open = open;
             if let Ok(Err(error)) = blocked.guard(from, receive_all(from, stream, &*receive)).await
+ // A peer that stops or leaves its epoch just closes. The other direction reports it.
+ && error.kind() != io::ErrorKind::UnexpectedEof
             {
                 warn!(peer = %from, %error, code = "link-broken", "a link was closed");
             }

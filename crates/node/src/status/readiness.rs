@@ -41,7 +41,7 @@ impl Readiness {
         }
         let since = *self.changed_at.get_or_insert(now);
         let delay = match (self.ready, self.was_behind) {
-            (true, _) if !status.votes => Duration::ZERO,
+            (true, _) if !status.votes && !status.is_between_epochs => Duration::ZERO,
             (true, _) => TROUBLE_MAX,
             (false, true) => KEPT_UP_MIN,
             (false, false) => Duration::ZERO,
@@ -75,6 +75,7 @@ mod tests {
             behind,
             waiting: 0,
             votes: true,
+            is_between_epochs: false,
             syncing: false,
             first_start: None,
             deployments: Deployments::default(),

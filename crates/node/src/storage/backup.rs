@@ -25,7 +25,7 @@ use quorate_ledger::{
 use quorate_proof::{Entry, PolicyChain, Strict, state_digest, verify_stable};
 use quorate_replica::{Signatures, Snapshot, entries::lacks_exchange, signatures::record_of};
 use quorate_system::files::Staging;
-use quorate_types::{Index, LogItem, Slot, StableCertificate, UnixMillis};
+use quorate_types::{Index, LogItem, Opening, Slot, StableCertificate, UnixMillis};
 use std::{fs, io, path::Path};
 
 /// How many items are read before they are written.
@@ -155,13 +155,16 @@ pub fn copy<S: Disk, T: Disk>(
 }
 
 /// Returns the newest certificate within the log, after verifying it against the entries.
-fn newest_certificate<D: Disk>(
+///
+/// # Errors
+/// [`BackupError`] if there is none, or if it does not certify the log.
+pub fn newest_certificate<D: Disk>(
     reader: &LogReader<D>,
     policies: &PolicyChain,
 ) -> Result<StableCertificate, BackupError> {
     let certificate = reader.certificate_within()?.ok_or(BackupError::Uncertified)?;
     let wrong = |error: &dyn ToString| BackupError::NotCertified(error.to_string());
-    verify_stable(policies.covering(certificate.head.size), &Strict, &certificate)
+    verify_stable(policies.certifying(certificate.head.size), &Strict, &certificate)
         .map_err(|error| wrong(&error))?;
     match reader.root(certificate.head.size)? {
         Some(root) if root == certificate.head.root => Ok(certificate),
@@ -292,13 +295,37 @@ pub fn restore<S: Disk>(
     FileDisk::open(&data)?;
     let staging = Staging::begin(&data, RESTORE_LABEL).map_err(unwritable)?;
     let (log, snapshots) = DataFolder::open_without_wal(staging.path())?;
-    let copied = copy(from, &Folders { log, snapshots, owner: config.owner() }, config.policies())?;
+    let to = Folders { log, snapshots, owner: config.owner() };
+    let copied = copy(from, &to, config.policies())?;
+    append_recovery(&to, config.policies(), &copied.certificate)?;
     versions
         .copy_versions_to(&versions_in(staging.path()))
         .map_err(io::Error::other)
         .map_err(unwritable)?;
     staging.commit().map_err(unwritable)?;
     Ok(copied)
+}
+
+/// Appends the end slot of a recovery that began from this very backup. Nobody else may have it
+/// yet.
+fn append_recovery(
+    to: &Folders<FileDisk>,
+    policies: &PolicyChain,
+    last: &StableCertificate,
+) -> Result<(), BackupError> {
+    let found = policies
+        .proofs()
+        .find(|it| it.is_recovery() && it.certificate.slot() == last.slot().next());
+    let Some(end) = found.map(|it| &it.certificate) else { return Ok(()) };
+    let mut log = Log::open(to.log.clone(), to.owner)?.log;
+    let before = log.reader().item(Index(last.head.size - 1))?.and_then(|it| it.opening);
+    let opening = before.map(|it| Opening { slot: end.slot(), engine: end.record.engine, ..it });
+    log.append(&[LogItem { entry: end.last_entry.clone(), exchange: None, opening }])?;
+    if log.reader().root(end.head.size)? != Some(end.head.root) {
+        return Err(BackupError::NotCertified("the recovery began from another log".to_owned()));
+    }
+    log.put_certificate(end)?;
+    Ok(log.sync()?)
 }
 
 /// Returns the store of a program's versions in a data folder or a backup.

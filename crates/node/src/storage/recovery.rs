@@ -45,7 +45,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     let has_voted = config.voted_marker().is_some_and(|marker| marker.exists());
     if config.joining().is_some() {
         info!("this new member follows the log until the members change");
-    } else if !wal.is_complete && config.file().bootstrap && !has_voted {
+    } else if !wal.is_complete && config.begins_together() && !has_voted {
         info!("no vote log: asking the peers whether this is a first start or a lost disk");
     } else if !wal.is_complete {
         warn!(code = "disk-lost", "no vote log: the disk was lost; this replica must rejoin");

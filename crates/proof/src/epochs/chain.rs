@@ -66,6 +66,23 @@ impl PolicyChain {
         begun.map_or(&self.first, |link| &link.policy)
     }
 
+    /// The policy under which the certificate for a head of this size verifies. It differs from
+    /// [`Self::covering`] only at a recovery.
+    #[must_use]
+    pub fn certifying(&self, size: u64) -> &Policy {
+        let is_recovery =
+            self.proofs().any(|it| it.is_recovery() && it.certificate.head.size == size);
+        self.covering(size.saturating_add(is_recovery.into()))
+    }
+
+    /// The epochs that have begun in a log of this size.
+    #[must_use]
+    pub fn up_to(&self, size: u64) -> Self {
+        let mut chain = self.clone();
+        chain.links.retain(|it| it.proof.certificate.head.size <= size);
+        Self { given: chain.epoch(), ..chain }
+    }
+
     /// The epoch proofs, oldest first.
     pub fn proofs(&self) -> impl DoubleEndedIterator<Item = &EpochProof> {
         self.links.iter().map(|link| &*link.proof)
@@ -115,7 +132,9 @@ impl PolicyChain {
         check: &impl SignatureCheck,
     ) -> Result<(), PolicyChainError> {
         let (epoch, certificate) = (self.epoch(), &proof.certificate);
-        verify_stable(self.newest(), check, certificate)
+        let own_signers =
+            proof.is_recovery().then(|| proof.next.check(self.newest())).transpose()?;
+        verify_stable(own_signers.as_ref().unwrap_or(self.newest()), check, certificate)
             .map_err(|source| PolicyChainError::Certificate { epoch, source })?;
         let is_end = Entry::parse(&certificate.last_entry).is_ok_and(|entry| {
             entry.kind == EntryKind::Policy(proof.next.digest())
@@ -131,7 +150,8 @@ impl PolicyChain {
         Ok(())
     }
 
-    /// Adds the earlier and later epochs of a chain that shares a policy with this one.
+    /// Adds the earlier and later epochs of a chain that shares a policy with this one. It stops
+    /// before a later recovery, because anybody can make one.
     ///
     /// # Errors
     /// [`PolicyChainError::Unrelated`] or [`PolicyChainError::Fork`]. A rival from before the
@@ -146,7 +166,8 @@ impl PolicyChain {
         }
         for epoch in (from.max(self.given).0..through.0).map(Epoch) {
             let head = |chain: &Self| chain.end_of(epoch).map(|it| it.certificate.head);
-            if is_shared(epoch) && head(self) != head(other) {
+            let is_rival = other.end_of(epoch).is_some_and(|it| !it.is_recovery());
+            if is_rival && is_shared(epoch) && head(self) != head(other) {
                 return Err(PolicyChainError::Fork(epoch));
             }
         }
@@ -154,7 +175,7 @@ impl PolicyChain {
             return Ok(());
         }
         let later = other.links.iter().skip(other.position(through).unwrap_or(0));
-        self.links.extend(later.cloned());
+        self.links.extend(later.take_while(|it| !it.proof.is_recovery()).cloned());
         if let Some(earlier) = other.position(self.first_epoch) {
             self.links.splice(..0, other.links.iter().take(earlier).cloned());
             (self.first, self.first_epoch) = (other.first.clone(), other.first_epoch);

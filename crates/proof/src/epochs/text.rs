@@ -75,6 +75,9 @@ impl PolicyChain {
         let mut chain = Self::of(given.clone())?;
         while !lines.rest.is_empty() {
             let proof = lines.proof(given.origin_text())?;
+            if proof.is_recovery() {
+                break;
+            }
             chain.push(proof, check)?;
         }
         Ok(chain)

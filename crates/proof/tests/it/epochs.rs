@@ -43,6 +43,10 @@ fn proposal(chain: &PolicyChain, config: &str) -> NextEpoch {
 /// Ends the newest epoch after ten entries.
 fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof {
     let (epoch, size) = (chain.epoch(), 10 * chain.epoch().next().0);
+    let (signing, policy) = match next.kind {
+        EpochKind::Recover => (epoch.next(), next.digest()),
+        _ => (epoch, chain.newest().digest()),
+    };
     let record = StateRecord {
         slot: Slot(size / 2),
         next_index: Index(size),
@@ -50,7 +54,7 @@ fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof 
         time: UnixMillis(1_763_658_000_000 + size),
         service: Digest([1; 32]),
         replay: Digest([2; 32]),
-        engine: engine_digest(&chain.newest().digest(), ""),
+        engine: engine_digest(&policy, ""),
     };
     let (state, kind) = (state_digest(&record), EntryKind::Policy(next.digest()));
     let entry = Entry { index: Index(size - 1), epoch, time: record.time, state, kind };
@@ -60,7 +64,7 @@ fn certify(chain: &PolicyChain, next: NextEpoch, signers: &[u16]) -> EpochProof 
     let (head, last_entry) = (Head { size, root: frontier.root() }, entry.text());
     let mut certificate =
         StableCertificate { head, cosignatures: Vec::new(), last_entry, path, record };
-    cosign(&members(epoch), &mut certificate, signers);
+    cosign(&members(signing), &mut certificate, signers);
     EpochProof { certificate, next }
 }
 
@@ -188,6 +192,7 @@ fn the_shared_vectors_are_current() {
     let valid = [("chain", &["a", "b", "c"][..]), ("fork", &["a", "x"])];
     let mut files =
         Vec::from(valid.map(|(name, configs)| (name.to_owned(), chain(configs).text())));
+    files.push(("recover".to_owned(), recovered().text()));
     for (name, EpochProof { certificate, next }) in invalid_proofs() {
         let Successor { policy, config } = &next.successors[0];
         let [certificate, policy, config] =
@@ -264,5 +269,26 @@ fn recorded_responses_verify_under_the_policy_of_their_epoch() {
     };
     for kind in ["read", "write"] {
         assert!((0..3).all(|it| verifies(kind, it, it)) && !verifies(kind, 2, 0), "{kind}");
+    }
+}
+
+/// Epoch 2 of this chain begins with a recovery.
+fn recovered() -> PolicyChain {
+    let mut chain = chain(&["a"]);
+    let mut next = NextEpoch { kind: EpochKind::Recover, ..proposal(&chain, "r") };
+    next.successors[0].policy = next.successors[0].policy.replacen(" next ", " recover ", 1);
+    chain.push(certify(&chain, next, &[0, 1, 3]), &Strict).unwrap();
+    chain
+}
+
+#[test]
+fn a_recovery_counts_only_if_the_user_gives_it() {
+    let given = PolicyChain::parse(&recovered().text(), &Strict).unwrap();
+    assert_eq!((given.epoch(), given.certifying(20)), (Epoch(2), given.newest()));
+    for (known, expected) in [(&[][..], &["a"][..]), (&["a", "b"], &["a", "b"])] {
+        let mut client = chain(known);
+        assert_eq!(client.parse_sequel(&given.text(), &Strict).unwrap().epoch(), Epoch(1));
+        client.merge(&given).unwrap();
+        assert_eq!(client.text(), chain(expected).text());
     }
 }

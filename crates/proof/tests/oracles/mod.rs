@@ -224,6 +224,10 @@ pub fn policy_chain(bytes: &[u8]) -> bool {
     assert!(chain.text() == text || chain.newest().text() == text);
     let mut followed = PolicyChain::of(chain.first().clone()).expect("a valid first policy");
     assert_eq!(followed.merge(&chain), Ok(()));
-    assert_eq!(followed.text(), chain.text());
+    let recovery = chain.proofs().find(|it| it.is_recovery());
+    assert_eq!(
+        followed.text(),
+        chain.up_to(recovery.map_or(u64::MAX, |it| it.certificate.head.size - 1)).text()
+    );
     true
 }

@@ -2,7 +2,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Cosigner, Domain};
-use quorate_proof::{MembershipLine, NextEpoch, Policy, SignatureCheck};
+use quorate_proof::{EpochKind, MembershipLine, NextEpoch, Policy, SignatureCheck};
 use quorate_types::{
     Digest, Exchange, PublicKey, ReplicaId, Request, Response, Salt, Signature, UnixMillis, Wire,
     bug::{Bug, seeded},
@@ -134,7 +134,8 @@ impl Approvals {
     #[must_use]
     pub fn proves_acceptance(&self, current: &Policy, check: &impl SignatureCheck) -> bool {
         let digest = self.next.digest();
-        self.is_accepted(current)
+        self.next.kind != EpochKind::Recover
+            && self.is_accepted(current)
             && self
                 .approvals
                 .iter()

@@ -8,6 +8,7 @@
 
 pub mod approval;
 pub mod departure;
+pub mod forced;
 pub(crate) mod learners;
 mod pool;
 mod state;

@@ -3,15 +3,17 @@
 use super::approval::{Approvals, REQUEST_BYTES_MAX};
 use crate::ExecutionRules;
 use quorate_crypto::MacKeyring;
-use quorate_proof::{MembershipLine, Policy, PolicyChain, SignatureCheck, Strict};
-use quorate_types::{Committee, Digest, Epoch, PublicKey, Request, Signature, UnixMillis, Wire};
+use quorate_proof::{MembershipLine, NextEpoch, Policy, PolicyChain, SignatureCheck, Strict};
+use quorate_types::{
+    Committee, Digest, Epoch, PublicKey, Request, Signature, StateRecord, UnixMillis, Wire,
+};
 use std::sync::Arc;
 
 /// What a replica needs to check approvals.
 #[derive(Clone, Debug)]
 pub struct EpochRules {
-    /// The chain from epoch 0. Execution reads only its first policy, and finds the rest in the
-    /// log.
+    /// The chain from epoch 0. Execution reads only its first policy and its recoveries, and finds
+    /// the rest in the log.
     pub policies: Arc<PolicyChain>,
     /// Stands in for signatures in simulations.
     pub keyring: Option<MacKeyring>,
@@ -43,6 +45,10 @@ pub(crate) struct Decision {
 }
 
 impl Decision {
+    fn forced(next: &NextEpoch) -> Option<Arc<Self>> {
+        Self::of(Approvals { next: next.clone().into(), approvals: Vec::new() })
+    }
+
     fn of(approvals: Approvals) -> Option<Arc<Self>> {
         let policy = Policy::parse(&approvals.next.successors.first()?.policy).ok()?;
         Some(Arc::new(Self { line: MembershipLine::of(&policy).ok()??, approvals, policy }))
@@ -78,16 +84,24 @@ impl EpochState {
         Self { policy: rules.policy, committee, last: None, is_ending: false }
     }
 
-    /// Restores the state after a slot of `epoch`, from the last deciding request's body.
+    /// Restores the state after a slot, from the last deciding request's body.
     pub(crate) fn restore(
         rules: &ExecutionRules,
-        epoch: Epoch,
+        record: &StateRecord,
         body: Option<&[u8]>,
     ) -> Result<Self, &'static str> {
-        let Some(body) = body else { return Ok(Self::first(rules)) };
-        let last = Approvals::from_wire(body, REQUEST_BYTES_MAX).ok().and_then(Decision::of);
-        let last = last.ok_or("the last change of members is malformed")?;
-        let (policy, is_in_force) = (last.line.previous, last.line.epoch == epoch);
+        let parse = |body| {
+            Approvals::from_wire(body, REQUEST_BYTES_MAX)
+                .ok()
+                .and_then(Decision::of)
+                .ok_or("the last change of members is malformed")
+        };
+        let forced = rules.last_recovery(record.slot).and_then(|it| Decision::forced(&it.next));
+        let decided = body.map(parse).transpose()?;
+        let Some(last) = decided.into_iter().chain(forced).max_by_key(|it| it.line.epoch) else {
+            return Ok(Self::first(rules));
+        };
+        let (policy, is_in_force) = (last.line.previous, last.line.epoch == record.epoch);
         let mut state = Self { policy, committee: None, last: Some(last), is_ending: true };
         if is_in_force {
             state.enter();
@@ -111,6 +125,10 @@ impl EpochState {
         (self.policy, self.committee) = (last.policy.digest(), committee_of(&last.policy));
         self.is_ending = false;
         Some(epoch)
+    }
+
+    pub(crate) fn force_end(&mut self, next: &NextEpoch) {
+        (self.last, self.is_ending) = (Decision::forced(next), true);
     }
 
     /// Takes a request as the deciding one, if it is. Only one decides in a slot.

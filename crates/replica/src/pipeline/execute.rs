@@ -234,14 +234,14 @@ impl Execution {
         signatures: Signatures,
     ) -> Result<Self, &'static str> {
         let (window, signed_max) = (rules.replay_window, rules.replay_signed_max);
-        let StateRecord { next_index, time, .. } = record;
+        let (next_index, time) = rules.last_eviction(&record);
         let mut replay =
             ReplayTable::restore(rules.version, replay, next_index, time, window, signed_max)?;
         let sealed = signatures.seal(&replay.root());
         if state.root() != record.service || sealed != record.replay {
             return Err("a snapshot's maps do not have the roots that its certificate names");
         }
-        let epoch = EpochState::restore(&rules, record.epoch, replay.decision())?;
+        let epoch = EpochState::restore(&rules, &record, replay.decision())?;
         Ok(Self { service, state, replay, signatures, record, epoch, rules })
     }
 
@@ -441,13 +441,16 @@ impl Execution {
         items: &[LogItem],
         engine: Option<Digest>,
     ) -> Result<Executed, Diverged> {
-        self.enter_epoch();
         let start = self.record.next_index;
         let fail = |at: Index, reason: &str| Diverged { index: at, reason: reason.to_owned() };
         let parse = |(index, item): (u64, &LogItem)| {
             Entry::parse(&item.entry).map_err(|error| fail(Index(index), &error.to_string()))
         };
         let entries = (start.0..).zip(items).map(parse).collect::<Result<Vec<_>, _>>()?;
+        if let Some(executed) = self.force_end() {
+            return self.agrees(start, &entries, &executed).map(|()| executed);
+        }
+        self.enter_epoch();
         let time = entries.first().ok_or_else(|| fail(start, "the slot has no entry"))?.time;
         if time <= self.record.time {
             return Err(fail(start, "its time is not after the previous slot's"));

@@ -107,6 +107,10 @@ impl<P: Protocol> Voter<P> {
         self.is_retired
     }
 
+    pub(crate) fn is_between_epochs(&self) -> bool {
+        self.is_retired || self.deferred.is_some()
+    }
+
     pub(crate) fn halt(&mut self) {
         (self.votes, self.is_halted) = (false, true);
     }

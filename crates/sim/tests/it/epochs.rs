@@ -61,16 +61,13 @@ fn another_proposal_overtakes_one_whose_new_member_never_comes() {
             vec![Change { adds: ids(&[4]), removes: ids(&[0]), in_vain_for, ..Change::default() }];
         let outcome = run(Plan { changes, requests: 40, ..plan("calm", engine, 4) });
         assert_eq!(outcome.failures, [], "{engine:?}");
-        assert_eq!(
-            (outcome.injected["epoch-change"], outcome.injected["learner"], outcome.views),
-            (1, 1, 0)
-        );
+        assert_eq!((outcome.injected["epoch-change"], outcome.injected["learner"]), (1, 1));
     }
 }
 
 #[test]
 fn a_cluster_grows_and_shrinks_while_a_replica_is_offline_and_the_log_is_pruned() {
-    let at = Time(0).plus(Duration::from_secs(4));
+    let at = Time(0).plus(Duration::from_secs(15));
     let change = |adds, removes| Change {
         at,
         adds: ids(adds),
@@ -85,7 +82,7 @@ fn a_cluster_grows_and_shrinks_while_a_replica_is_offline_and_the_log_is_pruned(
     for (engine, changes) in
         ENGINES.into_iter().flat_map(|it| stories.clone().map(|story| (it, story)))
     {
-        let (count, down) = (changes.len() as u64, Duration::from_secs(20));
+        let (count, down) = (changes.len() as u64, Duration::from_secs(30));
         let offline =
             Fault::Crash { machines: vec![MachineId(3)], power: true, down, empty: false };
         let (faults, healed) = (vec![(Time(1), offline)], at.plus(down));

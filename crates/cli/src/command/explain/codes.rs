@@ -270,6 +270,11 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "join-settings":
         "The options of `quorate join` do not fit the cluster. For a program, pass the files and \
          the command line of its first version. All shared settings come from the policy chain.";
+    "recovery-invalid":
+        "`quorate recover` has changed nothing. All new members need the same backup, the same \
+         old quorate.toml with its policy.txt, and the same member files, with keys that the \
+         chain has never had. The second run needs the recovery.txt of each of them. A program \
+         also needs its common secrets, which no backup holds.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

@@ -5,7 +5,7 @@ use crate::{
     config::{Config, ConfigError, MembershipConfig, epochs::refused},
     member::{Member, named_keys, parse_members},
 };
-use quorate_proof::{NextEpoch, epochs::CHAIN_BYTES_MAX};
+use quorate_proof::{EpochKind, NextEpoch, epochs::CHAIN_BYTES_MAX};
 use quorate_replica::{
     epochs::approval::{REQUEST_BYTES_MAX, is_quorum, required_members},
     epochs::departure::enough_stay,
@@ -24,6 +24,9 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
     next.check(config.policy()).map_err(refused)?;
     let successor = &next.successors[0];
     let membership = MembershipConfig::of(successor)?;
+    if next.kind != EpochKind::Next || membership.recovers.is_some() {
+        return Err(refused("a running cluster needs no recovery"));
+    }
     if let Some(difference) = settings::difference(config.local_file(), &membership.settings) {
         return Err(refused(difference));
     }

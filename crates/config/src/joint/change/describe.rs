@@ -1,6 +1,6 @@
 //! Tells an operator everything that a proposal changes. Vote and TLS keys are in no policy.
 
-use super::url_text;
+use super::{listed, url_text};
 use crate::{
     config::Config,
     init::groups::organisation,
@@ -19,8 +19,9 @@ pub fn describe(config: &Config, after: &Config) -> Vec<String> {
             lines.push(format!("remove {id} {name}"));
         }
     }
-    for new in listed(after) {
-        let old = listed(config).iter().find(|it| {
+    let current = listed(config);
+    for new in &listed(after) {
+        let old = current.iter().find(|it| {
             new.renews.iter().chain([&new.cosign]).any(|key| it.cosign.eq_ignore_ascii_case(key))
         });
         lines.extend(
@@ -78,11 +79,6 @@ pub fn concentrations(config: &Config) -> Vec<String> {
         .filter(|it| (f + 1..n).contains(&it.1))
         .map(|((name, _), count)| format!("{name} has {count} members, but only {f} may be faulty"))
         .collect()
-}
-
-/// The members without this operator's own addresses for them.
-fn listed(config: &Config) -> &[MemberFile] {
-    config.membership().map_or(&config.file().members, |it| &it.members)
 }
 
 fn details(member: &MemberFile) -> Vec<(&'static str, &String)> {

@@ -1,19 +1,69 @@
 //! Crosses the end of an epoch. Only execution does, because replays and audits must.
 
-use super::{Execution, Fresh, RequestResult};
-use crate::epochs::{EpochState, approval};
-use quorate_proof::EntryKind;
-use quorate_types::Request;
+use super::{Executed, Execution, ExecutionRules, Fresh, RequestResult};
+use crate::{
+    epochs::{EpochState, approval, forced},
+    outcomes::deploy,
+};
+use quorate_proof::{EntryKind, EpochProof, state_digest};
+use quorate_types::{Index, Request, Slot, StateRecord, UnixMillis};
 use std::sync::Arc;
+
+impl ExecutionRules {
+    /// The newest recovery up to a slot.
+    pub(crate) fn last_recovery(&self, slot: Slot) -> Option<&EpochProof> {
+        self.epochs
+            .as_ref()?
+            .policies
+            .proofs()
+            .rfind(|it| it.is_recovery() && it.certificate.slot() <= slot)
+    }
+
+    /// The index and time at which the replay table last forgot. It does not at a recovery.
+    pub(super) fn last_eviction(&self, record: &StateRecord) -> (Index, UnixMillis) {
+        let slots = (0..=record.slot.0).rev().map(Slot);
+        let forced = slots
+            .take_while(|slot| {
+                self.last_recovery(*slot).is_some_and(|it| it.certificate.slot() == *slot)
+            })
+            .count() as u64;
+        (
+            Index(record.next_index.0.saturating_sub(forced)),
+            UnixMillis(record.time.0.saturating_sub(forced)),
+        )
+    }
+}
 
 impl Execution {
     pub(crate) fn epoch(&self) -> &EpochState {
         &self.epoch
     }
 
+    /// Executes the next slot if the chain names it as the end slot of a recovery.
+    pub(super) fn force_end(&mut self) -> Option<Executed> {
+        let slot = self.record.slot.next();
+        let next = &self.rules.last_recovery(slot).filter(|it| it.certificate.slot() == slot)?.next;
+        self.record.epoch = self.epoch.enter().unwrap_or(self.record.epoch);
+        self.record = forced::record_after(&self.record, next);
+        self.epoch.force_end(next);
+        Some(Executed {
+            results: Vec::new(),
+            expired: Vec::new(),
+            fresh: vec![Fresh { kind: EntryKind::Policy(next.digest()), exchange: None }],
+            record: self.record,
+            table: self.replay.root(),
+            state: state_digest(&self.record),
+            engine: Some(Arc::from("")),
+        })
+    }
+
     pub(super) fn enter_epoch(&mut self) {
         if let Some(epoch) = self.epoch.enter() {
             self.record.epoch = epoch;
+            if self.rules.has_instances {
+                // A recovery's end slot has left them.
+                deploy::drop_acceptances(&mut self.state);
+            }
         }
     }
 

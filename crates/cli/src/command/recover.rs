@@ -1,0 +1,146 @@
+//! `quorate recover`: continues a chain from a backup, after more than f members are lost.
+
+use crate::{
+    Console, Exit, Failure, Program, audit,
+    backup::{Manifest, check_origin, failure as backup_failure},
+    files, policies,
+    runtime::block_on,
+    setup::{ProgramArguments, failure, print_tls_advice},
+};
+use quorate_config::{
+    Config,
+    joint::{change::recovery::Recovery, late::LateMember},
+};
+use quorate_ledger::{FileDisk, Log, Owner};
+use quorate_node::backup::{self, BackupError, Folders};
+use quorate_types::{ReplicaId, StableCertificate};
+use serde_json::json;
+use std::path::PathBuf;
+
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate recover --from backup --config old/quorate.toml --member *.toml --dir replica\n\n\
+    Each new member runs this twice, with the same files. The first run writes recovery.txt,\n\
+    which all exchange. The second takes those with --signed, and writes the replica's folder.\n\n\
+    Writes after the backup are lost. No old member vouches for the new ones, so clients\n\
+    refuse all responses until they get the new policy.txt. Stop all old replicas first.")]
+pub(crate) struct Recover {
+    /// The newest backup, from `quorate snapshot`
+    #[arg(long, value_name = "BACKUP")]
+    from: PathBuf,
+    /// Any old member's quorate.toml, with its policy.txt beside it
+    #[arg(long, value_name = "FILE")]
+    config: PathBuf,
+    /// The files of all new members, from `quorate member new`
+    #[arg(long, value_name = "FILE", required = true, num_args = 1..)]
+    member: Vec<PathBuf>,
+    /// Your folder from `quorate member new`
+    #[arg(long)]
+    dir: PathBuf,
+    /// For a program: a copy of each common.key in an old member's key folder
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    secret: Vec<PathBuf>,
+    /// In the second run: the recovery.txt of every new member
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    signed: Vec<PathBuf>,
+    /// The URL of an instance of the service that you run yourself
+    #[arg(long, value_name = "URL")]
+    service: Option<String>,
+    #[command(flatten)]
+    program: ProgramArguments,
+}
+
+impl Recover {
+    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        let old = files::load_config(&self.config)?;
+        files::check_exists(&self.from)?;
+        let manifest = Manifest::read_and_check(&self.from)?;
+        check_origin(&manifest.origin, old.policy())?;
+        let service = Some(old.file().service.as_str());
+        block_on(audit::audit_folder(
+            &self.from,
+            old.policies(),
+            program.services(),
+            service,
+            console,
+        ))??;
+        let unreadable = |error: BackupError| backup_failure(&error);
+        let mut chain = old.policies().as_ref().clone();
+        policies::add_stored(
+            &mut chain,
+            &FileDisk::open(self.from.join("log")).map_err(|it| unreadable(it.into()))?,
+        )?;
+        let owner = Owner { chain: old.chain(), replica: ReplicaId(manifest.replica) };
+        let from = audit::open_read_only(&self.from, owner).map_err(|it| unreadable(it.into()))?;
+        let log = Log::open(from.log.clone(), owner).map_err(|it| unreadable(it.into()))?.log;
+        let last = backup::newest_certificate(&log.reader(), &chain).map_err(unreadable)?;
+        let recovery = Recovery::new(old, &chain, &last, &self.member, &self.secret)
+            .map_err(|it| failure(&it))?;
+        let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;
+        if self.signed.is_empty() {
+            let path = self.dir.join("recovery.txt");
+            quorate_system::files::write(&path, signed)
+                .map_err(|error| Failure::file(&path, &error))?;
+            let next = format!(
+                "compare the ID with the others, and send them {}\nthen run this again, with all \
+                 such files after --signed",
+                path.display()
+            );
+            return Ok(report(&recovery, &last, None, &next, console));
+        }
+        let config = self.write_folder(&recovery, &from)?;
+        let next = format!(
+            "all members must now run\n  {} start --config {}\ngive every client {}",
+            program.name(),
+            self.dir.join("quorate.toml").display(),
+            self.dir.join("policy.txt").display()
+        );
+        let exit = report(&recovery, &last, Some(config.me()), &next, console);
+        if config.is_exposed() && !console.is_json() {
+            print_tls_advice(program, console);
+        }
+        Ok(exit)
+    }
+
+    fn write_folder(
+        &self,
+        recovery: &Recovery,
+        from: &Folders<audit::Overlay>,
+    ) -> Result<Config, Failure> {
+        let chain =
+            recovery.complete(&self.signed).map_err(|error| Failure::usage(error.code(), error))?;
+        backup::check_empty(&self.dir.join("data")).map_err(|it| backup_failure(&it))?;
+        let member = LateMember {
+            dir: self.dir.clone(),
+            program: self.program.cluster_spec(None)?,
+            service: self.service.clone(),
+        };
+        let config = member.join(&chain, None).map_err(|it| failure(&it))?;
+        let config = config.ok_or_else(|| {
+            Failure::usage("recovery-invalid", "the folder's quorate.toml is another member's")
+        })?;
+        recovery.save_secrets(&config).map_err(|it| failure(&it))?;
+        backup::restore(&config, from, &backup::versions_in(&self.from))
+            .map_err(|it| backup_failure(&it))?;
+        Ok(config)
+    }
+}
+
+fn report(
+    recovery: &Recovery,
+    last: &StableCertificate,
+    replica: Option<ReplicaId>,
+    next: &str,
+    console: &Console,
+) -> Exit {
+    let (id, entry) = (recovery.id(), last.head.size - 1);
+    let json = json!({
+        "recovery": id, "last_entry": entry, "time": last.record.time.0,
+        "replica": replica.map(|it| it.0),
+    });
+    console.result(&json, format_args!("recovery {id}\nentry {entry} is the last that survives"));
+    if !console.is_json() {
+        console.note(next);
+    }
+    Exit::Done
+}

@@ -1,0 +1,218 @@
+//! Continues a chain from a backup, with new members only. They exchange their cosignatures as
+//! files.
+
+use super::{assemble, extended_urls, has_secret, id_of, listed, members::new_entry, settings};
+use crate::{
+    config::{Config, ConfigError, MembershipConfig, read_text},
+    init::InitError,
+    member::{named_keys, parse_key},
+    secrets::save_common_secret,
+};
+use quorate_crypto::{CommonSecret, ReplicaKeys};
+use quorate_proof::{
+    EpochProof, NextEpoch, PolicyChain, SignatureCheck as _, Strict, cosignature_message, head_text,
+};
+use quorate_replica::epochs::forced::end_after;
+use quorate_types::{Cosignature, Signature, StableCertificate};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+/// The end slot that all new members must cosign.
+pub struct Recovery {
+    chain: PolicyChain,
+    after: Config,
+    next: NextEpoch,
+    end: StableCertificate,
+    secrets: Vec<CommonSecret>,
+}
+
+/// The file `recovery.txt`.
+#[derive(Deserialize, Serialize)]
+struct SignedFile {
+    recovery: String,
+    member: String,
+    /// The size of the backup's log, to explain a difference.
+    entries: u64,
+    signature: String,
+}
+
+impl Recovery {
+    /// `chain` is the old configuration's, with what the backup adds. `last` is verified under it.
+    pub fn new(
+        old: Config,
+        chain: &PolicyChain,
+        last: &StableCertificate,
+        members: &[PathBuf],
+        secrets: &[PathBuf],
+    ) -> Result<Self, InitError> {
+        // The first proposal lists the first members, which a later member's file does not.
+        let first_change = chain.proofs().next().map(|it| it.next.clone());
+        let chain = chain.up_to(last.head.size);
+        if last.last_entry.starts_with("quorate-policy/") && chain.first_index().0 != last.head.size
+        {
+            return Err(invalid(
+                "the backup ends in a change of members; use the chain with it as \
+             the old policy.txt",
+            )
+            .into());
+        }
+        let old = old.with_chain_and_proposal(chain.clone(), first_change)?;
+        old.check_changeable()?;
+        let mut members =
+            members.iter().map(|it| new_entry(&old, it)).collect::<Result<Vec<_>, _>>()?;
+        members.sort_by(|a, b| (&a.site, &a.name).cmp(&(&b.site, &b.name)));
+        (0..).zip(&mut members).for_each(|(id, member)| member.id = id);
+        let secrets = read_secrets(&old, secrets)?;
+        let membership = MembershipConfig {
+            public_urls: extended_urls(&old, &members)?,
+            secret: secrets.last().map(|it| it.hash().to_string()),
+            recovers: Some(format!("{} {}", last.head.size, last.head.root)),
+            settings: settings::of(old.local_file()),
+            members,
+            previous: listed(&old),
+        };
+        let next = assemble(&old, membership, &BTreeSet::new())?;
+        let after = old.with_successor(&next.successors[0])?;
+        let used: BTreeSet<_> = named_keys(&old.earlier_members()?)
+            .chain(named_keys(old.members()))
+            .map(|it| it.1)
+            .collect();
+        if named_keys(after.members()).any(|it| used.contains(&it.1)) {
+            return Err(invalid("every member needs new keys, from `quorate member new`").into());
+        }
+        let end = end_after(last, chain.epoch(), &next)
+            .ok_or_else(|| invalid("the backup's certificate is malformed"))?;
+        Ok(Self { chain, after, next, end, secrets })
+    }
+
+    /// The name under which operators compare it.
+    #[must_use]
+    pub fn id(&self) -> String {
+        id_of(&self.next)
+    }
+
+    /// Returns the text of `recovery.txt` for the member in a folder.
+    pub fn sign(&self, dir: &Path) -> Result<String, InitError> {
+        let keys = ReplicaKeys::read(&dir.join("keys"))?;
+        let own = self.after.members().iter().find(|it| it.keys == keys.public());
+        let own = own.ok_or_else(|| {
+            invalid(format!("no --member file has the keys in {}", dir.display()))
+        })?;
+        let signature = keys.cosigner().cosign(&self.message()).to_string();
+        let file = SignedFile {
+            recovery: self.id(),
+            member: own.name.clone(),
+            entries: self.entries(),
+            signature,
+        };
+        Ok(toml::to_string(&file).map_err(invalid)?)
+    }
+
+    /// Returns the chain with the recovery, given all members' files.
+    pub fn complete(&self, files: &[PathBuf]) -> Result<PolicyChain, ConfigError> {
+        let mut signed = BTreeMap::new();
+        for path in files {
+            let cosignature = self
+                .read_signed(&read_text(path)?)
+                .map_err(|it| invalid(format!("{}: {it}", path.display())))?;
+            signed.insert(cosignature.replica, cosignature);
+        }
+        if let Some(missing) = self.after.members().iter().find(|it| !signed.contains_key(&it.id)) {
+            return Err(invalid(format!("the recovery.txt of {} is missing", missing.name)));
+        }
+        let (mut chain, cosignatures) = (self.chain.clone(), signed.into_values().collect());
+        let certificate = StableCertificate { cosignatures, ..self.end.clone() };
+        chain.push(EpochProof { certificate, next: self.next.clone() }, &Strict)?;
+        Ok(chain.up_to(u64::MAX))
+    }
+
+    /// Copies the program's secrets into a new member's folder.
+    pub fn save_secrets(&self, config: &Config) -> Result<(), InitError> {
+        for secret in &self.secrets {
+            let folder = config.secret_folder(&secret.hash().to_string(), config.secrets().first());
+            if CommonSecret::read(&folder).ok().as_ref() != Some(secret) {
+                save_common_secret(secret, &folder)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_signed(&self, text: &str) -> Result<Cosignature, String> {
+        let file: SignedFile = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+        if file.entries != self.entries() {
+            return Err(format!(
+                "its backup has {} entries, but yours has {}",
+                file.entries,
+                self.entries()
+            ));
+        }
+        if file.recovery != self.id() {
+            return Err(
+                "it has another ID; all must use the same --config, --member and --secret files"
+                    .to_owned(),
+            );
+        }
+        let member = self
+            .after
+            .members()
+            .iter()
+            .find(|it| it.name == file.member)
+            .ok_or("it names no new member")?;
+        let signature = parse_signature(&file.signature)
+            .filter(|it| Strict.check(&member.keys.cosign, &self.message(), it));
+        Ok(Cosignature {
+            replica: member.id,
+            signature: signature.ok_or("its signature is invalid")?,
+        })
+    }
+
+    fn entries(&self) -> u64 {
+        self.end.head.size - 1
+    }
+
+    fn message(&self) -> Vec<u8> {
+        cosignature_message(
+            &head_text(self.chain.newest().origin_text(), &self.end.head),
+            self.end.record.time.seconds(),
+        )
+    }
+}
+
+/// Returns all secrets of a program, oldest first. No backup holds them.
+fn read_secrets(old: &Config, files: &[PathBuf]) -> Result<Vec<CommonSecret>, InitError> {
+    if old.program().is_none() || !has_secret(old) {
+        return Ok(Vec::new());
+    }
+    let given =
+        files.iter().cloned().map(CommonSecret::read_file).collect::<Result<Vec<_>, _>>()?;
+    let missing = |folder: &Path| {
+        invalid(format!(
+            "the program needs a copy of an old member's {}; pass it with --secret",
+            folder.strip_prefix(old.folder()).unwrap_or(folder).join("common.key").display()
+        ))
+    };
+    if old.membership().is_none() {
+        return if given.len() == 1 { Ok(given) } else { Err(missing(&old.keys()).into()) };
+    }
+    let hashes = old.secrets();
+    let find = |hash: &String| {
+        given
+            .iter()
+            .find(|it| it.hash().to_string() == *hash)
+            .cloned()
+            .ok_or_else(|| missing(&old.secret_folder(hash, hashes.first())).into())
+    };
+    hashes.iter().map(find).collect()
+}
+
+fn parse_signature(hex: &str) -> Option<Signature> {
+    let (first, second) = hex.split_at_checked(64)?;
+    [parse_key(first)?.0, parse_key(second)?.0].concat().try_into().ok().map(Signature)
+}
+
+fn invalid(reason: impl ToString) -> ConfigError {
+    ConfigError::Referenced { code: "recovery-invalid", message: reason.to_string() }
+}
