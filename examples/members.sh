@@ -10,7 +10,8 @@ quorate=${QUORATE:-quorate}
 case $quorate in */*) quorate=$(realpath "$quorate") ;; esac
 port=${1:-7400}
 work=$(mktemp -d)
-trap 'for file in "$work"/*.pid; do stop "$file" || true; done; wait; rm -rf "$work"' EXIT
+stop_all() { for file in "$work"/*.pid; do stop "$file" || true; done; wait; }
+trap 'stop_all; rm -rf "$work"' EXIT
 trap 'exit 1' INT TERM
 cd "$work"
 
@@ -68,14 +69,14 @@ rm -r c
 new_member new-c org-c.example/r1
 
 heading "a proposes the replacement; b and d get the ID from a, and accept it"
-"$quorate" propose replace r2 --member new-c.toml --without r2 --config a/quorate.toml >proposal
+"$quorate" propose replace r2 --member new-c.toml --config a/quorate.toml >proposal
 cat proposal
 id=$(sed -n 's/^proposal //p' proposal)
 "$quorate" accept "$id" --config b/quorate.toml
 "$quorate" proposals "$(gateway b)"
 "$quorate" accept "$id" --config d/quorate.toml
 
-heading "the new machine joins, and fetches the state"
+heading "the new machine joins as a learner; the members change once it has caught up"
 "$quorate" join "$(gateway a)" --policy first-policy.txt --dir new-c
 start new-c
 for org in a b new-c d; do retry is_ready_in 1 "$org"; done
@@ -92,3 +93,7 @@ heading "the first policy also audits the log of both epochs"
 heading "clients get the policy chain, which also verifies the exchange from before the change"
 "$quorate" policy chain "$(gateway a)" "$(gateway b)" --policy first-policy.txt >chain.txt
 "$quorate" verify --policy chain.txt --request saved/request.http --response saved/response.http
+
+heading "the current members prove that exchange too, so it no longer rests on the lost keys"
+"$quorate" verify --policy chain.txt --request saved/request.http --response saved/response.http \
+    --refresh "$(gateway a)"
