@@ -105,6 +105,15 @@ test("neither a recovery nor other cosignatures are a fork", async () => {
   }
 });
 
+test("the shared recovery counts only if the user gives it", async () => {
+  const text = vector("recover.txt").toString();
+  const given = await parsePolicy(text);
+  assert.deepEqual([given.epoch, given.chainText], [2, text]);
+  for (const [known, epoch] of [[given.first, 1], [await parsePolicy(vector("chain.txt")), 3]]) {
+    assert.equal((await steps.mergeChain(known, text, given.first)).epoch, epoch);
+  }
+});
+
 test("earlier keys cannot move the start of the given epoch", async () => {
   const { call } = trusting(second.policy);
   const { chain } = await endEpoch(first, { to: second, index: 1024 });

@@ -85,6 +85,16 @@ def test_neither_a_recovery_nor_other_cosignatures_are_a_fork():
         assert (known.chain.chain_text, known.fork) == (SECOND.chain, None)
 
 
+def test_the_shared_recovery_counts_only_if_the_user_gives_it():
+    text = (VECTORS / "recover.txt").read_bytes()
+    given = Policy(text)
+    assert (given.epoch, given.chain_text) == (2, text)
+    known = KnownPolicies(given.first)
+    for fetched, epoch in (text, 1), (CHAIN, 3), (text, 3):
+        known.merge(fetched)
+        assert (known.chain.epoch, known.fork) == (epoch, None)
+
+
 def test_earlier_keys_cannot_move_the_start_of_the_given_epoch():
     world = trusting(SECOND.text)
     assert call(world, FIRST.prove, FIRST.end(1, index=1 << 40).chain) == UNKNOWN
