@@ -4,7 +4,7 @@ use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::Authorities;
 use quorate_config::{Config, GroupPlan};
 use quorate_gateway::{GroupGateways, Status};
-use quorate_proof::{GroupId, Policy, PolicyChain, SentRequest, TenantRule};
+use quorate_proof::{GroupId, Policy, PolicyChain, PolicyTree, SentRequest, TenantRule};
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::{
@@ -95,11 +95,14 @@ impl GroupChoice {
     /// Like [`Self::select`], with all known epochs.
     pub(crate) fn select_chain(
         &self,
-        chain: PolicyChain,
+        tree: PolicyTree,
         origin: Option<&str>,
     ) -> Result<PolicyChain, Failure> {
-        let policy = self.select(chain.newest(), origin)?;
-        Ok(if policy == *chain.newest() { chain } else { PolicyChain::of(policy)? })
+        let policy = self.select(tree.root(), origin)?;
+        Ok(tree
+            .for_origin(policy.origin_text())
+            .cloned()
+            .map_or_else(|| PolicyChain::of(policy), Ok)?)
     }
 
     /// Returns the named part of a policy, or else its only one, or else the one with `origin`.

@@ -8,8 +8,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, plain_with};
 use quorate_ledger::FileDisk;
 use quorate_proof::{
-    MembershipLine, Policy, PolicyChain, PolicyChainError, ReceivedResponse, Strict, TlogProof,
-    read::has_read_proof,
+    MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse, Strict,
+    TlogProof, read::has_read_proof,
 };
 use quorate_types::Epoch;
 use std::{path::Path, time::Duration};
@@ -22,16 +22,16 @@ impl From<PolicyChainError> for Failure {
     }
 }
 
-pub(crate) fn read(path: &Path) -> Result<PolicyChain, Failure> {
+pub(crate) fn read(path: &Path) -> Result<PolicyTree, Failure> {
     quorate_client::read_chain(path).map_err(pin_failure)
 }
 
 /// Returns all that the source of a trusted policy holds.
-pub(crate) fn trusted(trusted: &Trusted) -> Result<PolicyChain, Failure> {
+pub(crate) fn trusted(trusted: &Trusted) -> Result<PolicyTree, Failure> {
     match &trusted.ground {
         // A pipe cannot be read twice.
         Ground::Given(path) if path.is_file() => read(path),
-        _ => Ok(PolicyChain::of(trusted.policy.clone())?),
+        _ => Ok(PolicyTree::of(trusted.policy.clone())?),
     }
 }
 
@@ -39,13 +39,13 @@ pub(crate) fn trusted(trusted: &Trusted) -> Result<PolicyChain, Failure> {
 pub(crate) async fn served(
     endpoint: &Endpoint,
     authorities: &Authorities,
-) -> Result<Option<PolicyChain>, Failure> {
+) -> Result<Option<PolicyTree>, Failure> {
     let call = Call::get("/.well-known/quorate/policies", "?");
     let response = plain_with(authorities, endpoint, call, FETCH_TIMEOUT).await;
     let endpoint = endpoint.clone();
     let error = match response {
         Ok(it) if it.status == 200 => {
-            return Ok(Some(PolicyChain::parse(&String::from_utf8_lossy(&it.body), &Strict)?));
+            return Ok(Some(PolicyTree::parse(&String::from_utf8_lossy(&it.body), &Strict)?));
         }
         Ok(it) if it.status == 404 => return Ok(None),
         Ok(it) => TrustError::Unserved { endpoint, reason: format!("status {}", it.status) },
@@ -56,7 +56,7 @@ pub(crate) async fn served(
 
 /// Extends a trusted chain with what a gateway can prove.
 pub(crate) async fn follow(
-    chain: &mut PolicyChain,
+    tree: &mut PolicyTree,
     endpoint: &Endpoint,
     authorities: &Authorities,
 ) -> Result<(), Failure> {
@@ -64,19 +64,36 @@ pub(crate) async fn follow(
         Failure::failed("policy-unserved", format!("{endpoint} serves no policy chain"))
             .hint("name the gateway of a replica that runs this release")
     })?;
-    let first_trusted = MembershipLine::epoch_of(chain.first())?;
-    let mut merged = chain.clone();
+    let mut merged = tree.clone();
     merged.merge(&served)?;
-    // Only the keys of its own epoch vouch for an earlier end head.
-    for proof in merged.proofs().take_while(|it| it.certificate.record.epoch < first_trusted) {
+    for (known, chain) in tree.clone().chains().iter().zip(merged.chains()) {
+        let first_trusted = MembershipLine::epoch_of(known.first())?;
+        let confirmed = match confirm_before(first_trusted, chain, endpoint, authorities).await {
+            Ok(()) => Some(chain.clone()),
+            // A gateway can prove only its own group's entries.
+            Err(_) if merged.chains().len() > 1 => chain.since(first_trusted),
+            Err(failure) => return Err(failure),
+        };
+        confirmed.map_or(Ok(()), |it| tree.merge(&it.into()))?;
+    }
+    Ok(())
+}
+
+/// Only the keys of its own epoch vouch for an end head from before a trusted policy.
+async fn confirm_before(
+    first_trusted: Epoch,
+    chain: &PolicyChain,
+    endpoint: &Endpoint,
+    authorities: &Authorities,
+) -> Result<(), Failure> {
+    for proof in chain.proofs().take_while(|it| it.certificate.record.epoch < first_trusted) {
         let text = fetch_proof(endpoint, authorities, proof.certificate.head.size - 1).await?;
-        if !proof.is_confirmed(&text, merged.newest(), &Strict) {
+        if !proof.is_confirmed(&text, chain.newest(), &Strict) {
             let (epoch, reason) =
                 (proof.certificate.record.epoch, "the current members do not confirm it");
             return Err(PolicyChainError::Link { epoch, reason }.into());
         }
     }
-    *chain = merged;
     Ok(())
 }
 
@@ -98,14 +115,14 @@ pub(crate) async fn fetch_proof(
 pub(crate) fn add_stored(chain: &mut PolicyChain, disk: &FileDisk) -> Result<(), Failure> {
     let text = quorate_ledger::policies::read(disk)
         .map_err(|error| Failure::failed(error.code(), error))?;
-    add_related(chain, text.map(|it| PolicyChain::parse(&it, &Strict)).transpose()?)
+    add_related(chain, text.map(|it| PolicyTree::parse(&it, &Strict)).transpose()?)
 }
 
 pub(crate) fn add_related(
     chain: &mut PolicyChain,
-    other: Option<PolicyChain>,
+    other: Option<PolicyTree>,
 ) -> Result<(), Failure> {
-    match other.map(|it| chain.merge(&it)) {
+    match other.and_then(|it| Some(chain.merge(it.for_origin(chain.newest().origin_text())?))) {
         None | Some(Ok(()) | Err(PolicyChainError::Unrelated)) => Ok(()),
         Some(Err(error)) => Err(error.into()),
     }
@@ -138,18 +155,26 @@ pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&
 }
 
 /// Moves the gateways' pins to the newest policy, so that removed keys stop counting for them.
-pub(crate) fn advance_pins(chain: &PolicyChain, endpoints: &[Endpoint], console: &Console) {
-    let Some(pins) = chain.end().and_then(|_| Pins::of_user().ok()) else { return };
+pub(crate) fn advance_pins(tree: &PolicyTree, endpoints: &[Endpoint], console: &Console) {
+    let (true, Ok(pins), Ok(current)) = (tree.has_changes(), Pins::of_user(), tree.current())
+    else {
+        return;
+    };
+    let is_known = |part: &Policy| {
+        let epoch = MembershipLine::epoch_of(part).ok();
+        tree.for_origin(part.origin_text()).and_then(|it| it.at(epoch?)) == Some(part)
+    };
     let is_earlier = |pinned: Policy| {
-        MembershipLine::epoch_of(&pinned)
-            .is_ok_and(|it| it < chain.epoch() && chain.at(it) == Some(&pinned))
+        pinned != current
+            && pinned.parts().len() == current.parts().len()
+            && pinned.parts().iter().all(is_known)
     };
     for endpoint in endpoints {
         // A development cluster removes its own pin when it ends.
         let is_permanent = pins.path(endpoint).extension().is_some_and(|it| it == "policy");
         if is_permanent
             && pins.find(endpoint).is_ok_and(|it| it.is_some_and(is_earlier))
-            && let Err(error) = pins.replace(endpoint, chain.newest())
+            && let Err(error) = pins.replace(endpoint, &current)
         {
             console.warning(error.code(), &error.to_string());
         }

@@ -6,7 +6,7 @@ use quorate_client::{
     Authorities, Endpoint, Ground, PinError, Pins, TransportError, TrustError, Trusted,
     trusted_policy,
 };
-use quorate_proof::{Policy, PolicyChain, digest_value};
+use quorate_proof::{Policy, PolicyTree, digest_value};
 use std::path::{Path, PathBuf};
 
 /// The trust options of commands that verify proofs.
@@ -32,10 +32,10 @@ pub(crate) struct PolicyFile {
 
 impl PolicyFile {
     pub(crate) fn read(&self) -> Result<Policy, Failure> {
-        Ok(self.read_chain()?.newest().clone())
+        self.read_chain()?.current().map_err(|error| Failure::usage(error.code(), error))
     }
 
-    pub(crate) fn read_chain(&self) -> Result<PolicyChain, Failure> {
+    pub(crate) fn read_chain(&self) -> Result<PolicyTree, Failure> {
         let path = PolicyArgument { policy: self.policy.clone(), cacert: None }.given();
         let path = path.ok_or_else(|| {
             Failure::usage("policy-needed", "no policy was given")

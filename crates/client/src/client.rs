@@ -605,7 +605,8 @@ pub(crate) async fn fetch_from(
     path: &str,
     timeout: ExchangeTimeout,
 ) -> Result<ReceivedResponse, TransportError> {
-    let (method, path, query) = ("GET".to_owned(), path.to_owned(), "?".to_owned());
+    let (path, query) = path.split_once('?').unwrap_or((path, ""));
+    let (method, path, query) = ("GET".to_owned(), path.to_owned(), format!("?{query}"));
     let request = SentRequest { method, path, query, ..SentRequest::default() };
     transport.exchange(endpoint, &request, timeout).await
 }

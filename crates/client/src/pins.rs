@@ -2,7 +2,7 @@
 
 use crate::url::Endpoint;
 use quorate_proof::{
-    Policy, PolicyChain, PolicyChainError, PolicyError, Strict, epochs::CHAIN_BYTES_MAX,
+    Policy, PolicyChainError, PolicyError, PolicyTree, Strict, epochs::CHAIN_BYTES_MAX,
     policy::POLICY_BYTES_MOST,
 };
 use quorate_types::{TextError, plain_text};
@@ -258,14 +258,16 @@ fn is_held(path: &Path) -> bool {
 /// [`PinError::Io`], [`PinError::NoText`] or [`PinError::Malformed`] if the file is unreadable, is
 /// not text, or is not a valid policy.
 pub fn read_policy(path: &Path) -> Result<Policy, PinError> {
-    Ok(read_chain(path)?.newest().clone())
+    read_chain(path)?
+        .current()
+        .map_err(|source| PinError::Malformed { path: path.to_owned(), source })
 }
 
 /// Reads a file with a policy chain, or with one policy.
 ///
 /// # Errors
 /// As [`read_policy`]. For an invalid chain, [`PinError::Io`] wraps the [`PolicyChainError`].
-pub fn read_chain(path: &Path) -> Result<PolicyChain, PinError> {
+pub fn read_chain(path: &Path) -> Result<PolicyTree, PinError> {
     let io_error = |source| PinError::Io { path: path.to_owned(), source };
     let malformed = |source| PinError::Malformed { path: path.to_owned(), source };
     let mut bytes = Vec::new();
@@ -276,7 +278,7 @@ pub fn read_chain(path: &Path) -> Result<PolicyChain, PinError> {
     }
     let text =
         plain_text(&bytes).map_err(|source| PinError::NoText { path: path.to_owned(), source })?;
-    PolicyChain::parse(&text, &Strict).map_err(|error| match error {
+    PolicyTree::parse(&text, &Strict).map_err(|error| match error {
         PolicyChainError::Policy(source) => malformed(source),
         error => io_error(io::Error::new(io::ErrorKind::InvalidData, error)),
     })

@@ -51,7 +51,8 @@ use quorate_host::{
 };
 use quorate_ledger::Owner;
 use quorate_proof::{
-    ChainRules, Hardening, Policy, PolicyChain, PublicUrl, RequestRules, receipt::LayerMember,
+    ChainRules, Hardening, Policy, PolicyChain, PolicyTree, PublicUrl, RequestRules,
+    receipt::LayerMember,
 };
 use quorate_protocol::EngineKind;
 use quorate_replica::bodies::BODY_BYTES_MAX;
@@ -380,6 +381,8 @@ pub struct Config {
     later_epochs: LaterEpochs,
     /// The policies of all groups, once their file is read.
     bundle: Option<Policy>,
+    /// The chains of all groups. It is `None` until the policy file was read.
+    tree: Option<Arc<PolicyTree>>,
     layer2: Vec<LayerMember>,
     sequencer_links: Vec<LinkPeer>,
     counter_identities: Vec<quorate_types::PublicKey>,
@@ -491,6 +494,7 @@ impl Config {
             members,
             policy,
             bundle: None,
+            tree: None,
             local: None,
             membership: None,
             later_epochs: instance.as_ref().map(InstancePlan::later_epochs).unwrap_or_default(),
@@ -572,9 +576,8 @@ impl Config {
 
     /// The chain that clients follow. With groups, it starts at their bundle.
     #[must_use]
-    pub fn pinned_chain(&self) -> PolicyChain {
-        let of_groups = self.bundle.clone().and_then(|it| PolicyChain::of(it).ok());
-        of_groups.unwrap_or_else(|| PolicyChain::clone(&self.policies))
+    pub fn pinned_chain(&self) -> Arc<PolicyTree> {
+        self.tree.clone().unwrap_or_else(|| Arc::new(PolicyChain::clone(&self.policies).into()))
     }
 
     /// Returns layer 2's sequencers. The list is empty if the chain has no layer 2.

@@ -109,6 +109,8 @@ pub enum Resource {
     Policy,
     /// The policies of all epochs, with the proofs between them.
     Policies,
+    /// The same with only the proofs that a client of one group needs.
+    PoliciesOf(GroupId),
     /// The open changes of members.
     Proposals,
     /// The signed list of the replicas' link addresses and TLS keys, for sequencers.

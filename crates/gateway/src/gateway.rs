@@ -1,6 +1,7 @@
 //! The gateway in front of a replica: submits each request, and responds with a proof.
 
 use crate::{
+    Resource,
     backend::{Backend, ResourceBody, TimedResponse, Timing},
     codes,
     config::{ConfigError, GatewayConfig},
@@ -40,7 +41,16 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let page = Page::parse(path)?;
         well_known::check_method(call.head)?;
         let fetched = match page {
-            Page::Resource(resource) => {
+            Page::Resource(mut resource) => {
+                if resource == Resource::Policies
+                    && let Some(name) =
+                        call.head.uri.query().and_then(|it| it.strip_prefix("group="))
+                {
+                    resource = Resource::PoliciesOf(
+                        GroupId::parse(name)
+                            .ok_or_else(|| codes::NOT_FOUND.refusal("there is no such group"))?,
+                    );
+                }
                 let fetched = timeout(call.limits.certify_timeout(), self.backend.fetch(resource));
                 let silent = |_| codes::NOT_READY.refusal("the replica does not respond");
                 fetched.await.map_err(silent)??

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `current` | passes each call to the current epoch, and repeats it in the next |
 //! | `backend` | submits requests, and reports status and metrics |
+//! | `members`, `policies` | follow proposals to change members; serve the policies of all groups |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
 //! | `deploy` | stores a new version of the service's program, and submits its acceptance |
 //! | `acceptance` | submits an operator's acceptance of a replay difference |
@@ -19,6 +20,7 @@ pub(crate) mod base_server;
 pub(crate) mod current;
 pub(crate) mod deploy;
 mod members;
+mod policies;
 pub(crate) mod published;
 pub(crate) mod router;
 pub(crate) mod sequencers;

@@ -7,11 +7,13 @@ mod chain;
 mod error;
 mod line;
 mod text;
+mod tree;
 
 pub use chain::PolicyChain;
 pub use error::PolicyChainError;
 pub use line::MembershipLine;
 pub use text::CHAIN_BYTES_MAX;
+pub use tree::PolicyTree;
 
 use crate::{Entry, Policy, SignatureCheck, TlogProof, sha256, verify_proof_text};
 use borsh::{BorshDeserialize, BorshSerialize};

@@ -78,7 +78,8 @@ pub use cosignature::cosignature_message;
 pub use coverage::{Coverage, CoverageError, REQUEST_FIELDS, RESPONSE_FIELDS};
 pub use entry::{Entry, EntryError, EntryKind};
 pub use epochs::{
-    EpochKind, EpochProof, MembershipLine, NextEpoch, PolicyChain, PolicyChainError, Successor,
+    EpochKind, EpochProof, MembershipLine, NextEpoch, PolicyChain, PolicyChainError, PolicyTree,
+    Successor,
 };
 pub use exchange::{
     ExchangeError, content_digest, exchange_base, exchange_digest, response_content, with_defaults,

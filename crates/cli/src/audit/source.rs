@@ -9,7 +9,9 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};
-use quorate_proof::{Checkpoint, Policy, PolicyChain, Strict, Witnessed, verify_checkpoint};
+use quorate_proof::{
+    Checkpoint, Policy, PolicyChain, PolicyTree, Strict, Witnessed, verify_checkpoint,
+};
 use quorate_types::{
     ClientSignature, Digest, Exchange, Head, PublicKey, Request, Response, Salt, Signature,
 };
@@ -65,7 +67,7 @@ impl LogSource {
             Self::Gateway(gateway) => {
                 let page =
                     fetch_with_retries(&gateway.client, &gateway.endpoint, "policies").await?;
-                let parse = || PolicyChain::parse(&String::from_utf8_lossy(&page.body), &Strict);
+                let parse = || PolicyTree::parse(&String::from_utf8_lossy(&page.body), &Strict);
                 add_related(&mut policies, (page.status == 200).then(parse).transpose()?)?;
             }
         }

@@ -194,7 +194,7 @@ impl Audit {
                 .hint("pass it with --policy or $QUORATE_POLICY")
         })?;
         let chain = crate::policies::read(&file)?;
-        let origin = (chain.newest().parts().len() > 1).then(|| self.origin_of_files()).flatten();
+        let origin = (chain.chains().len() > 1).then(|| self.origin_of_files()).flatten();
         self.group.select_chain(chain, origin.as_deref())
     }
 

@@ -143,7 +143,7 @@ impl Curl {
             Some(kind) => client.read(&endpoints, call, kind).await,
             None => client.call(&endpoints, call).await.map(|it| ReadAnswer::Ordered(it.into())),
         };
-        if let Some(chain) = client.policies().filter(|it| *it.newest() != trusted.policy) {
+        if let Some(chain) = client.policies().filter(|it| it.has_changes()) {
             match &trusted.ground {
                 Ground::Given(path) if !console.is_json() => console.note(format_args!(
                     "note: {} is of an earlier epoch; renew it with `quorate policy chain`",
@@ -152,7 +152,7 @@ impl Curl {
                 Ground::Given(_) => {}
                 _ => crate::policies::advance_pins(&chain, &endpoints, console),
             }
-            trusted.policy = chain.newest().clone();
+            trusted.policy = chain.current().unwrap_or(trusted.policy);
         }
         let unanswered = match answer {
             Ok(ReadAnswer::Read(read)) => return self.show_read(url, &trusted, &read, console),

@@ -12,7 +12,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
 use quorate_config::{Config, joint::late::LateMember};
 use quorate_host::program::Preamble;
-use quorate_proof::{NextEpoch, PolicyChain, Strict};
+use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
 use quorate_replica::epochs::approval::{Approvals, REQUEST_BYTES_MAX};
 use quorate_types::Wire;
 use serde_json::json;
@@ -32,7 +32,7 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
     For a program, pass --files and --run of its first version. Its rules come from the cluster.\n\
     Supply later versions with `quorate deploy` when `quorate status` asks for them.")]
 pub(crate) struct Join {
-    /// The gateway of a member that stays
+    /// The gateway of a member that stays, in the same group
     url: String,
     #[command(flatten)]
     policy: PolicyArgument,
@@ -102,7 +102,7 @@ impl Join {
     /// Extends the chain, and returns the proposal that a quorum of its newest members accepts.
     async fn fetch(
         &self,
-        chain: &mut PolicyChain,
+        chain: &mut PolicyTree,
         endpoint: &Endpoint,
     ) -> Result<Option<NextEpoch>, Failure> {
         let authorities = self.policy.authorities();
@@ -111,9 +111,12 @@ impl Join {
         let mut signed = open.iter().filter_map(|it| {
             Approvals::from_wire(&STANDARD.decode(&it.approvals).ok()?, REQUEST_BYTES_MAX).ok()
         });
-        let current = chain.newest();
-        let accepted = signed
-            .find(|it| it.proves_acceptance(current, &Strict) && it.next.check(current).is_ok());
+        let current = chain.chains().iter().map(PolicyChain::newest);
+        let accepted = signed.find(|it| {
+            current
+                .clone()
+                .any(|own| it.proves_acceptance(own, &Strict) && it.next.check(own).is_ok())
+        });
         Ok(accepted.map(|it| NextEpoch::clone(&it.next)))
     }
 
@@ -133,10 +136,8 @@ impl Join {
                     Some(config) => return Ok(config),
                     None => Failure::failed(
                         "join-unlisted",
-                        format!(
-                            "neither epoch {} nor an accepted proposal admits this member's keys",
-                            chain.epoch()
-                        ),
+                        "neither the newest epoch nor an accepted proposal admits this member's \
+                         keys",
                     )
                     .hint("`quorate proposals URL` shows what the change waits for"),
                 },

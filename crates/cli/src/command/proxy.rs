@@ -268,8 +268,8 @@ fn print_ready(console: &Console, address: SocketAddr, gateways: &[Endpoint], po
 async fn keep_pins(client: &Client, gateways: &[Endpoint], console: &Console) {
     let mut known = None;
     loop {
-        if let Some(chain) = client.policies().filter(|it| known != Some(it.epoch())) {
-            known = Some(chain.epoch());
+        if let Some(chain) = client.policies().filter(|it| known.as_ref() != Some(it)) {
+            known = Some(chain.clone());
             crate::policies::advance_pins(&chain, gateways, console);
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

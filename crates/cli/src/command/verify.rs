@@ -10,7 +10,7 @@ use crate::{
     verdict::{AnyReport, ReadReport, VerdictReport, check_age, unverified},
 };
 use quorate_proof::{
-    PolicyChain, SavedError, Strict, Tolerance, VerifyError,
+    PolicyTree, SavedError, Strict, Tolerance, VerifyError,
     as_sent::salt_of,
     check_as_sent, parse_request, parse_response,
     read::has_read_proof,
@@ -93,8 +93,8 @@ impl Verify {
         console: &Console,
     ) -> Result<AnyReport, Failure> {
         let mut chain = self.policy.read_chain()?;
-        if !self.group.is_open(chain.newest()) {
-            chain = self.group.select_chain(chain, None)?;
+        if !self.group.is_open(chain.root()) {
+            chain = self.group.select_chain(chain, None)?.into();
         }
         let (saved_request, saved_response) =
             (SavedMessage::read(request)?, SavedMessage::read(response)?);
@@ -107,7 +107,7 @@ impl Verify {
 
     fn check(
         &self,
-        chain: &mut PolicyChain,
+        tree: &mut PolicyTree,
         saved_request: &SavedMessage,
         saved_response: &SavedMessage,
         console: &Console,
@@ -119,12 +119,15 @@ impl Verify {
             parse_request(&saved_request.bytes).map_err(|error| malformed(saved_request, error))?;
         let received = parse_response(&saved_response.bytes, &sent.method);
         let mut received = received.map_err(|error| malformed(saved_response, error))?;
-        let policy = match &self.refresh {
-            Some(url) => {
-                refresh::replace_proof(chain, &mut received, url, &self.cacert.authorities())?;
-                chain.newest()
-            }
-            None => policies::for_response(chain, &received),
+        if let Some(url) = &self.refresh {
+            refresh::replace_proof(tree, &mut received, url, &self.cacert.authorities())?;
+        }
+        // Any part refuses a request that no group owns.
+        let chain = tree.for_request(&sent).unwrap_or(&tree.chains()[0]);
+        let policy = if self.refresh.is_some() {
+            chain.newest()
+        } else {
+            policies::for_response(chain, &received)
         };
         let is_other_epoch = chain.at(policies::named_epoch(&received)).is_none();
         let unverified = |error: VerifyError| {
@@ -225,7 +228,7 @@ mod tests {
         let check = |max_age: u64| {
             let line = format!("verify --request a --response b --max-age {max_age}");
             parse(&line).unwrap().check(
-                &mut PolicyChain::of(policy.clone()).unwrap(),
+                &mut PolicyTree::of(policy.clone()).unwrap(),
                 &request,
                 &response,
                 &Console::new(crate::console::OutputFormat::Json),

@@ -7,13 +7,13 @@ use crate::{
     url::Endpoint,
 };
 use quorate_proof::{
-    Policy, PolicyChain, PolicyChainError, ReceivedResponse, SentRequest, VerifyError,
-    epochs::CHAIN_BYTES_MAX,
+    GroupId, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse, SentRequest,
+    VerifyError, epochs::CHAIN_BYTES_MAX,
 };
 use quorate_types::Epoch;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError, RwLock},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
     time::Duration,
 };
 use tokio::time::{Instant, timeout};
@@ -25,24 +25,45 @@ type LastFetch = Arc<tokio::sync::Mutex<Option<Instant>>>;
 #[derive(Debug)]
 pub(super) struct KnownPolicies {
     /// `None` if the given policy has a membership line of a later release.
-    chain: RwLock<Option<Arc<PolicyChain>>>,
-    fork: OnceLock<PolicyChainError>,
-    fetches: Mutex<BTreeMap<String, LastFetch>>,
+    chain: RwLock<Option<Arc<PolicyTree>>>,
+    /// A fork stops only its group.
+    forks: Mutex<BTreeMap<Option<GroupId>, PolicyChainError>>,
+    fetches: Mutex<BTreeMap<(String, Option<GroupId>), LastFetch>>,
 }
 
 impl KnownPolicies {
     pub(super) fn new(policy: &Policy) -> Arc<Self> {
-        let chain = RwLock::new(PolicyChain::of(policy.clone()).ok().map(Arc::new));
-        Arc::new(Self { chain, fork: OnceLock::new(), fetches: Mutex::default() })
+        Self::of(PolicyTree::of(policy.clone()).ok().map(Arc::new))
     }
 
+    fn of(tree: Option<Arc<PolicyTree>>) -> Arc<Self> {
+        Arc::new(Self {
+            chain: RwLock::new(tree),
+            forks: Mutex::default(),
+            fetches: Mutex::default(),
+        })
+    }
+
+    /// The tree stays the same `Arc` unless it grows.
     fn merge(&self, served: &PolicyChain) {
-        let mut chain = self.chain.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Err(fork @ PolicyChainError::Fork(_))) =
-            chain.as_mut().map(|it| Arc::make_mut(it).merge(served))
-        {
-            let _ = self.fork.set(fork);
+        let (mut known, group) =
+            (self.chain.write().unwrap_or_else(PoisonError::into_inner), served.newest().group());
+        let Some(tree) = known.as_mut() else { return };
+        let Some((epoch, mut chain)) = tree.for_group(group).map(|it| (it.epoch(), it.clone()))
+        else {
+            return;
+        };
+        match chain.merge(served) {
+            Ok(()) if chain.epoch() > epoch => {
+                *tree = PolicyTree::clone(tree).replacing(chain).into()
+            }
+            Err(fork @ PolicyChainError::Fork(_)) => drop(self.forks().insert(group, fork)),
+            _ => {}
         }
+    }
+
+    fn forks(&self) -> MutexGuard<'_, BTreeMap<Option<GroupId>, PolicyChainError>> {
+        self.forks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -50,7 +71,7 @@ impl KnownPolicies {
 pub(super) struct Attempt<'a> {
     pub(super) endpoint: &'a Endpoint,
     /// An answer under this chain's newest policy counts, even if the epoch ends meanwhile.
-    chain: Option<Arc<PolicyChain>>,
+    chain: Option<Arc<PolicyTree>>,
     started: Instant,
     timeout: ExchangeTimeout,
 }
@@ -69,23 +90,30 @@ impl Attempt<'_> {
 pub(super) type Signed<T> = Result<(T, u64), Reason>;
 
 impl Client {
+    /// Trusts these chains instead of the policy that it was given. Earlier clones do not.
+    #[must_use]
+    pub fn with_policies(self, policies: Arc<PolicyTree>) -> Self {
+        Self { known: KnownPolicies::of(Some(policies)), ..self }
+    }
+
     /// The policies that this client has verified so far, from the one that it was given. Save
     /// their text after a change of members: an old policy still trusts the removed keys.
     ///
     /// It is `None` if the given policy names its epoch in a form of a later release.
     #[must_use]
-    pub fn policies(&self) -> Option<Arc<PolicyChain>> {
+    pub fn policies(&self) -> Option<Arc<PolicyTree>> {
         self.known.chain.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Adds the epochs that a gateway can prove to [`Self::policies`]. Requests do this when they
-    /// need to. Concurrent callers share a fetch.
+    /// Adds the epochs that a gateway can prove for one group, if there are groups, to
+    /// [`Self::policies`]. Requests do this when they need to. Concurrent callers share a fetch.
     ///
     /// # Errors
     /// [`TransportError`] if the gateway does not respond within `limit`.
     pub async fn update_policies(
         &self,
         endpoint: &Endpoint,
+        group: Option<GroupId>,
         limit: Duration,
     ) -> Result<(), TransportError> {
         let (wanted, fetches) = (Instant::now(), &self.known.fetches);
@@ -93,7 +121,7 @@ impl Client {
             fetches
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .entry(endpoint.to_string())
+                .entry((endpoint.to_string(), group))
                 .or_default(),
         );
         let fetch = async {
@@ -104,10 +132,16 @@ impl Client {
             let (began, mut transport) =
                 (Instant::now(), self.transport.limited_to(CHAIN_BYTES_MAX));
             transport.budget = None;
-            let page =
-                fetch_from(&transport, endpoint, "/.well-known/quorate/policies", limit.into())
-                    .await?;
-            if let Some(known) = self.policies()
+            let query = group.map(|it| format!("?group={it}")).unwrap_or_default();
+            let page = fetch_from(
+                &transport,
+                endpoint,
+                &format!("/.well-known/quorate/policies{query}"),
+                limit.into(),
+            )
+            .await?;
+            if let Some(tree) = self.policies()
+                && let Some(known) = tree.for_group(group)
                 && let Ok(served) =
                     known.parse_sequel(&String::from_utf8_lossy(&page.body), &*self.signatures)
             {
@@ -135,7 +169,8 @@ impl Client {
         verify: impl Fn(&Policy) -> Signed<T>,
     ) -> Result<T, SendError> {
         let unverified = |reason| not_verified(reason, sent, response);
-        let Some(mut chain) = attempt.chain.clone() else {
+        let updated;
+        let Some(mut chain) = attempt.chain.as_ref().and_then(|it| it.for_request(sent)) else {
             return verify(&self.policy).map(|it| it.0).map_err(unverified);
         };
         let named = header(response, "quorate-epoch")
@@ -143,14 +178,21 @@ impl Client {
             .map_or(Epoch(0), Epoch);
         let mut result = verify(chain.newest());
         if named > chain.epoch() || result.as_ref().is_err_and(is_about_signers) {
-            let fetched = self.update_policies(attempt.endpoint, attempt.time_left(response)).await;
-            chain = self.policies().unwrap_or(chain);
+            let fetched = self
+                .update_policies(
+                    attempt.endpoint,
+                    chain.newest().group(),
+                    attempt.time_left(response),
+                )
+                .await;
+            updated = self.policies();
+            chain = updated.as_ref().and_then(|it| it.for_request(sent)).unwrap_or(chain);
             if named > chain.epoch() {
                 fetched?;
             }
             result = verify(chain.newest());
         }
-        if let Some(fork) = self.known.fork.get() {
+        if let Some(fork) = self.known.forks().get(&chain.newest().group()) {
             return Err(refused(502, fork.code(), fork));
         }
         let has_ended = |size| size <= chain.first_index().0;

@@ -4,7 +4,8 @@ use super::{Config, ConfigError, ConfigFile, public_urls, read_text};
 use crate::member::{Member, MemberFile, parse_members};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
-    MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PublicUrl, Strict, Successor,
+    MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree, PublicUrl,
+    Strict, Successor,
 };
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Epoch, Index, PublicKey};
@@ -58,7 +59,7 @@ impl Config {
         let obstacles = [
             (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
             (!file.layer2.is_empty(), "layer 2"),
-            (file.groups.is_some(), "groups"),
+            (self.pinned_policy().ordering_part().is_some(), "the engine ring"),
         ];
         let Some((_, mode)) = obstacles.into_iter().find(|it| it.0) else { return Ok(()) };
         let message = format!("members cannot change in a cluster with {mode}");
@@ -193,7 +194,7 @@ impl Config {
             .filter(|it| it.exists());
         let is_chain = |path: &Path| {
             read_text(path).is_ok_and(|it| {
-                PolicyChain::is_chain_text(&it) || it.starts_with("# quorate-membership/")
+                PolicyChain::is_chain_text(&it) || it.contains("# quorate-membership/")
             })
         };
         if stored.is_none() && !given.as_deref().is_some_and(is_chain) {
@@ -201,32 +202,36 @@ impl Config {
         }
         let mut chain = match &given {
             Some(path) => read_chain(path)?,
-            None => PolicyChain::clone(&self.policies),
+            None => PolicyChain::clone(&self.policies).into(),
         };
         if let Some(path) = &stored {
             chain.merge(&read_chain(path)?).map_err(|error| in_file(path, &error))?;
         }
-        self.with_chain(chain)
+        let joining = self.read_joining()?;
+        self.with_tree(chain, joining)
     }
 
     /// Moves to the newest epoch of a verified chain.
     pub fn with_chain(self, chain: PolicyChain) -> Result<Self, ConfigError> {
         let joining = self.read_joining()?;
-        self.with_chain_and_proposal(chain, joining)
+        let tree = PolicyTree::clone(&self.pinned_chain()).replacing(chain);
+        self.with_tree(tree, joining)
     }
 
     /// `joining` is the proposal that admits this folder's member, if it is new.
-    pub(crate) fn with_chain_and_proposal(
+    pub(crate) fn with_tree(
         mut self,
-        chain: PolicyChain,
+        tree: PolicyTree,
         joining: Option<NextEpoch>,
     ) -> Result<Self, ConfigError> {
-        if chain.at(Epoch(0)).is_none() {
-            let message = "a replica's policy file must begin at epoch 0; \
+        let Some(chain) =
+            tree.for_group(self.policy.group()).filter(|it| it.at(Epoch(0)).is_some()).cloned()
+        else {
+            let message = "a replica's policy file must begin at epoch 0 of its group; \
                            write it with `quorate policy chain`"
                 .to_owned();
             return Err(ConfigError::Referenced { code: "config-policy-differs", message });
-        }
+        };
         let Some(successor) = chain.proofs().next_back().and_then(|it| it.next.successors.first())
         else {
             if let Some(next) = &joining {
@@ -235,17 +240,26 @@ impl Config {
                     self.with_members(&MembershipConfig::of(&next.successors[0])?.previous, &[])?;
             }
             let path = self.folder.join(self.file.policy.clone().unwrap_or_default());
-            self.check_policy_text(chain.first().text().to_owned(), path)?;
-            return self.with_standing(joining);
+            self.check_policy_text(tree.root().text().to_owned(), path)?;
+            return self.with_groups(tree).with_standing(joining);
         };
         let current = self.with_successor(successor)?;
         current.later_epochs.set(self.list_epochs(&chain)?.into());
-        Self { policies: Arc::new(chain), ..current }.with_standing(joining)
+        Self { policies: Arc::new(chain), ..current }.with_groups(tree).with_standing(joining)
+    }
+
+    fn with_groups(self, tree: PolicyTree) -> Self {
+        let bundle = self
+            .file
+            .groups
+            .as_ref()
+            .map(|_| tree.current().unwrap_or_else(|_| tree.root().clone()));
+        Self { bundle, tree: Some(tree.into()), ..self }
     }
 }
 
-pub(crate) fn read_chain(path: &Path) -> Result<PolicyChain, ConfigError> {
-    PolicyChain::parse(&read_text(path)?, &Strict).map_err(|error| in_file(path, &error))
+pub(crate) fn read_chain(path: &Path) -> Result<PolicyTree, ConfigError> {
+    PolicyTree::parse(&read_text(path)?, &Strict).map_err(|error| in_file(path, &error))
 }
 
 fn in_file(path: &Path, error: &PolicyChainError) -> ConfigError {

@@ -1,9 +1,9 @@
 //! Defines and checks `[groups]`, which makes a cluster one of a chain's groups.
 
-use super::{Config, ConfigError, ConfigFile, invalid};
-use crate::member::parse_url;
+use super::{Config, ConfigError, ConfigFile, MembershipConfig, invalid};
+use crate::member::{MemberFile, parse_url};
 use quorate_groups::{RingLine, Rounds};
-use quorate_proof::{ChainRules, GroupId, Policy, TenantRule, Tolerance};
+use quorate_proof::{ChainRules, GroupId, Policy, PolicyChain, PolicyTree, TenantRule, Tolerance};
 use quorate_protocol::{EngineKind, ring::rules::RingSettings};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -154,8 +154,39 @@ impl Config {
                 names.join(", ")
             ));
         }
+        self.tree = Some(PolicyTree::of(bundle.clone())?.into());
         self.bundle = Some(bundle);
         Ok(part)
+    }
+
+    /// The file in which a replica keeps what it has learned about other groups' members.
+    #[must_use]
+    pub fn group_policies_path(&self) -> PathBuf {
+        self.data().join("group-policies.txt")
+    }
+
+    /// A group's gateways: the configured ones without those of former members, and then the
+    /// others.
+    #[must_use]
+    pub fn gateways_of(&self, chain: &PolicyChain) -> Vec<String> {
+        let table = self.file.groups.as_ref().zip(chain.newest().group());
+        let mut urls = table
+            .and_then(|(table, group)| table.gateways.get(&group.to_string()).cloned())
+            .unwrap_or_default();
+        // A later release may write configs that this one cannot read.
+        let configs = MembershipConfig::all(chain).unwrap_or_default();
+        let Some(newest) = configs.last() else { return urls };
+        let lists =
+            |members: &[MemberFile], url: &String| members.iter().any(|it| it.gateway == *url);
+        urls.retain(|url| {
+            lists(&newest.members, url) || !configs.iter().any(|it| lists(&it.previous, url))
+        });
+        let published =
+            newest.members.iter().take(chain.newest().witnesses().len()).map(|it| &it.gateway);
+        urls.extend(Vec::from_iter(
+            published.filter(|it| !urls.contains(it) && parse_url(it).is_some()).cloned(),
+        ));
+        urls
     }
 
     /// Describes this group for the ordering group's policy.

@@ -18,7 +18,7 @@ use crate::{
     member::MEMBER_FILE,
     secrets::Secrets,
 };
-use quorate_proof::{NextEpoch, PolicyChain};
+use quorate_proof::{NextEpoch, PolicyTree};
 use quorate_system::files;
 use std::path::PathBuf;
 use toml::{Table, Value};
@@ -46,12 +46,12 @@ impl LateMember {
     /// is.
     pub fn join(
         &self,
-        chain: &PolicyChain,
+        tree: &PolicyTree,
         accepted: Option<&NextEpoch>,
     ) -> Result<Option<Config>, InitError> {
         let path = self.config_path();
         if path.exists() {
-            return self.update(chain.clone(), accepted);
+            return self.update(tree.clone(), accepted);
         }
         let (own, keys) =
             (Roster::read_replica(&self.dir.join(MEMBER_FILE))?, self.dir.join("keys"));
@@ -62,13 +62,15 @@ impl LateMember {
         let own_id = |config: &MembershipConfig| {
             Some(config.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&own.cosign))?.id)
         };
-        let mut configs = MembershipConfig::all(chain)?.pop().into_iter().chain(proposed);
+        let newest =
+            tree.chains().iter().filter_map(|it| it.proofs().next_back()?.next.successors.first());
+        let mut configs = newest.filter_map(|it| MembershipConfig::of(it).ok()).chain(proposed);
         let Some((id, MembershipConfig { settings, members, .. })) =
             configs.find_map(|it| Some((own_id(&it)?, it)))
         else {
             return Ok(None);
         };
-        let (origin, contact) = (chain.newest().origin(), own.contact());
+        let (origin, contact) = (tree.root().origin(), own.contact());
         let plan = self.plan(&origin.name, &settings)?;
         let aliases = contact::aliases([&contact].into_iter(), &plan.name);
         let cluster =
@@ -76,8 +78,8 @@ impl LateMember {
         let file =
             with_settings(config_file(&plan, &cluster, id, own.port, &contact.host()), &settings)?;
         let text = config_text_with(&file, true);
-        let config = Config::parse(&text, folder_of(&path)?)?
-            .with_chain_and_proposal(chain.clone(), accepted.cloned())?;
+        let config =
+            Config::parse(&text, folder_of(&path)?)?.with_tree(tree.clone(), accepted.cloned())?;
         if *config.standing() == Standing::Unlisted {
             return Ok(None);
         }
@@ -91,7 +93,7 @@ impl LateMember {
 
     fn update(
         &self,
-        mut chain: PolicyChain,
+        mut chain: PolicyTree,
         accepted: Option<&NextEpoch>,
     ) -> Result<Option<Config>, InitError> {
         let path = self.config_path();
@@ -100,11 +102,14 @@ impl LateMember {
         if let Ok(known) = read_chain(&self.policy_path(&config)) {
             chain.merge(&known).map_err(ConfigError::from)?;
         }
-        if accepted.is_none() && chain.end().is_none() && config.joining_path().exists() {
+        if accepted.is_none()
+            && chain.for_group(config.policy().group()).is_some_and(|it| it.end().is_none())
+            && config.joining_path().exists()
+        {
             return Ok(None);
         }
-        let config = config.with_chain_and_proposal(chain, accepted.cloned())?;
-        if config.policies().end().is_some() || config.joining().is_some() {
+        let config = config.with_tree(chain, accepted.cloned())?;
+        if config.pinned_chain().has_changes() || config.joining().is_some() {
             self.write_chain(&config)?;
         }
         Ok(Some(config).filter(|it| *it.standing() != Standing::Unlisted))
@@ -124,7 +129,7 @@ impl LateMember {
                 toml::to_string(&ProposalFile::of(next)).map_err(mismatch)?,
             )?;
         }
-        write(self.policy_path(config), config.policies().text())
+        write(self.policy_path(config), config.pinned_chain().text())
     }
 
     fn plan(&self, name: &str, settings: &Settings) -> Result<ClusterPlan, ConfigError> {

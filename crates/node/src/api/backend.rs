@@ -23,8 +23,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
-    AnswerStatus, Counters, Fault, GroupGateways, InstanceStatus, LaneSummary, LastHead, LogStatus,
-    PeerStatus, ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
+    AnswerStatus, Counters, Fault, InstanceStatus, LaneSummary, LastHead, LogStatus, PeerStatus,
+    ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
     proposals::Proposals, wait_for_response,
 };
 use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
@@ -306,7 +306,7 @@ impl Node {
         });
         let development = config.file().development;
         let (divergent, acknowledged) = self.status.divergent();
-        let groups = config.file().groups.iter().flat_map(|it| it.gateways.clone());
+
         let operations_url = format!("http://{}", config.file().listen.operations);
         Status {
             replica: config.me().0,
@@ -341,13 +341,7 @@ impl Node {
             lanes: latest.lanes.iter().map(lane).collect(),
             sites: self.sites(&latest),
             group: config.policy().group().map(|it| it.to_string()),
-            groups: groups
-                .map(|(name, gateways)| GroupGateways {
-                    forwarding_error: self.router.as_ref().and_then(|it| it.last_error(&name)),
-                    name,
-                    gateways,
-                })
-                .collect(),
+            groups: self.groups(),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
@@ -526,7 +520,9 @@ impl Node {
         if let Resource::Proof(index) = resource {
             self.await_certificate(index).await;
         }
-        self.read_log(move |log| log.fetch(resource)).await?
+        let node = self.clone();
+        self.read_log(move |log| node.policy_page(resource).map_or_else(|| log.fetch(resource), Ok))
+            .await?
     }
 
     pub(super) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {

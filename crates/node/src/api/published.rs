@@ -30,9 +30,6 @@ const JSON: &str = "application/json";
 pub(crate) struct PublishedLog {
     me: ReplicaId,
     policy: Policy,
-    /// The text of the policy that clients pin.
-    pinned: Bytes,
-    chain_text: Bytes,
     policies: Arc<PolicyChain>,
     cosigner: Cosigner,
     reader: LogReader<FileDisk>,
@@ -50,13 +47,11 @@ impl PublishedLog {
             let signed = SignedPeers::sign(&config.replica_links(), me, &cosigner, &policy);
             json!(signed).to_string().into()
         });
-        let pinned = config.pinned_policy().text().to_owned().into();
-        let chain_text = config.pinned_chain().text().into();
+
         Self {
             me,
             policy,
-            pinned,
-            chain_text,
+
             policies: config.policies().clone(),
             cosigner,
             reader,
@@ -139,9 +134,10 @@ impl PublishedLog {
     pub(crate) fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         let fetched = |content_type, body: Bytes| ResourceBody { content_type, body };
         Ok(match resource {
-            Resource::Policy => fetched(TEXT, self.pinned.clone()),
-            Resource::Policies => fetched(TEXT, self.chain_text.clone()),
-            Resource::Proposals => return Err(not_found("proposals are not in the log")),
+            Resource::Policy
+            | Resource::Policies
+            | Resource::PoliciesOf(_)
+            | Resource::Proposals => return Err(not_found("this page is not in the log")),
             Resource::Peers => {
                 let peers = self.peers.clone();
                 fetched(JSON, peers.ok_or_else(|| not_found("this chain has no layer 2"))?)

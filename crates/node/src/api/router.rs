@@ -3,16 +3,16 @@
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
 
-use crate::{
-    error::RunError,
-    other_groups::{client, endpoints},
-    tasks,
-};
+mod followed;
+
+use crate::{error::RunError, other_groups::client, tasks};
+use followed::Followed;
 use quorate_client::{Call, Client, Endpoint, SendError, TransportError};
 use quorate_config::Config;
 use quorate_gateway::{CLIENT_HOST, Limits, codes};
 use quorate_proof::{
-    GroupId, Policy, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED, read::READ,
+    GroupId, Policy, PolicyTree, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED,
+    read::READ,
 };
 use quorate_system::locked;
 use quorate_types::{Proven, Refusal, Request};
@@ -46,7 +46,7 @@ pub(crate) struct Router {
     authority: String,
     public_urls: Vec<PublicUrl>,
     limits: Limits,
-    client: Client,
+    followed: Arc<Followed>,
     others: BTreeMap<GroupId, Arc<Gateways>>,
 }
 
@@ -82,6 +82,7 @@ impl Router {
             client(config, table, config.pinned_policy())?.allowing_per_mebibyte(MARGIN),
             BTreeMap::new(),
         );
+        let followed = Followed::open(config, client);
         // Each group has its own budget, so that one's gateways cannot block another's responses.
         let bytes = Limits::forwarded_share(config.file().limits.in_flight_body_bytes_max);
         let bytes_each = bytes / other_count(config).max(1);
@@ -92,11 +93,12 @@ impl Router {
             .filter_map(Policy::group)
             .filter(|it| ![shard.group, GroupId::ORDER].contains(it))
         {
-            let order = endpoints(table, group)?;
+            let order = followed.endpoints(group);
             let restart = config.program().map(|it| it.switch_timeout()).unwrap_or_default();
             let gateways = Arc::new(Gateways {
                 group,
-                client: client
+                client: followed
+                    .client
                     .clone()
                     .holding_at_most(bytes_each)
                     .waiting_for_restarts(&order, restart),
@@ -104,7 +106,7 @@ impl Router {
                 waiting: Semaphore::new(WAITING_MAX),
                 error: Mutex::default(),
             });
-            tasks::spawn(Arc::clone(&gateways).restore_preferred(client.clone()));
+            tasks::spawn(Arc::clone(&gateways).follow(followed.clone()));
             others.insert(group, gateways);
         }
         Ok(Some(Self {
@@ -117,15 +119,19 @@ impl Router {
                 .clone(),
             public_urls: config.public_urls().to_vec(),
             limits: config.file().limits.clone(),
-            client,
+            followed,
             others,
         }))
     }
 
     pub(crate) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
         let tenant = self.shard.rule.check(request, self.is_program)?;
-        let owner = self.client.policy().for_tenant(&tenant).and_then(Policy::group);
+        let owner = self.followed.client.policy().for_tenant(&tenant).and_then(Policy::group);
         Ok(owner.filter(|it| *it != self.shard.group))
+    }
+
+    pub(crate) fn policies(&self) -> Arc<PolicyTree> {
+        self.followed.policies()
     }
 
     pub(crate) fn last_error(&self, group: &str) -> Option<String> {
@@ -165,6 +171,7 @@ impl Router {
             let error = match result {
                 Ok(proven) => {
                     *locked(&gateways.error) = None;
+                    self.followed.store().await;
                     return Ok(proven);
                 }
                 Err(error) => error,
@@ -262,11 +269,28 @@ impl Gateways {
         }
     }
 
-    /// Puts the first configured gateway in front whenever it is ready again.
-    async fn restore_preferred(self: Arc<Self>, client: Client) {
-        let Some(preferred) = locked(&self.order).first().cloned() else { return };
-        loop {
+    /// Follows the group's changes of members, and puts its first gateway in front whenever that is
+    /// ready again.
+    async fn follow(self: Arc<Self>, followed: Arc<Followed>) {
+        let client = &followed.client;
+        for turn in 0_usize.. {
             sleep(PROBE_PERIOD).await;
+            // The gateways take turns, because one may hide a change.
+            let known = followed.endpoints(self.group);
+            for asked in known.iter().cycle().skip(turn % known.len().max(1)).take(known.len()) {
+                if client.update_policies(asked, Some(self.group), PROBE_PERIOD / 2).await.is_ok() {
+                    break;
+                }
+            }
+            followed.store().await;
+            let mut current = followed.endpoints(self.group);
+            let Some(preferred) = current.first().cloned() else { continue };
+            {
+                let mut order = locked(&self.order);
+                current
+                    .sort_by_key(|new| order.iter().position(|it| it == new).unwrap_or(usize::MAX));
+                *order = current;
+            }
             let is_first = locked(&self.order).first() == Some(&preferred);
             if !is_first
                 && client.fetch(&preferred, "readyz").await.is_ok_and(|it| it.status == 200)

@@ -42,9 +42,7 @@ pub(super) fn start_links(
     let (keys, log, listener) = (&lasting.keys, &lasting.reader, lasting.link_listener()?);
     let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
     let (committee, policy) = (config.committee(), config.policy().digest());
-    let bundle = config.policy().group().map(|_| config.pinned_policy().digest().to_string());
-    let settings =
-        SharedSettings::from_config(config.file()).with(bundle.map(|it| ("policy".to_owned(), it)));
+    let settings = SharedSettings::from_config(config.file());
     let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
     let identity = identity.with_epochs(epoch_handshake(config, status)?);
     let others = committee.replicas().filter(|id| *id != config.me());

@@ -1,4 +1,5 @@
-//! The text form of a policy chain. The last four lines repeat for each epoch proof.
+//! The text form of a policy chain. The last four lines repeat for each epoch proof. If the first
+//! policy is a bundle, each proof extends the part with its origin.
 //!
 //! ```text
 //! quorate-policies/1
@@ -9,9 +10,11 @@
 //! config BASE64
 //! ```
 
-use super::{EpochKind, EpochProof, NextEpoch, PolicyChain, PolicyChainError, Successor};
+use super::{
+    EpochKind, EpochProof, NextEpoch, PolicyChain, PolicyChainError, PolicyTree, Successor,
+};
 use crate::{
-    Policy, SignatureCheck,
+    GroupId, Policy, SignatureCheck,
     text::{base64, base64_bytes},
 };
 use quorate_types::{StableCertificate, Wire};
@@ -36,45 +39,34 @@ impl PolicyChain {
     /// network, [`Self::merge`] it into a trusted one.
     ///
     /// # Errors
-    /// [`PolicyChainError`] names the first line or proof that is invalid.
+    /// [`PolicyChainError`] names the first line or proof that is invalid. For several groups, use
+    /// [`PolicyTree::parse`].
     pub fn parse(text: &str, check: &impl SignatureCheck) -> Result<Self, PolicyChainError> {
-        if !Self::is_chain_text(text) {
-            return Self::of(Policy::parse(text)?);
-        }
-        if text.len() > CHAIN_BYTES_MAX {
-            return Err(PolicyChainError::TooLong);
-        }
-        let mut lines = Lines { rest: text, number: 0 };
-        lines.read(FIRST_LINE, |line| (line == FIRST_LINE).then_some(()))?;
-        let mut chain = Self::of(Policy::parse(&lines.text("policy BASE64")?)?)?;
-        while !lines.rest.is_empty() {
-            let proof = lines.proof(chain.newest().origin_text())?;
-            chain.push(proof, check)?;
-        }
-        chain.given = chain.epoch();
-        Ok(chain)
+        let [only] = PolicyTree::parse(text, check)?
+            .chains
+            .try_into()
+            .map_err(|_| PolicyChainError::Unrelated)?;
+        Ok(only)
     }
 
     /// Reads the part of an untrusted text that follows the policy that the user gave. Only old
     /// keys vouch for earlier end heads, and anybody can make a long chain that begins elsewhere.
     ///
     /// # Errors
-    /// [`PolicyChainError::Unrelated`] if the text lacks that policy, or the first invalid proof.
+    /// [`PolicyChainError`] names the first line that is invalid, or such a proof.
     pub fn parse_sequel(
         &self,
         text: &str,
         check: &impl SignatureCheck,
     ) -> Result<Self, PolicyChainError> {
         let given = self.at(self.given).unwrap_or(self.first());
-        let line = format!("\npolicy {}\n", base64(given.text()));
-        let (before, rest) = text.split_once(&line).ok_or(PolicyChainError::Unrelated)?;
-        let mut lines = Lines { rest, number: before.lines().count() + 1 };
-        if before != FIRST_LINE {
-            lines.text("config BASE64")?;
-        }
+        let (mut lines, _) = Lines::begin(text)?;
         let mut chain = Self::of(given.clone())?;
         while !lines.rest.is_empty() {
-            let proof = lines.proof(given.origin_text())?;
+            let (is_own, proof) = lines.proof(|origin| Some(origin == given.origin_text()))?;
+            if !is_own || proof.certificate.record.epoch < self.given {
+                continue;
+            }
             if proof.is_recovery() {
                 break;
             }
@@ -86,16 +78,64 @@ impl PolicyChain {
     /// The text that [`Self::parse`] reads.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut out = format!("{FIRST_LINE}\npolicy {}\n", base64(self.first().text()));
-        for EpochProof { certificate, next } in self.proofs() {
-            let _ = writeln!(out, "end {} {}", next.kind.word(), self.first().origin_text());
+        write(self.first(), [self])
+    }
+}
+
+impl PolicyTree {
+    /// Reads a policy, a bundle or a chain that starts at either, as [`PolicyChain::parse`] does.
+    ///
+    /// # Errors
+    /// [`PolicyChainError`] names the first line or proof that is invalid.
+    pub fn parse(text: &str, check: &impl SignatureCheck) -> Result<Self, PolicyChainError> {
+        if !PolicyChain::is_chain_text(text) {
+            return Self::of(Policy::parse(text)?);
+        }
+        let (mut lines, root) = Lines::begin(text)?;
+        let mut tree = Self::of(Policy::parse(&root)?)?;
+        if text.len() > CHAIN_BYTES_MAX * tree.chains.len() {
+            return Err(PolicyChainError::TooLong);
+        }
+        // The groups come in order, so that a tree has only one text.
+        let mut rest = &mut tree.chains[..];
+        while !lines.rest.is_empty() {
+            let (skipped, proof) = lines
+                .proof(|origin| rest.iter().position(|it| it.newest().origin_text() == origin))?;
+            rest = &mut rest[skipped..];
+            rest[0].push(proof, check)?;
+            rest[0].given = rest[0].epoch();
+        }
+        Ok(tree)
+    }
+
+    /// The text that [`Self::parse`] reads.
+    #[must_use]
+    pub fn text(&self) -> String {
+        write(&self.root, &self.chains)
+    }
+
+    /// The same with only the proofs that lead to one group, and those of the ordering group.
+    #[must_use]
+    pub fn text_for(&self, group: GroupId) -> String {
+        let is_needed = |it: &&PolicyChain| {
+            it.newest().group().is_none_or(|it| it == group || it == GroupId::ORDER)
+        };
+        write(&self.root, self.chains.iter().filter(is_needed))
+    }
+}
+
+fn write<'a>(root: &Policy, chains: impl IntoIterator<Item = &'a PolicyChain>) -> String {
+    let mut out = format!("{FIRST_LINE}\npolicy {}\n", base64(root.text()));
+    for chain in chains {
+        for EpochProof { certificate, next } in chain.proofs() {
+            let _ = writeln!(out, "end {} {}", next.kind.word(), chain.first().origin_text());
             let _ = writeln!(out, "certificate {}", base64(certificate.to_wire()));
             for Successor { policy, config } in &next.successors {
                 let _ = writeln!(out, "policy {}\nconfig {}", base64(policy), base64(config));
             }
         }
-        out
     }
+    out
 }
 
 struct Lines<'a> {
@@ -103,11 +143,22 @@ struct Lines<'a> {
     number: usize,
 }
 
-impl Lines<'_> {
-    fn proof(&mut self, origin: &str) -> Result<EpochProof, PolicyChainError> {
-        let kind = self.read("end KIND ORIGIN", |line| {
+impl<'a> Lines<'a> {
+    /// Reads up to the first proof, and returns the first policy's text.
+    fn begin(rest: &'a str) -> Result<(Self, String), PolicyChainError> {
+        let mut lines = Self { rest, number: 0 };
+        lines.read(FIRST_LINE, |line| (line == FIRST_LINE).then_some(()))?;
+        lines.text("policy BASE64").map(|root| (lines, root))
+    }
+
+    /// Reads a proof, and what `find` makes of its origin.
+    fn proof<T>(
+        &mut self,
+        find: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<(T, EpochProof), PolicyChainError> {
+        let (kind, found) = self.read("end KIND ORIGIN", |line| {
             let (kind, named) = line.strip_prefix("end ")?.split_once(' ')?;
-            EpochKind::parse(kind).filter(|_| named == origin)
+            EpochKind::parse(kind).zip(find(named))
         })?;
         let certificate = self.read("certificate BASE64", |line| {
             let bytes = base64_bytes(line.strip_prefix("certificate ")?)?;
@@ -115,7 +166,7 @@ impl Lines<'_> {
         })?;
         let (policy, config) = (self.text("policy BASE64")?, self.text("config BASE64")?);
         let successors = vec![Successor { policy, config }];
-        Ok(EpochProof { certificate, next: NextEpoch { kind, successors } })
+        Ok((found, EpochProof { certificate, next: NextEpoch { kind, successors } }))
     }
 
     fn text(&mut self, form: &'static str) -> Result<String, PolicyChainError> {

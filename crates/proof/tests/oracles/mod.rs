@@ -220,8 +220,9 @@ pub fn signature_parameters(bytes: &[u8]) {
 /// If it does not.
 pub fn policy_chain(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
-    let Ok(chain) = PolicyChain::parse(text, &Strict) else { return false };
-    assert!(chain.text() == text || chain.newest().text() == text);
+    let Ok(tree) = quorate_proof::PolicyTree::parse(text, &Strict) else { return false };
+    assert!(tree.text() == text || tree.root().text() == text);
+    let chain = tree.chains()[0].clone();
     let mut followed = PolicyChain::of(chain.first().clone()).expect("a valid first policy");
     assert_eq!(followed.merge(&chain), Ok(()));
     let recovery = chain.proofs().find(|it| it.is_recovery());

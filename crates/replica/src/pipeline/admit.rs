@@ -5,6 +5,7 @@
 
 use crate::{
     config::{Config, Limits},
+    epochs::Approvals,
     outcomes::{acceptance::SignedScope, deploy, outcome},
     reads::is_start_probe,
     recovery::rejoin,
@@ -114,6 +115,7 @@ impl Admission {
             && (deploy::is_deployment(self.config.rules, request)
                 || SignedScope::in_request(request).is_some());
         match is_from_operator
+            || Approvals::in_request(request).is_some()
             || is_start_probe(request)
             || group.owns(&rule.check_under(self.config.hardening, request, *has_instances)?)
         {

@@ -113,15 +113,8 @@ impl Upstream for VerifyingUpstream {
             |content_type, body: String| Ok(ResourceBody { content_type, body: body.into() });
         match path {
             "policy" => {
-                let chain = inner.client.policies();
-                page(
-                    text,
-                    chain
-                        .as_ref()
-                        .map_or(&**inner.client.policy(), |it| it.newest())
-                        .text()
-                        .to_owned(),
-                )
+                let current = inner.client.policies().and_then(|it| it.current().ok());
+                page(text, current.as_ref().unwrap_or(inner.client.policy()).text().to_owned())
             }
             "policies" => {
                 page(text, inner.client.policies().map(|it| it.text()).unwrap_or_default())

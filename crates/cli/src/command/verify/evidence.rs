@@ -96,7 +96,10 @@ pub(super) fn run(
         let origin =
             config.as_ref().map(|it| it.policy().origin_text()).or(status["origin"].as_str());
         let mut chain = group.select_chain(chain, origin)?;
-        policies::add_related(&mut chain, config.as_ref().map(Config::pinned_chain))?;
+        policies::add_related(
+            &mut chain,
+            config.as_ref().map(|it| it.pinned_chain().as_ref().clone()),
+        )?;
         check_all(&bytes, &chain, config.as_ref())
     })();
     for conviction in convicted.inspect_err(|failure| print_unverified(console, failure))? {

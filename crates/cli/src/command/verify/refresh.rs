@@ -3,11 +3,11 @@
 use crate::{Failure, arguments::parse_url, policies, runtime::block_on};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Authorities;
-use quorate_proof::{PolicyChain, ReceivedResponse, read::has_read_proof};
+use quorate_proof::{PolicyTree, ReceivedResponse, read::has_read_proof};
 
 /// Extends the chain, and gives the response the gateway's proof, which is not verified yet.
 pub(super) fn replace_proof(
-    chain: &mut PolicyChain,
+    chain: &mut PolicyTree,
     response: &mut ReceivedResponse,
     url: &str,
     authorities: &Authorities,

@@ -93,7 +93,10 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
         return Err(refused(format!("at most {} members can join at once", committee.n())));
     }
     let all = [&config.earlier_members()?, config.members()].concat();
-    let used: BTreeSet<_> = named_keys(&all).map(|(_, key)| key).collect();
+    let of_groups =
+        config.pinned_policy().parts().iter().flat_map(|it| it.witnesses().iter().chain(it.logs()));
+    let used: BTreeSet<_> =
+        named_keys(&all).map(|(_, key)| key).chain(of_groups.map(|it| it.key)).collect();
 
     let mut continued = BTreeSet::new();
     for new in after.members() {

@@ -8,6 +8,7 @@ use crate::{
     member::MemberFile,
 };
 use quorate_crypto::{KeyError, ReplicaKeys};
+use quorate_proof::GroupId;
 use quorate_types::ReplicaId;
 use std::path::Path;
 
@@ -46,7 +47,13 @@ pub(super) fn apply(
 }
 
 pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, InitError> {
-    let entry = Roster::read_replica(path)?.to_entry(0, &config.file().name);
+    let public = Roster::read_replica(path)?;
+    if let Some(group) =
+        public.group.as_ref().filter(|it| GroupId::parse(it) != config.policy().group())
+    {
+        return Err(refused(format!("{} was made for the group {group}", public.name)).into());
+    }
+    let entry = public.to_entry(0, &config.file().name);
     if config.file().members.iter().any(|it| it.cosign.eq_ignore_ascii_case(&entry.cosign)) {
         return Err(refused(format!("{} is a member already", entry.name)).into());
     }

@@ -10,7 +10,8 @@ use crate::{
 };
 use quorate_crypto::{CommonSecret, ReplicaKeys};
 use quorate_proof::{
-    EpochProof, NextEpoch, PolicyChain, SignatureCheck as _, Strict, cosignature_message, head_text,
+    EpochProof, NextEpoch, PolicyChain, PolicyTree, SignatureCheck as _, Strict,
+    cosignature_message, head_text,
 };
 use quorate_replica::epochs::forced::end_after;
 use quorate_types::{Cosignature, Signature, StableCertificate};
@@ -22,6 +23,7 @@ use std::{
 
 /// The end slot that all new members must cosign.
 pub struct Recovery {
+    tree: PolicyTree,
     chain: PolicyChain,
     after: Config,
     next: NextEpoch,
@@ -59,7 +61,8 @@ impl Recovery {
             )
             .into());
         }
-        let old = old.with_chain_and_proposal(chain.clone(), first_change)?;
+        let tree = PolicyTree::clone(&old.pinned_chain()).replacing(chain.clone());
+        let old = old.with_tree(tree.clone(), first_change)?;
         old.check_changeable()?;
         let mut members =
             members.iter().map(|it| new_entry(&old, it)).collect::<Result<Vec<_>, _>>()?;
@@ -85,7 +88,7 @@ impl Recovery {
         }
         let end = end_after(last, chain.epoch(), &next)
             .ok_or_else(|| invalid("the backup's certificate is malformed"))?;
-        Ok(Self { chain, after, next, end, secrets })
+        Ok(Self { tree, chain, after, next, end, secrets })
     }
 
     /// The name under which operators compare it.
@@ -112,7 +115,7 @@ impl Recovery {
     }
 
     /// Returns the chain with the recovery, given all members' files.
-    pub fn complete(&self, files: &[PathBuf]) -> Result<PolicyChain, ConfigError> {
+    pub fn complete(&self, files: &[PathBuf]) -> Result<PolicyTree, ConfigError> {
         let mut signed = BTreeMap::new();
         for path in files {
             let cosignature = self
@@ -126,7 +129,7 @@ impl Recovery {
         let (mut chain, cosignatures) = (self.chain.clone(), signed.into_values().collect());
         let certificate = StableCertificate { cosignatures, ..self.end.clone() };
         chain.push(EpochProof { certificate, next: self.next.clone() }, &Strict)?;
-        Ok(chain.up_to(u64::MAX))
+        Ok(self.tree.clone().replacing(chain.up_to(u64::MAX)))
     }
 
     /// Copies the program's secrets into a new member's folder.

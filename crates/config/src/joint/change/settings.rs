@@ -10,7 +10,13 @@ use toml::Value;
 pub(crate) type Settings = BTreeMap<String, Value>;
 
 /// These are only suggestions, because each member may choose its own.
-const LOCAL: [&str; 2] = ["copy.read_routes", "copy.call_timeout_ms"];
+const LOCAL: [&str; 5] = [
+    "copy.read_routes",
+    "copy.call_timeout_ms",
+    "groups.gateways",
+    "groups.incidental",
+    "groups.offset",
+];
 /// These do not concern a member that runs its instance itself.
 const OF_PROGRAMS: [&str; 2] = ["copy.agree", "copy.replace"];
 
@@ -18,6 +24,10 @@ pub(crate) fn of(file: &ConfigFile) -> Settings {
     let mut settings =
         SharedSettings::from_config(&ConfigFile { members: Vec::new(), ..file.clone() }).values();
     settings.insert("chain".to_owned(), file.chain.to_ascii_lowercase().into());
+    let groups = file.groups.iter().flat_map(|it| toml::Table::try_from(it).unwrap_or_default());
+    settings.extend(
+        groups.filter(|it| it.0 != "cacert").map(|(key, value)| (format!("groups.{key}"), value)),
+    );
     for (key, value) in toml::Table::try_from(&file.instance).unwrap_or_default() {
         let field = format!("copy.{key}");
         if LOCAL.contains(&&*field) || OF_PROGRAMS.contains(&&*field) {
