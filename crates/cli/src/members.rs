@@ -3,7 +3,7 @@
 use crate::{Console, Exit, Failure, files, http, operations, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::{
-    Config, ConfigError, Standing,
+    Config, ConfigError, Participation,
     joint::change::{Accepted, check_next, concentrations, describe, id_of},
 };
 use quorate_gateway::{Status, proposals::Proposals};
@@ -29,7 +29,7 @@ impl OwnReplica {
         if config.is_retired() {
             return Err(Failure::usage("retired", "this member was removed from the cluster"));
         }
-        if !matches!(config.standing(), Standing::Member(_)) {
+        if !matches!(config.participation(), Participation::Member(_)) {
             return Err(Failure::usage(
                 "join-unlisted",
                 "a new member has no say before its epoch",

@@ -67,6 +67,18 @@ pub(crate) async fn follow(
     let mut merged = tree.clone();
     merged.merge(&served)?;
     for (known, chain) in tree.clone().chains().iter().zip(merged.chains()) {
+        let next =
+            served.for_origin(chain.newest().origin_text()).and_then(|it| it.end_of(chain.epoch()));
+        if next.is_some_and(|it| it.is_recovery()) {
+            return Err(Failure::not_verified(
+                "policy-changed",
+                format!(
+                    "{endpoint} claims a recovery after epoch {}, for which no old member vouches",
+                    chain.epoch()
+                ),
+            )
+            .hint("get the new policy.txt from the operators, on a channel that you trust"));
+        }
         let first_trusted = MembershipLine::epoch_of(known.first())?;
         let confirmed = match confirm_before(first_trusted, chain, endpoint, authorities).await {
             Ok(()) => Some(chain.clone()),

@@ -12,6 +12,7 @@ pub(crate) mod groups;
 mod instance;
 mod layer2;
 mod log;
+pub(crate) mod participation;
 pub(crate) mod paths;
 mod policy;
 pub(crate) mod public_urls;
@@ -19,7 +20,6 @@ mod replay_table;
 mod secret;
 mod service;
 mod sites;
-pub(crate) mod standing;
 
 pub use crate::error::ConfigError;
 pub use bounds::PORT_STEP;
@@ -29,10 +29,10 @@ pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
 pub use layer2::{LinkPeer, SequencerTable};
 pub use log::LogTable;
+pub use participation::Participation;
 pub use replay_table::chain_limits;
 pub use service::create_service;
 pub use sites::WAN_DELAY_MS_MAX;
-pub use standing::Standing;
 
 use crate::{
     answers::AnswerRules,
@@ -377,7 +377,7 @@ pub struct Config {
     /// The file as the operator wrote it, if a membership config overrides it.
     local: Option<Arc<ConfigFile>>,
     membership: Option<Arc<MembershipConfig>>,
-    standing: Standing,
+    participation: Participation,
     later_epochs: LaterEpochs,
     /// The policies of all groups, once their file is read.
     bundle: Option<Policy>,
@@ -483,7 +483,7 @@ impl Config {
         Ok(Self {
             policies: Arc::new(PolicyChain::of(policy.clone())?),
             counter_identities: counter::parse_identities(&file, engine)?,
-            standing: Standing::Member(ReplicaId(file.number())),
+            participation: Participation::Member(ReplicaId(file.number())),
             sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,
             folder,
@@ -531,9 +531,9 @@ impl Config {
 
     /// Returns this replica's id.
     pub fn me(&self) -> ReplicaId {
-        match self.standing {
-            Standing::Member(id) | Standing::Learner(id, _) => id,
-            Standing::Retired | Standing::Unlisted => self.owner().replica,
+        match self.participation {
+            Participation::Member(id) | Participation::Learner(id, _) => id,
+            Participation::Retired | Participation::Unlisted => self.owner().replica,
         }
     }
 

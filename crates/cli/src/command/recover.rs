@@ -74,6 +74,12 @@ impl Recover {
         let from = audit::open_read_only(&self.from, owner).map_err(|it| unreadable(it.into()))?;
         let log = Log::open(from.log.clone(), owner).map_err(|it| unreadable(it.into()))?.log;
         let last = backup::newest_certificate(&log.reader(), &chain).map_err(unreadable)?;
+        if chain.first_index().0 > last.head.size {
+            console.note(format_args!(
+                "warning: the log had at least {} entries; look for a newer backup",
+                chain.first_index()
+            ));
+        }
         let recovery = Recovery::new(old, &chain, &last, &self.member, &self.secret)
             .map_err(|it| failure(&it))?;
         let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;

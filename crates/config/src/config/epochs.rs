@@ -241,11 +241,11 @@ impl Config {
             }
             let path = self.folder.join(self.file.policy.clone().unwrap_or_default());
             self.check_policy_text(tree.root().text().to_owned(), path)?;
-            return self.with_groups(tree).with_standing(joining);
+            return self.with_groups(tree).with_participation(joining);
         };
         let current = self.with_successor(successor)?;
         current.later_epochs.set(self.list_epochs(&chain)?.into());
-        Self { policies: Arc::new(chain), ..current }.with_groups(tree).with_standing(joining)
+        Self { policies: Arc::new(chain), ..current }.with_groups(tree).with_participation(joining)
     }
 
     fn with_groups(self, tree: PolicyTree) -> Self {

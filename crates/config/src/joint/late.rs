@@ -7,8 +7,8 @@ use super::{
 };
 use crate::{
     config::{
-        Config, ConfigError, ConfigFile, MembershipConfig, Standing, epochs::read_chain, folder_of,
-        is_external, read_text, standing::ProposalFile,
+        Config, ConfigError, ConfigFile, MembershipConfig, Participation, epochs::read_chain,
+        folder_of, is_external, participation::ProposalFile, read_text,
     },
     init::{
         ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging,
@@ -18,7 +18,7 @@ use crate::{
     member::MEMBER_FILE,
     secrets::Secrets,
 };
-use quorate_proof::{NextEpoch, PolicyTree};
+use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use std::path::PathBuf;
 use toml::{Table, Value};
@@ -80,7 +80,7 @@ impl LateMember {
         let text = config_text_with(&file, true);
         let config =
             Config::parse(&text, folder_of(&path)?)?.with_tree(tree.clone(), accepted.cloned())?;
-        if *config.standing() == Standing::Unlisted {
+        if *config.participation() == Participation::Unlisted {
             return Ok(None);
         }
         let staging = begin_staging(&self.dir)?;
@@ -101,6 +101,15 @@ impl LateMember {
         // A gateway that lags must not set the file back.
         if let Ok(known) = read_chain(&self.policy_path(&config)) {
             chain.merge(&known).map_err(ConfigError::from)?;
+            // Nor must a policy from before a recovery.
+            let lacks = |it: &PolicyChain| {
+                chain
+                    .for_origin(it.newest().origin_text())
+                    .is_none_or(|new| new.epoch() < it.epoch())
+            };
+            if known.chains().iter().any(lacks) {
+                chain = known;
+            }
         }
         if accepted.is_none()
             && chain.for_group(config.policy().group()).is_some_and(|it| it.end().is_none())
@@ -112,7 +121,7 @@ impl LateMember {
         if config.pinned_chain().has_changes() || config.joining().is_some() {
             self.write_chain(&config)?;
         }
-        Ok(Some(config).filter(|it| *it.standing() != Standing::Unlisted))
+        Ok(Some(config).filter(|it| *it.participation() != Participation::Unlisted))
     }
 
     fn policy_path(&self, config: &Config) -> PathBuf {

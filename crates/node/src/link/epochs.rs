@@ -63,10 +63,12 @@ impl EpochHandshake {
 
     fn extended(&self, frame: &[u8]) -> Option<(Slot, PolicyChain)> {
         let (stable, text) = str::from_utf8(frame).ok()?.split_once('\n')?;
-        // Anybody can make a long valid chain that begins elsewhere.
-        text.strip_prefix(&PolicyChain::of(self.policies.newest().clone()).ok()?.text())?;
+        let sequel = PolicyChain::of(self.policies.newest().clone())
+            .ok()?
+            .parse_sequel(text, &Strict)
+            .ok()?;
         let mut chain = PolicyChain::clone(&self.policies);
-        chain.merge(&PolicyChain::parse(text, &Strict).ok()?).ok()?;
+        chain.merge(&sequel).ok()?;
         (chain.epoch() > self.policies.epoch()).then_some((Slot(stable.parse().ok()?), chain))
     }
 }

@@ -1,7 +1,7 @@
 //! Loads and locks private keys, and builds the verifier for the signatures of a replica's peers.
 
 use crate::error::RunError;
-use quorate_config::{Config, SequencerConfig, Standing};
+use quorate_config::{Config, Participation, SequencerConfig};
 use quorate_crypto::{
     KeyError, KeyLock, Membership, ReplicaKeys, Role, SecretKey, Verifier, VoteKeys,
 };
@@ -59,7 +59,7 @@ fn install_next_keys(config: &Config) -> std::io::Result<()> {
 
 /// Refuses a new member whose proposal was overtaken.
 fn check_listed(config: &Config) -> Result<(), RunError> {
-    if *config.standing() != Standing::Unlisted {
+    if *config.participation() != Participation::Unlisted {
         return Ok(());
     }
     let epoch = config.policies().epoch();
@@ -67,7 +67,7 @@ fn check_listed(config: &Config) -> Result<(), RunError> {
         "join-unlisted",
         format!(
             "epoch {epoch} began without this member; run `quorate join` again once it is \
-             proposed anew"
+             proposed again"
         ),
     ))
 }

@@ -155,6 +155,9 @@ impl Recovery {
         self.arm_tick(out);
         out.push(Effect::Send { to: self.peers.audience(), message: Message::Progress(own) });
         self.rejoining.iter_mut().for_each(Rejoining::tick);
+        if self.syncer.tick() {
+            self.request_page(out);
+        }
         self.peers.tick(own)
     }
 

@@ -141,6 +141,8 @@ pub(crate) enum Stored {
 /// One transfer towards a certified state.
 #[derive(Debug)]
 struct Session {
+    /// How many ticks it has lasted.
+    ticks: usize,
     target: Arc<StableCertificate>,
     phase: Phase,
     peer: ReplicaId,
@@ -259,6 +261,7 @@ impl Syncer {
             stored: None,
             blamed: Tally::new(self.committee),
             unanswered: 0,
+            ticks: 0,
         });
         true
     }
@@ -320,6 +323,21 @@ impl Syncer {
     /// After this many requests without an answer, every peer has been asked.
     fn replica_count(&self) -> u32 {
         u32::try_from(self.committee.n()).unwrap_or(u32::MAX)
+    }
+
+    /// Turns to the next peer now and then, because one may answer just fast enough to keep its
+    /// turn. Turns double after each round, so that any slot fits one. Returns whether it turned.
+    pub(super) fn tick(&mut self) -> bool {
+        const TURN_TICKS: usize = 20;
+        let round = TURN_TICKS * self.committee.n();
+        let Some(session) = &mut self.session else { return false };
+        session.ticks += 1;
+        let turn = TURN_TICKS << (session.ticks / round + 1).ilog2();
+        let is_due = session.ticks.is_multiple_of(turn) && session.unanswered == 0;
+        if is_due {
+            self.retry();
+        }
+        is_due
     }
 
     /// Turns to the next peer, because the last one gave no useful answer in time. If no peer

@@ -38,7 +38,7 @@ pub struct Change {
     pub rotates: Option<ReplicaId>,
     /// How long the operators first accept another proposal, whose new member never comes.
     #[serde(with = "crate::faults::plain")]
-    pub in_vain_for: Duration,
+    pub overtaken_after: Duration,
     /// What the Byzantine members and the network do from the end slot on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ambush: Option<Ambush>,
@@ -107,7 +107,7 @@ impl Plan {
         for _ in 0..rng.range(1, 3) {
             let change = Change {
                 at: Time(rng.below(self.healed.0 / 2)),
-                in_vain_for: Duration::from_millis(rng.below(8_000).saturating_sub(6_000)),
+                overtaken_after: Duration::from_millis(rng.below(8_000).saturating_sub(6_000)),
                 joins_after: Duration::from_millis(rng.below(2_000)),
                 without: without.clone(),
                 ..self.draw_members(&mut members, &mut rng)

@@ -29,7 +29,7 @@ pub(crate) struct ChangeProgress {
     /// The last proposal for each epoch so far, and that epoch with its learners.
     proposals: Vec<(Arc<NextEpoch>, Arc<Cluster>)>,
     /// Until when the operators accept a proposal whose new member never comes.
-    in_vain_until: Option<Time>,
+    overtaken_at: Option<Time>,
     /// The ambush that was sprung, with its epoch and its time.
     ambush: Option<(Ambush, Epoch, Time)>,
     /// How many end slots some replica has executed.
@@ -54,7 +54,7 @@ impl World {
         let done = newest.policies.proofs().count();
         let Some(change) = self.plan.changes.get(done).cloned() else { return };
         if self.changes.proposals.len() == done && change.at <= self.now {
-            self.changes.in_vain_until = Some(self.now.plus(change.in_vain_for));
+            self.changes.overtaken_at = Some(self.now.plus(change.overtaken_after));
             let absent = [ReplicaId(self.layout.members())].into();
             self.open_proposal(&Change {
                 adds: absent,
@@ -62,7 +62,7 @@ impl World {
                 ..Change::default()
             });
         }
-        if self.changes.in_vain_until.take_if(|it| *it <= self.now).is_some() {
+        if self.changes.overtaken_at.take_if(|it| *it <= self.now).is_some() {
             self.changes.proposals.pop();
             self.open_proposal(&change);
             change
@@ -115,7 +115,7 @@ impl World {
         self.linked(self.cluster_of(machine)).holder(id)
     }
 
-    /// The ids that a machine's message goes to. Learners get the approvals too.
+    /// The ids that a machine's message goes to. Learners get approvals too, and handshakes.
     pub(crate) fn receivers(
         &self,
         from: MachineId,
@@ -124,7 +124,9 @@ impl World {
     ) -> Vec<ReplicaId> {
         let (cluster, me) = (self.linked(self.cluster_of(from)), self.id_of(from));
         let mut receivers = cluster.receivers(me, to);
-        if matches!(message, Message::Approvals(_)) && cluster.committee.contains(me) {
+        if matches!((message, to), (Message::Approvals(_) | Message::Progress(_), To::All))
+            && cluster.committee.contains(me)
+        {
             let learners =
                 (0..).map(ReplicaId).take(cluster.seats.len()).skip(cluster.committee.n());
             receivers.extend(learners.filter(|it| cluster.holder(*it).0 < self.layout.members()));

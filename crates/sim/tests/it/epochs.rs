@@ -56,9 +56,13 @@ fn ids(all: &[u16]) -> BTreeSet<ReplicaId> {
 #[test]
 fn another_proposal_overtakes_one_whose_new_member_never_comes() {
     for engine in ENGINES {
-        let in_vain_for = Duration::from_secs(3);
-        let changes =
-            vec![Change { adds: ids(&[4]), removes: ids(&[0]), in_vain_for, ..Change::default() }];
+        let overtaken_after = Duration::from_secs(3);
+        let changes = vec![Change {
+            adds: ids(&[4]),
+            removes: ids(&[0]),
+            overtaken_after,
+            ..Change::default()
+        }];
         let outcome = run(Plan { changes, requests: 40, ..plan("calm", engine, 4) });
         assert_eq!(outcome.failures, [], "{engine:?}");
         assert_eq!((outcome.injected["epoch-change"], outcome.injected["learner"]), (1, 1));

@@ -1,6 +1,6 @@
 //! The file in which an operator tells the replica which proposal to accept.
 
-use crate::config::{Config, read_text, standing::ProposalFile};
+use crate::config::{Config, participation::ProposalFile, read_text};
 use quorate_proof::{EpochKind, NextEpoch};
 use quorate_system::files;
 use quorate_types::UnixMillis;

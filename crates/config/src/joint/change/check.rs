@@ -2,7 +2,7 @@
 
 use super::{has_secret, secret_hash, settings};
 use crate::{
-    config::{Config, ConfigError, MembershipConfig, epochs::refused},
+    config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},
     member::{Member, named_keys, parse_members},
 };
 use quorate_proof::{EpochKind, NextEpoch, epochs::CHAIN_BYTES_MAX};
@@ -49,6 +49,11 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
                 "another common secret must be new, and the members must stay the same",
             ));
         }
+    }
+    // Replays take the first epoch's URLs from this list.
+    let first = ConfigFile { members: membership.previous, ..config.local_file().clone() };
+    if config.membership().is_none() && public_urls::resolve(&first)? != config.public_urls() {
+        return Err(refused("it lists other gateways for the current members"));
     }
     if !after.public_urls().starts_with(config.public_urls()) {
         return Err(refused("it drops or reorders this replica's public URLs"));

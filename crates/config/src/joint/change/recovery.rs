@@ -5,7 +5,7 @@ use super::{assemble, extended_urls, has_secret, id_of, listed, members::new_ent
 use crate::{
     config::{Config, ConfigError, MembershipConfig, read_text},
     init::InitError,
-    member::{named_keys, parse_key},
+    member::{named_keys, parse_key, parse_members},
     secrets::save_common_secret,
 };
 use quorate_crypto::{CommonSecret, ReplicaKeys};
@@ -52,6 +52,7 @@ impl Recovery {
     ) -> Result<Self, InitError> {
         // The first proposal lists the first members, which a later member's file does not.
         let first_change = chain.proofs().next().map(|it| it.next.clone());
+        let configs = MembershipConfig::all(chain)?;
         let chain = chain.up_to(last.head.size);
         if last.last_entry.starts_with("quorate-policy/") && chain.first_index().0 != last.head.size
         {
@@ -68,7 +69,8 @@ impl Recovery {
             members.iter().map(|it| new_entry(&old, it)).collect::<Result<Vec<_>, _>>()?;
         members.sort_by(|a, b| (&a.site, &a.name).cmp(&(&b.site, &b.name)));
         (0..).zip(&mut members).for_each(|(id, member)| member.id = id);
-        let secrets = read_secrets(&old, secrets)?;
+        let secrets =
+            read_secrets(&old, secrets, configs.first().and_then(|it| it.secret.clone()))?;
         let membership = MembershipConfig {
             public_urls: extended_urls(&old, &members)?,
             secret: secrets.last().map(|it| it.hash().to_string()),
@@ -79,10 +81,10 @@ impl Recovery {
         };
         let next = assemble(&old, membership, &BTreeSet::new())?;
         let after = old.with_successor(&next.successors[0])?;
-        let used: BTreeSet<_> = named_keys(&old.earlier_members()?)
-            .chain(named_keys(old.members()))
-            .map(|it| it.1)
-            .collect();
+        let mut used: BTreeSet<_> = named_keys(old.members()).map(|it| it.1).collect();
+        for members in configs.iter().flat_map(|it| [&it.previous, &it.members]) {
+            used.extend(named_keys(&parse_members(members)?).map(|it| it.1));
+        }
         if named_keys(after.members()).any(|it| used.contains(&it.1)) {
             return Err(invalid("every member needs new keys, from `quorate member new`").into());
         }
@@ -185,7 +187,11 @@ impl Recovery {
 }
 
 /// Returns all secrets of a program, oldest first. No backup holds them.
-fn read_secrets(old: &Config, files: &[PathBuf]) -> Result<Vec<CommonSecret>, InitError> {
+fn read_secrets(
+    old: &Config,
+    files: &[PathBuf],
+    first: Option<String>,
+) -> Result<Vec<CommonSecret>, InitError> {
     if old.program().is_none() || !has_secret(old) {
         return Ok(Vec::new());
     }
@@ -197,10 +203,11 @@ fn read_secrets(old: &Config, files: &[PathBuf]) -> Result<Vec<CommonSecret>, In
             folder.strip_prefix(old.folder()).unwrap_or(folder).join("common.key").display()
         ))
     };
-    if old.membership().is_none() {
+    let hashes = old.membership().map_or(Vec::from_iter(first), |_| old.secrets());
+    if hashes.is_empty() {
         return if given.len() == 1 { Ok(given) } else { Err(missing(&old.keys()).into()) };
     }
-    let hashes = old.secrets();
+
     let find = |hash: &String| {
         given
             .iter()

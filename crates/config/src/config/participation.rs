@@ -10,7 +10,7 @@ use std::{path::PathBuf, sync::Arc};
 
 /// The part that a folder's member has in the newest known epoch.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Standing {
+pub enum Participation {
     /// It has this id.
     Member(ReplicaId),
     /// It follows the log under this id, until the proposal admits it.
@@ -42,32 +42,32 @@ impl ProposalFile {
 impl Config {
     /// The part that this folder's member has.
     #[must_use]
-    pub fn standing(&self) -> &Standing {
-        &self.standing
+    pub fn participation(&self) -> &Participation {
+        &self.participation
     }
 
     /// Whether this folder's member was removed.
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        self.standing == Standing::Retired
+        self.participation == Participation::Retired
     }
 
     /// The proposal that this folder's member waits for, if it is a learner.
     #[must_use]
     pub fn joining(&self) -> Option<&Arc<NextEpoch>> {
-        if let Standing::Learner(_, next) = &self.standing { Some(next) } else { None }
+        if let Participation::Learner(_, next) = &self.participation { Some(next) } else { None }
     }
 
     /// The entry of this folder's member, unless it has none.
     #[must_use]
     pub fn own_member(&self) -> Option<Member> {
-        match &self.standing {
-            Standing::Member(id) => self.members.get(id.position()).cloned(),
-            Standing::Learner(id, next) => self
+        match &self.participation {
+            Participation::Member(id) => self.members.get(id.position()).cloned(),
+            Participation::Learner(id, next) => self
                 .learners(&self.with_successor(&next.successors[0]).ok()?)
                 .into_iter()
                 .find(|it| it.id == *id),
-            Standing::Retired | Standing::Unlisted => None,
+            Participation::Retired | Participation::Unlisted => None,
         }
     }
 
@@ -108,23 +108,26 @@ impl Config {
         Ok(Some(file.into_proposal(EpochKind::Next)))
     }
 
-    pub(super) fn with_standing(self, joining: Option<NextEpoch>) -> Result<Self, ConfigError> {
+    pub(super) fn with_participation(
+        self,
+        joining: Option<NextEpoch>,
+    ) -> Result<Self, ConfigError> {
         let Some(key) = self.own_key()? else { return Ok(self) };
-        let standing = if let Some(member) = self.member_with(&key) {
-            Standing::Member(member.id)
+        let participation = if let Some(member) = self.member_with(&key) {
+            Participation::Member(member.id)
         } else if self.earlier_members()?.iter().any(|it| it.keys.cosign == key) {
-            Standing::Retired
+            Participation::Retired
         } else if let Some(next) = joining.filter(|it| it.check(&self.policy).is_ok())
             && let Some(own) = self
                 .learners(&self.with_successor(&next.successors[0])?)
                 .iter()
                 .find(|it| it.keys.cosign == key)
         {
-            Standing::Learner(own.id, next.into())
+            Participation::Learner(own.id, next.into())
         } else {
-            Standing::Unlisted
+            Participation::Unlisted
         };
-        Ok(Self { standing, ..self })
+        Ok(Self { participation, ..self })
     }
 
     fn own_key(&self) -> Result<Option<PublicKey>, ConfigError> {
