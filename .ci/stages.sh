@@ -489,6 +489,7 @@ steward reads 8
 ring reads 20
 pbft members 150
 dqpbft members 50
+steward members 20
 PLANS
     executed $count "seeds"
 }

@@ -193,7 +193,7 @@ pub(crate) struct World {
     pub(crate) probing: bool,
     witnesses: BTreeMap<Epoch, Witness>,
     pub(crate) changes: epochs::ChangeProgress,
-    site_witness: SiteWitness,
+    site_witnesses: BTreeMap<Epoch, SiteWitness>,
     pub(crate) ordering_group: Option<OrderingGroup>,
     pub(crate) reference_log: ReferenceLog,
     pub(crate) instance_health: InstanceHealth,
@@ -298,7 +298,7 @@ impl World {
         reference_log.set_tolerance(instance_health.tolerance());
         let clients = (0..plan.clients).map(|number| client(number, &mut rng)).collect();
         Self {
-            site_witness: SiteWitness::new(cluster.committee, plan.roles.clone()),
+            site_witnesses: BTreeMap::new(),
             verifier: cluster.verifier(),
             faults_enabled: !cluster.engine.has_counters(),
             ordering_group: OrderingGroup::of(&cluster, seed),
@@ -761,6 +761,12 @@ impl World {
         }
     }
 
+    /// The witness of a machine's epoch. With sites, the members who stay keep their ids.
+    fn site_witness(&mut self, id: MachineId) -> &mut SiteWitness {
+        let new = || SiteWitness::new(self.cluster.committee, self.plan.roles.clone());
+        self.site_witnesses.entry(self.machines[id.position()].cluster.epoch()).or_insert_with(new)
+    }
+
     fn check_accusation(&mut self, id: MachineId, accusation: &Accusation) {
         let (accuser, accused) = (self.replica_of(id), self.holder_at(id, accusation.replica));
         if !self.is_correct(id) {
@@ -821,14 +827,14 @@ impl World {
                     };
                     let epoch = self.cluster_of(id).epoch();
                     let sent = self.witnesses.entry(epoch).or_default().check_sent(from, &message);
-                    let sent = sent.and(self.site_witness.check_sent(from, &message));
+                    let sent = sent.and(self.site_witness(id).check_sent(from, &message));
                     self.report(id, sent.and(signed));
                     if self.plan.checks_blame {
                         let blamed = self.check_blame(id, &message);
                         self.report(id, blamed);
                     }
                 } else {
-                    self.site_witness.note_unchecked(from);
+                    self.site_witness(id).note_unchecked(from);
                 }
                 unmodified(&receivers, message)
             }

@@ -1,7 +1,10 @@
 //! `quorate propose`: proposes a change of members, and accepts it.
 
 use crate::{Console, Exit, Failure, members::OwnReplica, runtime::block_on, setup::failure};
-use quorate_config::joint::change::{Change, propose};
+use quorate_config::{
+    Config,
+    joint::change::{Change, propose},
+};
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
 
@@ -39,6 +42,37 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
+    /// Add a site. Its members' files name it
+    #[command(after_help = "Examples:\n  \
+        quorate propose add-site --member za/*.toml --config replica/quorate.toml")]
+    AddSite {
+        /// The new members' files, as many as each site has
+        #[arg(long, value_name = "FILE", required = true, num_args = 1..)]
+        member: Vec<PathBuf>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove a site. The members of later sites get lower ids
+    #[command(after_help = "Examples:\n  \
+        quorate propose remove-site eu --config replica/quorate.toml")]
+    RemoveSite {
+        /// The site that leaves
+        site: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Replace all members of a site, also if it was lost with its disks
+    #[command(after_help = "Examples:\n  \
+        quorate propose replace-site eu --member eu/*.toml --config replica/quorate.toml")]
+    ReplaceSite {
+        /// The site that leaves
+        site: String,
+        /// The new members' files, as many as each site has
+        #[arg(long, value_name = "FILE", required = true, num_args = 1..)]
+        member: Vec<PathBuf>,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
@@ -55,9 +89,9 @@ pub(crate) enum Propose {
 
 #[derive(clap::Args)]
 pub(crate) struct Common {
-    /// A member of the next epoch that need not be ready. It rejoins as after a lost disk
-    #[arg(long, value_name = "REPLICA", value_parser = parse_replica)]
-    without: Vec<ReplicaId>,
+    /// A member or a site that need not be ready. It rejoins as after a lost disk
+    #[arg(long, value_name = "REPLICA")]
+    without: Vec<String>,
     /// Your replica's quorate.toml. The replica must be running
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -73,15 +107,44 @@ impl Propose {
             Self::Remove { replicas, common } => {
                 (Change::Remove(replicas.into_iter().collect()), common)
             }
+            Self::AddSite { member, common } => {
+                (Change::Site { leaves: None, members: member }, common)
+            }
+            Self::RemoveSite { site, common } => {
+                (Change::Site { leaves: Some(site), members: Vec::new() }, common)
+            }
+            Self::ReplaceSite { site, member, common } => {
+                (Change::Site { leaves: Some(site), members: member }, common)
+            }
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)
             }
         };
         let own = OwnReplica::load(&common.config)?;
-        let next = propose(&own.config, &change, &common.without.into_iter().collect())
+        let without = common
+            .without
+            .iter()
+            .map(|it| members_named(it, &own.config))
+            .collect::<Result<Vec<_>, _>>()?;
+        let next = propose(&own.config, &change, &without.into_iter().flatten().collect())
             .map_err(|error| failure(&error))?;
         block_on(own.accept(&next, console))?
+    }
+}
+
+fn members_named(name: &str, config: &Config) -> Result<Vec<ReplicaId>, Failure> {
+    let in_site = config
+        .members()
+        .iter()
+        .filter(|it| it.site.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name)));
+    match (Vec::from_iter(in_site.map(|it| it.id)), parse_replica(name)) {
+        (site, _) if !site.is_empty() => Ok(site),
+        (_, id) => {
+            Ok(vec![id.map_err(|error| {
+                Failure::usage("arguments", format!("--without {name}: {error}"))
+            })?])
+        }
     }
 }
 

@@ -166,6 +166,7 @@ impl Config {
                 member.operations.clone_from(&known.operations);
             }
         }
+        file.wan_peers.retain(|it| usize::from(*it) < members.len());
         if file.public_urls.is_empty() {
             file.public_urls = urls.to_vec();
         }

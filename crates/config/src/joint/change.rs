@@ -34,6 +34,13 @@ pub enum Change {
     Add(Vec<PathBuf>),
     /// These members leave.
     Remove(BTreeSet<ReplicaId>),
+    /// A whole site leaves, a new one comes, or both.
+    Site {
+        /// The name of the one that leaves.
+        leaves: Option<String>,
+        /// The public files of the new one's members.
+        members: Vec<PathBuf>,
+    },
     /// The proposer gets new keys.
     Rotate,
     /// A new member takes over an id.
@@ -57,7 +64,7 @@ pub fn propose(
     let members = members::apply(config, change, previous.clone())?;
     let next_id = |id: &ReplicaId| {
         let found = match change {
-            Change::Remove(_) => previous
+            Change::Remove(_) | Change::Site { .. } if members.len() < previous.len() => previous
                 .get(id.position())
                 .and_then(|old| members.iter().find(|it| it.cosign == old.cosign)),
             _ => members.get(id.position()),

@@ -88,8 +88,9 @@ impl Reachability {
         let since = |site| (site, links.silent.get(&site).copied().unwrap_or_else(Instant::now));
         links.silent =
             self.committee.sites().filter(|it| !voters.has_site_quorum(*it)).map(since).collect();
-        let is_quorum =
-            voters.is_quorum() && voters.has_site_quorum(self.committee.home_of(self.me));
+        let is_quorum = voters.is_quorum()
+            && (voters.has_site_quorum(self.committee.site_of(self.me))
+                || !self.is_member(self.me));
         links.outage_at = match is_quorum || links.up.len() + 1 == self.committee.n() {
             true => None,
             false => links.outage_at.or_else(|| Some(Instant::now() + OUTAGE_GRACE)),

@@ -11,7 +11,7 @@ use proptest::{prelude::*, test_runner::RngSeed};
 use quorate_proof::{
     Entry, EntryKind, EpochKind, EpochProof, Frontier, GroupId, GroupOrigin, MembershipLine,
     NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree, Strict, Successor, engine_digest,
-    group_policy, head_text, leaf_hash, sha256, state_digest,
+    group_policy, head_text, leaf_hash, sha256, sites_policy, state_digest,
 };
 use quorate_types::{
     Cosignature, Digest, Epoch, Head, Index, ReplicaId, Slot, StableCertificate, StateRecord,
@@ -193,7 +193,7 @@ fn the_shared_vectors_are_current() {
     let mut files =
         Vec::from(valid.map(|(name, configs)| (name.to_owned(), chain(configs).text())));
     files.push(("recover".to_owned(), recovered().text()));
-    files.extend(group_vectors());
+    files.extend(group_vectors().into_iter().chain(site_vectors()));
     for (name, proof) in invalid_proofs() {
         files.push((format!("invalid-{name}"), appended(&chain(&["a"]).text(), ORIGIN, &proof)));
     }
@@ -352,4 +352,20 @@ fn a_change_in_one_group_leaves_the_other_alone() {
     let mut newer = PolicyTree::of(changed.current().unwrap()).unwrap();
     assert_eq!((pinned.merge(&changed), newer.merge(&changed)), (Ok(()), Ok(())));
     assert_eq!([pinned.text(), newer.text()], [&*text; 2]);
+}
+
+/// Three sites get a new epoch, by the word of two of them and by that of one.
+fn site_vectors() -> [(String, String); 2] {
+    let quorum = Quorum::new(12);
+    let policy =
+        sites_policy(&quorum.origin, &quorum.members(), &["a", "b", "c"].map(String::from), 3);
+    let chain = PolicyChain::parse(&policy, &Strict).unwrap();
+    [("sites", &[0, 1, 2, 4, 5, 6][..]), ("invalid-one-site", &[0, 1, 2, 3, 4, 5, 8, 9])].map(
+        |(name, signers)| {
+            (
+                name.to_owned(),
+                appended(&chain.text(), ORIGIN, &appoint(&chain, &policy, &quorum, signers)),
+            )
+        },
+    )
 }

@@ -13,11 +13,20 @@ use std::collections::BTreeMap;
 /// The stable slots that peers have shown from a later epoch, by their ids in the ended one.
 pub type PeersAhead = BTreeMap<ReplicaId, Slot>;
 
-/// Whether every quorum of the current members includes a correct one that stays.
+/// Whether every quorum of the current members includes a correct one that stays. A minority of
+/// sites may go as a whole.
 #[must_use]
 pub fn enough_stay(current: &Policy, next: &Policy) -> bool {
-    let removed = current.witnesses().len() - staying(current, next).len();
-    committee_of(current).is_some_and(|it| it.quorum() >= removed + one_correct(current, next))
+    let Some(committee) = committee_of(current) else { return false };
+    let staying = staying(current, next);
+    let removed = |site| committee.members_of(site).filter(|it| !staying.contains_key(it)).count();
+    let site = committee.site();
+    let weakened: Vec<_> = committee
+        .sites()
+        .map(removed)
+        .filter(|it| it + one_correct(current, next) > site.quorum())
+        .collect();
+    weakened.len() < committee.site_majority() && weakened.iter().all(|it| *it == site.n())
         || seeded(Bug::TooFewStay)
 }
 
@@ -36,18 +45,22 @@ pub fn may_leave(me: ReplicaId, epoch: Epoch, chain: &PolicyChain, ahead: &Peers
         (staying.contains_key(peer) || seeded(Bug::RetiresOnNewMembers))
             && **stable >= end.certificate.slot()
     };
+    let mut by_site = BTreeMap::<_, usize>::new();
+    for (peer, _) in ahead.iter().filter(counts) {
+        *by_site.entry(committee_of(current).map(|it| it.home_of(*peer))).or_default() += 1;
+    }
     !is_removed
         || chain.epoch() > epoch.next()
-        || ahead.iter().filter(counts).count() >= one_correct(current, next)
+        || by_site.values().any(|it| *it >= one_correct(current, next))
         || seeded(Bug::RetiresAtOnce)
 }
 
-/// How many members of both epochs include a correct one.
+/// How many members of both epochs, in one site, include a correct one.
 fn one_correct(current: &Policy, next: &Policy) -> usize {
     [current, next]
         .into_iter()
         .filter_map(committee_of)
-        .map(|it| it.one_correct())
+        .map(|it| it.site().one_correct())
         .min()
         .unwrap_or(1)
 }

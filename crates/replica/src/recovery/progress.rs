@@ -34,7 +34,10 @@ impl PeerProgress {
     /// By how many slots f + 1 peers are ahead. Returns `None` until enough peers have reported.
     pub(crate) fn slots_ahead_of(&self, executed: Slot) -> Option<u64> {
         let known = Tally::of(self.committee, self.claims.keys().copied().chain([self.me]));
-        let has_quorum = known.has_site_quorum(self.committee.home_of(self.me));
+        let has_quorum = match self.committee.contains(self.me) {
+            true => known.has_site_quorum(self.committee.site_of(self.me)),
+            false => known.is_quorum(),
+        };
         has_quorum.then(|| self.credible_stable().0.saturating_sub(executed.0))
     }
 

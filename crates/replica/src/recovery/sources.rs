@@ -21,8 +21,7 @@ pub(super) struct Sources {
 
 impl Sources {
     pub(super) fn new(me: ReplicaId, committee: Committee) -> Self {
-        let is_representative =
-            !committee.contains(me) || committee.member_at(committee.site_of(me), 0) == me;
+        let is_representative = committee.member_at(committee.site_of(me), 0) == me;
         Self {
             me,
             committee,
@@ -47,6 +46,13 @@ impl Sources {
 
     pub(super) fn pick(&mut self) -> ReplicaId {
         let (committee, own) = (self.committee, self.committee.home_of(self.me));
+        if !committee.contains(self.me) {
+            // A learner has no site yet, and the one that it replaces may be lost.
+            self.remote_turn += 1;
+            let count = committee.sites().len();
+            let site = committee.sites().nth(self.remote_turn % count).unwrap_or(own);
+            return committee.member_at(site, (self.remote_turn / count) as u64);
+        }
         self.attempts += 1;
         let may_leave_site = self.is_representative || self.attempts > LOCAL_ATTEMPTS;
         let others: Vec<_> = committee.sites().filter(|site| *site != own).collect();

@@ -56,6 +56,7 @@ impl World {
         // After one change, a correct member that was removed must be able to leave.
         let has_left = |id: MachineId| {
             self.newest_cluster().id_of(self.replica_of(id)).is_some()
+                || self.plan.loses(self.replica_of(id))
                 || !self.is_correct(id)
                 || self.machines[id.position()].process.is_none()
         };

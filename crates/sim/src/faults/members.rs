@@ -102,7 +102,12 @@ impl Plan {
         let mut members = Vec::from_iter((0..self.n).map(ReplicaId));
         let may_refuse =
             |it: &ReplicaId| self.roles.is_byzantine(*it) || self.roles.clocks.contains_key(it);
-        let without: BTreeSet<_> = faulty.iter().copied().filter(may_refuse).collect();
+        let without: BTreeSet<_> = faulty
+            .iter()
+            .copied()
+            .filter(may_refuse)
+            .chain(members.iter().copied().filter(|it| self.loses(*it)))
+            .collect();
         let settle_time = self.end.since(self.healed);
         for _ in 0..rng.range(1, 3) {
             let change = Change {
@@ -131,9 +136,13 @@ impl Plan {
     /// Draws who comes and goes, and updates the members. One correct member always keeps its
     /// keys, because a replica that was offline hears only those whom it knows.
     fn draw_members(&self, members: &mut Vec<ReplicaId>, rng: &mut Rng) -> Change {
+        if let Some(change) = self.draw_site_change(members, rng) {
+            return change;
+        }
         let is_faulty = |it: &ReplicaId| self.roles.faulty.contains(it);
         let anchor = (0..self.n).rev().map(ReplicaId).find(|it| !is_faulty(it));
-        let mut others: Vec<_> = members.iter().copied().filter(|it| Some(*it) != anchor).collect();
+        let mut others: Vec<_> =
+            members.iter().copied().filter(|it| Some(*it) != anchor && !self.loses(*it)).collect();
         others.sort_by_cached_key(|_| rng.draw());
         let ambush =
             rng.pick(&[None, None, Some(Ambush::Proof), Some(Ambush::State)]).copied().flatten();
@@ -149,6 +158,7 @@ impl Plan {
                 let rotates = others.into_iter().find(|it| !is_faulty(it));
                 return Change { rotates, ambush, ..Change::default() };
             }
+            _ if self.sites.is_some() => (1, 1),
             6 | 7 => (*rng.pick(&[1, 3, 4]).filter(|_| members.len() < 7).unwrap_or(&0), 0),
             8 | 9 => (0, *rng.pick(&[1, 1, 3]).unwrap_or(&1)),
             10..=13 => (1, 1),
@@ -172,11 +182,23 @@ impl Plan {
         Change { adds, removes, ambush, ..Change::default() }
     }
 
+    /// The first change may replace a whole site, which is the lost one if there is any.
+    fn draw_site_change(&self, members: &mut Vec<ReplicaId>, rng: &mut Rng) -> Option<Change> {
+        let sites = self.sites.filter(|_| self.changes.is_empty() && rng.permille(400))?;
+        let (site, size) = (sites.lost.map_or(0, |it| it.site), self.n / sites.count);
+        let ids = |first: u16| BTreeSet::from_iter((first..first + size).map(ReplicaId));
+        let (removes, adds) = (ids(site * size), ids(self.n));
+        members.retain(|it| !removes.contains(it));
+        members.extend(&adds);
+        Some(Change { adds, removes, ..Change::default() })
+    }
+
     fn draw_sudden_faults(&self, rng: &mut Rng) -> Vec<Fault> {
         let layout = self.layout();
         let (machines, down) = (layout.all().collect(), Duration::from_millis(rng.below(500)));
         match rng.below(6) {
             0 => vec![Fault::Crash { machines, power: rng.permille(700), down, empty: false }],
+            3 if self.sites.is_some() => vec![self.cut_site(rng.permille(500).into(), down * 20)],
             1 | 2 => vec![draw_fault(rng, &layout, &self.roles.faulty)],
             _ => Vec::new(),
         }

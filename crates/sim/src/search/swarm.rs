@@ -119,7 +119,7 @@ impl Mix {
                     2 | 3 => Self::Instances,
                     _ => Self::Swarm,
                 };
-                faults.draw(seed, size).with_changes()
+                faults.draw(seed, size)
             }
             Self::Reads => {
                 let faults = match seed % 4 {
@@ -182,6 +182,9 @@ impl Options {
         plan = plan.with_engine(self.engine);
         plan.draw_site_faults();
         plan.draw_term_length();
+        if self.mix == Mix::Members {
+            plan = plan.with_changes();
+        }
         match self.commands {
             None => plan,
             Some(commands) => plan.with_commands(commands),

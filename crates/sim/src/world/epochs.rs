@@ -56,14 +56,20 @@ impl World {
         if self.changes.proposals.len() == done && change.at <= self.now {
             self.changes.overtaken_at = Some(self.now.plus(change.overtaken_after));
             let absent = [ReplicaId(self.layout.members())].into();
-            self.open_proposal(&Change {
+            let removes = change.removes.iter().copied().take(1).collect();
+            let absent = Change {
+                removes,
                 adds: absent,
                 without: change.without.clone(),
                 ..Change::default()
-            });
+            };
+            match newest.propose(&absent) {
+                Some(next) => self.push_proposal(next),
+                None => self.changes.overtaken_at = Some(self.now),
+            }
         }
         if self.changes.overtaken_at.take_if(|it| *it <= self.now).is_some() {
-            self.changes.proposals.pop();
+            self.changes.proposals.truncate(done);
             self.open_proposal(&change);
             change
                 .adds
@@ -93,9 +99,13 @@ impl World {
         let renewal =
             || newest.propose(&Change { without: change.without.clone(), ..Change::default() });
         if let Some(next) = newest.propose(change).filter(is_safe).or_else(renewal) {
-            let linked = Arc::new(newest.with_learners(&next));
-            self.changes.proposals.push((Arc::new(next), linked));
+            self.push_proposal(next);
         }
+    }
+
+    fn push_proposal(&mut self, next: NextEpoch) {
+        let linked = Arc::new(self.newest_cluster().with_learners(&next));
+        self.changes.proposals.push((Arc::new(next), linked));
     }
 
     /// An epoch with its learners.
@@ -268,7 +278,7 @@ impl World {
             return;
         };
         let is_mute = self.is_byzantine(self.replica_of(from)) && self.changes.ambush.is_none();
-        if is_mute {
+        if is_mute || self.plan.separates(self.now, self.replica_of(from), self.replica_of(to)) {
             return;
         }
         let message = Arc::new(Message::Progress(Progress {

@@ -145,7 +145,7 @@ impl InstanceHealth {
         let faults = plan.instances.iter().flat_map(|instances| instances.faults.clone()).collect();
         let faulty = plan.roles.faulty.iter().chain(plan.roles.byzantine.keys());
         let faulty = faulty.chain(&plan.roles.twins).copied().collect();
-        let n = plan.layout().members();
+        let n = plan.sites.map_or(plan.layout().members(), |_| plan.n);
         let site_size = n / plan.sites.map_or(1, |sites| sites.count.max(1));
         Self { n, site_size, f: plan.faults_max(), faults, faulty, unrestored: BTreeSet::new() }
     }

@@ -131,8 +131,12 @@ impl Cluster {
             format!("{} {first_keys} {keys}\n", holder.0)
         };
         let config: String = seats.iter().map(line).collect();
-        let committee =
-            Committee::new(seats.len().try_into().ok()?, self.engine.fault_model()).ok()?;
+        let committee = match self.committee.has_sites() {
+            true => Some(self.committee).filter(|it| it.n() == seats.len())?,
+            false => {
+                Committee::new(seats.len().try_into().ok()?, self.engine.fault_model()).ok()?
+            }
+        };
         let next = self.with_seats(seats);
         let is_exempt = |it: &ReplicaId| {
             change.replaces == Some(next.holder(*it)) || change.without.contains(&next.holder(*it))

@@ -10,7 +10,7 @@ use quorate_replica::{
     epochs::approval::{REQUEST_BYTES_MAX, is_quorum, required_members},
     epochs::departure::enough_stay,
 };
-use quorate_types::Wire;
+use quorate_types::{Tally, Wire};
 use std::collections::BTreeSet;
 
 /// More than a member's two approvals take, or its part of a certificate.
@@ -127,6 +127,12 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
         return Err(refused(
             "too few members stay to be sure that a correct one holds the state; remove or \
              replace fewer at once",
+        ));
+    }
+    let (next, ready) = (after.committee(), Tally::of(after.committee(), required.iter().copied()));
+    if next.sites().filter(|it| !ready.has_site_quorum(*it)).count() > 1 {
+        return Err(refused(
+            "at most f members of each site can be exempt, besides one whole site",
         ));
     }
     if !is_quorum(after.policy(), required) {

@@ -28,7 +28,31 @@ pub(super) fn apply(
     match change {
         Change::Renew { .. } => {}
         Change::Replace { replica, member } => {
-            members[position(replica)?] = new_entry(config, member)?
+            let (place, new) = (&mut members[position(replica)?], new_entry(config, member)?);
+            *place = MemberFile { site: new.site.or(place.site.take()), ..new };
+        }
+        Change::Add(_) | Change::Remove(_) if config.committee().has_sites() => {
+            return Err(
+                refused("all sites have one size; use add-site, remove-site or replace").into()
+            );
+        }
+        Change::Site { leaves, members: files } => {
+            let (names, size) = (config.site_names(), config.committee().site().n());
+            let find = |name: &String| {
+                names
+                    .iter()
+                    .position(|it| it.eq_ignore_ascii_case(name))
+                    .ok_or_else(|| refused(format!("there is no site {name}")))
+            };
+            let old = leaves.as_ref().map(find).transpose()?;
+            let mut new =
+                files.iter().map(|it| new_entry(config, it)).collect::<Result<Vec<_>, _>>()?;
+            new.iter_mut()
+                .for_each(|it| it.site = it.site.take().or(old.map(|old| names[old].clone())));
+            members.splice(
+                old.map_or(members.len()..members.len(), |it| it * size..(it + 1) * size),
+                new,
+            );
         }
         Change::Add(files) => {
             for file in files {

@@ -6,7 +6,7 @@ use quorate_crypto::{Cosigner, ReplicaKeys};
 use quorate_gateway::codes;
 use quorate_host::InstanceState;
 use quorate_replica::epochs::approval::{is_quorum, required_members};
-use quorate_types::{Refusal, ReplicaId};
+use quorate_types::{Refusal, ReplicaId, Tally};
 
 impl Node {
     /// Why a learner or a removed member serves no client.
@@ -29,10 +29,12 @@ impl Node {
         let (outdated, required) =
             (Vec::from_iter(self.outdated_peers()), required_members(after.policy()));
         let needed = after.members().iter().filter(|it| required.contains(&it.id));
+        let are_too_many =
+            Tally::of(self.config.committee(), outdated.iter().copied()).has_correct_in_any_site();
         let mut needed = needed.filter_map(|it| Some(self.config.predecessor(it)?.id));
         match needed
             .find(|it| outdated.contains(it))
-            .or(outdated.get(self.config.committee().f()).copied())
+            .or(outdated.last().copied().filter(|_| are_too_many))
         {
             Some(id) => Err(Refusal::new(
                 409,
