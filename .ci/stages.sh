@@ -490,6 +490,8 @@ ring reads 20
 pbft members 150
 dqpbft members 50
 steward members 20
+hybster members 60
+destiny members 30
 PLANS
     executed $count "seeds"
 }

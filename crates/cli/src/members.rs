@@ -83,7 +83,8 @@ impl OwnReplica {
 fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
     let mut all = concentrations(after);
     let staying = after.members().iter().filter(|it| config.member_with(&it.keys.cosign).is_some());
-    if config.program().is_some() && staying.count() < config.members().len() {
+    let staying_count = staying.count();
+    if config.program().is_some() && staying_count < config.members().len() {
         all.push(
             "whoever held the old keys knows the programs' secret; afterwards, run `propose \
          renew --new-secret`"
@@ -108,6 +109,13 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
                 "{id} still runs, and its place is empty until the new member has joined"
             ));
         }
+    }
+    if config.engine().has_counters() && staying_count < config.members().len() {
+        all.push(
+            "keep the leaving member's data until it has retired: if the next epoch stalls, \
+         `quorate restore --keep-votes` needs its backup"
+                .to_owned(),
+        );
     }
     if required_members(after.policy()).len() == after.committee().quorum() {
         all.push(

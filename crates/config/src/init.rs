@@ -521,6 +521,7 @@ fn member_entry(
     let scheme = if is_loopback(host) { "http" } else { "https" };
     MemberFile {
         renews: None,
+        counter_identity: None,
         id,
         name: format!("{}/{label}", plan.name),
         site: plan.site_name(id),

@@ -37,6 +37,8 @@ pub struct MemberFile {
     pub share: Option<String>,
     /// In a membership config: the cosigner key that this member had before it rotated its keys.
     pub renews: Option<String>,
+    /// In a membership config: this member's entry of `counter_identities`.
+    pub counter_identity: Option<String>,
 }
 
 /// A validated member of the cluster.

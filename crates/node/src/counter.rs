@@ -27,7 +27,7 @@ use launch::Handles;
 use quorate_config::{Config, counter_lock_path};
 use quorate_crypto::counter::{CertifyRequest, CounterBackend, CounterCertificate, CounterError};
 use quorate_system::locked;
-use quorate_types::{Digest, PublicKey, Signature, Wire};
+use quorate_types::{Digest, Epoch, PublicKey, Signature, Wire};
 use std::{
     fs::File,
     io::{self, Read as _, Write as _},
@@ -131,11 +131,17 @@ pub struct CounterProcess {
 
 impl CounterProcess {
     /// Connects to a replica's counter. Starts it first, unless a service manager runs it.
-    pub(crate) fn for_config(config: &Config) -> Result<Self, String> {
+    pub(crate) fn for_config(config: &Config, epoch: Epoch) -> Result<Self, String> {
         let (origin, user) = (config.policy().origin_text(), config.file().counter_user.as_deref());
         match &config.file().counter_socket {
             Some(socket) => Self::connect_managed(&config.folder().join(socket), origin, user),
-            None => Self::open(&config.data(), origin, user),
+            None if epoch == Epoch(0) => Self::open(&config.data(), origin, user),
+            None => {
+                let folder = config.data().join(format!("counter-{epoch}"));
+                quorate_system::files::make_folder(&folder)
+                    .map_err(|error| format!("{}: {error}", folder.display()))?;
+                Self::open(&folder, origin, user)
+            }
         }
     }
 

@@ -9,6 +9,7 @@ pub use crate::process::RunOptions;
 
 use crate::{
     api::{backend::Node, current::CurrentNode, router},
+    counter::CounterProcess,
     error::{RunError, fatal::Fatal},
     process::{
         SHUTDOWN_TIMEOUT, Stopping, bind, descriptors, drain, load_certificate, run_until_stopped,
@@ -54,6 +55,7 @@ pub fn run(
     service: Box<dyn Service>,
     options: &RunOptions,
 ) -> Result<Ended, RunError> {
+    remove_ended_engines(&config);
     if config.is_retired() {
         erase_keys(&config);
         return Ok(Ended::Retired(config.policies().epoch()));
@@ -149,6 +151,7 @@ impl Running {
             let node = self.node.borrow().clone();
             let next = wait_for_next_epoch(&node).await?;
             let Some(ended) = self.epoch.take() else { return Ok(Ended::Stopped) };
+            let counter = ended.counter.clone();
             let state = ended.stop().await.and_then(Replica::hand_over);
             node.replies.end(&EPOCH_CHANGE.refusal("the members change"));
             // After a halt, the state may be wrong, or ahead of the log.
@@ -157,6 +160,9 @@ impl Running {
                 return Ok(Ended::Stopped);
             };
             self.store_chain(&next).await?;
+            counter.iter().for_each(CounterProcess::end);
+            let over = next.clone();
+            tokio::task::spawn_blocking(move || remove_ended_engines(&over));
             if next.is_retired() {
                 erase_keys(&next);
                 return Ok(Ended::Retired(next.policies().epoch()));
@@ -226,4 +232,11 @@ async fn wait_for_next_epoch(node: &Node) -> Result<Config, RunError> {
         .ended_and(|chain, ahead| may_leave(config.me(), config.policies().epoch(), chain, ahead))
         .await;
     if chain.epoch() == next.policies().epoch() { Ok(next) } else { with_chain(&chain) }
+}
+
+/// Removes what the engines of earlier epochs have left in the data folder.
+fn remove_ended_engines(config: &Config) {
+    for epoch in 1..config.policies().epoch().0 + u64::from(config.is_retired()) {
+        let _ = std::fs::remove_dir_all(config.data().join(format!("counter-{epoch}")));
+    }
 }

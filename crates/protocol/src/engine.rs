@@ -161,7 +161,7 @@ impl EngineKind {
     /// Whether a chain with this engine can change its members.
     #[must_use]
     pub fn changes_members(self) -> bool {
-        matches!(self, Self::Pbft | Self::DqPbft | Self::Steward)
+        !matches!(self, Self::Ring | Self::CometBft)
     }
 
     /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a

@@ -66,6 +66,7 @@ pub fn assemble(
         VoteKeys::Ed25519(_) => None,
     };
     let mut config = Config {
+        domain: domain.clone(),
         committee,
         epochs: Some(Arc::new(EpochRules { policies: membership.policies.clone(), keyring })),
         policy: membership.policies.first().digest(),

@@ -21,8 +21,8 @@ use quorate_protocol::{
     orderer::{FromOrderer, ToOrderer},
 };
 use quorate_types::{
-    Batch, Call, Digest, Epoch, Index, LogItem, Proven, Refusal, ReplicaId, Report, Request,
-    Response, Slot, StableCertificate, View,
+    Batch, Call, Digest, Epoch, Index, LogItem, Proven, PublicKey, Refusal, ReplicaId, Report,
+    Request, Response, Slot, StableCertificate, View,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -323,6 +323,8 @@ pub enum Record<R> {
     },
     /// A record of the engine, from epoch 1 on.
     EngineIn(Epoch, R),
+    /// The counter keys with which an epoch began. The next end slot drops them from the state.
+    FirstKeys(Epoch, Vec<Option<PublicKey>>),
 }
 
 impl<R> Record<R> {

@@ -429,6 +429,13 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             match record {
                 Record::Engine(record) if epoch == Epoch(0) => votes.push(record),
                 Record::EngineIn(of, record) if of == epoch => votes.push(record),
+                Record::FirstKeys(of, keys) if of == epoch => {
+                    self.config
+                        .domain
+                        .counters()
+                        .into_iter()
+                        .for_each(|it| it.set_first(keys.clone()));
+                }
                 Record::Disks(known) => disks = Some(known),
                 Record::Epoch { disk, begun_in } => named = Some((disk, begun_in)),
                 record => self.outcomes.restore(record, settled),
@@ -849,6 +856,7 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
     }
 
     fn begin_epoch(&mut self, at: Moment, votes: Vec<P::Record>, out: &mut Effects<P>) {
+        self.epochs.name_counters(&self.log);
         if !self.epochs.may_begin(&self.log) && !seeded(Bug::BeginsOnAnyDisk) {
             self.recovery.start_rejoin_unless_first(false, self.epochs.nonce());
             return self.continue_rejoin(at, out);

@@ -467,7 +467,15 @@ impl World {
         machine.begin_incarnation();
         let (disk, skew_ms) = (machine.disk.clone(), machine.skew_ms);
         let (counter, watch) = (machine.counter.clone(), machine.watch.take());
-        let options = StartOptions { handover, disk, nonce, skew_ms, counter, watch };
+        let options = StartOptions {
+            later_counters: machine.later_counters.clone(),
+            handover,
+            disk,
+            nonce,
+            skew_ms,
+            counter,
+            watch,
+        };
         match Process::start(&machine.configured, replica, options, self.now, &mut actions) {
             Ok(mut process) => {
                 (machine.could_vote, machine.transfer) = (process.replica().may_vote(), None);

@@ -45,6 +45,9 @@ pub(crate) struct Join {
     /// The URL of an instance of the service that you run yourself
     #[arg(long, value_name = "URL")]
     service: Option<String>,
+    /// The identity key of your trusted counter, if the members have such keys
+    #[arg(long, value_name = "FILE")]
+    counter_identity: Option<PathBuf>,
     #[command(flatten)]
     program: ProgramArguments,
 }
@@ -55,6 +58,7 @@ impl Join {
             dir: self.dir.clone(),
             program: self.program.cluster_spec(None)?,
             service: self.service.clone(),
+            counter_identity: self.counter_identity.clone(),
         };
         let path = member.config_path();
         if path.exists() {

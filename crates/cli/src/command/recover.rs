@@ -46,6 +46,9 @@ pub(crate) struct Recover {
     /// The URL of an instance of the service that you run yourself
     #[arg(long, value_name = "URL")]
     service: Option<String>,
+    /// The identity key of your trusted counter, if the members have such keys
+    #[arg(long, value_name = "FILE")]
+    counter_identity: Option<PathBuf>,
     #[command(flatten)]
     program: ProgramArguments,
 }
@@ -120,6 +123,7 @@ impl Recover {
             dir: self.dir.clone(),
             program: self.program.cluster_spec(None)?,
             service: self.service.clone(),
+            counter_identity: self.counter_identity.clone(),
         };
         let config = member.join(&chain, None).map_err(|it| failure(&it))?;
         let config = config.ok_or_else(|| {

@@ -33,6 +33,10 @@ pub(crate) struct Restore {
     /// The folder that `quorate snapshot` created
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
+    /// Only append the backup's newer entries to the existing data, so that no rejoin is needed.
+    /// This repairs an epoch whose end state only a removed member has
+    #[arg(long)]
+    keep_votes: bool,
 }
 
 impl Restore {
@@ -43,7 +47,9 @@ impl Restore {
         let config = files::load_config(&self.config)?;
         // Check this first, because the audit may take long.
         let data = config.data();
-        backup::check_empty(&data).map_err(|error| failure(&error))?;
+        if !self.keep_votes {
+            backup::check_empty(&data).map_err(|error| failure(&error))?;
+        }
         self.check_backup_exists()?;
         let manifest = Manifest::read_and_check(&self.backup)?;
         check_origin(&manifest.origin, config.policy())?;
@@ -57,7 +63,10 @@ impl Restore {
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = audit::open_read_only(&self.backup, owner)
             .map_err(backup::BackupError::from)
-            .and_then(|from| backup::restore(&config, &from, &backup::versions_in(&self.backup)))
+            .and_then(|from| match self.keep_votes {
+                true => backup::extend(&config, &from),
+                false => backup::restore(&config, &from, &backup::versions_in(&self.backup)),
+            })
             .map_err(|error| failure(&error))?;
         self.note_owner(&data, &data.join("log"), "replica", console);
         let (size, replica) = (copied.certificate.head.size, config.me());
@@ -70,6 +79,9 @@ impl Restore {
                 "slot": copied.certificate.slot().0,
                 "snapshot": copied.snapshot.map(|slot| slot.0),
             }));
+        } else if self.keep_votes {
+            console
+                .line(format_args!("extended: {replica} has {size} entries. Start the replica."));
         } else {
             console.line(format_args!(
                 "restored: {size} entries for {replica}, in {}\n\

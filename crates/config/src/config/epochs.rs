@@ -59,6 +59,8 @@ impl Config {
         let obstacles = [
             (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
             (!file.layer2.is_empty(), "layer 2"),
+            // Each epoch needs another counter.
+            (file.counter_socket.is_some(), "`counter_socket`"),
             (self.pinned_policy().ordering_part().is_some(), "the engine ring"),
         ];
         let Some((_, mode)) = obstacles.into_iter().find(|it| it.0) else { return Ok(()) };
@@ -166,6 +168,9 @@ impl Config {
                 member.operations.clone_from(&known.operations);
             }
         }
+        // All members must judge the first counters of an epoch alike.
+        file.counter_identities =
+            members.iter().filter_map(|it| it.counter_identity.clone()).collect();
         file.wan_peers.retain(|it| usize::from(*it) < members.len());
         if file.public_urls.is_empty() {
             file.public_urls = urls.to_vec();

@@ -95,6 +95,16 @@ pub fn propose(
 fn listed(config: &Config) -> Vec<MemberFile> {
     let mut members = config.membership().map_or(&config.file().members, |it| &it.members).clone();
     members.sort_by_key(|it| it.id);
+    let identities = config
+        .local_file()
+        .counter_identities
+        .iter()
+        .filter(|_| members.iter().all(|it| it.counter_identity.is_none()));
+    let identities = Vec::from_iter(identities.map(|it| it.trim().to_ascii_lowercase()));
+    members
+        .iter_mut()
+        .zip(identities)
+        .for_each(|(member, key)| member.counter_identity = Some(key));
     members
 }
 
@@ -111,6 +121,15 @@ fn assemble(
     membership: MembershipConfig,
     without: &BTreeSet<ReplicaId>,
 ) -> Result<NextEpoch, ConfigError> {
+    let lacks_identity = membership.members.iter().find(|it| it.counter_identity.is_none());
+    if let Some(member) =
+        lacks_identity.filter(|_| membership.members.iter().any(|it| it.counter_identity.is_some()))
+    {
+        return Err(refused(format!(
+            "the file of {} needs the line counter_identity = \"PUBLIC KEY\"",
+            member.name
+        )));
+    }
     let text = toml::to_string(&membership).map_err(refused)?;
     let line = MembershipLine {
         epoch: config.policies().epoch().next(),

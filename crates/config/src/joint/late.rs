@@ -32,6 +32,8 @@ pub struct LateMember {
     pub program: Option<ProgramSpec>,
     /// The URL of an instance that the operator runs.
     pub service: Option<String>,
+    /// The file with its counter's identity key, if the cluster has such identities.
+    pub counter_identity: Option<PathBuf>,
 }
 
 impl LateMember {
@@ -77,7 +79,21 @@ impl LateMember {
             NewCluster { chain: origin.chain, genesis_ms: 0, aliases, members, bootstrap: false };
         let file =
             with_settings(config_file(&plan, &cluster, id, own.port, &contact.host()), &settings)?;
-        let text = config_text_with(&file, true);
+        if file.members.iter().any(|it| it.counter_identity.is_some())
+            && self.counter_identity.is_none()
+        {
+            return Err(mismatch(
+                "the cluster's counters have identities: pass yours with --counter-identity",
+            )
+            .into());
+        }
+        let counter_identity = self
+            .counter_identity
+            .as_ref()
+            .map(std::path::absolute)
+            .transpose()
+            .map_err(mismatch)?;
+        let text = config_text_with(&ConfigFile { counter_identity, ..file }, true);
         let config =
             Config::parse(&text, folder_of(&path)?)?.with_tree(tree.clone(), accepted.cloned())?;
         if *config.participation() == Participation::Unlisted {

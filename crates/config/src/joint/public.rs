@@ -22,6 +22,8 @@ pub struct PublicMember {
     pub site: Option<String>,
     /// Its group, if the chain has groups.
     pub group: Option<String>,
+    /// The public key of its counter's identity, if it joins a cluster with `counter_identities`.
+    pub counter_identity: Option<String>,
     /// The file's creation time, in Unix milliseconds. The chain begins at the newest file's time.
     pub made_ms: u64,
     /// 1 in the files of releases after 0.3.0. If no file has it, the chain gets the rules of that
@@ -61,6 +63,7 @@ impl PublicMember {
             request_rules: Some(1),
             hardening: Some(1),
             edition: Some(Preamble::NEWEST.edition),
+            counter_identity: None,
             port,
             address,
             gateway,
@@ -102,6 +105,7 @@ impl PublicMember {
         let operations = self.port.saturating_add(PORT_STEP);
         MemberFile {
             renews: None,
+            counter_identity: None,
             id,
             name: self.name.clone(),
             site: self.site.clone(),

@@ -228,6 +228,7 @@ fn oldest_roster() -> Roster {
             made_ms,
             request_rules: None,
             hardening: None,
+            counter_identity: None,
             edition: None,
             port: 7400,
             address,

@@ -3,7 +3,7 @@
 use quorate_types::{PublicKey, ReplicaId, View};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 /// The number of tables kept per instance. A lagging replica may receive votes of earlier views.
@@ -19,12 +19,15 @@ struct Table {
 /// The counter keys that a replica's engine trusts. The engine writes them, and the verify stage
 /// reads them through a clone.
 #[derive(Clone, Debug, Default)]
-pub struct CounterKeys(Arc<Mutex<BTreeMap<u32, BTreeMap<View, Table>>>>);
+pub struct CounterKeys {
+    tables: Arc<Mutex<BTreeMap<u32, BTreeMap<View, Table>>>>,
+    first: Arc<OnceLock<Vec<Option<PublicKey>>>>,
+}
 
 impl PartialEq for CounterKeys {
     /// Returns whether both handles share one table.
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.tables, &other.tables)
     }
 }
 
@@ -62,15 +65,29 @@ impl CounterKeys {
         }
     }
 
+    /// Names the keys with which all instances of a later epoch begin, before the engine starts.
+    pub fn set_first(&self, keys: Vec<Option<PublicKey>>) {
+        let _ = self.first.set(keys);
+    }
+
+    /// Those keys. A new cluster has none, and its replicas must all meet to agree on some.
+    #[must_use]
+    pub fn first(&self) -> Option<&[Option<PublicKey>]> {
+        self.first.get().map(Vec::as_slice)
+    }
+
     /// Returns an independent copy of the current keys.
     #[must_use]
     pub fn deep_clone(&self) -> Self {
-        Self(Arc::new(Mutex::new(self.lock().clone())))
+        Self {
+            tables: Arc::new(Mutex::new(self.lock().clone())),
+            first: Arc::new(OnceLock::clone(&self.first)),
+        }
     }
 
     // No code that holds the lock can panic in the middle of a change.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, BTreeMap<View, Table>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -61,6 +61,7 @@ impl Node {
                 self.check_fit(after, earlier_size)?;
                 if is_accepted {
                     self.check_secret(after)?;
+                    stance.next_counter = self.next_counter()?;
                 }
                 self.next_cosigner(after)
             });

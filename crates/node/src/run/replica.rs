@@ -121,7 +121,8 @@ impl VoteTrust {
             let message = format!("the trusted counter does not start: {reason}");
             RunError::new("counter-start", message)
         };
-        let mut counter = CounterProcess::for_config(config).map_err(failed)?;
+        let mut counter =
+            CounterProcess::for_config(config, config.policies().epoch()).map_err(failed)?;
         let key = counter.public_key().map_err(|error| failed(error.to_string()))?;
         info!(%key, uid = counter.uid(), "votes are certified by a trusted counter");
         let endorsement = Self::endorsement(config, &counter).map_err(failed)?;

@@ -75,6 +75,9 @@ pub enum BackupError {
     /// The destination is not empty.
     #[error("{0} already exists; restore never overwrites, so move it away first")]
     Exists(String),
+    /// The backup is older than the replica's log, or pruned beyond it.
+    #[error("the backup does not continue the {0} entries of this replica's log")]
+    NoContinuation(u64),
     /// The keys, the `data` setting or a program's files cannot be used, or the process runs.
     #[error(transparent)]
     Replica(#[from] RunError),
@@ -93,7 +96,7 @@ impl BackupError {
             Self::Uncertified => "backup-uncertified",
             Self::NotCertified(_) => "backup-not-certified",
             Self::SnapshotMalformed(_) => "corrupt-snapshot",
-            Self::Exists(_) => "restore-exists",
+            Self::Exists(_) | Self::NoContinuation(_) => "restore-exists",
             Self::Replica(error) => error.code,
             Self::Disk(error) => error.code(),
         }
@@ -304,6 +307,32 @@ pub fn restore<S: Disk>(
         .map_err(unwritable)?;
     staging.commit().map_err(unwritable)?;
     Ok(copied)
+}
+
+/// Appends the rest of a backup to a stopped replica's log, and leaves its votes alone. A crash
+/// leaves a shorter part of it.
+///
+/// # Errors
+/// [`BackupError`], also if the backup does not continue that log.
+pub fn extend<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, BackupError> {
+    let (_, _lock) = load_keys(config)?;
+    let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
+    let certificate = newest_certificate(&reader, config.policies())?;
+    let mut log = Log::open(DataFolder::open_without_wal(&config.data())?.0, config.owner())?.log;
+    let size = log.size();
+    let continues = (reader.pruned_below().max(1)..=certificate.head.size).contains(&size)
+        && reader.root(size)? == log.reader().root(size)?;
+    if !continues {
+        return Err(BackupError::NoContinuation(size));
+    }
+    for (item, _) in reader.items(Index(size))?.zip(size..certificate.head.size) {
+        log.append(&[item?])?;
+    }
+    if log.reader().newest_certificate()?.is_none_or(|it| it.slot() < certificate.slot()) {
+        log.put_certificate(&certificate)?;
+    }
+    log.sync()?;
+    Ok(Copied { certificate, snapshot: None })
 }
 
 /// Appends the end slot of a recovery that began from this very backup. Nobody else may have it

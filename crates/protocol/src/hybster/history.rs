@@ -34,6 +34,8 @@ pub(super) struct HistoryRules {
     pub(super) window: u64,
     /// The digest of the no-op.
     pub(super) noop: Digest,
+    /// The digest of the summary that needs no acknowledgements, because the epoch begins with it.
+    pub(super) first: Option<Digest>,
 }
 
 /// The result of a valid new-view message.
@@ -58,6 +60,9 @@ impl HistoryRules {
     /// keys need all replicas, so that no view can have two tables of keys.
     pub(super) fn is_established(&self, established: &Established) -> bool {
         let Established { summary, certificate, acks } = established;
+        if acks.is_empty() {
+            return self.first == Some(summary.digest()) && certificate.is_none();
+        }
         let Some(tally) = distinct_signers(self.committee, acks) else { return false };
         let enough =
             if summary.all { tally.count() == self.committee.n() } else { tally.is_quorum() };
@@ -263,6 +268,20 @@ pub(super) fn candidates(
         (header.slot, (header.view, weight, header.digest))
     });
     implied.chain(voted)
+}
+
+/// View 0 of a later epoch, with the keys that the ordered ready approvals name (rule
+/// `named-disk`).
+pub(super) fn first_base(keys: &[Option<PublicKey>]) -> Established {
+    let summary = ViewSummary {
+        view: View(0),
+        stable: Slot(0),
+        implied: Vec::new(),
+        keys: keys.to_vec(),
+        since: View(0),
+        all: false,
+    };
+    Established { summary, certificate: None, acks: Vec::new() }
 }
 
 fn newest_base(view_changes: &[Arc<HybsterViewChange>]) -> Option<Arc<Established>> {

@@ -66,7 +66,8 @@
 //! - A view needs its acknowledgements before the first vote; the paper counts them at the next
 //!   view change. This costs one step, and makes view-change messages independent of each other.
 //! - Certified log heads are the checkpoints, as in PBFT.
-//! - All replicas must be present at the first start, and after all counters were lost.
+//! - All replicas must be present at the first start, and after all counters were lost. A later
+//!   epoch begins in view 0, with the keys that its members have named in the previous one.
 //!
 //! | file | holds |
 //! |---|---|

@@ -582,7 +582,8 @@ impl Views {
         state: &mut State<C>,
         records: Vec<Record<C>>,
     ) -> Option<ViewStart> {
-        records.into_iter().for_each(|record| self.read(&state.config, record));
+        let first = epoch_base(&state.config).map(|it| Record::Established(it.into()));
+        first.into_iter().chain(records).for_each(|record| self.read(&state.config, record));
         let entered = self.base_view().unwrap_or_default();
         let sent = self.own.as_ref().map_or(entered, |own| own.view.max(entered));
         let OwnCounter { moves, pending_moves, .. } = &mut self.counter;
@@ -638,7 +639,12 @@ pub(super) fn first_view(committee: Committee) -> View {
 
 fn rules<C: Command>(state: &State<C>) -> HistoryRules {
     let OrderingConfig { instance, committee, window, .. } = state.config;
-    HistoryRules { instance, committee, window, noop: state.noop }
+    let first = epoch_base(&state.config).map(|it| it.summary.digest());
+    HistoryRules { instance, committee, window, noop: state.noop, first }
+}
+
+fn epoch_base(config: &OrderingConfig) -> Option<Established> {
+    config.domain.counters()?.first().map(super::history::first_base)
 }
 
 /// Gives the verify stage the counter keys of an established view.

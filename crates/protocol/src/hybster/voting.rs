@@ -270,7 +270,10 @@ impl Voting for CounterVoting {
     }
 
     fn first_view(config: &OrderingConfig) -> View {
-        view_change::first_view(config.committee)
+        match config.domain.counters().and_then(|it| it.first()) {
+            Some(_) => View(0),
+            None => view_change::first_view(config.committee),
+        }
     }
 
     fn has_entered_view(&self) -> bool {

@@ -2,10 +2,10 @@
 //!
 //! It may be the only correct holder of the epoch proof, or of the end state.
 
-use super::{committee_of, staying};
+use super::{approval::required_members, committee_of, staying};
 use quorate_proof::{Policy, PolicyChain};
 use quorate_types::{
-    Epoch, ReplicaId, Slot,
+    Epoch, FaultModel, ReplicaId, Slot,
     bug::{Bug, seeded},
 };
 use std::collections::BTreeMap;
@@ -19,6 +19,12 @@ pub type PeersAhead = BTreeMap<ReplicaId, Slot>;
 pub fn enough_stay(current: &Policy, next: &Policy) -> bool {
     let Some(committee) = committee_of(current) else { return false };
     let staying = staying(current, next);
+    if committee.model() == FaultModel::Hybrid {
+        // No replacement could meet the condition. `restore --keep-votes` repairs a stall.
+        let required = required_members(next);
+        return staying.values().filter(|it| required.contains(it)).count() + committee.f()
+            >= committee.n();
+    }
     let removed = |site| committee.members_of(site).filter(|it| !staying.contains_key(it)).count();
     let site = committee.site();
     let weakened: Vec<_> = committee

@@ -28,7 +28,7 @@ use quorate_crypto::Cosigner;
 use quorate_proof::{EpochProof, NextEpoch, Policy, PolicyChain, sha256};
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Digest, Epoch, Moment, PublicKey, ReplicaId, Request, Salt, StableCertificate, Time,
+    Digest, Epoch, Moment, PublicKey, ReplicaId, Request, Salt, Signature, StableCertificate, Time,
     UnixMillis,
     bug::{Bug, seeded},
 };
@@ -53,6 +53,8 @@ pub struct Stance {
     pub is_fit_for: Option<Digest>,
     /// The key that this member has in that proposal, if it rotates its keys.
     pub next_cosigner: Option<Cosigner>,
+    /// The key and the endorsement of its trusted counter for that epoch, if it needs one.
+    pub next_counter: Option<(PublicKey, Option<Signature>)>,
 }
 
 /// Signs and collects approvals, and ends the epoch.
@@ -98,6 +100,12 @@ impl Epochs {
 
     /// Repeats the vote log's name, if it has one, so that it outlasts older records.
     pub(crate) fn persist_disk<P: Protocol>(&self, out: &mut Effects<P>) {
+        if let Some(keys) = self.config.domain.counters().and_then(|it| it.first()) {
+            out.push(Effect::Persist {
+                slot: None,
+                record: Record::FirstKeys(self.config.epoch(), keys.to_vec()),
+            });
+        }
         if let Some((disk, begun_in)) = self.disk {
             out.push(Effect::Persist { slot: None, record: Record::Epoch { disk, begun_in } });
         }
@@ -125,6 +133,33 @@ impl Epochs {
         };
         begun_in == epoch
             || decision.is_some_and(|it| it.approvals.approvals.iter().any(names_disk))
+    }
+
+    /// Gives the engine the counter keys that the ordered ready approvals name, and no others.
+    pub(crate) fn name_counters(&self, log: &Log) {
+        let Config { domain, committee, .. } = &*self.config;
+        let decision = log
+            .execution()
+            .and_then(|it| it.epoch().last())
+            .filter(|it| it.line.epoch == self.config.epoch());
+        let Some((counters, decision)) =
+            domain.counters().zip(decision.filter(|_| !self.config.bootstrap))
+        else {
+            return;
+        };
+        let key_of = |member| {
+            let ready = decision
+                .approvals
+                .approvals
+                .iter()
+                .find(|it| it.member == member && !it.accepts())?;
+            let ApprovalKind::Ready { counter: Some((key, endorsement)), .. } = ready.kind else {
+                return None;
+            };
+            let claim = domain.endorsement_claim(member, &key, endorsement);
+            log.certifier().verifier().check(claim.as_slice()).then_some(key)
+        };
+        counters.set_first(committee.replicas().map(key_of).collect());
     }
 
     /// Records that the replica votes in this epoch. The next end slot replaces its ready approval.
@@ -183,8 +218,11 @@ impl Epochs {
             && let Some(member) =
                 next.check(current).ok().and_then(|it| id_in(&it, &cosigner.public()))
         {
-            let kind =
-                ApprovalKind::Ready { successor: 0, disk: self.name_disk(out), counter: None };
+            let kind = ApprovalKind::Ready {
+                successor: 0,
+                disk: self.name_disk(out),
+                counter: stance.next_counter,
+            };
             own.push(self.approval(next, (member, &cosigner), kind, time));
         }
         let is_due = !own.is_empty() && at.now.since(self.sent_at) >= RESEND_PERIOD;

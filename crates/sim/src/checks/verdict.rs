@@ -204,6 +204,7 @@ impl World {
             let counter = self.cluster.counter(seed);
             let options = StartOptions {
                 handover: None,
+                later_counters: Vec::new(),
                 disk,
                 nonce: seed,
                 skew_ms: 0,

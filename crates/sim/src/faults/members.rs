@@ -143,6 +143,10 @@ impl Plan {
         let anchor = (0..self.n).rev().map(ReplicaId).find(|it| !is_faulty(it));
         let mut others: Vec<_> =
             members.iter().copied().filter(|it| Some(*it) != anchor && !self.loses(*it)).collect();
+        if self.engine.has_counters() && !self.roles.faulty.is_empty() {
+            // A correct member that leaves could be the only holder of the end state.
+            others.retain(is_faulty);
+        }
         others.sort_by_cached_key(|_| rng.draw());
         let ambush =
             rng.pick(&[None, None, Some(Ambush::Proof), Some(Ambush::State)]).copied().flatten();
@@ -166,6 +170,7 @@ impl Plan {
         };
         let adds: BTreeSet<_> = (self.layout().members()..).map(ReplicaId).take(added).collect();
         let removes: BTreeSet<_> = others.into_iter().take(removed).collect();
+        let removed = removes.len();
         let next: Vec<_> =
             members.iter().chain(&adds).copied().filter(|it| !removes.contains(it)).collect();
         let committee = |all: &[ReplicaId]| {
@@ -176,7 +181,7 @@ impl Plan {
             return Change::default();
         };
         // Otherwise the operators refuse it.
-        if old.quorum() > removed + old.f().min(new.f()) {
+        if self.engine.has_counters() || old.quorum() > removed + old.f().min(new.f()) {
             *members = next;
         }
         Change { adds, removes, ambush, ..Change::default() }

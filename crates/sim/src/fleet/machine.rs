@@ -73,8 +73,15 @@ impl Machine {
         let disk = MemoryDisk::new();
         Process::format(cluster, me, &disk)?;
         let (nonce, counter) = (me.0.into(), cluster.counter(me.0.into()));
-        let options =
-            StartOptions { handover: None, disk, nonce, skew_ms: 0, counter, watch: None };
+        let options = StartOptions {
+            handover: None,
+            later_counters: Vec::new(),
+            disk,
+            nonce,
+            skew_ms: 0,
+            counter,
+            watch: None,
+        };
         let mut process = Process::start(cluster, me, options, Time::default(), actions)
             .map_err(|_| "a replica does not start")?;
         process.discard_writes();

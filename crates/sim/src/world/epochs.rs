@@ -5,7 +5,7 @@ use super::{
     cluster::Cluster,
     machine::Input,
     machine_id::MachineId,
-    process::{PeerMessage, Process},
+    process::{PeerMessage, Process, locked},
     transport::Hop,
 };
 use crate::faults::members::{Ambush, Change};
@@ -79,7 +79,12 @@ impl World {
         if let Some((next, _)) = self.changes.proposals.last().cloned() {
             for id in self.layout.all() {
                 let next_cosigner = self.cluster_of(id).next_cosigner(self.replica_of(id), &next);
+                let counter = self.machines[id.position()]
+                    .later_counters
+                    .get(done)
+                    .filter(|_| newest.engine.has_counters());
                 let stance = Stance {
+                    next_counter: counter.map(|it| (locked(it).key(), None)),
                     is_fit_for: Some(next.digest()),
                     accepts: Some(next.clone()),
                     next_cosigner,
@@ -212,6 +217,7 @@ impl World {
         let configured = if is_listed { &newest } else { self.linked(&newest) }.clone();
         for id in self.layout.machines_of(replica) {
             self.lose_disk(id);
+            self.machines[id.position()].lose_counter(id, &self.cluster);
             self.machines[id.position()].configured = configured.clone();
             self.schedule(self.now, Event::Start { id });
         }

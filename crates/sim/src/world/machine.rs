@@ -42,6 +42,8 @@ pub(crate) struct Machine {
     pub(crate) cluster: Arc<Cluster>,
     /// The trusted counter, which lasts as long as the machine has power.
     pub(crate) counter: SharedCounter,
+    /// The counters of the epochs from 1 on.
+    pub(crate) later_counters: Vec<SharedCounter>,
     counters_lost: u64,
     pub(crate) process: Option<Process>,
     /// Holds the crash watch while no process runs.
@@ -112,6 +114,7 @@ impl Machine {
             cluster: cluster.clone(),
             counter: cluster.counter(id.0.into()),
             counters_lost: 0,
+            later_counters: later_counters(cluster, id.0.into(), plan.changes.len()),
             process: None,
             watch: None,
             incarnation: 0,
@@ -131,7 +134,9 @@ impl Machine {
     /// Replaces the trusted counter after a power loss. The new counter has another key.
     pub(crate) fn lose_counter(&mut self, id: MachineId, cluster: &Cluster) {
         self.counters_lost += 1;
-        self.counter = cluster.counter(self.counters_lost << 16 | u64::from(id.0));
+        let number = self.counters_lost << 16 | u64::from(id.0);
+        self.counter = cluster.counter(number);
+        self.later_counters = later_counters(cluster, number, self.later_counters.len());
     }
 
     /// Discards everything left from the previous process, before a new one starts.
@@ -283,4 +288,8 @@ fn verification_work(cpu: &mut Cpu, process: &Process, input: &Input) -> Work {
         Input::Submit { request, .. } => charge::accept_request(cpu, process.domain(), request),
         _ => Work::default(),
     }
+}
+
+fn later_counters(cluster: &Cluster, number: u64, count: usize) -> Vec<SharedCounter> {
+    (1..).take(count).map(|epoch: u64| cluster.counter(epoch << 48 | number)).collect()
 }

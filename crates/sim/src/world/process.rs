@@ -139,6 +139,7 @@ pub(crate) struct StartOptions {
     /// The wall clock's error, in milliseconds.
     pub(crate) skew_ms: i64,
     pub(crate) counter: SharedCounter,
+    pub(crate) later_counters: Vec<SharedCounter>,
     /// Counts the process's crash points, if it is watched.
     pub(crate) watch: Option<Box<CrashWatch>>,
 }
@@ -218,7 +219,8 @@ impl Process {
         now: Time,
         actions: &mut Vec<Action>,
     ) -> Result<Self, (Option<Halt>, Option<Box<CrashWatch>>)> {
-        let StartOptions { handover, disk, nonce, skew_ms, counter, mut watch } = options;
+        let StartOptions { handover, disk, nonce, skew_ms, counter, later_counters, mut watch } =
+            options;
         let before = watch.as_mut().map(|watch| watch.begin(&disk));
         let opened = Opened::open(cluster, me, &disk, nonce);
         let dies = match (&mut watch, before) {
@@ -231,6 +233,11 @@ impl Process {
             Err(halt) => return Err((Some(halt), watch)),
         };
         let domain = cluster.own_domain();
+        let counter = later_counters
+            .into_iter()
+            .take(cluster.policies.proofs().count())
+            .next_back()
+            .unwrap_or(counter);
         let key = locked(&counter).key();
         let mut process = Self {
             me,

@@ -30,6 +30,9 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
     if let Some(difference) = settings::difference(config.local_file(), &membership.settings) {
         return Err(refused(difference));
     }
+    if !membership.members.is_sorted_by_key(|it| it.id) {
+        return Err(refused("its members are not in order"));
+    }
     let after = config.with_successor(successor)?;
     if !parse_members(&membership.previous)?
         .iter()
@@ -104,11 +107,19 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
         named_keys(&all).map(|(_, key)| key).chain(of_groups.map(|it| it.key)).collect();
 
     let mut continued = BTreeSet::new();
+    let identity_of =
+        |config: &Config, it: &Member| config.counter_identities().get(it.id.position()).copied();
     for new in after.members() {
         let old = config.predecessor(new);
         if old.map_or(new.renews.is_some(), |old| old.name != new.name || !continued.insert(old.id))
         {
             return Err(refused(format!("{} claims the place of another member", new.name)));
+        }
+        if old
+            .and_then(|old| identity_of(config, old))
+            .is_some_and(|it| Some(it) != identity_of(after, new))
+        {
+            return Err(refused(format!("it changes the counter identity of {}", new.name)));
         }
         if old.is_some_and(|old| identity(old) == identity(new)) {
             continue;

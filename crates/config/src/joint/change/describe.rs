@@ -85,6 +85,7 @@ fn details(member: &MemberFile) -> Vec<(&'static str, &String)> {
     let MemberFile { address, gateway, operations, vote, cosign, log, tls, .. } = member;
     let mut all = vec![("address", address), ("gateway", gateway)];
     all.extend(member.site.iter().map(|it| ("site", it)));
+    all.extend(member.counter_identity.iter().map(|it| ("counter", it)));
     all.extend(operations.iter().map(|it| ("operations", it)));
     all.extend([("vote", vote), ("cosign", cosign), ("log", log), ("tls", tls)]);
     all

@@ -81,7 +81,11 @@ pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, Init
     if config.file().members.iter().any(|it| it.cosign.eq_ignore_ascii_case(&entry.cosign)) {
         return Err(refused(format!("{} is a member already", entry.name)).into());
     }
-    Ok(MemberFile { share: entry.share.filter(|_| has_secret(config)), ..entry })
+    Ok(MemberFile {
+        counter_identity: public.counter_identity,
+        share: entry.share.filter(|_| has_secret(config)),
+        ..entry
+    })
 }
 
 /// Keeps the next keys of an earlier attempt, because that proposal may still be decided.

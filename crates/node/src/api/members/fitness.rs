@@ -1,12 +1,12 @@
 //! Decides whether this node could begin the next epoch now (rule `all-are-ready`).
 
-use crate::api::backend::Node;
+use crate::{api::backend::Node, counter::CounterProcess};
 use quorate_config::{Config, Member};
-use quorate_crypto::{Cosigner, ReplicaKeys};
+use quorate_crypto::{Cosigner, ReplicaKeys, counter::CounterBackend as _};
 use quorate_gateway::codes;
 use quorate_host::InstanceState;
 use quorate_replica::epochs::approval::{is_quorum, required_members};
-use quorate_types::{Refusal, ReplicaId, Tally};
+use quorate_types::{PublicKey, Refusal, ReplicaId, Signature, Tally};
 
 impl Node {
     /// Why a learner or a removed member serves no client.
@@ -87,6 +87,20 @@ impl Node {
         };
         Err(codes::NOT_READY
             .refusal(format!("it cannot read the keys that are proposed for it: {reason}")))
+    }
+
+    /// Starts the next epoch's trusted counter, unless it runs or the engine has none.
+    pub(super) fn next_counter(&self) -> Result<Option<(PublicKey, Option<Signature>)>, Refusal> {
+        let start = || -> Result<_, String> {
+            let mut counter =
+                CounterProcess::for_config(&self.config, self.config.policies().epoch().next())?;
+            let endorsed =
+                self.config.counter_identity().map(|it| counter.endorse(&it)).transpose()?;
+            Ok((counter.public_key().map_err(|it| it.to_string())?, endorsed.map(|it| it.1)))
+        };
+        self.config.engine().has_counters().then(start).transpose().map_err(|reason| {
+            codes::NOT_READY.refusal(format!("its next trusted counter does not start: {reason}"))
+        })
     }
 
     fn check_learner(

@@ -33,7 +33,20 @@ type Keeps = fn(&ViewSummary, &KeyAnnouncement) -> bool;
 
 fn rules() -> HistoryRules {
     let committee = Committee::new(3, FaultModel::Hybrid).unwrap();
-    HistoryRules { instance: 0, committee, window: 8, noop: Digest([0; 32]) }
+    static FIRST_DIGEST: std::sync::LazyLock<Digest> =
+        std::sync::LazyLock::new(|| epoch_base(2).summary.digest());
+    HistoryRules {
+        instance: 0,
+        committee,
+        window: 8,
+        noop: Digest([0; 32]),
+        first: Some(*FIRST_DIGEST),
+    }
+}
+
+/// The beginning of a later epoch, with one of r2's counters.
+fn epoch_base(counter: u8) -> Established {
+    history::first_base(&[0, 1, counter].map(|it| Some(key(it))))
 }
 
 /// Counters 2 and 3 are both r2's.
@@ -167,16 +180,24 @@ fn explore(changes: u64, keeps: Keeps) -> Result<usize, &'static str> {
     let (view, keys) = (View(FIRST), (0..3).map(|it| Some(key(it))).collect());
     let (stable, implied) = (Slot(0), Vec::new());
     let base = establish(ViewSummary { view, stable, implied, keys, since: view, all: true });
+    explore_from(&base, changes, keeps)
+}
+
+fn explore_from(
+    base: &Arc<Established>,
+    changes: u64,
+    keeps: Keeps,
+) -> Result<usize, &'static str> {
     let correct =
         [(); 2].map(|()| Correct { base: base.clone(), vote: None, pending_keys: Vec::new() });
     let (mut states, mut count) = (Vec::new(), 0);
     State { correct, established: Vec::new(), votes: [None; 2], committed: None }
-        .enter(&base, &mut states);
+        .enter(base, &mut states);
     for change in 1..=changes {
         count += states.len();
         let mut next = BTreeMap::new();
         for state in &states {
-            let after = state.after(View(FIRST + change), keeps)?;
+            let after = state.after(View(base.summary.view.0 + change), keeps)?;
             let after = after.into_iter().filter(|_| change < changes);
             next.extend(after.map(|it| (quorate_proof::sha256(&borsh::to_vec(&it).unwrap()), it)));
         }
@@ -205,4 +226,10 @@ fn without_pending_keys_the_old_counter_denies_the_new_ones_vote() {
 fn a_return_to_a_known_key_must_be_kept_as_pending_too() {
     let new_keys_alone: Keeps = |base, it| base.key(it.signer) != Some(it.key);
     assert_eq!(explore(3, new_keys_alone), Err("a commit is lost"));
+}
+
+#[test]
+fn a_later_epoch_begins_only_with_the_named_counter() {
+    assert!(rules().is_established(&epoch_base(2)) && !rules().is_established(&epoch_base(3)));
+    assert!(explore_from(&epoch_base(2).into(), 3, |_, _| true).unwrap() > 1_000);
 }

@@ -21,7 +21,7 @@ impl Fixture {
     pub(super) fn new() -> Self {
         let cluster = Counters::new(3);
         let (committee, noop) = (cluster.committee, digest_of::<TestCommand>(None));
-        let rules = HistoryRules { instance: 0, committee, window: 8, noop };
+        let rules = HistoryRules { instance: 0, committee, window: 8, noop, first: None };
         let keys: Vec<_> =
             cluster.counters.lock().unwrap().iter().map(|(it, _)| Some(it.key())).collect();
         let summary = ViewSummary {
