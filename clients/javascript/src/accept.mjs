@@ -60,20 +60,21 @@ export class Inconclusive extends Refused {
  * @param {boolean} isKeyGenerated
  */
 export async function accept(sending, attempt, isKeyGenerated) {
-  const [start, { chain }] = [performance.now(), sending.known];
+  const [start, pinned] = [performance.now(), sending.known.chain];
   const received = await ask(sending, attempt);
   throwIfRefused(received);
   const deadline = deadlineOf(sending, attempt, start, received.body.length);
   const response = await withLinkedProof(sending, { ...attempt, deadline }, received);
   const covered = steps.coverageOf(response).request;
   const sent = withBrowserHeaders(attempt.request, attempt.server, covered);
+  // The whole request selects the part, because the response decides which headers are essential.
+  const chain = await steps.ownerOf(pinned, attempt.request);
   const check = async (/** @type {Parsed} */ policy) => {
-    // The whole request selects the part, because the response decides which headers are essential.
-    const toOwner = { ...sending, policy: await steps.ownerOf(policy, attempt.request) };
+    const toOwner = { ...sending, policy };
     return { toOwner, ...(await verifyEssential(toOwner, sent, response)) };
   };
   const isFixed = chain.epoch === undefined || (sending.acceptsReceipts && hasReceipt(response));
-  const fetchChain = () => fetchPolicies(sending, { ...attempt, deadline });
+  const fetchChain = () => fetchPolicies(sending, { ...attempt, deadline }, chain.group);
   const { toOwner, request, verdict } = await (isFixed
     ? check(chain.newest) : sending.known.verifyLive(chain, response, check, fetchChain));
   const code = "read" in verdict ? undefined : inconclusiveCode(toOwner, request, response);

@@ -13,8 +13,8 @@ const FORK = "policy-fork";
 /** What a client knows about the epochs. */
 export class KnownPolicies {
   #given;
-  /** @type {string | undefined} */
-  #fork;
+  /** @type {Map<string, string>} A fork stops only the group with that origin. */
+  #forks = new Map();
   #merging = Promise.resolve();
 
   /** @param {Parsed} given */
@@ -23,17 +23,27 @@ export class KnownPolicies {
     this.chain = given;
   }
 
+  /** @param {Parsed} part */
+  #latest(part) {
+    return this.chain.forOrigin(part.origin) ?? part;
+  }
+
   /**
    * Ignores an invalid chain, because any gateway can serve one. Merges run one at a time, so that
    * a slow one neither undoes another nor misses a fork.
    *
+   * @param {Parsed} part Only this group's chain grows.
    * @param {string} served
    */
-  #merge(served) {
+  #merge(part, served) {
     const merge = async () => {
-      const result = await resultOf(steps.mergeChain(this.chain, served, this.#given));
-      if (!(result instanceof NotVerified)) this.chain = result;
-      else if (result.code === FORK) this.#fork = result.message;
+      const [known, given] = [this.#latest(part), this.#given.forOrigin(part.origin)];
+      const result = await resultOf(steps.mergeChain(known, served, given));
+      if (!(result instanceof NotVerified)) {
+        this.chain = this.chain.withParts(this.chain.parts.map((it) => it === known ? result : it));
+      } else if (result.code === FORK) {
+        this.#forks.set(part.origin, result.message);
+      }
     };
     this.#merging = this.#merging.then(merge, merge);
     return this.#merging;
@@ -43,7 +53,7 @@ export class KnownPolicies {
    * Checks a response under the attempt's policy, or else under the newest one that is proven.
    *
    * @template {{ verdict: Verdict }} T
-   * @param {Parsed} chain It was the newest when the request was sent.
+   * @param {Parsed} chain It was the newest of the request's group when the request was sent.
    * @param {ReceivedResponse} response
    * @param {(policy: Parsed) => Promise<T>} check
    * @param {() => Promise<string>} fetchChain
@@ -55,14 +65,15 @@ export class KnownPolicies {
     let result = await resultOf(check(chain.newest));
     if (isBehind(chain) || (result instanceof NotVerified && SIGNER_CODES.includes(result.code))) {
       try {
-        await this.#merge(await fetchChain());
+        await this.#merge(chain, await fetchChain());
       } catch (error) {
-        if (!(error instanceof NoResponse) || isBehind(this.chain)) throw error;
+        if (!(error instanceof NoResponse) || isBehind(this.#latest(chain))) throw error;
       }
-      chain = this.chain;
+      chain = this.#latest(chain);
       result = await resultOf(check(chain.newest));
     }
-    if (this.#fork) throw new Refused(502, FORK, this.#fork);
+    const fork = this.#forks.get(chain.origin);
+    if (fork) throw new Refused(502, FORK, fork);
     if (result instanceof NotVerified) {
       const old = chain.at(named) ?? chain.newest;
       if (old === chain.newest || !hasEnded(chain, await resultOf(check(old)))) throw result;
@@ -97,11 +108,13 @@ function hasEnded(chain, result) {
  *
  * @param {Sending} sending
  * @param {Attempt} attempt
+ * @param {string} [group] With only its proofs, no other group can make the text too long.
  */
-export async function fetchPolicies(sending, attempt) {
+export async function fetchPolicies(sending, attempt, group) {
+  const request = { ...resource("policies"), query: group ? `?group=${group}` : "?" };
   const limited = { ...sending, bytesMax: steps.CHAIN_BYTES_MAX };
   try {
-    const { body } = await ask(limited, { ...attempt, request: resource("policies") });
+    const { body } = await ask(limited, { ...attempt, request });
     return steps.utf8(body) ?? "";
   } catch (error) {
     if (!(error instanceof NoResponse)) throw error;

@@ -147,9 +147,8 @@ const keysOf = (part) => ("key" in part ? [part.key] : part.members.flatMap(keys
 export async function verifyRead({ policy, request, response }) {
   const sent = request instanceof Uint8Array ? parseRequest(request) : request;
   const received = response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
-  const chain = await steps.toPolicy(policy);
-  const signing = chain.at(steps.namedEpoch(received)) ?? chain.newest;
-  const trusted = await steps.ownerOf(signing, sent);
+  const chain = await steps.ownerOf(policy, sent);
+  const trusted = chain.at(steps.namedEpoch(received)) ?? chain.newest;
   const { read, floor } = parseKind(required(sent.fields, READ)) ?? malformed(READ);
   isRead(sent) || malformed(READ);
   const lines = await steps.exchangeLines(trusted, sent, received);
@@ -175,7 +174,7 @@ export async function verifyRead({ policy, request, response }) {
     verified: true, read, site: read === "after" ? proving[0].name : undefined,
     fresh: steps.isFresh(sent), development, signers: names.length, replicas, names, origin, root,
     size: plain(proof.size), index: plain(index), epoch: plain(epoch), time: plain(time), state,
-    ...steps.endedMark(chain, signing),
+    ...steps.endedMark(chain, trusted),
   };
 }
 

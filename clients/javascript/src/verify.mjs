@@ -66,8 +66,8 @@ export async function verify({ policy, request, response }) {
   const pinned = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
-  const signing = policyOfHead(pinned, received);
-  const trusted = await ownerOf(signing, sent);
+  const chain = await ownerOf(pinned, sent);
+  const trusted = policyOfHead(chain, received);
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
@@ -78,7 +78,7 @@ export async function verify({ policy, request, response }) {
   return {
     verified: true, fresh: isFresh(sent), development: trusted.development, ...head,
     index: plain(index), epoch: plain(epoch), time: plain(time), state,
-    ...endedMark(pinned, signing),
+    ...endedMark(chain, trusted),
   };
 }
 
@@ -104,10 +104,10 @@ function checkFloor(verdict, received, floor) {
 /** Checks a signed log head. Under a bundle, the head's origin selects the group.
  * @type {(inputs: { policy: PolicyInput, checkpoint: string }) => Promise<Checkpoint>} */
 export async function verifyCheckpoint({ policy, checkpoint }) {
-  const [chain, head] = [await toPolicy(policy), parseNote(checkpoint)];
+  const [pinned, head] = [await toPolicy(policy), parseNote(checkpoint)];
+  const chain = pinned.forOrigin(head.origin) ?? pinned.parts[0];
   const signing = chain.covering(head.size);
-  const part = signing.parts.find(({ origin }) => origin === head.origin) ?? signing.parts[0];
-  return { ...(await checkHead(part, head)), ...endedMark(chain, signing) };
+  return { ...(await checkHead(signing, head)), ...endedMark(chain, signing) };
 }
 
 /** Formats a verdict as the line that `quorate verify` prints. */
@@ -491,6 +491,7 @@ const EDITS = /** @type {const} */ ([
  * has the policies of a service's groups, and no keys of its own.
  *
  * A policy chain gives its newest policy, with the verified `proofs` that lead there from `first`.
+ * In a bundle, each part is a chain of its own.
  */
 class Policy {
   text = "";
@@ -506,17 +507,20 @@ class Policy {
 
   /** @returns {Policy} */
   get first() {
+    if (this.bundled.some(hasProofs)) return this.withParts(this.bundled.map((it) => it.first));
     return this.proofs[0]?.previous ?? this;
   }
 
   /** @returns {Policy} The newest policy alone, without proofs. */
   get newest() {
+    if (this.bundled.some(hasProofs)) return this.withParts(this.bundled.map((it) => it.newest));
     return this.proofs.at(-1)?.policy ?? this;
   }
 
   /** @returns {string} */
   get chainText() {
-    return CHAIN + chainLineOf(this.first) + this.proofs.map(({ text }) => text).join("");
+    const proofs = this.parts.flatMap((part) => part.proofs.map(({ text }) => text));
+    return `${CHAIN}policy ${base64(utf8Bytes(this.first.text))}\n${proofs.join("")}`;
   }
 
   /** @returns {Policy | undefined} The policy of an epoch, if the chain has it. */
@@ -533,6 +537,19 @@ class Policy {
   /** @returns {Policy[]} */
   get parts() {
     return this.bundled.length > 0 ? this.bundled : [this];
+  }
+
+  /** @returns {Policy | undefined} The part whose log has this origin. */
+  forOrigin(/** @type {string} */ origin) {
+    return this.parts.find((it) => it.origin === origin);
+  }
+
+  /** It does not check the bundle again, or one captured group could stop all others.
+   * @returns {Policy} The same service, with other epochs of its parts. */
+  withParts(/** @type {Policy[]} */ parts) {
+    if (this.bundled.length === 0) return parts[0];
+    const text = parts.reduce((front, it) => `${front}policy ${it.group}\n${it.text}`, BUNDLE);
+    return Object.assign(new Policy(), { text, origin: this.origin, bundled: parts });
   }
 
   get group() {
@@ -552,10 +569,13 @@ class Policy {
 /** Parses a policy or a policy chain strictly. The result can be passed to `verify` many times.
  * @type {(text: string | Uint8Array) => Promise<Policy>} */
 export async function parsePolicy(text) {
-  const source = typeof text === "string" ? text : latin1(text.subarray(0, CHAIN_BYTES_MAX + 1));
-  const isChain = /^[\t\n ]*quorate-policies\/[^\r]*$/.test(source.slice(0, 64));
-  return await (isChain ? parseChain(source) : parseSingle(text));
+  const isChain = /^[\t\n ]*quorate-policies\/[^\r]*$/.test(frontOf(text, 64));
+  return await (isChain ? parseChain(text) : parseSingle(text));
 }
+
+/** @type {(text: string | Uint8Array, length: number) => string} */
+const frontOf = (text, length) =>
+  (typeof text === "string" ? text.slice(0, length) : latin1(text.subarray(0, length)));
 
 async function parseSingle(/** @type {string | Uint8Array} */ text) {
   const bytes = typeof text === "string" ? utf8Bytes(text) : text;
@@ -600,7 +620,8 @@ function comments(text, kind) {
 async function toPolicy(/** @type {PolicyInput} */ policy) {
   if (policy instanceof Policy) return policy;
   if (typeof policy === "string" || isBytes(policy)) return await parsePolicy(policy);
-  return await parsePolicy(policy.epoch ? policy.chainText ?? policy.text : policy.text);
+  const hasChanged = (policy.parts ?? [policy]).some(({ epoch }) => epoch);
+  return await parsePolicy(hasChanged ? policy.chainText ?? policy.text : policy.text);
 }
 
 /** @type {(policy: Policy, seen: Seen, words: string[], wrong: Wrong) => Done} */
@@ -797,43 +818,50 @@ function checkOneService(/** @type {Policy[]} */ parts) {
 
 const CHAIN = "quorate-policies/1\n";
 const CHAIN_BYTES_MAX = 16 << 20;
+const CHAIN_START = /^quorate-policies\/1\npolicy (.*)\n(?=end |$)/;
 const EPOCH_PROOF = /^end (next|recover) (.*)\ncertificate (.*)\npolicy (.*)\nconfig (.*)\n/;
 const MEMBERSHIP_LINE = /^1 ((\S+) (?:next|recover) (\S+) (\S+))((?: r(?:0|[1-9]\d{0,4}))*)$/;
 
 const failChain = () => fail("policy-chain-malformed", "the policy chain is malformed, or from " +
   "a later release; an editor must not wrap, indent or pad its lines");
 
-const chainLineOf = (/** @type {Policy} */ { text }) => `policy ${base64(utf8Bytes(text))}\n`;
+const hasProofs = (/** @type {Policy} */ { proofs }) => proofs.length > 0;
 
 /** Checks only that the chain follows from its own first policy, so the text must be trusted. */
-async function parseChain(/** @type {string} */ text) {
-  text.length <= CHAIN_BYTES_MAX || fail("policy-too-long", "the policy chain has over 16 MiB");
-  const [start, encoded] = /^quorate-policies\/1\npolicy (.*)\n(?=end |$)/.exec(text) ??
-    failChain();
-  const first = await policyInChain(unbase64(encoded) ?? failChain());
-  const proofs = /** @type {EpochProof[]} */ ([]);
-  for (const lines of proofLines(text.slice(start.length))) {
-    proofs.push(await checkEpochProof(first, proofs.at(-1), lines));
+async function parseChain(/** @type {string | Uint8Array} */ text) {
+  const [, encoded] = CHAIN_START.exec(frontOf(text, CHAIN_BYTES_MAX)) ?? failChain();
+  const root = await policyInChain(unbase64(encoded) ?? failChain());
+  const { parts } = root;
+  text.length <= CHAIN_BYTES_MAX * parts.length ||
+    fail("policy-too-long", "the policy chain has over 16 MiB per group");
+  const proofs = parts.map(() => /** @type {EpochProof[]} */ ([]));
+  let at = 0;
+  for (const lines of proofLines(frontOf(text, text.length))) {
+    const [, , origin] = lines;
+    // The groups come in order, so that a chain has only one text.
+    while ((parts[at] ?? failChain()).origin !== origin) at += 1;
+    proofs[at].push(await checkEpochProof(parts[at], proofs[at].at(-1), lines));
   }
-  return withProofs(first, proofs);
+  return root.withParts(parts.map((first, position) => withProofs(first, proofs[position])));
 }
 
 /**
- * Adds the later epochs that an untrusted text proves. It reads nothing before the policy that the
- * user gave. Earlier keys could otherwise stop the client with a rival proof or a forged end head,
- * and any gateway could waste its time.
+ * Adds the later epochs that an untrusted text proves for one group. It checks nothing before the
+ * policy that the user gave. Earlier keys could otherwise stop the client with a rival proof or a
+ * forged end head, and any gateway could waste its time.
  * @type {(chain: Policy, served: string, given?: Policy) => Promise<Policy>}
  */
 async function mergeChain(chain, served, given = chain) {
   const proofs = [...chain.proofs];
-  const starts = [chain.first, ...proofs.map((it) => it.policy)].map(chainLineOf);
-  let at = starts.findIndex((it, position) =>
-    position >= given.proofs.length && served.includes(`\n${it}`));
-  if (at < 0) return chain;
-  const [, rest = ""] = splitOnce(served, `\n${starts[at]}`);
-  for (const lines of proofLines(rest.replace(/^config .*\n/, ""))) {
-    const [text, kind] = lines;
-    if (kind === "recover") break; // Anybody can make such a proof.
+  let wanted = BigInt(given.epoch ?? 0);
+  for (const lines of proofLines(served)) {
+    const [text, kind, origin, wire] = lines;
+    if (origin !== chain.origin) continue;
+    const { epoch } = parseEndCertificate(unbase64(wire) ?? failChain());
+    if (epoch < wanted) continue;
+    const at = Number(epoch - BigInt(chain.first.epoch ?? 0));
+    // Anybody can make a recovery, or a proof that follows an unknown policy.
+    if (kind === "recover" || at > proofs.length) break;
     if (text !== proofs[at]?.text) {
       const proof = await checkEpochProof(chain.first, proofs[at - 1], lines);
       proofs[at] ??= proof;
@@ -843,7 +871,7 @@ async function mergeChain(chain, served, given = chain) {
           "more than f of its keys are compromised");
       }
     }
-    at += 1;
+    wanted = epoch + 1n;
   }
   return withProofs(chain.first, proofs);
 }
@@ -854,12 +882,13 @@ const withProofs = (first, proofs) =>
 
 async function policyInChain(/** @type {Uint8Array} */ bytes) {
   const policy = await parseSingle(bytes);
-  return epochOf(policy.text) === undefined ? failChain() : policy;
+  return policy.parts.some(({ epoch }) => epoch === undefined) ? failChain() : policy;
 }
 
 /** Yields the text of each epoch proof, followed by its values. */
-function* proofLines(/** @type {string} */ text) {
-  for (let rest = text; rest !== ""; ) {
+function* proofLines(/** @type {string} */ chain) {
+  const [start] = CHAIN_START.exec(chain) ?? failChain();
+  for (let rest = chain.slice(start.length); rest !== ""; ) {
     const lines = EPOCH_PROOF.exec(rest) ?? failChain();
     yield lines;
     rest = rest.slice(lines[0].length);
@@ -966,10 +995,14 @@ const ascendBelow = (ids, bound) => ids.every((id, at) => id < (ids[at + 1] ?? b
 const namedEpoch = (/** @type {ReceivedResponse} */ { fields }) =>
   number(valuesOf(fields, "quorate-epoch").join()) ?? 0n;
 
-/** The entry's own epoch does not count, because a retry proves it under a later head.
+/** A retry proves an entry under a later head, but no policy counts for a later epoch.
  * @type {(chain: Policy, received: ReceivedResponse) => Policy} */
-const policyOfHead = (chain, received) =>
-  (chain.proofs.length === 0 ? chain : chain.covering(parseProof(proofText(received)).size));
+function policyOfHead(chain, received) {
+  if (!hasProofs(chain)) return chain;
+  const policy = chain.covering(parseProof(proofText(received)).size);
+  const named = namedEpoch(received);
+  return (policy.epoch ?? 0) >= named ? policy : chain.at(named) ?? chain.newest;
+}
 
 /** @type {(chain: Policy, signing: Policy) => { ended?: true }} */
 const endedMark = (chain, signing) => (signing === chain.newest ? {} : { ended: true });

@@ -7,6 +7,7 @@ import { test } from "node:test";
 import { NotVerified, loadPolicy, parsePolicy, verify, verifyRead } from "quorate-client";
 import { VECTORS, endEpoch, firstMembers, recorded, vector } from "./members.mjs";
 import { mutate, seeded } from "./random.mjs";
+import { savedExchange } from "./sealed.mjs";
 
 const CHAIN = vector("chain.txt").toString();
 const SHORT = `${CHAIN.split("\n", 6).join("\n")}\n`;
@@ -85,6 +86,8 @@ test("signers and end heads must ascend", async () => {
 });
 
 test("only a majority of sites ends an epoch", async () => {
+  assert.equal(await epochOrCode(vector("sites.txt")), 1);
+  assert.equal(await epochOrCode(vector("invalid-one-site.txt")), INVALID);
   const first = await firstMembers("# quorate-sites/1 3\ngroup a 2 r0 r1\ngroup b 1 r2\n" +
     "group c 1 r3\ngroup sites any a b c\nquorum sites\n");
   assert.equal(await afterEnd(first, { signers: [0, 1, 3] }), 1);
@@ -105,4 +108,12 @@ test("a bundle is a chain without proofs", async () => {
   const { policy } = exchanges.find(({ name }) => name === "g10 of uneven groups");
   const { epoch, parts } = await parsePolicy((await parsePolicy(policies[policy])).chainText);
   assert.deepEqual([epoch, parts.length], [undefined, 3]);
+});
+
+test("no policy counts for an epoch after its own", async () => {
+  const first = await firstMembers();
+  const { chain: policy } = await endEpoch(first, { index: 8 });
+  const check = async (epoch) => verify({ policy, ...(await savedExchange({ ...first, epoch })) });
+  assert.ok((await check(0)).ended);
+  for (const epoch of [1, 2]) await assert.rejects(check(epoch), { code: "log-signature-missing" });
 });

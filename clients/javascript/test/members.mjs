@@ -18,17 +18,24 @@ export const recorded = (name) => ({
   response: vector(`recorded/${name}/response.http`),
 });
 
+/** In a group, `GET /` has the empty tenant, which belongs to g1. */
+async function quorumOf(origin) {
+  const quorum = await makeQuorum(origin);
+  const tenants = "# quorate-rules/2\n# quorate-tenant/1 path /{tenant}\n# quorate-shared/1 /\n";
+  return origin === ORIGIN ? quorum : { ...quorum, keys: tenants + quorum.keys };
+}
+
 /** Returns a quorum of epoch 0, with the `chain` that has only its policy. */
-export async function firstMembers(rules = FLAT) {
-  const quorum = await makeQuorum();
+export async function firstMembers(rules = FLAT, origin = ORIGIN) {
+  const quorum = await quorumOf(origin);
   const policy = quorum.keys + rules;
   return { ...quorum, policy, epoch: 0, chain: `quorate-policies/1\npolicy ${base64(policy)}\n` };
 }
 
 /** Returns the next members, with the keys of `to`. The last entry's `index` is a power of two. */
 export async function endEpoch(before, options = {}) {
-  const { epoch } = before;
-  const { to = await makeQuorum(), kind = "next", signers = [0, 1, 2], by } = options;
+  const { epoch, origin } = before;
+  const { to = await quorumOf(origin), kind = "next", signers = [0, 1, 2], by } = options;
   const { index = 1 << epoch } = options;
   const digests = [before.policy, "a"].map((it) => base64(sha256(it))).join(" ");
   const policy = `# quorate-membership/1 ${epoch + 1} ${kind} ${digests}\n${to.keys}${FLAT}`;
@@ -38,12 +45,12 @@ export async function endEpoch(before, options = {}) {
   const entry = `quorate-policy/1\nindex ${index}\nepoch ${epoch}\ntime 0\n` +
     `state sha-256=:${base64(sha256(record))}:\npolicy ${await digestOf(policy)}\n`;
   const root = sha256([1], Buffer.alloc(32), sha256([0], entry));
-  const message = concat(`cosignature/v1\ntime 0\n${ORIGIN}\n${index + 1}\n${base64(root)}\n`);
+  const message = concat(`cosignature/v1\ntime 0\n${origin}\n${index + 1}\n${base64(root)}\n`);
   const cosignatures = await Promise.all(signers.map(async (it) =>
     concat(little(it, 2), await signing.witnesses[it].sign(message))));
   const wire = concat(little(index + 1, 8), root, little(signers.length, 4), ...cosignatures,
     little(entry.length, 4), entry, little(1, 4), Buffer.alloc(32), record);
-  const chain = `${before.chain}end ${kind} ${ORIGIN}\ncertificate ${base64(wire)}\n` +
+  const chain = `${before.chain}end ${kind} ${origin}\ncertificate ${base64(wire)}\n` +
     `policy ${base64(policy)}\nconfig YQ==\n`;
   return { ...to, policy, epoch: epoch + 1, chain };
 }

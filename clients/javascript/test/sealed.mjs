@@ -105,11 +105,11 @@ export async function digestOf(body) {
   return `sha-256=:${(await sha256(utf8(body))).toString("base64")}:`;
 }
 
-/** Returns a response to `GET /` with a quorum's proof. */
-export async function proveRoot(quorum, { headers }) {
+/** Returns a response to a GET, by default of `/`, with a quorum's proof. */
+export async function proveRoot(quorum, { headers }, path = "/") {
   const [sent, digest] = [new Headers(headers), await digestOf("tea")];
   const lines = [
-    ['"@method";req', "GET"], ['"@authority";req', "shop.example"], ['"@path";req', "/"],
+    ['"@method";req', "GET"], ['"@authority";req', "shop.example"], ['"@path";req', path],
     ['"@query";req', "?"],
     ...["accept", "accept-language", "idempotency-key"].map((it) => [`"${it}";req`, sent.get(it)]),
     ['"content-digest";req', await digestOf("")], ['"@status"', 200], ['"content-digest"', digest],
@@ -120,4 +120,14 @@ export async function proveRoot(quorum, { headers }) {
   const { head, proof, fields } = await seal(base, quorum);
   const proven = [["content-digest", digest], ...fields(proof(await signatures(quorum, head)))];
   return new Response(Buffer.from("tea"), { headers: proven });
+}
+
+/** Returns `GET /` and its proven response, in the form that `verify` takes. */
+export async function savedExchange(quorum) {
+  const fields = [["accept", "*/*"], ["accept-language", "*"], ["idempotency-key", "a"]];
+  const { status, headers } = await proveRoot(quorum, { headers: fields });
+  return {
+    request: { method: "GET", path: "/", query: "?", fields, body: utf8("") },
+    response: { status, fields: [...headers], body: utf8("tea") },
+  };
 }

@@ -152,7 +152,7 @@ export interface Policy {
   readonly origin: string;
   /** The group that the origin names, such as `g10`. */
   readonly group?: string | undefined;
-  /** The policies in a bundle. Any other policy is its own only part. */
+  /** The policies in a bundle, each with its own epoch. Any other policy is its own only part. */
   readonly parts?: readonly Policy[];
   /** The service's name. */
   readonly authority: string;

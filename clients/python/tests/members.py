@@ -7,6 +7,7 @@ from quorate_client.verifier import digest, sha256
 from quorum import ORIGIN, line, new_key, prove, public, vkey
 
 FLAT = b"group all 3 r0 r1 r2 r3\nquorum all\n"
+TENANTS = b"# quorate-rules/2\n# quorate-tenant/1 header x-shop\n"
 SITES = (
     b"# quorate-sites/1 3\ngroup a 2 r0 r1\ngroup b 2 r2 r3\ngroup c 2 r4 r5\n"
     b"group sites any a b c\nquorum sites\n"
@@ -16,30 +17,32 @@ SITES = (
 class Members:
     """The members of one epoch. `seed` selects their keys, and `chain` leads to their policy."""
 
-    def __init__(self, seed, rules=FLAT, epoch=0):
+    def __init__(self, seed, rules=FLAT, epoch=0, origin=ORIGIN):
+        self.origin = origin
         self.epoch, self.log = epoch, new_key(10 * seed + 9)
         self.keys = [new_key(10 * seed + it) for it in range(6)]
         self.labels = [vkey(b"r%d" % at, 4, public(it)) for at, it in enumerate(self.keys)]
-        self.text = b"log %s\n" % vkey(ORIGIN, 1, public(self.log))[1]
+        self.text = b"log %s\n" % vkey(origin, 1, public(self.log))[1]
         self.text += b"".join(b"witness r%d %s\n" % (n, it[1]) for n, it in enumerate(self.labels))
-        self.text += rules
+        self.text += rules if origin == ORIGIN else rules + TENANTS
         self.chain = b"quorate-policies/1\npolicy %s\n" % b64encode(self.text)
 
     def end(self, seed, kind=b"next", signers=(0, 1, 2), by=None, index=None):
         """Returns the next members. The last entry's `index` is a power of two."""
         stated = self.epoch + 1, kind, b64encode(sha256(self.text)), b64encode(sha256(b"a"))
-        after = Members(seed, FLAT + b"# quorate-membership/1 %d %s %s %s\n" % stated, stated[0])
+        rules = FLAT + b"# quorate-membership/1 %d %s %s %s\n" % stated
+        after = Members(seed, rules, stated[0], self.origin)
         signing, index = by or (after if kind == b"recover" else self), index or 1 << self.epoch
         record = struct.pack("<4Q64x", 1, index + 1, self.epoch, 0)
         record += sha256(b"quorate-engine-state/1" + sha256(signing.text))
         entry = b"quorate-policy/1\nindex %d\nepoch %d\ntime 0\n" % (index, self.epoch)
         entry += b"state %s\npolicy %s\n" % (digest(record), digest(after.text))
         root = sha256(b"\x01" + bytes(32) + sha256(b"\x00" + entry))
-        message = b"cosignature/v1\ntime 0\n%s\n%d\n%s\n" % (ORIGIN, index + 1, b64encode(root))
+        message = b"cosignature/v1\ntime 0\n%s\n%d\n%s\n" % (self.origin, index + 1, b64encode(root))
         wire = struct.pack("<Q32sI", index + 1, root, len(signers))
         wire += b"".join(struct.pack("<H", it) + signing.keys[it].sign(message) for it in signers)
         wire += struct.pack("<I", len(entry)) + entry + struct.pack("<I32x", 1) + record
-        values = kind, ORIGIN, b64encode(wire), b64encode(after.text)
+        values = kind, self.origin, b64encode(wire), b64encode(after.text)
         after.chain = self.chain + b"end %s %s\ncertificate %s\npolicy %s\nconfig YQ==\n" % values
         return after
 
@@ -50,5 +53,5 @@ class Members:
 
         return prove(
             request, cosign=cosign, log=self.log, witnesses=self.keys, index=index,
-            epoch=self.epoch if epoch is None else epoch,
+            epoch=self.epoch if epoch is None else epoch, origin=self.origin,
         )

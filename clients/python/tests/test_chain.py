@@ -9,7 +9,7 @@ import pytest
 
 from cluster import CHECKOUT
 from members import SITES, Members
-from quorate_client import NotVerified, Policy, Service, verifier, verify, verify_read
+from quorate_client import NotVerified, Policy, Request, Service, verifier, verify, verify_read
 
 VECTORS = CHECKOUT / "crates/proof/testdata/epochs"
 CHAIN, RECORDED = ((VECTORS / it).read_bytes() for it in ("chain.txt", "recorded/chain.txt"))
@@ -95,6 +95,8 @@ def test_signers_and_end_heads_must_ascend():
 
 
 def test_only_a_majority_of_sites_ends_an_epoch():
+    assert epoch_or_code((VECTORS / "sites.txt").read_bytes()) == 1
+    assert epoch_or_code((VECTORS / "invalid-one-site.txt").read_bytes()) == INVALID
     assert epoch_or_code(Members(0, SITES).end(1, signers=(0, 1, 4, 5)).chain) == 1
     assert epoch_or_code(Members(0, SITES).end(1, signers=(0, 1, 2, 4)).chain) == INVALID
 
@@ -113,3 +115,12 @@ def test_a_bundle_is_a_chain_without_proofs():
     name = next(it["policy"] for it in cases["exchanges"] if it["name"] == "g10 of uneven groups")
     bundle = Policy(Policy(cases["policies"][name].encode()).chain_text)
     assert (bundle.epoch, len(bundle.parts)) == (None, 3)
+
+
+def test_no_policy_counts_for_an_epoch_after_its_own():
+    first, request = Members(0), Request(b"GET", b"/", b"?", [])
+    chain = Policy(first.end(1).chain)
+    assert verify(chain, request, first.prove(request, index=1)).ended
+    for epoch in 1, 2:
+        with pytest.raises(NotVerified, match="no log key"):
+            verify(chain, request, first.prove(request, index=1, epoch=epoch))

@@ -9,6 +9,7 @@ from members import FLAT, Members
 from quorate_client import Policy, Response
 from quorate_client.epochs import KnownPolicies
 from quorate_client.request import with_other_key_form
+from quorum import ORIGIN
 from test_chain import CHAIN, RECORDED, VECTORS, recorded
 from test_service import DOWN, A, World
 
@@ -59,7 +60,7 @@ def test_an_answer_counts_only_under_the_newest_proven_policy(given, answer, ser
 def test_an_answer_counts_if_its_epoch_ends_meanwhile():
     world = trusting(FIRST.text)
     merge = world.service.known.merge
-    assert call(world, lambda it: merge(THIRD.chain) or FIRST.prove(it), b"") == 200
+    assert call(world, lambda it: merge(ORIGIN, THIRD.chain) or FIRST.prove(it), b"") == 200
 
 
 def test_a_failed_fetch_does_not_hide_that_the_request_arrived():
@@ -73,16 +74,16 @@ def test_a_fork_stops_the_client():
     results = [call(world, it.prove, it.chain) for it in (SECOND, RIVAL, SECOND)]
     assert results == [200, "policy-fork", "policy-fork"]
     known = KnownPolicies(Policy(CHAIN).first)
-    known.merge(CHAIN)
-    known.merge((VECTORS / "fork.txt").read_bytes())
-    assert known.fork
+    known.merge(known.chain.origin, CHAIN)
+    known.merge(known.chain.origin, (VECTORS / "fork.txt").read_bytes())
+    assert known.forks
 
 
 def test_neither_a_recovery_nor_other_cosignatures_are_a_fork():
     known = KnownPolicies(Policy(FIRST.text))
     for members in SECOND.end(4, b"recover").end(5), RECOVERED, FIRST.end(1, signers=(1, 2, 3)):
-        known.merge(members.chain)
-        assert (known.chain.chain_text, known.fork) == (SECOND.chain, None)
+        known.merge(known.chain.origin, members.chain)
+        assert (known.chain.chain_text, known.forks) == (SECOND.chain, {})
 
 
 def test_the_shared_recovery_counts_only_if_the_user_gives_it():
@@ -91,8 +92,8 @@ def test_the_shared_recovery_counts_only_if_the_user_gives_it():
     assert (given.epoch, given.chain_text) == (2, text)
     known = KnownPolicies(given.first)
     for fetched, epoch in (text, 1), (CHAIN, 3), (text, 3):
-        known.merge(fetched)
-        assert (known.chain.epoch, known.fork) == (epoch, None)
+        known.merge(known.chain.origin, fetched)
+        assert (known.chain.epoch, known.forks) == (epoch, {})
 
 
 def test_earlier_keys_cannot_move_the_start_of_the_given_epoch():

@@ -37,16 +37,17 @@ export function pastedPolicy(text) {
 
 /**
  * Verifies an exchange, and returns { good, soft, text, details } for `show`. `good` means that a
- * quorum signed it, and `soft` that only sequencers did. `served` is an untrusted policy chain,
- * which counts as far as it follows from `policy`.
+ * quorum signed it, and `soft` that only sequencers did. `servedChain` gives the untrusted policy
+ * chain of a group, which counts as far as it follows from `policy`.
  */
-export async function checkExchange({ policy, request, response }, served = "") {
+export async function checkExchange({ policy, request, response }, servedChain = () => "") {
   try {
     const sent = request instanceof Uint8Array ? parseRequest(request) : request;
     const received =
       response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
     const verifier = hasReceipt(received) ? verifyReceipt : verify;
-    const chain = await followChain(await steps.toPolicy(policy), served);
+    const owner = await steps.ownerOf(policy, sent);
+    const chain = await followChain(owner, await servedChain(owner.group));
     const verdict = await verifier({ policy: chain, request: sent, response: received });
     const details = verdict.verified ? describeProof(verdict, received) : describePromise(verdict);
     if (verdict.ended) details.push(["ended epoch", "the proof is only as safe as its old keys"]);
@@ -125,7 +126,7 @@ export function show(output, { good, soft, text, details }) {
 /**
  * Adds the event handlers to a form. The form needs the text areas `policy`, `request` and
  * `response`, a file input `NAME-file` for each, and an `output`. Files are verified byte for byte.
- * `servedChain` returns the text of the server's policy chain.
+ * `servedChain` returns the text of the server's policy chain, for a group if there are groups.
  */
 export function connect(form, servedChain = () => "") {
   const files = new Map();
@@ -148,7 +149,7 @@ export function connect(form, servedChain = () => "") {
     const output = form.querySelector("output");
     try {
       const parts = areas.map((area) => [area.name, inputOf(area)]);
-      show(output, await checkExchange(Object.fromEntries(parts), servedChain()));
+      show(output, await checkExchange(Object.fromEntries(parts), servedChain));
     } catch (error) {
       show(output, { good: false, text: `not verified: ${error}`, details: [] });
     }

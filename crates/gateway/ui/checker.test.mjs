@@ -3,6 +3,8 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
+import { endEpoch, firstMembers } from "../../../clients/javascript/test/members.mjs";
+import { ORIGIN, savedExchange } from "../../../clients/javascript/test/sealed.mjs";
 import { checkExchange, moment, parsePasted, pastedPolicy } from "./checker.mjs";
 
 /** Returns the policy, the request and the response of a folder of test vectors. */
@@ -100,10 +102,10 @@ test("the form follows the served chain only from the given policy", async () =>
     readFileSync(new URL(`../../proof/testdata/epochs/recorded/${name}`, import.meta.url));
   const chain = text(read("chain.txt"));
   const first = atob(/\npolicy (.*)/.exec(chain)[1]);
-  const check = async (policy, epoch, served) => {
+  const check = async (policy, epoch, served = "") => {
     const [request, response] =
       ["request", "response"].map((it) => read(`write-${epoch}/${it}.http`));
-    const { good, details } = await checkExchange({ policy, request, response }, served);
+    const { good, details } = await checkExchange({ policy, request, response }, () => served);
     return [good, new Map(details).has("ended epoch")];
   };
   assert.deepEqual(await check(first, 2, chain), [true, false]);
@@ -111,4 +113,16 @@ test("the form follows the served chain only from the given policy", async () =>
   assert.deepEqual(await check(first, 0, chain.slice(0, -2)), [true, false]);
   assert.deepEqual(await check(first, 2), [false, false]);
   assert.deepEqual(await check(example().policy, 2, chain), [false, false]);
+});
+
+test("the form follows the chain of the request's group", async () => {
+  const [g0, g1] =
+    await Promise.all([0, 1].map((it) => firstMembers(undefined, `${ORIGIN}/g${it}`)));
+  const policy = `quorate-groups/1\npolicy g0\n${g0.policy}policy g1\n${g1.policy}`;
+  for (const by of [g1, g0]) {
+    const next = await endEpoch(g1, { by });
+    const served = (group) => (group === "g1" ? next.chain : "");
+    const { good } = await checkExchange({ policy, ...(await savedExchange(next)) }, served);
+    assert.equal(good, by === g1);
+  }
 });

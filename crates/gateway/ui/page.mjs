@@ -57,7 +57,7 @@ async function refresh(shownSize) {
   showProposals(await (await fetchOk(`${WELL_KNOWN}/proposals`)).json());
   const needsPolicy = policy === undefined || status.epoch !== policyEpoch;
   if (needsPolicy) {
-    policy = await readPolicy(status.epoch);
+    policy = await readPolicy(status);
     policyEpoch = status.epoch;
   }
   if (needsPolicy || size !== shownSize) {
@@ -66,14 +66,22 @@ async function refresh(shownSize) {
   return size;
 }
 
-async function readPolicy(epoch = 0) {
-  const text = await (await fetchOk(`${WELL_KNOWN}/${epoch > 0 ? "policies" : "policy"}`)).text();
-  chain = epoch > 0 ? text : "";
-  const area = byId("checker").elements.namedItem("policy");
+const fetchText = async (name) => (await fetchOk(`${WELL_KNOWN}/${name}`)).text();
+
+async function readPolicy({ epoch = 0, group } = {}) {
+  const withoutGroups = epoch > 0 ? "policies" : "policy";
+  // This starts at the first bundle, from which the form can reach every epoch of every group.
+  const text = await fetchText(group ? `policies?group=${group}` : withoutGroups);
+  const parsed = await parsePolicy(text);
+  chain = parsed.parts.some(({ proofs }) => proofs.length > 0) ? text : "";
   // The default does not replace a policy that the user has entered.
-  area.defaultValue = text;
-  return parsePolicy(text);
+  byId("checker").elements.namedItem("policy").defaultValue = chain || parsed.text;
+  return parsed;
 }
+
+/** Another group can change its members at any time, so each check fetches its chain. */
+const servedChain = (group) =>
+  (group ? fetchText(`policies?group=${group}`).catch(() => chain) : chain);
 
 function showSequencer(status) {
   const { sequencer, origin, layer_version: layerVersion, version } = status;
@@ -210,8 +218,8 @@ function showDivergent(divergent) {
 
 async function showHead({ origin }) {
   // A whole bundle would also accept the head of another group.
-  const part = policy.parts.find((it) => it.origin === origin) ?? policy;
-  const checkpoint = await (await fetchOk(`${WELL_KNOWN}/log/checkpoint`)).text();
+  const part = policy.forOrigin(origin) ?? policy;
+  const checkpoint = await fetchText("log/checkpoint");
   try {
     const { size, signers, replicas } = await verifyCheckpoint({ policy: part, checkpoint });
     setText("head", `${size} entries`);
@@ -267,7 +275,7 @@ function entryRow(text) {
   ]);
 }
 
-connect(byId("checker"), () => chain);
+connect(byId("checker"), servedChain);
 let shownSize;
 for (;;) {
   try {

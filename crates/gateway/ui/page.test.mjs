@@ -121,7 +121,8 @@ test("the page lists the groups, and verifies another group's response", { skip 
     peers: [], group: "g10",
     groups: ["g0", "g10", "g11"].map((name) => ({ name, gateways: [`<b>${name}</b>`] })),
   };
-  const published = { "policy": policies[own.policy], "log/checkpoint": headOf(own) };
+  const chain = `quorate-policies/1\npolicy ${btoa(policies[own.policy])}\n`;
+  const published = { "policies?group=g10": chain, "log/checkpoint": headOf(own) };
   const page = await openWith(t, status, published);
   const signed = 'document.getElementById("signed").textContent';
   assert.equal(await page.until(signed), "signed by 1 of 1, checked here");

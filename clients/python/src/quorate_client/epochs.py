@@ -16,9 +16,9 @@ from .verifier import (
     QuorateError,
     Verdict,
     check_epoch_proof,
+    ended_epoch,
     need,
-    policy_line,
-    proof_texts,
+    proof_lines,
 )
 
 FORK = "policy-fork"
@@ -30,40 +30,50 @@ class KnownPolicies:
     """What a client knows about the epochs. Threads can share it."""
 
     def __init__(self, given: Policy) -> None:
-        self.chain, self.given_epoch = given, given.epoch or 0
-        self.fork: str | None = None
+        self.chain = given
+        self.given_epochs = {it.origin: it.epoch or 0 for it in given.parts}
+        self.forks: dict[bytes, str] = {}  # A fork stops only the group with that origin.
 
-    def follows(self, policy: Policy) -> bool:
-        known = None if policy.epoch is None else self.chain.at(policy.epoch)
-        return known is not None and known.text == policy.text
+    def follows(self, part: Policy) -> bool:
+        chain = self.chain.for_origin(part.origin)
+        known = None if chain is None or part.epoch is None else chain.at(part.epoch)
+        return known is not None and known.text == part.text
 
-    def merge(self, served: bytes) -> None:
-        """Ignores an invalid chain, because any gateway can serve one."""
+    def latest(self, part: Policy) -> Policy:
+        return self.chain.for_origin(part.origin) or part
+
+    def merge(self, origin: bytes, served: bytes) -> None:
+        """Extends one group's chain. It ignores an invalid text, which any gateway can serve."""
         with MERGING:
             try:
-                self.chain = merged(self.chain, self.given_epoch, served)
+                parts = [
+                    merged(it, self.given_epochs[origin], served) if it.origin == origin else it
+                    for it in self.chain.parts
+                ]
+                if parts != self.chain.parts:
+                    self.chain = self.chain.with_parts(parts)
             except NotVerified as error:
                 if error.code == FORK:
-                    self.fork = error.message
+                    self.forks[origin] = error.message
 
     def verify_live(
         self, chain: Policy, named: int, check: Callable[[Policy], Exchange], fetch: Steps[bytes]
     ) -> Steps[Exchange]:
-        """Checks a response that names an epoch. `chain` was newest when its request was sent."""
+        """Checks a response that names an epoch. `chain` is its group's, as of the request."""
         result = result_of(check, chain.newest)
         lacks_signers = isinstance(result, NotVerified) and result.code in SIGNER_CODES
         if is_behind(chain, named) or lacks_signers:
             try:
-                self.merge((yield from fetch))
+                self.merge(chain.origin, (yield from fetch))
             except NoResponse as error:
-                if is_behind(self.chain, named):
+                if is_behind(self.latest(chain), named):
                     # The request itself has arrived, so this must not look like `connect`.
                     code = "connection-broken" if error.is_unsent else error.code
                     raise NoResponse(code, f"the policies cannot be fetched: {error}") from error
-            chain = self.chain
+            chain = self.latest(chain)
             result = result_of(check, chain.newest)
-        if self.fork:
-            raise refusal(502, FORK, self.fork)
+        if fork := self.forks.get(chain.origin):
+            raise refusal(502, FORK, fork)
         if isinstance(result, QuorateError):
             old = chain.at(named) if named != chain.epoch else None
             if old is None or not has_ended(chain, result_of(check, old)):
@@ -96,29 +106,27 @@ def has_ended(chain: Policy, result: Exchange | QuorateError) -> bool:
 
 
 def merged(chain: Policy, given_epoch: int, served: bytes) -> Policy:
-    """Adds the later epochs that an untrusted text proves.
+    """Adds the later epochs that an untrusted text proves for one group.
 
-    It reads nothing before the policy that the user gave. Earlier keys could otherwise stop the
+    It checks nothing before the policy that the user gave. Earlier keys could otherwise stop the
     client with a rival proof or a forged end head, and any gateway could waste its time.
     """
     proofs: list[EpochProof] = list(chain.proofs)
-    policies = [chain.first, *(it.policy for it in proofs)]
-    for start in range(given_epoch - (chain.first.epoch or 0), len(policies)):
-        _, found, rest = served.partition(b"\n" + policy_line(policies[start]))
-        if found:
-            break
-    if rest.startswith(b"config "):
-        rest = rest.partition(b"\n")[2]
-    for at, text in enumerate(proof_texts(rest), start):
-        if text.startswith(b"end recover "):
-            break  # Anybody can make such a proof.
-        if at < len(proofs) and text == proofs[at].text:
+    wanted = given_epoch
+    for lines in proof_lines(served):
+        if lines["origin"] != chain.origin or (epoch := ended_epoch(lines)) < wanted:
             continue
-        proof = check_epoch_proof(chain.first, proofs[at - 1] if at else None, text)
+        at, wanted = epoch - (chain.first.epoch or 0), epoch + 1
+        # Anybody can make a recovery, or a proof that follows an unknown policy.
+        if lines["kind"] == b"recover" or at > len(proofs):
+            break
+        if at < len(proofs) and lines[0] == proofs[at].text:
+            continue
+        proof = check_epoch_proof(chain.first, proofs[at - 1] if at else None, lines)
         if at == len(proofs):
             proofs.append(proof)
         # Replicas hold different cosignatures for one head.
         is_same = (proof.size, proof.root) == (proofs[at].size, proofs[at].root)
-        fork = f"epoch {(chain.first.epoch or 0) + at} has two different certified ends"
+        fork = f"epoch {epoch} has two different certified ends"
         need(is_same, FORK, f"{fork}: more than f of its keys are compromised")
     return chain.first.with_proofs(proofs) if len(proofs) > len(chain.proofs) else chain

@@ -157,8 +157,8 @@ def has_read_proof(response: Response) -> bool:
 
 def verify_read(policy: Policy, request: Request, response: Response) -> ReadVerdict:
     """Checks a read proof of the kind that the request's `Quorate-Read` asks for."""
-    chain, signing = policy, policy.at(named_epoch(response)) or policy.newest
-    policy = owner_of(signing, request)
+    chain = owner_of(policy, request)
+    policy = chain.at(named_epoch(response)) or chain.newest
     malformed = "field-malformed", "the header `quorate-read` is malformed"
     kind, floor = present(parse_kind(required(request.fields, READ)), *malformed)
     need(request.method in READS, *malformed)
@@ -187,7 +187,7 @@ def verify_read(policy: Policy, request: Request, response: Response) -> ReadVer
         development=policy.development, origin=policy.origin, read=kind.decode(),
         site=None if kind == b"current" else sites[0],
     )
-    verdict.ended = signing is not chain.newest
+    verdict.ended = policy is not chain.newest
     return verdict
 
 

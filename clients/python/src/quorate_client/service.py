@@ -283,7 +283,8 @@ class Service:
         self, step: Send | Watched, deadline: float, allows_receipt: bool,
         is_key_generated: bool = False,
     ) -> Steps[Exchange]:
-        send, started, chain = send_of(step), self.clock.monotonic(), self.policy
+        send, started = send_of(step), self.clock.monotonic()
+        chain = self.policy.for_request(send.request)
         response = yield from perform(step)
         if len(response.fields) > HEADERS_MAX:
             raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
@@ -302,13 +303,16 @@ class Service:
             return Exchange(verdict, sent, response, [send.server], policy=self.policy)
 
         chosen = self.policy_for(response)
-        if not self.known.follows(chosen) or (allows_receipt and has_receipt(response)):
+        is_followed = self.known.follows(chosen.for_request(send.request) or chosen)
+        if chain is None or not is_followed or (allows_receipt and has_receipt(response)):
             return check_under(chosen.newest)
-        fetch = self.fetch_policies(send.server, deadline)
+        fetch = self.fetch_policies(send.server, chain.group_name, deadline)
         return (yield from self.known.verify_live(chain, named_epoch(response), check_under, fetch))
 
-    def fetch_policies(self, server: str, deadline: float) -> Steps[bytes]:
-        step = self.step(server, page("policies"), deadline)
+    def fetch_policies(self, server: str, group: bytes | None, deadline: float) -> Steps[bytes]:
+        """Asks for one group's proofs, so that no other group can make the text too long."""
+        request = replace(page("policies"), query=b"?group=" + group if group else b"?")
+        step = self.step(server, request, deadline)
         return (yield from perform(replace(step, bytes_max=CHAIN_BYTES_MAX))).body
 
     def fetch_proof(self, server: str, index: int, deadline: float) -> Steps[bytes]:

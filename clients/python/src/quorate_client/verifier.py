@@ -64,7 +64,10 @@ TENANT_LINE = re.compile(
 SHARED_LINE = re.compile(rb'1 (/[!"$-)+->@-~]*\*?)')
 CHAIN, CHAIN_BYTES_MAX = b"quorate-policies/1\n", 16 << 20
 FILE_BYTES_MAX = 3 * CHAIN_BYTES_MAX  # UTF-16 and CRLF make a saved file longer.
-EPOCH_PROOF = re.compile(rb"end (next|recover) (.*)\ncertificate (.*)\npolicy (.*)\nconfig (.*)\n")
+EPOCH_PROOF = re.compile(
+    rb"end (?P<kind>next|recover) (?P<origin>.*)\ncertificate (?P<wire>.*)\n"
+    rb"policy (.*)\nconfig (.*)\n"
+)
 CHAIN_MALFORMED = "policy-chain-malformed", (
     "the policy chain is malformed, or from a later release; an editor must not wrap, indent or "
     "pad its lines"
@@ -162,8 +165,8 @@ class Verdict:
 
 def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     """Checks that a quorum of the policy answered this request with this response."""
-    chain, signing = policy, policy_of_head(policy, response)
-    policy = owner_of(signing, request)
+    chain = owner_of(policy, request)
+    policy = policy_of_head(chain, response)
     lines = exchange_lines(policy, request, response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     stated = required(response.fields, b"quorate-state")
@@ -178,7 +181,7 @@ def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
         state=stated, size=proof.size, root=proof.root, development=policy.development,
         fresh=is_fresh(request), origin=policy.origin,
     )
-    verdict.ended = signing is not chain.newest
+    verdict.ended = policy is not chain.newest
     check_floor(verdict, response, floor_of(request))
     return verdict
 
@@ -555,6 +558,7 @@ class Policy:
     keys or rules of its own, and its `origin` has no group. Any other policy is its own only part.
 
     A policy chain gives its newest policy, with the verified `proofs` that lead there from `first`.
+    In a bundle, each part is a chain of its own.
     """
 
     def __init__(self, text: bytes) -> None:
@@ -613,7 +617,8 @@ class Policy:
     @property
     def chain_text(self) -> bytes:
         """The policy chain, in the form that `quorate policy chain` prints."""
-        return CHAIN + policy_line(self.first) + b"".join(it.text for it in self.proofs)
+        proofs = b"".join(it.text for part in self.parts for it in part.proofs)
+        return CHAIN + b"policy %s\n" % base64.b64encode(self.first.text) + proofs
 
     def at(self, epoch: int) -> Optional["Policy"]:
         """Returns the policy of an epoch, if the chain has it."""
@@ -629,8 +634,23 @@ class Policy:
     def with_proofs(self, proofs: Sequence["EpochProof"]) -> "Policy":
         """Returns the chain that starts at this policy. The proofs must be verified."""
         chain = copy.copy(proofs[-1].policy if proofs else self)
-        chain.first, chain.proofs = self, proofs
+        chain.first, chain.proofs, chain.parts = self, proofs, [chain]
         return chain
+
+    def with_parts(self, chains: list["Policy"]) -> "Policy":
+        """Replaces each part with a chain that continues it.
+
+        It does not check the bundle again, or one captured group could stop all others.
+        """
+        if not self.text.startswith(BUNDLE):
+            return chains[0]
+        newest = copy.copy(self)
+        sections = (b"policy %s\n%s" % (it.group_name or b"", it.text) for it in chains)
+        newest.text, newest.parts = BUNDLE + b"".join(sections), [it.newest for it in chains]
+        newest.first = newest.newest = newest
+        bundle = copy.copy(newest)
+        bundle.first, bundle.parts = self.first, chains
+        return bundle
 
     @property
     def authority(self) -> bytes:
@@ -645,6 +665,10 @@ class Policy:
     def group_name(self) -> Optional[bytes]:
         """The group that the origin names, such as b"g10"."""
         return self.origin.rpartition(b"/")[2] if self.origin.count(b"/") == 4 else None
+
+    def for_origin(self, origin: bytes) -> Optional["Policy"]:
+        """Returns the part whose log has this origin, if there is one."""
+        return next((it for it in self.parts if it.origin == origin), None)
 
     def for_request(self, request: Request) -> Optional["Policy"]:
         """Returns the part that owns the request's tenant, if there is one."""
@@ -874,37 +898,53 @@ def is_global_quorum(policy: Policy, signed: set[bytes]) -> bool:
 
 def parse_chain(text: bytes) -> Policy:
     """Checks only that the chain follows from its own first policy, so the text must be trusted."""
-    need(len(text) <= CHAIN_BYTES_MAX, "policy-too-long", "the policy chain has more than 16 MiB")
-    start = present(re.match(CHAIN + rb"policy (.*)\n(?=end |\Z)", text), *CHAIN_MALFORMED)
-    first = single_policy(present(unbase64(start[1]), *CHAIN_MALFORMED))
-    proofs: list[EpochProof] = []
-    for lines in proof_texts(text[start.end() :]):
-        proofs.append(check_epoch_proof(first, proofs[-1] if proofs else None, lines))
-    return first.with_proofs(proofs)
+    start = chain_start(text)
+    root = single_policy(present(unbase64(start[1]), *CHAIN_MALFORMED))
+    fits = len(text) <= CHAIN_BYTES_MAX * len(root.parts)
+    need(fits, "policy-too-long", "the policy chain has more than 16 MiB per group")
+    rest = proof_lines(text)
+    lines, chains = next(rest, None), []
+    # The groups come in order, so that a chain has only one text.
+    for first in root.parts:
+        proofs: list[EpochProof] = []
+        while lines and lines["origin"] == first.origin:
+            proofs.append(check_epoch_proof(first, proofs[-1] if proofs else None, lines))
+            lines = next(rest, None)
+        chains.append(first.with_proofs(proofs))
+    need(lines is None, *CHAIN_MALFORMED)
+    return root.with_parts(chains)
+
+
+def chain_start(text: bytes) -> re.Match[bytes]:
+    return present(re.match(CHAIN + rb"policy (.*)\n(?=end |\Z)", text), *CHAIN_MALFORMED)
 
 
 def single_policy(text: bytes) -> Policy:
-    is_nested = text.lstrip().startswith(b"quorate-policies/")
-    need(not is_nested and epoch_of(text) is not None, *CHAIN_MALFORMED)
-    return Policy(text)
+    need(not text.lstrip().startswith(b"quorate-policies/"), *CHAIN_MALFORMED)
+    policy = Policy(text)
+    need(all(it.epoch is not None for it in policy.parts), *CHAIN_MALFORMED)
+    return policy
 
 
-def policy_line(policy: Policy) -> bytes:
-    return b"policy %s\n" % base64.b64encode(policy.text)
-
-
-def proof_texts(text: bytes) -> Iterator[bytes]:
-    at = 0
-    while at < len(text):
-        lines = present(EPOCH_PROOF.match(text, at), *CHAIN_MALFORMED)
-        yield lines[0]
+def proof_lines(chain: bytes) -> Iterator[re.Match[bytes]]:
+    at = chain_start(chain).end()
+    while at < len(chain):
+        lines = present(EPOCH_PROOF.match(chain, at), *CHAIN_MALFORMED)
+        yield lines
         at = lines.end()
 
 
-def check_epoch_proof(first: Policy, last: Optional[EpochProof], text: bytes) -> EpochProof:
+def ended_epoch(lines: re.Match[bytes]) -> int:
+    """Returns the epoch that an unverified proof claims to end."""
+    return int(EndCertificate(present(unbase64(lines["wire"]), *CHAIN_MALFORMED)).epoch)
+
+
+def check_epoch_proof(
+    first: Policy, last: Optional[EpochProof], lines: re.Match[bytes]
+) -> EpochProof:
     """Checks the proof that follows `last` in the chain that starts at `first`."""
     current, first_index = (last.policy, last.size) if last else (first, 0)
-    kind, origin, *values = present(EPOCH_PROOF.fullmatch(text), *CHAIN_MALFORMED).groups()
+    kind, origin, *values = lines.groups()
     wire, following, config = (present(unbase64(it), *CHAIN_MALFORMED) for it in values)
     need(origin == current.origin, *CHAIN_MALFORMED)
     is_utf8(config, *CHAIN_MALFORMED)
@@ -924,7 +964,7 @@ def check_epoch_proof(first: Policy, last: Optional[EpochProof], text: bytes) ->
     is_same_log = (policy.origin, policy.tenant_rule) == (origin, current.tenant_rule)
     check(is_same_log and policy.keys, "the next policy has another origin, or other tenants")
     check(ascend_below(exempt, len(policy.cosigners)), "the next policy exempts an unknown replica")
-    return EpochProof(end.size, end.root, policy, text)
+    return EpochProof(end.size, end.root, policy, lines[0])
 
 
 def membership_of(text: bytes) -> Optional[tuple[tuple[int, bytes, bytes, bytes], list[int]]]:
@@ -955,10 +995,12 @@ def named_epoch(response: Response) -> int:
 
 
 def policy_of_head(chain: Policy, response: Response) -> Policy:
-    """The entry's own epoch does not count, because a retry proves it under a later head."""
+    """A retry proves an entry under a later head, but no policy counts for a later epoch."""
     if not chain.proofs:
         return chain.newest
-    return chain.covering(Proof(required(response.fields, b"quorate-proof")).size)
+    policy = chain.covering(Proof(required(response.fields, b"quorate-proof")).size)
+    named = named_epoch(response)
+    return policy if (policy.epoch or 0) >= named else chain.at(named) or chain.newest
 
 
 # Saved files
