@@ -8,7 +8,10 @@ use super::{
     process::{PeerMessage, Process, locked},
     transport::Hop,
 };
-use crate::faults::members::{Ambush, Change};
+use crate::{
+    Check,
+    faults::members::{Ambush, Change},
+};
 use quorate_proof::{Entry, EntryKind, NextEpoch, PolicyChain, ReceivedResponse};
 use quorate_protocol::To;
 use quorate_replica::{
@@ -17,7 +20,7 @@ use quorate_replica::{
     message::Progress,
 };
 use quorate_types::{Epoch, LogItem, ReplicaId, Slot, Time};
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// How long an ambush delays the messages of correct members.
 const AMBUSH_TIME: Duration = Duration::from_secs(4);
@@ -36,6 +39,8 @@ pub(crate) struct ChangeProgress {
     decided: usize,
     /// The newest epoch that some replica has stored, from epoch 1 on.
     newest: Option<Arc<Cluster>>,
+    /// The members that have run in each epoch.
+    entered: BTreeSet<(Epoch, ReplicaId)>,
 }
 
 impl World {
@@ -95,11 +100,12 @@ impl World {
         self.schedule(self.now.plus(APPROVE_PERIOD), Event::Approve);
     }
 
-    /// Operators refuse a change after which too few stay, and only renew the epoch instead.
+    /// Operators refuse a change with too few who stay or too many who come, and renew instead.
     fn open_proposal(&mut self, change: &Change) {
         let newest = self.newest_cluster();
         let is_safe = |next: &NextEpoch| {
             next.check(&newest.policy).is_ok_and(|it| enough_stay(&newest.policy, &it))
+                && newest.with_learners(next).seats.len() <= newest.committee.ids_with_learners()
         };
         let renewal =
             || newest.propose(&Change { without: change.without.clone(), ..Change::default() });
@@ -171,6 +177,7 @@ impl World {
     /// Moves a machine on whose process has stored a longer chain. It may crash at that moment.
     pub(crate) fn end_epoch(&mut self, id: MachineId, policies: &PolicyChain) {
         self.note_chain(policies);
+        self.check_departure(id, policies);
         let process = self.take_down(id, false);
         if self.rng.permille(600) {
             return self.start(id, process.and_then(Process::hand_over));
@@ -179,12 +186,31 @@ impl World {
         self.schedule(self.now.plus(pause), Event::Start { id });
     }
 
+    /// A member that is behind trusts only the keys that it knows. So a removed member may leave
+    /// only once a correct one that stays can bring the chain to the others.
+    fn check_departure(&mut self, id: MachineId, policies: &PolicyChain) {
+        let (holder, ended) = (self.replica_of(id), self.cluster_of(id).clone());
+        let next = ended.at(policies);
+        let members = || ended.committee.replicas().map(|it| ended.holder(it));
+        let is_removed = members().any(|it| it == holder) && !next.shares(holder, &ended);
+        if !is_removed || self.is_byzantine(holder) || next.epoch() != ended.epoch().next() {
+            return;
+        }
+        let mut later = self.changes.entered.iter().filter(|(epoch, _)| *epoch > ended.epoch());
+        let stays = |holder| members().any(|it| it == holder) && next.shares(holder, &ended);
+        if !later.any(|&(_, it)| stays(it) && !self.is_byzantine(it)) {
+            let reason = format!("{} left before a correct member had taken over", self.name(id));
+            self.fail(Check::Progress.broken(reason));
+        }
+    }
+
     /// Lets a machine take on the epoch in which its new process has started.
     pub(crate) fn enter_epoch(&mut self, id: MachineId, cluster: Arc<Cluster>) {
         if self.plan.changes.is_empty() {
             return;
         }
         self.note_chain(&cluster.policies);
+        self.changes.entered.insert((cluster.epoch(), self.replica_of(id)));
         let me = cluster.id_of(self.replica_of(id)).unwrap_or_default();
         let machine = &mut self.machines[id.position()];
         machine.adversary.iter_mut().for_each(|it| it.enter_epoch(me, &cluster));
