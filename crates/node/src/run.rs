@@ -31,6 +31,7 @@ use quorate_gateway::{
 use quorate_proof::{Coverage, PolicyChain};
 use quorate_replica::{Replica, epochs::departure::may_leave};
 use quorate_service::Service;
+use quorate_types::Epoch;
 use std::time::Duration;
 use tokio::{sync::watch, task::JoinHandle as Task, time::timeout};
 use tracing::{info, warn};
@@ -236,7 +237,8 @@ async fn wait_for_next_epoch(node: &Node) -> Result<Config, RunError> {
 
 /// Removes what the engines of earlier epochs have left in the data folder.
 fn remove_ended_engines(config: &Config) {
-    for epoch in 1..config.policies().epoch().0 + u64::from(config.is_retired()) {
+    for epoch in 0..config.policies().epoch().0 + u64::from(config.is_retired()) {
         let _ = std::fs::remove_dir_all(config.data().join(format!("counter-{epoch}")));
+        let _ = std::fs::remove_dir_all(crate::cometbft::folder(config, Epoch(epoch)));
     }
 }

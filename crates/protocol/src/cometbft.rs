@@ -29,6 +29,8 @@
 //! - **Outcome turns.** One replica proposes the outcomes of an external service, and the next one
 //!   takes over after a timeout. Replicas need not agree on whose turn it is: a proposal out of
 //!   turn costs one slot.
+//! - **Chain per epoch.** Each epoch has its own blocks. An end slot has no position, and a no-op
+//!   follows it before the first block, so that the new members certify a slot at once.
 //! - **Pruned blocks.** CometBFT may have pruned the blocks that the log needs next. A block after
 //!   such a gap waits until a state transfer has closed the gap.
 
@@ -258,6 +260,17 @@ impl CometBft {
         }
     }
 
+    /// Commits the no-op that follows an end slot. Every member does, so it needs no block.
+    fn open_epoch(&mut self, stable: &Stable, out: &mut Out) {
+        let is_end =
+            |it: &StableCertificate| it.slot() > Slot(0) && BlockPosition::of(it).is_none();
+        if stable.certificate.as_deref().is_some_and(is_end) {
+            self.slot = self.slot.next();
+            let (digest, state) = (digest_of::<Batch>(None), Arc::from(self.position.to_string()));
+            out.push(Effect::Commit { slot: self.slot, digest, command: None, state, own: false });
+        }
+    }
+
     /// Lets the replica drop old records and sync its log, once per half window.
     fn forget(&mut self, out: &mut Out) {
         let window = self.config.window;
@@ -440,6 +453,10 @@ impl Protocol for CometBft {
     type Record = Tagged<wire::Record<Batch>>;
     type Timer = Timer;
 
+    fn votes(&self) -> bool {
+        false
+    }
+
     fn wants(&self, _: ReplicaId, _: &Self::Message) -> bool {
         false
     }
@@ -449,6 +466,7 @@ impl Protocol for CometBft {
             Input::Start { stable, .. } => {
                 self.undecided_since = Some(at.now);
                 self.skip_to(&stable);
+                self.open_epoch(&stable, out);
                 self.report_backlog(out);
                 out.push(Effect::ToOrderer(ToOrderer::Processed { block: self.processed }));
                 out.push(Effect::Timer { timer: Timer, after: Some(CHECK_INTERVAL) });

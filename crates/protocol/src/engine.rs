@@ -161,7 +161,7 @@ impl EngineKind {
     /// Whether a chain with this engine can change its members.
     #[must_use]
     pub fn changes_members(self) -> bool {
-        !matches!(self, Self::Ring | Self::CometBft)
+        self != Self::Ring
     }
 
     /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a
@@ -284,6 +284,10 @@ impl Protocol for Engine {
 
     fn wants(&self, from: ReplicaId, message: &Message) -> bool {
         each!(self, it => it.wants(from, message))
+    }
+
+    fn votes(&self) -> bool {
+        each!(self, it => it.votes())
     }
 
     fn highest_ordered(&self) -> Slot {

@@ -61,6 +61,11 @@ pub trait Protocol: Sized {
         Slot(0)
     }
 
+    /// Whether the replica itself votes on the order. If not, a lost disk has lost no votes.
+    fn votes(&self) -> bool {
+        true
+    }
+
     /// The highest slot that another group has provably ordered. It affects only the status.
     fn highest_ordered(&self) -> Slot {
         Slot(0)

@@ -857,7 +857,8 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
 
     fn begin_epoch(&mut self, at: Moment, votes: Vec<P::Record>, out: &mut Effects<P>) {
         self.epochs.name_counters(&self.log);
-        if !self.epochs.may_begin(&self.log) && !seeded(Bug::BeginsOnAnyDisk) {
+        let may_begin = self.epochs.may_begin(&self.log) || !self.voter.engine().votes();
+        if !may_begin && !seeded(Bug::BeginsOnAnyDisk) {
             self.recovery.start_rejoin_unless_first(false, self.epochs.nonce());
             return self.continue_rejoin(at, out);
         }

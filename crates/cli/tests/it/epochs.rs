@@ -1,5 +1,7 @@
 //! Changes of members, with real processes.
 
+mod modes;
+
 use crate::{
     binary::{Run, User},
     proxy::Proxy,
@@ -62,9 +64,15 @@ impl<'a> Consortium<'a> {
     }
 
     fn new_member(&self, folder: u16) {
+        self.new_member_with(folder, "");
+    }
+
+    fn new_member_with(&self, folder: u16, options: &str) {
         let place =
             format!("--host 127.0.0.1 --port {} --dir cluster/r{folder}", self.port + folder);
-        self.user.line(&format!("member new --name org-{folder}.example/r0 {place}")).exits(0);
+        self.user
+            .line(&format!("member new --name org-{folder}.example/r0 {place}{options}"))
+            .exits(0);
     }
 
     fn propose(&self, folder: u16, change: &str) -> String {
@@ -135,11 +143,15 @@ fn replacement(id: u16, folder: u16) -> String {
 const PROGRAM: [&str; 4] = ["--files", "app", "--run", "python3 app.py {port}"];
 
 fn start_program<'a>(user: &'a User, port: u16, options: &str) -> Consortium<'a> {
+    init_program(user, port, options);
+    Consortium::start(user, port, &[0, 1, 2, 3])
+}
+
+fn init_program(user: &User, port: u16, options: &str) {
     fs::create_dir(user.path("app")).unwrap();
     user.write("app/app.py", include_str!("../../testdata/sessions.py"));
     let init = format!("init --dir cluster --name shop.example --port {port} {options}");
     user.run(&[&init.split(' ').collect::<Vec<_>>(), &PROGRAM[..]].concat()).exits(0);
-    Consortium::start(user, port, &[0, 1, 2, 3])
 }
 
 /// Ends a writer's loop, also if the test fails.

@@ -18,7 +18,7 @@ use quorate_config::Config;
 use quorate_crypto::{ReplicaKeys, SecretKey};
 use quorate_proof::sha256;
 use quorate_system::files::{self, ignore_not_found, write_private};
-use quorate_types::PublicKey;
+use quorate_types::{Epoch, PublicKey};
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 use std::{
@@ -115,7 +115,7 @@ discard_abci_responses = false
 indexer = "null"
 "#;
 
-/// This section makes CometBFT continue from an anchor. Validators never change, so no header
+/// This section makes CometBFT continue from an anchor. Its validators are fixed, so no header
 /// expires. CometBFT requires two servers, and searches for snapshots for at least five seconds.
 const STATE_SYNC: &str = r#"
 [statesync]
@@ -142,7 +142,7 @@ pub(super) struct Home {
 impl Home {
     /// Writes the keys and the genesis file. Keeps the files that CometBFT wrote itself.
     pub(super) fn create(config: &Config, keys: &ReplicaKeys) -> io::Result<Self> {
-        let path = config.data().join("cometbft");
+        let path = folder(config, config.policies().epoch());
         files::make_folder(path.parent().unwrap_or(&path))?;
         for folder in [path.clone(), path.join("config"), path.join("data")] {
             match fs::DirBuilder::new().mode(0o700).create(&folder) {
@@ -254,6 +254,18 @@ impl Home {
     }
 }
 
+/// Each epoch has its own chain of blocks, in its own folder.
+pub(crate) fn folder(config: &Config, epoch: Epoch) -> PathBuf {
+    config.data().join(in_epoch("cometbft", epoch))
+}
+
+fn in_epoch(name: &str, epoch: Epoch) -> String {
+    match epoch {
+        Epoch(0) => name.to_owned(),
+        Epoch(number) => format!("{name}-{number}"),
+    }
+}
+
 fn invalid(reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.to_string())
 }
@@ -307,7 +319,7 @@ fn genesis(config: &Config) -> Value {
     json!({
         // This time is unused: agreed times come from the proposers' clocks.
         "genesis_time": "2024-01-01T00:00:00Z",
-        "chain_id": format!("quorate-{}", config.chain()),
+        "chain_id": in_epoch(&format!("quorate-{}", config.chain()), config.policies().epoch()),
         "initial_height": "1",
         "consensus_params": {
             "block": { "max_bytes": "22020096", "max_gas": "-1" },

@@ -49,6 +49,7 @@ mod transaction;
 mod wal;
 mod watchdog;
 
+pub(crate) use home::folder;
 pub use program::{MissingProgram, VARIABLE, find};
 
 use crate::{
@@ -235,7 +236,7 @@ fn server_parts(
     Ok(ServerParts {
         application: Application { app_hash, nodes: home::node_ids(config) },
         committee: config.committee(),
-        domain: Domain::new(config.policy().origin_text()),
+        domain: Domain::of(config.policy()),
         keys: config.members().iter().map(|member| SoundKey::parse(&member.keys.vote)).collect(),
         keep_blocks: config.file().log.blocks_kept(),
         bodies: BlockBodies::new(Arc::clone(&carrier), BodyStore::open(home.path.join("bodies"))?),

@@ -204,7 +204,7 @@ fn start_barrier(
     Barrier::start(wal, Arc::new(outlet), metrics).map_err(RunError::no_thread)
 }
 
-/// Starts CometBFT, if it is the ordering engine.
+/// Starts CometBFT, if it is the ordering engine. A learner needs none.
 fn start_cometbft(
     config: &Config,
     keys: &ReplicaKeys,
@@ -212,7 +212,7 @@ fn start_cometbft(
     carrier: &Arc<BodyCarrier>,
     log: &Arc<LogWriter>,
 ) -> Result<Option<(CometBft, Arc<CometBftStatus>)>, RunError> {
-    if config.engine() != EngineKind::CometBft {
+    if config.engine() != EngineKind::CometBft || config.joining().is_some() {
         return Ok(None);
     }
     let inbox = Arc::clone(inbox);

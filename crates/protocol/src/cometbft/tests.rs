@@ -166,6 +166,17 @@ fn a_restart_continues_after_the_certified_command() {
 }
 
 #[test]
+fn an_epoch_begins_with_one_no_op_and_then_the_first_block() {
+    for (stable, effects) in
+        [(certified(5, ""), "6=0 0, passed(0)"), (certified(6, "cometbft 0 0"), "passed(0)")]
+    {
+        let mut rig = Rig::new(8);
+        assert_eq!(rig.handle(Input::Start { records: Vec::new(), stable }), effects);
+        assert_eq!(rig.block(1, &[2]), "7=1 1, passed(1)");
+    }
+}
+
+#[test]
 fn state_transfer_skips_blocks_and_parts_of_them() {
     let mut rig = Rig::started(1, Stable::genesis());
     assert_eq!(rig.block(1, &[2, 4, 6, 8]), "1=1 1, 2=1 2");

@@ -1,0 +1,132 @@
+//! Replaces a destroyed member in each mode, under load.
+
+use super::*;
+use crate::{cometbft, running::many_free_ports};
+use std::{sync::atomic::AtomicU32, time::Duration};
+
+/// Runs `change` while a client with the first policy counts. No count may be lost or doubled.
+fn while_counting(
+    members: &mut Consortium<'_>,
+    urls: &[String],
+    change: impl FnOnce(&mut Consortium<'_>),
+) {
+    let arguments = [vec!["--policy", POLICY], urls.iter().map(String::as_str).collect()].concat();
+    let proxy = Proxy::start(members.user, &arguments);
+    let (stop, rounds) = (AtomicBool::new(false), AtomicU32::new(0));
+    let post = |target: &str, headers: &str| {
+        while !stop.load(Relaxed) {
+            let response = proxy.request(target, headers, "");
+            std::thread::sleep(Duration::from_millis(50));
+            if response.status == 200 {
+                return String::from_utf8(response.body.to_vec()).ok();
+            }
+        }
+        None
+    };
+    // With groups, these tenants lie in both.
+    let write = || -> Option<()> {
+        let mut clients = Vec::new();
+        for tenant in ["a", "b", "c", "d"] {
+            let session = post("POST /login", &format!("Tenant: {tenant}\r\n"))?;
+            clients.push((tenant, session));
+        }
+        loop {
+            let count = rounds.load(Relaxed) + 1;
+            for (tenant, session) in &clients {
+                let key = format!("Idempotency-Key: \"{tenant}{count:032}\"");
+                let headers = format!("Tenant: {tenant}\r\nCookie: {session}\r\n{key}\r\n");
+                assert_eq!(post("POST /count", &headers)?, count.to_string());
+            }
+            rounds.store(count, Relaxed);
+        }
+    };
+    let wait_for_rounds = || {
+        let goal = rounds.load(Relaxed) + 2;
+        wait_for("more answers", || rounds.load(Relaxed) >= goal);
+    };
+    std::thread::scope(|scope| {
+        let _writing = (scope.spawn(write), StopOnDrop(&stop));
+        wait_for_rounds();
+        change(members);
+        wait_for_rounds();
+    });
+}
+
+/// Replaces a destroyed member and a running one, and then needs both new ones for a quorum.
+fn replace_two(engine: &str, replicas: u16) {
+    let (user, port) = (User::new(), free_ports());
+    init_program(&user, port, &format!("--engine {engine} --replicas {replicas}"));
+    let mut members = Consortium::start(&user, port, &Vec::from_iter(0..replicas));
+    let urls = [2, 4].map(|it| members.url(it));
+    while_counting(&mut members, &urls, |members| {
+        members.kill(0);
+        members.replace(0, 4, &PROGRAM);
+        members.wait_for_epoch(1);
+        members.new_member(5);
+        members.agree("replace r1 --member cluster/r5/member.toml");
+        members.join(5, &PROGRAM);
+        members.wait_until_retired(1);
+        members.wait_for_epoch(2);
+        members.kill(4);
+        members.launch(4);
+        members.wait_for_epoch(2);
+        members.kill(2);
+    });
+    members.operate(5, &format!("audit --policy {POLICY} cluster/r5/data")).exits(0);
+}
+
+#[test]
+fn members_are_replaced_under_cometbft() {
+    if cometbft::program().is_some() {
+        replace_two("cometbft", 4);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn members_are_replaced_under_counters_slow() {
+    for engine in ["hybster", "dqhybster", "linear-hybster", "destiny"] {
+        replace_two(engine, 3);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_of_one_group_is_replaced_slow() {
+    let (user, port) = (User::new(), free_ports());
+    init_program(&user, port, "--groups 2 --by header:Tenant");
+    for folder in 0..8 {
+        let named = format!("cluster/g{}-r{}", folder / 4, folder % 4);
+        fs::rename(user.path(&named), user.path(&format!("cluster/r{folder}"))).unwrap();
+    }
+    let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
+    let siblings = Consortium::start(&user, port, &[4, 5, 6, 7]);
+    while_counting(&mut members, &[siblings.url(4)], |members| {
+        members.kill(0);
+        members.new_member_with(8, " --group g0");
+        members.agree(&replacement(0, 8));
+        members.join(8, &PROGRAM);
+        members.wait_for_epoch(1);
+        members.kill(1);
+    });
+    user.line(&format!("audit --policy {POLICY} {}", members.url(8))).exits(0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_destroyed_site_is_replaced_slow() {
+    let (user, port) = (User::new(), many_free_ports());
+    init_program(&user, port, "--engine steward --replicas 12");
+    let mut members = Consortium::start(&user, port, &Vec::from_iter(0..12));
+    let urls = [4, 5].map(|it| members.url(it));
+    while_counting(&mut members, &urls, |members| {
+        (0..4).for_each(|it| members.kill(it));
+        (12..16).for_each(|it| members.new_member_with(it, " --site d"));
+        let files: String = (12..16).map(|it| format!(" cluster/r{it}/member.toml")).collect();
+        members.agree(&format!("replace-site a --member{files}"));
+        (12..16).for_each(|it| members.join(it, &PROGRAM));
+        members.wait_for_epoch(1);
+        (8..12).for_each(|it| members.kill(it));
+    });
+    user.line(&format!("audit --policy {POLICY} {}", members.url(12))).exits(0);
+}
