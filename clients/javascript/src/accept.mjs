@@ -3,7 +3,7 @@
 import { INCIDENTAL_HINT, checkAsSent, withoutIncidental } from "./as-sent.mjs";
 import { SIGNER_CODES, fetchPolicies } from "./epochs.mjs";
 import { hasReadProof, verifyRead } from "./read.mjs";
-import { hasLayer2, hasReceipt, saltOfReceipt, verifyReceipt } from "./receipt.mjs";
+import { hasLayer2, hasReceipt, saltOfReceipt, verifyLiveReceipt } from "./receipt.mjs";
 import { isBrowser, withBrowserHeaders } from "./request.mjs";
 import { NoResponse, Refused, ask, deadlineOf, headerOf, resource } from "./transport.mjs";
 import { NotVerified, steps, verify } from "./verify.mjs";
@@ -73,16 +73,17 @@ export async function accept(sending, attempt, isKeyGenerated) {
     const toOwner = { ...sending, policy };
     return { toOwner, ...(await verifyEssential(toOwner, sent, response)) };
   };
-  const isFixed = chain.epoch === undefined || (sending.acceptsReceipts && hasReceipt(response));
+  const isReceipt = sending.acceptsReceipts && hasReceipt(response);
   const fetchChain = () => fetchPolicies(sending, { ...attempt, deadline }, chain.group);
-  const { toOwner, request, verdict } = await (isFixed
-    ? check(chain.newest) : sending.known.verifyLive(chain, response, check, fetchChain));
+  const follow = () => (isReceipt
+    ? sending.known.verifyReceipt(chain, response, check, fetchChain)
+    : sending.known.verifyLive(chain, response, check, fetchChain));
+  const { toOwner, request, verdict } = await (chain.epoch === undefined ? check(chain) : follow());
   const code = "read" in verdict ? undefined : inconclusiveCode(toOwner, request, response);
   if (code !== undefined && (code !== KEY_REUSED || isKeyGenerated)) {
     throw new Inconclusive(code, response, verdict);
   }
   const tolerance = { ...sending.tolerance, ...(isKeyGenerated && { acceptFirstAnswer: false }) };
-  const isReceipt = "place" in verdict;
   const salt = isReceipt ? saltOfReceipt(response) : steps.entryFacts(response.fields).salt;
   await checkAsSent(toOwner.policy, request, response, salt, tolerance);
   if (!verdict.verified && WAITS_FOR_FINAL.test(headerOf(sent, "prefer"))) {
@@ -150,9 +151,9 @@ function inconclusiveCode({ policy }, { method }, response) {
  * @param {ReceivedResponse} response
  * @returns {Promise<FetchVerdict>}
  */
-export async function verifyExchange({ policy, acceptsReceipts }, request, response) {
+async function verifyExchange({ policy, acceptsReceipts }, request, response) {
   const verifyProof = hasReadProof(response) ? verifyRead : verify;
-  const verifier = acceptsReceipts && hasReceipt(response) ? verifyReceipt : verifyProof;
+  const verifier = acceptsReceipts && hasReceipt(response) ? verifyLiveReceipt : verifyProof;
   const verdict = await verifier({ policy, request, response });
   return { ...verdict, unchecked: steps.uncheckedHeaders(request, response) };
 }

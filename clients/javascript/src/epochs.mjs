@@ -1,5 +1,6 @@
-// Follows changes of members (rule `newest-policy-only`).
+// Follows changes of members (rules `newest-policy-only` and `receipts-follow-epochs`).
 
+import { batchEpoch, hasRemovedSigner } from "./receipt.mjs";
 import { NoResponse, Refused, ask, resource } from "./transport.mjs";
 import { NotVerified, steps } from "./verify.mjs";
 
@@ -7,7 +8,7 @@ import { NotVerified, steps } from "./verify.mjs";
 /** @import { Attempt, Parsed, Sending } from "../types/internal.mjs" */
 
 /** After these errors, another policy might accept the response. */
-export const SIGNER_CODES = ["log-signature-missing", "quorum-missing"];
+export const SIGNER_CODES = ["log-signature-missing", "quorum-missing", "receipt-stranger"];
 const FORK = "policy-fork";
 
 /** What a client knows about the epochs. */
@@ -53,39 +54,80 @@ export class KnownPolicies {
    * Checks a response under the attempt's policy, or else under the newest one that is proven.
    *
    * @template {{ verdict: Verdict }} T
-   * @param {Parsed} chain It was the newest of the request's group when the request was sent.
+   * @param {Parsed} pinned It was the newest of the request's group when the request was sent.
    * @param {ReceivedResponse} response
    * @param {(policy: Parsed) => Promise<T>} check
    * @param {() => Promise<string>} fetchChain
    * @returns {Promise<T>}
    */
-  async verifyLive(chain, response, check, fetchChain) {
+  async verifyLive(pinned, response, check, fetchChain) {
     const named = steps.namedEpoch(response);
-    const isBehind = (/** @type {Parsed} */ { epoch = 0 }) => named > epoch;
-    let result = await resultOf(check(chain.newest));
-    if (isBehind(chain) || (result instanceof NotVerified && SIGNER_CODES.includes(result.code))) {
-      try {
-        await this.#merge(chain, await fetchChain());
-      } catch (error) {
-        if (!(error instanceof NoResponse) || isBehind(this.#latest(chain))) throw error;
-      }
-      chain = this.#latest(chain);
-      result = await resultOf(check(chain.newest));
-    }
-    const fork = this.#forks.get(chain.origin);
-    if (fork) throw new Refused(502, FORK, fork);
+    const [chain, result] = await this.catchUp(pinned, named, (it) => check(it.newest), fetchChain);
     if (result instanceof NotVerified) {
       const old = chain.at(named) ?? chain.newest;
       if (old === chain.newest || !hasEnded(chain, await resultOf(check(old)))) throw result;
-    } else if (isBehind(chain)) {
-      const message = `the gateway does not prove who the members of epoch ${named} are`;
-      throw new Refused(502, "policy-unserved", message);
+    } else if (isBehind(chain, named)) {
+      throw unserved(named);
     } else if (!hasEnded(chain, result)) {
       return result;
     }
     throw new Refused(503, "epoch-change", "the members of an ended epoch signed the response");
   }
+
+  /**
+   * Checks a sequencer's response.
+   *
+   * @template T
+   * @param {Parsed} pinned
+   * @param {ReceivedResponse} response
+   * @param {(chain: Parsed) => Promise<T>} check It gets the whole chain: a batch can be older.
+   * @param {() => Promise<string>} fetchChain
+   * @returns {Promise<T>}
+   */
+  async verifyReceipt(pinned, response, check, fetchChain) {
+    const named = batchEpoch(response);
+    const [chain, result] = await this.catchUp(pinned, named, check, fetchChain);
+    if (result instanceof NotVerified) {
+      if (result.code !== "receipt-stranger" || !hasRemovedSigner(chain, response)) throw result;
+      throw new Refused(503, "epoch-change", "a removed sequencer signed the receipt");
+    }
+    if (isBehind(chain, named)) throw unserved(named);
+    return result;
+  }
+
+  /**
+   * Checks under `chain`, and again under a fetched one if the members may have changed.
+   *
+   * @template T
+   * @param {Parsed} chain
+   * @param {bigint} named The epoch that the response names.
+   * @param {(chain: Parsed) => Promise<T>} check
+   * @param {() => Promise<string>} fetchChain
+   * @returns {Promise<[Parsed, T | NotVerified]>}
+   */
+  async catchUp(chain, named, check, fetchChain) {
+    let result = await resultOf(check(chain));
+    const lacksSigners = result instanceof NotVerified && SIGNER_CODES.includes(result.code);
+    if (chain.epoch !== undefined && (isBehind(chain, named) || lacksSigners)) {
+      try {
+        await this.#merge(chain, await fetchChain());
+      } catch (error) {
+        if (!(error instanceof NoResponse) || isBehind(this.#latest(chain), named)) throw error;
+      }
+      chain = this.#latest(chain);
+      result = await resultOf(check(chain));
+    }
+    const fork = this.#forks.get(chain.origin);
+    if (fork) throw new Refused(502, FORK, fork);
+    return [chain, result];
+  }
 }
+
+/** @type {(chain: Parsed, named: bigint) => boolean} */
+const isBehind = ({ epoch = 0 }, named) => named > epoch;
+
+const unserved = (/** @type {bigint} */ epoch) => new Refused(502, "policy-unserved",
+  `the gateway does not prove who the members of epoch ${epoch} are`);
 
 /** @type {<T>(checking: Promise<T>) => Promise<T | NotVerified>} */
 const resultOf = (checking) =>

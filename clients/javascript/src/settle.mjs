@@ -1,11 +1,13 @@
 // Waits until a quorum has proven the response to a promised or forced request.
 
-import { NOT_FINAL, throwIfRefused, verifyExchange, withHeader } from "./accept.mjs";
+import { NOT_FINAL, throwIfRefused, withHeader } from "./accept.mjs";
+import { fetchPolicies } from "./epochs.mjs";
 import { Failover } from "./failover.mjs";
 import { startSending } from "./options.mjs";
 import { Outgoing } from "./outgoing.mjs";
 import { Race } from "./race.mjs";
 import { withFloor } from "./read.mjs";
+import { batchEpoch, verifyReceipt } from "./receipt.mjs";
 import { prefersInline, prepare, toCall } from "./request.mjs";
 import { PAUSE_MS, mostRelevant } from "./rounds.mjs";
 import { Refused, ask, isFault, resource, sleep } from "./transport.mjs";
@@ -69,13 +71,21 @@ export async function pollFinal(exchange, settings) {
  * @param {string} id
  */
 async function askForReceipt(sending, server, exchange, id) {
-  const page = await ask(sending, { server, request: resource(`receipt/${id}`), rivals: 0 });
+  const attempt = { server, request: resource(`receipt/${id}`), rivals: 0 };
+  const page = await ask(sending, attempt);
   throwIfRefused(page);
   if (page.status === 202) return undefined;
   if (page.status !== 200) throw new Refused(page.status, "answer-unexpected", "no receipt");
   const response = withHeader(exchange.response, "quorate-final", page.body);
-  const verdict = await verifyExchange(sending, exchange.request, response);
-  return { ...exchange, response, verdict };
+  const [{ known }, { request }] = [sending, exchange];
+  const pinned = await steps.ownerOf(known.chain, request);
+  const [chain, result] = await known.catchUp(pinned, batchEpoch(response),
+    (policy) => verifyReceipt({ policy, request, response }),
+    () => fetchPolicies(sending, attempt, pinned.group));
+  if (result instanceof NotVerified) throw result;
+  const verdict = { ...result, unchecked: steps.uncheckedHeaders(request, response) };
+  const hasLearned = (chain.epoch ?? 0) > (exchange.policy?.epoch ?? 0);
+  return { ...exchange, response, verdict, ...(hasLearned && { policy: known.chain }) };
 }
 
 /** @type {(exchange: Exchange, settings: Settings) => Promise<Exchange>} */

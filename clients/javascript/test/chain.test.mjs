@@ -117,3 +117,11 @@ test("no policy counts for an epoch after its own", async () => {
   assert.ok((await check(0)).ended);
   for (const epoch of [1, 2]) await assert.rejects(check(epoch), { code: "log-signature-missing" });
 });
+
+test("a write that a recovery has replaced does not verify", async () => {
+  const first = await firstMembers();
+  const check = async (kind, index) => verify(
+    { policy: (await endEpoch(first, { kind, index })).chain, ...(await savedExchange(first)) });
+  assert.ok((await check("next", 6)).ended && (await check("recover", 7)).ended);
+  await assert.rejects(check("recover", 6), { code: "log-signature-missing" });
+});

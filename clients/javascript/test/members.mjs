@@ -6,10 +6,10 @@ import { inCheckout } from "./checkout.mjs";
 import { ORIGIN, digestOf, makeQuorum } from "./sealed.mjs";
 
 const concat = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
-const sha256 = (...parts) => createHash("sha256").update(concat(...parts)).digest();
-const base64 = (bytes) => Buffer.from(bytes).toString("base64");
+export const sha256 = (...parts) => createHash("sha256").update(concat(...parts)).digest();
+export const base64 = (bytes) => Buffer.from(bytes).toString("base64");
 const little = (value, width) => concat([value & 255, value >> 8], Buffer.alloc(width - 2));
-const FLAT = "group all 3 r0 r1 r2 r3\nquorum all\n";
+export const FLAT = "group all 3 r0 r1 r2 r3\nquorum all\n";
 
 export const VECTORS = inCheckout("crates/proof/testdata/epochs");
 export const vector = (name) => readFileSync(`${VECTORS}/${name}`);
@@ -32,24 +32,25 @@ export async function firstMembers(rules = FLAT, origin = ORIGIN) {
   return { ...quorum, policy, epoch: 0, chain: `quorate-policies/1\npolicy ${base64(policy)}\n` };
 }
 
-/** Returns the next members, with the keys of `to`. The last entry's `index` is a power of two. */
+/** Returns the next members, with the keys of `to`. The epoch's last entry has this `index`. */
 export async function endEpoch(before, options = {}) {
   const { epoch, origin } = before;
   const { to = await quorumOf(origin), kind = "next", signers = [0, 1, 2], by } = options;
-  const { index = 1 << epoch } = options;
+  const { index = 1 << epoch, rules = FLAT } = options;
   const digests = [before.policy, "a"].map((it) => base64(sha256(it))).join(" ");
-  const policy = `# quorate-membership/1 ${epoch + 1} ${kind} ${digests}\n${to.keys}${FLAT}`;
+  const policy = `# quorate-membership/1 ${epoch + 1} ${kind} ${digests}\n${to.keys}${rules}`;
   const signing = by ?? (kind === "recover" ? { ...to, policy } : before);
   const record = concat(...[1, index + 1, epoch, 0].map((it) => little(it, 8)), Buffer.alloc(64),
     sha256("quorate-engine-state/1", sha256(signing.policy)));
   const entry = `quorate-policy/1\nindex ${index}\nepoch ${epoch}\ntime 0\n` +
     `state sha-256=:${base64(sha256(record))}:\npolicy ${await digestOf(policy)}\n`;
-  const root = sha256([1], Buffer.alloc(32), sha256([0], entry));
+  const path = index.toString(2).match(/1/g).map(() => Buffer.alloc(32));
+  const root = path.reduce((right, left) => sha256([1], left, right), sha256([0], entry));
   const message = concat(`cosignature/v1\ntime 0\n${origin}\n${index + 1}\n${base64(root)}\n`);
   const cosignatures = await Promise.all(signers.map(async (it) =>
     concat(little(it, 2), await signing.witnesses[it].sign(message))));
   const wire = concat(little(index + 1, 8), root, little(signers.length, 4), ...cosignatures,
-    little(entry.length, 4), entry, little(1, 4), Buffer.alloc(32), record);
+    little(entry.length, 4), entry, little(path.length, 4), ...path, record);
   const chain = `${before.chain}end ${kind} ${origin}\ncertificate ${base64(wire)}\n` +
     `policy ${base64(policy)}\nconfig YQ==\n`;
   return { ...to, policy, epoch: epoch + 1, chain };

@@ -105,8 +105,8 @@ export async function digestOf(body) {
   return `sha-256=:${(await sha256(utf8(body))).toString("base64")}:`;
 }
 
-/** Returns a response to a GET, by default of `/`, with a quorum's proof. */
-export async function proveRoot(quorum, { headers }, path = "/") {
+/** Returns the exchange text of a GET whose response is `tea`. */
+export async function exchangeText(headers, path = "/") {
   const [sent, digest] = [new Headers(headers), await digestOf("tea")];
   const lines = [
     ['"@method";req', "GET"], ['"@authority";req', "shop.example"], ['"@path";req', path],
@@ -116,7 +116,12 @@ export async function proveRoot(quorum, { headers }, path = "/") {
   ];
   const text = lines.map(([name, value]) => `${name}: ${value}\n`).join("");
   const names = lines.map(([name]) => name).join(" ");
-  const base = `${text}"@signature-params": (${names});tag="quorate-exchange/1"`;
+  return `${text}"@signature-params": (${names});tag="quorate-exchange/1"`;
+}
+
+/** Returns a response to a GET, by default of `/`, with a quorum's proof. */
+export async function proveRoot(quorum, { headers }, path = "/") {
+  const [base, digest] = [await exchangeText(headers, path), await digestOf("tea")];
   const { head, proof, fields } = await seal(base, quorum);
   const proven = [["content-digest", digest], ...fields(proof(await signatures(quorum, head)))];
   return new Response(Buffer.from("tea"), { headers: proven });

@@ -133,6 +133,8 @@ export interface Soft extends Signed {
   place: Count;
   finalBy: Count;
   synced: boolean;
+  /** A signer was removed, so a saved promise is only as safe as its old key. */
+  ended?: true;
 }
 
 export type Verdict = Proof | ReadProof | Final | Soft;

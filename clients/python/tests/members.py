@@ -27,10 +27,10 @@ class Members:
         self.text += rules if origin == ORIGIN else rules + TENANTS
         self.chain = b"quorate-policies/1\npolicy %s\n" % b64encode(self.text)
 
-    def end(self, seed, kind=b"next", signers=(0, 1, 2), by=None, index=None):
+    def end(self, seed, kind=b"next", signers=(0, 1, 2), by=None, index=None, rules=FLAT):
         """Returns the next members. The last entry's `index` is a power of two."""
         stated = self.epoch + 1, kind, b64encode(sha256(self.text)), b64encode(sha256(b"a"))
-        rules = FLAT + b"# quorate-membership/1 %d %s %s %s\n" % stated
+        rules += b"# quorate-membership/1 %d %s %s %s\n" % stated
         after = Members(seed, rules, stated[0], self.origin)
         signing, index = by or (after if kind == b"recover" else self), index or 1 << self.epoch
         record = struct.pack("<4Q64x", 1, index + 1, self.epoch, 0)
@@ -46,12 +46,12 @@ class Members:
         after.chain = self.chain + b"end %s %s\ncertificate %s\npolicy %s\nconfig YQ==\n" % values
         return after
 
-    def prove(self, request, index=64, epoch=None):
+    def prove(self, request, index=64, epoch=None, body=b"tea"):
         def cosign(signatures):
             signed = enumerate(zip(self.labels, signatures))
             return b"".join(line(b"r%d" % at, key[0] + bytes(8) + it) for at, (key, it) in signed)
 
         return prove(
             request, cosign=cosign, log=self.log, witnesses=self.keys, index=index,
-            epoch=self.epoch if epoch is None else epoch, origin=self.origin,
+            epoch=self.epoch if epoch is None else epoch, origin=self.origin, body=body,
         )

@@ -124,3 +124,13 @@ def test_no_policy_counts_for_an_epoch_after_its_own():
     for epoch in 1, 2:
         with pytest.raises(NotVerified, match="no log key"):
             verify(chain, request, first.prove(request, index=1, epoch=epoch))
+
+
+def test_a_write_that_a_recovery_has_replaced_does_not_verify():
+    first, request = Members(0), Request(b"GET", b"/", b"?", [])
+    recovered = first.end(1, b"recover", index=2)
+    chain = Policy(recovered.chain)
+    assert verify(chain, request, first.prove(request, index=1)).ended
+    assert not verify(chain, request, recovered.prove(request, index=2, epoch=0)).ended
+    with pytest.raises(NotVerified, match="no log key"):
+        verify(chain, request, first.prove(request, index=2))

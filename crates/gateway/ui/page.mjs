@@ -47,8 +47,10 @@ async function refresh(shownSize) {
   byId("of-replica").hidden = isSequencer;
   byId("of-sequencer").hidden = !isSequencer;
   if (isSequencer) {
-    // A sequencer has no log to show.
-    policy ??= await readPolicy();
+    // A sequencer has no log to show, and its `epoch` is the leader's term.
+    const epoch = status.members_epoch;
+    if (policy === undefined || epoch !== policyEpoch) policy = await readPolicy({ epoch });
+    policyEpoch = epoch;
     showSequencer(status);
     return undefined;
   }

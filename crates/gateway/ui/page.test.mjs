@@ -5,6 +5,8 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { test } from "node:test";
+import { endEpoch, firstMembers } from "../../../clients/javascript/test/members.mjs";
+import { rulesWith } from "../../../clients/javascript/test/sequencers.mjs";
 import { findBrowser, openPage } from "./chromium.mjs";
 
 const browser = findBrowser();
@@ -140,4 +142,15 @@ test("the page lists the groups, and verifies another group's response", { skip 
   published["log/checkpoint"] = headOf(other);
   status.last_head = { size: 1 };
   await page.until(`${signed}.includes("origin-differs")`);
+});
+
+test("a sequencer's page follows the chain, and names the new leader", { skip }, async (t) => {
+  const first = await firstMembers(rulesWith(2));
+  const { chain } = await endEpoch(first, { rules: rulesWith(3, 1) });
+  const status = { ...STATUS, members_epoch: 0 };
+  const page = await openWith(t, status, { policy: first.policy, policies: chain });
+  await page.until('document.body.innerText.includes("s0 leads")');
+  Object.assign(status, { members_epoch: 1, leader: 2 });
+  await page.until('document.body.innerText.includes("s2 leads")');
+  assert.equal(await page.run('document.getElementById("checker").elements.policy.value'), chain);
 });

@@ -27,9 +27,11 @@ const {
 const fail = steps.fail;
 
 const SEQUENCERS_MAX = 8;
+/** The limit for all sequencers in the life of a chain. */
+const LINES_MAX = 128;
 const PATH_MAX = 32;
 const NAME = /^[a-z][a-z0-9-]{0,31}$/;
-const LAYER2_PREFIX = "# quorate-layer2/";
+const LAYER2_LINE = /^# quorate-layer2(-removed)?\/(.*)/s;
 const BATCH_PATH = "/.well-known/quorate-layer2/batch";
 const NUMBERS = /** @type {const} */ ([
   "place", "time", "epoch", "first", "next", "clock", "end", "hold",
@@ -51,19 +53,57 @@ const malformed = (what) => fail("receipt-malformed", `the receipt is malformed:
 export async function verifyReceipt({ policy, request, response }) {
   const pinned = await toPolicy(policy);
   const sent = request instanceof Uint8Array ? parseRequest(request) : request;
-  const trusted = await ownerOf(pinned, sent);
-  const sequencers = parseSequencers(trusted.text);
-  sequencers.size > 0 || fail("receipt-no-layer", "the policy names no sequencer");
+  const chain = requireLayer2(await ownerOf(pinned, sent));
   const received = response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
   const final = single(received.fields, "quorate-final");
   if (final !== undefined) {
-    const verdict = await verifyFinal(trusted, parseFinal(final), sent, received);
+    const receipt = parseFinal(final);
+    const signing = requireLayer2(steps.policyOfProof(chain, receipt.entry.epoch, receipt.proof));
+    const verdict = await verifyFinal(signing, receipt, sent, received);
     steps.checkFloor(verdict, received, steps.floorOf(sent));
-    return verdict;
+    return { ...verdict, ...steps.endedMark(chain, signing) };
   }
-  const soft = parseSoft(required(received.fields, "quorate-soft"));
-  return await verifySoft(trusted, sequencers, soft, sent, received);
+  const later = chain.proofs.map((it) => it.policy).reverse();
+  const signing = later.find((it) => !hasRemovedSigner(it, received)) ?? chain.first;
+  return { ...(await verifySoft(signing, sent, received)), ...steps.endedMark(chain, signing) };
 }
+
+/**
+ * Like `verifyReceipt`, but the keys of an ended epoch are not enough.
+ *
+ * @param {{ policy: Policy, request: SentRequest, response: ReceivedResponse }} inputs
+ */
+export async function verifyLiveReceipt({ policy, request, response }) {
+  const verdict = await verifyReceipt({ policy, request, response });
+  if (verdict.ended) await verifySoft((await ownerOf(policy, request)).newest, request, response);
+  return verdict;
+}
+
+/**
+ * Returns whether the soft receipt names a removed sequencer. It checks no signature.
+ *
+ * @param {Parsed} policy
+ * @param {ReceivedResponse} response
+ */
+export function hasRemovedSigner(policy, { fields }) {
+  const sequencers = parseSequencers(policy.text);
+  const { signers } = parseSoft(required(fields, "quorate-soft"));
+  return signers.some(({ name }) => sequencers.get(name)?.isRemoved);
+}
+
+/**
+ * Returns the epoch that the final receipt names, or 0 without one. It checks no signature.
+ *
+ * @param {ReceivedResponse} response
+ */
+export function batchEpoch({ fields }) {
+  const final = single(fields, "quorate-final");
+  return final === undefined ? 0n : parseFinal(final).entry.epoch;
+}
+
+/** @param {Parsed} policy */
+const requireLayer2 = (policy) =>
+  (hasLayer2(policy) ? policy : fail("receipt-no-layer", "the policy names no sequencer"));
 
 /**
  * Returns the request's salt from the receipt that `verifyReceipt` has accepted.
@@ -84,7 +124,7 @@ export function saltOfReceipt({ fields }) {
 export const hasLayer2 = (policy) => sequencerNames(policy).length > 0;
 
 /**
- * Returns the names of a parsed policy's sequencers, in order.
+ * Returns the names of a parsed policy's sequencers by id, including the removed ones.
  *
  * @param {Policy} policy
  */
@@ -124,25 +164,27 @@ export function sentence(verdict) {
  * Parses the sequencers' names and keys from the policy's comments.
  *
  * @param {string} policy
- * @returns {Map<string, Uint8Array>}
+ * @returns {Map<string, { key: Uint8Array, isRemoved: boolean }>}
  */
 function parseSequencers(policy) {
   const sequencers = new Map();
   const seen = new Set();
-  for (const line of policy.split("\n").filter((line) => line.startsWith(LAYER2_PREFIX))) {
-    const [, name = "", encoded = ""] =
-      /^1 (\S+) (\S+)$/.exec(line.slice(LAYER2_PREFIX.length)) ?? [];
+  for (const line of policy.split("\n")) {
+    const [, removed, rest] = LAYER2_LINE.exec(line) ?? [];
+    if (rest === undefined) continue;
+    const [, name = "", encoded = ""] = /^1 (\S+) (\S+)$/.exec(rest) ?? [];
     const key = unbase64(encoded);
-    if (!NAME.test(name) || key?.length !== 32 || !isSoundPoint(key)) {
+    if (!NAME.test(name) || key?.length !== 32 || !isSoundPoint(key) || seen.size >= LINES_MAX) {
       fail("policy-layer2", "a layer 2 line is malformed or unknown");
     }
     if (sequencers.has(name) || seen.has(encoded)) {
       fail("policy-layer2", "two sequencers have the same name or key");
     }
-    sequencers.set(name, key);
+    sequencers.set(name, { key, isRemoved: removed !== undefined });
     seen.add(encoded);
   }
-  if (sequencers.size === 1 || sequencers.size > SEQUENCERS_MAX) {
+  const count = [...sequencers.values()].filter(({ isRemoved }) => !isRemoved).length;
+  if (sequencers.size > 0 && (count < 2 || count > SEQUENCERS_MAX)) {
     fail("policy-layer2", `layer 2 needs 2 to ${SEQUENCERS_MAX} sequencers, or none`);
   }
   return sequencers;
@@ -210,21 +252,21 @@ function parseSoft(value) {
  * Verifies a soft receipt, which has the signatures of the leader and, optionally, its standby.
  *
  * @param {Parsed} policy
- * @param {Map<string, Uint8Array>} sequencers
- * @param {ReturnType<typeof parseSoft>} receipt
  * @param {SentRequest} request
  * @param {ReceivedResponse} response
  * @returns {Promise<Soft>}
  */
-async function verifySoft(policy, sequencers, receipt, request, response) {
+async function verifySoft(policy, request, response) {
+  const sequencers = parseSequencers(policy.text);
+  const receipt = parseSoft(required(response.fields, "quorate-soft"));
   const { id, place, time, epoch, first, next, chain, clock, end, hold, stored, signers } = receipt;
   const range = { first, size: next - first };
   const root = (await outcomesRoot(policy, request, response, receipt, range)) ?? failOther();
   const seal = `${policy.origin}\nepoch ${epoch}\nfirst ${first}\nnext ${next}\nchain ${chain}\n` +
     `outcomes ${root}\nclock ${clock}\nend ${end}\nhold ${hold}\nstored ${stored}\n`;
   for (const [at, { name, kind, signature }] of signers.entries()) {
-    const key = sequencers.get(name);
-    if (key === undefined || (at > 0 && name === signers[0].name)) {
+    const { key, isRemoved } = sequencers.get(name) ?? {};
+    if (key === undefined || isRemoved || (at > 0 && name === signers[0].name)) {
       fail("receipt-stranger", `${name} is not a sequencer in the policy, or signed twice`);
     }
     if (!(await isSigned(key, ascii(`quorate-${kind}/1\n${seal}`), signature))) {

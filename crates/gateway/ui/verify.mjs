@@ -67,7 +67,8 @@ export async function verify({ policy, request, response }) {
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
   const chain = await ownerOf(pinned, sent);
-  const trusted = policyOfHead(chain, received);
+  const trusted = hasProofs(chain)
+    ? policyOfProof(chain, namedEpoch(received), proofText(received)) : chain;
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
@@ -106,7 +107,7 @@ function checkFloor(verdict, received, floor) {
 export async function verifyCheckpoint({ policy, checkpoint }) {
   const [pinned, head] = [await toPolicy(policy), parseNote(checkpoint)];
   const chain = pinned.forOrigin(head.origin) ?? pinned.parts[0];
-  const signing = chain.covering(head.size);
+  const signing = chain.certifying(head.size);
   return { ...(await checkHead(signing, head)), ...endedMark(chain, signing) };
 }
 
@@ -532,6 +533,13 @@ class Policy {
   /** @returns {Policy} The policy whose members sign a head of this size. */
   covering(/** @type {bigint} */ size) {
     return this.proofs.find((end) => size <= end.size)?.previous ?? this.newest;
+  }
+
+  /** Like `covering`, but the new members sign a recovery, which may replace an old entry.
+   * @returns {Policy} */
+  certifying(/** @type {bigint} */ size) {
+    const end = this.proofs.find((it) => it.size === size);
+    return end?.text.startsWith("end recover ") ? end.policy : this.covering(size);
   }
 
   /** @returns {Policy[]} */
@@ -996,11 +1004,9 @@ const namedEpoch = (/** @type {ReceivedResponse} */ { fields }) =>
   number(valuesOf(fields, "quorate-epoch").join()) ?? 0n;
 
 /** A retry proves an entry under a later head, but no policy counts for a later epoch.
- * @type {(chain: Policy, received: ReceivedResponse) => Policy} */
-function policyOfHead(chain, received) {
-  if (!hasProofs(chain)) return chain;
-  const policy = chain.covering(parseProof(proofText(received)).size);
-  const named = namedEpoch(received);
+ * @type {(chain: Policy, named: bigint, proof: string) => Policy} */
+function policyOfProof(chain, named, proof) {
+  const policy = chain.certifying(parseProof(proof).size);
   return (policy.epoch ?? 0) >= named ? policy : chain.at(named) ?? chain.newest;
 }
 
@@ -1245,5 +1251,5 @@ export const steps = {
   parsePolicy, passingHeaders, plain, REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS,
   responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
   uncheckedHeaders, utf8, utf8Bytes, valuesOf,
-  CHAIN_BYTES_MAX, endedMark, mergeChain, namedEpoch,
+  CHAIN_BYTES_MAX, endedMark, mergeChain, namedEpoch, policyOfProof,
 };

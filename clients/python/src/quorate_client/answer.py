@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
 from .errors import FRONT_END, KEY_REUSED, NOT_FINAL, Inconclusive, Refused, refusal, reporting_key
 from .read import READ_PROOF, ReadVerdict, has_read_proof, verify_read
-from .receipt import Promise, members_of, salt_of_receipt, verify_receipt
+from .receipt import Promise, members_of, salt_of_receipt, verify_live_receipt
 from .request import Redirect, key_of, waits_for_final, with_other_key_form
 from .verifier import (
     RESPONSE_FIELDS,
@@ -39,7 +39,7 @@ ENTRY_HEADERS = [b"quorate-" + name for name in b"index epoch time state salt".s
 PROBLEM_BYTES_MAX = 1 << 16
 DEFAULT_TOLERANCE = Tolerance()
 # After these errors, another policy might accept the response.
-SIGNER_CODES = "log-signature-missing", "quorum-missing"
+SIGNER_CODES = "log-signature-missing", "quorum-missing", "receipt-stranger"
 # A gateway can earn these proven refusals with a copy of a request that was executed.
 INCONCLUSIVE = {
     401: ["signature-wrong", "signature-outside-window"],
@@ -124,7 +124,7 @@ def check(
     is_receipt = allows_receipt and has_receipt(response)
     # Old signatures could fit a key that the caller chose.
     is_read = is_key_generated and not is_receipt and has_read_proof(response)
-    verifier = verify_receipt if is_receipt else verify_read if is_read else verify
+    verifier = verify_live_receipt if is_receipt else verify_read if is_read else verify
     essential = without_incidental(request, response, tolerance)
     try:
         verdict = verifier(policy, essential, response)

@@ -1,4 +1,4 @@
-"""Follows changes of members (rule `newest-policy-only`)."""
+"""Follows changes of members (rules `newest-policy-only` and `receipts-follow-epochs`)."""
 
 from __future__ import annotations
 
@@ -8,12 +8,14 @@ from collections.abc import Callable
 from .answer import SIGNER_CODES, Exchange
 from .errors import NoResponse, refusal
 from .read import ReadVerdict
+from .receipt import batch_epoch, has_removed_signer
 from .steps import Steps
 from .verifier import (
     EpochProof,
     NotVerified,
     Policy,
     QuorateError,
+    Response,
     Verdict,
     check_epoch_proof,
     ended_epoch,
@@ -56,11 +58,11 @@ class KnownPolicies:
                 if error.code == FORK:
                     self.forks[origin] = error.message
 
-    def verify_live(
+    def catch_up(
         self, chain: Policy, named: int, check: Callable[[Policy], Exchange], fetch: Steps[bytes]
-    ) -> Steps[Exchange]:
-        """Checks a response that names an epoch. `chain` is its group's, as of the request."""
-        result = result_of(check, chain.newest)
+    ) -> Steps[tuple[Policy, Exchange | QuorateError]]:
+        """Checks under `chain`, and again under a fetched one if the members may have changed."""
+        result = result_of(check, chain)
         lacks_signers = isinstance(result, NotVerified) and result.code in SIGNER_CODES
         if is_behind(chain, named) or lacks_signers:
             try:
@@ -71,19 +73,45 @@ class KnownPolicies:
                     code = "connection-broken" if error.is_unsent else error.code
                     raise NoResponse(code, f"the policies cannot be fetched: {error}") from error
             chain = self.latest(chain)
-            result = result_of(check, chain.newest)
+            result = result_of(check, chain)
         if fork := self.forks.get(chain.origin):
             raise refusal(502, FORK, fork)
+        return chain, result
+
+    def verify_live(
+        self, chain: Policy, named: int, check: Callable[[Policy], Exchange], fetch: Steps[bytes]
+    ) -> Steps[Exchange]:
+        """Checks a response that names an epoch. `chain` is its group's, as of the request."""
+        chain, result = yield from self.catch_up(chain, named, lambda it: check(it.newest), fetch)
         if isinstance(result, QuorateError):
             old = chain.at(named) if named != chain.epoch else None
             if old is None or not has_ended(chain, result_of(check, old)):
                 raise result
         elif is_behind(chain, named):
-            unserved = f"the gateway does not prove who the members of epoch {named} are"
-            raise refusal(502, "policy-unserved", unserved)
+            raise unserved(named)
         elif not has_ended(chain, result):
             return result
         raise refusal(503, "epoch-change", "the members of an ended epoch signed the response")
+
+    def verify_receipt(
+        self, chain: Policy, response: Response, check: Callable[[Policy], Exchange],
+        fetch: Steps[bytes],
+    ) -> Steps[Exchange]:
+        """Checks a sequencer's response. `check` gets the whole chain: a batch can be older."""
+        named = batch_epoch(response)
+        chain, result = yield from self.catch_up(chain, named, check, fetch)
+        if isinstance(result, QuorateError):
+            if result.code == "receipt-stranger" and has_removed_signer(chain, response):
+                raise refusal(503, "epoch-change", "a removed sequencer signed the receipt")
+            raise result
+        if is_behind(chain, named):
+            raise unserved(named)
+        return result
+
+
+def unserved(epoch: int) -> QuorateError:
+    detail = f"the gateway does not prove who the members of epoch {epoch} are"
+    return refusal(502, "policy-unserved", detail)
 
 
 def result_of(check: Callable[[Policy], Exchange], policy: Policy) -> Exchange | QuorateError:

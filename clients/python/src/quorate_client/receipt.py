@@ -29,6 +29,7 @@ from .verifier import (
     check_bound_headers,
     check_floor,
     digest,
+    every,
     exchange,
     exchange_lines,
     floor_of,
@@ -53,7 +54,10 @@ T = TypeVar("T")
 
 NAME = rb"[a-z][a-z0-9-]{0,31}"
 OTHER = "receipt-other", "the receipt is for a different request or response"
+NO_LAYER = "receipt-no-layer", "the policy names no sequencer"
 MARK = b"# quorate-layer2/"
+REMOVED_MARK = b"# quorate-layer2-removed/"
+LINES_MAX = 128  # for all sequencers in the life of a chain
 BATCH = b"/.well-known/quorate-layer2/batch"
 SOFT = (
     b"id place time salt path epoch first next chain clock end hold stored by promise with seal"
@@ -76,6 +80,7 @@ class Promise:
     synced: bool = False  # whether the signers' disks were synced
 
     verified = False  # No quorum has confirmed a promise.
+    ended = False  # If a signer was removed, the promise is only as safe as its old key.
 
     def __str__(self) -> str:
         fresh = "" if self.fresh else ", not fresh"
@@ -91,16 +96,42 @@ class Promise:
 
 def verify_receipt(text: bytes | Policy, request: Request, response: Response) -> Verdict | Promise:
     """Verifies the response's final receipt if it has one, and otherwise its soft receipt."""
-    policy = owner_of(text if isinstance(text, Policy) else Policy(text), request)
-    sequencers = members_of(policy.text)
-    need(sequencers, "receipt-no-layer", "the policy names no sequencer")
+    chain = owner_of(text if isinstance(text, Policy) else Policy(text), request)
+    need(members_of(chain.text), *NO_LAYER)
     final = single(response.fields, b"quorate-final")
     if final is not None:
-        verdict = verify_final(policy, byte_sequence(final), request, response)
+        verdict = verify_final(chain, byte_sequence(final), request, response)
         check_floor(verdict, response, floor_of(request))
         return verdict
+    later = (it.policy for it in reversed(chain.proofs))
+    policy = next((it for it in later if not has_removed_signer(it, response)), chain.first)
     soft = required(response.fields, b"quorate-soft")
-    return verify_soft(policy, sequencers, soft, request, response)
+    promise = verify_soft(policy, members_of(policy.text), soft, request, response)
+    promise.ended = policy is not chain.newest
+    return promise
+
+
+def verify_live_receipt(chain: Policy, request: Request, response: Response) -> Verdict | Promise:
+    """Like `verify_receipt`, but the keys of an ended epoch are not enough."""
+    verdict = verify_receipt(chain, request, response)
+    if verdict.ended:
+        soft = required(response.fields, b"quorate-soft")
+        verify_soft(chain.newest, members_of(chain.text), soft, request, response)
+    return verdict
+
+
+def has_removed_signer(policy: Policy, response: Response) -> bool:
+    """Returns whether the soft receipt names a removed sequencer. It verifies nothing."""
+    soft = b", ".join(every(response.fields, b"quorate-soft"))
+    _, removed = parse_sequencers(policy.text)
+    return not removed.isdisjoint(re.findall(rb", (?:by|with)=(%s)" % NAME, soft))
+
+
+def batch_epoch(response: Response) -> int:
+    """Returns the epoch that the final receipt names, or else 0. It verifies nothing."""
+    text = byte_sequence(b",".join(every(response.fields, b"quorate-final"))) or b""
+    entry = re.match(rb"(?:.*\n){5}entry \S+ (\S+)", text)
+    return (number(entry[1]) or 0) if entry else 0
 
 
 def salt_of_receipt(response: Response) -> bytes:
@@ -114,20 +145,31 @@ def salt_of_receipt(response: Response) -> bytes:
 
 
 def members_of(text: bytes) -> dict[bytes, bytes]:
-    """Parses the sequencers' names and keys from the policy's comments."""
+    """Returns the names and keys of the sequencers that were not removed."""
+    sequencers, removed = parse_sequencers(text)
+    return {name: key for name, key in sequencers.items() if name not in removed}
+
+
+def parse_sequencers(text: bytes) -> tuple[dict[bytes, bytes], set[bytes]]:
+    """Returns all sequencers that a chain has had, and the names of the removed ones."""
     sequencers: dict[bytes, bytes] = {}
+    removed: set[bytes] = set()
     malformed = "policy-layer2", "a layer 2 line is malformed or unknown"
     for line in text.split(b"\n"):
-        if line.startswith(MARK):
-            match = present(re.fullmatch(rb"1 (%s) (\S+)" % NAME, line[len(MARK) :]), *malformed)
+        if line.startswith((MARK, REMOVED_MARK)):
+            rest = line.partition(b"/")[2]
+            match = present(re.fullmatch(rb"1 (%s) (\S+)" % NAME, rest), *malformed)
             key = present(unbase64(match[2], 32), *malformed)
-            need(is_sound(key), *malformed)
+            need(is_sound(key) and len(sequencers) < LINES_MAX, *malformed)
             is_new = match[1] not in sequencers and key not in sequencers.values()
             need(is_new, "policy-layer2", "two sequencers have the same name or key")
             sequencers[match[1]] = key
-    valid = not sequencers or 2 <= len(sequencers) <= 8
-    need(valid, "policy-layer2", f"layer 2 needs 2 to 8 sequencers; found {len(sequencers)}")
-    return sequencers
+            if line.startswith(REMOVED_MARK):
+                removed.add(match[1])
+    count = len(sequencers) - len(removed)
+    valid = not sequencers or 2 <= count <= 8
+    need(valid, "policy-layer2", f"layer 2 needs 2 to 8 sequencers; found {count}")
+    return sequencers, removed
 
 
 def outcome(
@@ -204,16 +246,20 @@ def verify_final(
     answer, rest = take_section(rest, "answer")
     entry = parse_entry(lines[5], batch_exchange)
     proof = Proof(wrapped(b"\n".join(rest)))
-    names, replicas = verify_entry(policy, entry, proof)
-    first, count, outcomes = executed_batch(policy, batch_exchange, answer)
-    leaf, fresh = outcome(policy, request, response, position, time, salt)
+    signing = policy.for_proof(entry.epoch, proof.size)
+    need(members_of(signing.text), *NO_LAYER)
+    names, replicas = verify_entry(signing, entry, proof)
+    first, count, outcomes = executed_batch(signing, batch_exchange, answer)
+    leaf, fresh = outcome(signing, request, response, position, time, salt)
     need(first <= position, "receipt-not-executed", "the position is not in that batch")
     need(root_of(leaf, Inclusion(position - first, count, path)) == outcomes, *OTHER)
-    return Verdict(
+    verdict = Verdict(
         signers=len(names), replicas=replicas, names=names, index=entry.index, epoch=entry.epoch,
         time=entry.time, state=entry.state, size=proof.size, root=proof.root, fresh=fresh,
         development=policy.development, place=position, origin=policy.origin,
     )
+    verdict.ended = signing is not policy.newest
+    return verdict
 
 
 def take_section(lines: list[bytes], name: str) -> tuple[bytes, list[bytes]]:

@@ -18,11 +18,11 @@ from .answer import (
     refusal_in,
 )
 from .as_sent import Tolerance, headers_to_sign
-from .epochs import KnownPolicies
+from .epochs import KnownPolicies, is_behind
 from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
 from .failover import Failover
 from .read import Freshness, ReadVerdict, check_read, with_read
-from .receipt import Promise, members_of, verify_receipt
+from .receipt import Promise, batch_epoch, members_of, verify_receipt
 from .receipt_poll import poll_servers
 from .request import Redirect, Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
 from .rounds import PAUSE_S, Rounds
@@ -41,6 +41,7 @@ from .verifier import (
     Request,
     Response,
     named_epoch,
+    owner_of,
     wrapped,
 )
 
@@ -304,9 +305,11 @@ class Service:
 
         chosen = self.policy_for(response)
         is_followed = self.known.follows(chosen.for_request(send.request) or chosen)
-        if chain is None or not is_followed or (allows_receipt and has_receipt(response)):
+        if chain is None or not is_followed:
             return check_under(chosen.newest)
         fetch = self.fetch_policies(send.server, chain.group_name, deadline)
+        if allows_receipt and has_receipt(response):
+            return (yield from self.known.verify_receipt(chain, response, check_under, fetch))
         return (yield from self.known.verify_live(chain, named_epoch(response), check_under, fetch))
 
     def fetch_policies(self, server: str, group: bytes | None, deadline: float) -> Steps[bytes]:
@@ -342,16 +345,31 @@ class Service:
     ) -> Steps[Exchange]:
         def poll(server: str) -> Steps[Exchange | None]:
             receipt = yield from perform(self.step(server, request, deadline))
-            return None if receipt.status == 202 else self.settled(exchange, receipt)
+            if receipt.status == 202:
+                return None
+            return (yield from self.follow_receipt(server, exchange, receipt, deadline))
 
         return poll_servers(exchange.servers, poll, self.clock, deadline)
 
+    def follow_receipt(
+        self, server: str, exchange: Exchange, receipt: Response, deadline: float
+    ) -> Steps[Exchange]:
+        """Checks a fetched receipt. The members may have changed since the promise."""
+        response = with_final(exchange.response, receipt)
+        chain = owner_of(self.policy_for(response), exchange.request)
+        if not self.known.follows(chain):
+            return self.settled(exchange, receipt)
+        chain, result = yield from self.known.catch_up(
+            chain, batch_epoch(response), lambda _: self.settled(exchange, receipt),
+            self.fetch_policies(server, chain.group_name, deadline),
+        )
+        if isinstance(result, QuorateError):
+            raise result
+        has_learned = result.policy is None or is_behind(result.policy, chain.epoch or 0)
+        return replace(result, policy=self.policy) if has_learned else result
+
     def settled(self, exchange: Exchange, receipt: Response) -> Exchange:
-        if receipt.status != 200:
-            refused = refusal_in(receipt) if is_refusal(receipt) else None
-            raise refused or refusal(receipt.status, "answer-unexpected", "this is not a receipt")
-        headers = [*exchange.response.fields, (b"quorate-final", wrapped(receipt.body))]
-        response = replace(exchange.response, fields=headers)
+        response = with_final(exchange.response, receipt)
         verdict = verify_receipt(self.policy_for(response), exchange.request, response)
         return replace(exchange, verdict=verdict, response=response)
 
@@ -379,6 +397,13 @@ class Service:
         """Waits until a quorum has proven the response to a promised or forced request."""
         wait = self.fetch_forced if exchange.forced else self.fetch_final
         return wait(exchange, max_time)
+
+
+def with_final(response: Response, receipt: Response) -> Response:
+    if receipt.status != 200:
+        refused = refusal_in(receipt) if is_refusal(receipt) else None
+        raise refused or refusal(receipt.status, "answer-unexpected", "this is not a receipt")
+    return replace(response, fields=[*response.fields, (b"quorate-final", wrapped(receipt.body))])
 
 
 def timeouts(

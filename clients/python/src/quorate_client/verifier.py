@@ -631,6 +631,16 @@ class Policy:
         """Returns the policy whose members sign a head of this size."""
         return next((it.policy for it in reversed(self.proofs) if it.size < size), self.first)
 
+    def certifying(self, size: int) -> "Policy":
+        """Like `covering`, but the new members sign a recovery, which may replace an old entry."""
+        recoveries = (it.size for it in self.proofs if it.text.startswith(b"end recover "))
+        return self.covering(size + 1 if size in recoveries else size)
+
+    def for_proof(self, epoch: int, size: int) -> "Policy":
+        """A retry proves an entry under a later head, but no policy counts for a later epoch."""
+        policy = self.certifying(size)
+        return policy if (policy.epoch or 0) >= epoch else self.at(epoch) or self.newest
+
     def with_proofs(self, proofs: Sequence["EpochProof"]) -> "Policy":
         """Returns the chain that starts at this policy. The proofs must be verified."""
         chain = copy.copy(proofs[-1].policy if proofs else self)
@@ -995,12 +1005,10 @@ def named_epoch(response: Response) -> int:
 
 
 def policy_of_head(chain: Policy, response: Response) -> Policy:
-    """A retry proves an entry under a later head, but no policy counts for a later epoch."""
     if not chain.proofs:
         return chain.newest
-    policy = chain.covering(Proof(required(response.fields, b"quorate-proof")).size)
-    named = named_epoch(response)
-    return policy if (policy.epoch or 0) >= named else chain.at(named) or chain.newest
+    proof = Proof(required(response.fields, b"quorate-proof"))
+    return chain.for_proof(named_epoch(response), proof.size)
 
 
 # Saved files

@@ -1,0 +1,133 @@
+"""Tests the receipts of layer 2 while replicas and sequencers change."""
+
+from base64 import b64encode
+from functools import partial
+
+import pytest
+
+from members import FLAT, Members
+from quorate_client import Exchange, NotVerified, Policy, Request, Response, verify_receipt
+from quorate_client.receipt import BATCH, members_of, outcome
+from quorate_client.request import with_other_key_form
+from quorate_client.verifier import byte_sequence, digest, exchange, exchange_lines, sha256, wrapped
+from quorum import ORIGIN, SALT, TIME_MS, new_key, public
+from test_chain_live import UNKNOWN, call, trusting
+from test_service import A
+
+KEYS = [new_key(1000 + it) for it in range(129)]
+REQUEST = Request(b"GET", b"/", b"?", [])
+
+
+def rules_with(count, removed=0):
+    """Lists `count` sequencers, of which the first ones are removed."""
+    return FLAT + b"".join(
+        b"# quorate-layer2%s/1 s%d %s\n" % (b"-removed" * (at < removed), at, b64encode(public(it)))
+        for at, it in enumerate(KEYS[:count])
+    )
+
+
+FIRST = Members(0, rules_with(2))
+SECOND = FIRST.end(1, index=128, rules=rules_with(3, 1))
+THIRD = SECOND.end(2, index=512, rules=rules_with(4, 2))
+RECOVERED = FIRST.end(3, b"recover", index=64, rules=rules_with(2))
+OLD, NEW, UNPROVEN = FIRST.prove, partial(SECOND.prove, index=256), partial(FIRST.prove, epoch=1)
+
+
+def answer(signers, prove, request):
+    """Returns a response with a soft receipt. With `prove`, it also has a final one."""
+    response = Response(200, [(b"content-digest", digest(b"tea"))], b"tea")
+    root = b64encode(outcome(Policy(FIRST.text), request, response, 0, 0, SALT)[0])
+    seal = b"%s\nepoch 9\nfirst 0\nnext 1\nchain %s\noutcomes %s\n" % (ORIGIN, root, root)
+    seal += b"clock 0\nend 0\nhold 0\nstored synced\n"
+    soft = b'id="%032d", place=0, time=0, salt=%s, path=(), epoch=9, ' % (0, wrapped(SALT))
+    soft += b"first=0, next=1, chain=:%s:, clock=0, end=0, hold=0, stored=synced" % root
+    for at, role, kind in zip(signers, (b"by", b"with"), (b"promise", b"seal")):
+        signature = wrapped(KEYS[at].sign(b"quorate-%s/1\n%s" % (kind, seal)))
+        soft += b", %s=s%d, %s=%s" % (role, at, kind, signature)
+    response.fields += [(b"quorate-soft", soft)] if signers else []
+    response.fields += [(b"quorate-final", wrapped(final_text(prove, root)))] if prove else []
+    return response
+
+
+def final_text(prove, root):
+    post = Request(b"POST", BATCH, b"?", [])
+    body = b"quorate-batch/1\nresult executed\nfirst 0\ncount 1\noutcomes %s\n" % root
+    batch = prove(post, body=body)
+    headers, salt = dict(batch.fields), b64encode(SALT)
+    entry = headers[b"quorate-index"], headers[b"quorate-epoch"], TIME_MS
+    text = b"quorate-final/1\nplace 0\ntime 0\nsalt %s\npath\n" % salt
+    text += b"entry %s %s %d %s %s\n" % (*entry, b64encode(sha256(b"state")), salt)
+    covered = exchange(200, exchange_lines(Policy(FIRST.text), post, batch))
+    for name, section in (b"exchange", covered), (b"answer", body):
+        text += b"%s %d\n%s\n" % (name, section.count(b"\n") + 1, section)
+    return text + byte_sequence(headers[b"quorate-proof"])
+
+
+def test_removed_sequencers_do_not_count_but_their_lines_must_be_valid():
+    assert len(members_of(rules_with(128, 120))) == 8
+    valid, keys = rules_with(3, 1), [b64encode(public(it)) for it in KEYS]
+    for text in [
+        rules_with(2, 1), rules_with(2, 2), rules_with(10, 1), rules_with(129, 127),
+        valid.replace(b"removed/1", b"removed/2"), valid.replace(b" s2 ", b" s0 "),
+        valid.replace(keys[2], keys[0]), valid.replace(keys[0], b64encode(bytes(32))),
+    ]:
+        with pytest.raises(NotVerified) as caught:
+            members_of(text)
+        assert caught.value.code == "policy-layer2"
+
+
+def test_a_saved_receipt_verifies_under_the_policy_of_its_signers():
+    for name, given, signers, prove, expected in [
+        ("first pair", THIRD.chain, (0, 1), None, True),
+        ("removed standby", THIRD.chain, (2, 1), None, True),
+        ("current pair", THIRD.chain, (2, 3), None, False),
+        ("never a pair", THIRD.chain, (0, 2), None, "receipt-stranger"),
+        ("no chain", SECOND.text, (0, 1), None, "receipt-stranger"),
+        ("old batch", SECOND.chain, (), OLD, True),
+        ("later head", SECOND.chain, (), partial(NEW, epoch=0), False),
+        ("beyond the end", SECOND.chain, (), partial(OLD, index=256), UNKNOWN),
+        ("later epoch", SECOND.chain, (), UNPROVEN, UNKNOWN),
+        ("discarded", RECOVERED.chain, (), OLD, UNKNOWN),
+    ]:
+        try:
+            result = verify_receipt(given, REQUEST, answer(signers, prove, REQUEST)).ended
+        except NotVerified as error:
+            result = error.code
+        assert result == expected, name
+
+
+def test_a_live_receipt_needs_keys_of_the_newest_policy():
+    for name, given, signers, prove, served, expected in [
+        ("new standby", FIRST.text, (1, 2), None, SECOND.chain, 200),
+        ("unknown standby", FIRST.text, (1, 2), None, b"", "receipt-stranger"),
+        ("removed leader", SECOND.chain, (0, 1), None, b"", "epoch-change"),
+        ("removed standby", SECOND.text, (1, 0), None, b"", "epoch-change"),
+        ("new batch", FIRST.text, (), NEW, SECOND.chain, 200),
+        ("later head", FIRST.text, (), partial(NEW, epoch=0), SECOND.chain, 200),
+        ("unserved", FIRST.text, (0, 1), UNPROVEN, b"", "policy-unserved"),
+        ("old batch", SECOND.chain, (1, 2), OLD, b"", 200),
+        ("old batch and leader", SECOND.chain, (0, 1), OLD, b"", "epoch-change"),
+        ("old batch alone", SECOND.chain, (), OLD, b"", "field-missing"),
+    ]:
+        assert call(trusting(given), partial(answer, signers, prove), served) == expected, name
+
+
+def test_a_retry_with_the_other_form_of_its_key_fetches_the_chain_once():
+    world = trusting(FIRST.text)
+    for _ in range(2):
+        status = call(world, lambda it: answer((1, 2), None, with_other_key_form(it)), SECOND.chain)
+        assert status == 200
+    assert len(world.sent) == 3
+
+
+def test_a_promise_becomes_final_after_its_signer_was_removed():
+    soft = answer((0, 1), None, REQUEST)
+    promised = Exchange(verify_receipt(FIRST.text, REQUEST, soft), REQUEST, soft, [A])
+    for given, prove, served, expected in [
+        (FIRST.text, NEW, SECOND.chain, (200, 1)),
+        (SECOND.chain, OLD, b"", (200, 1)),
+        (FIRST.text, NEW, b"", (UNKNOWN, 0)),
+    ]:
+        world, final = trusting(given), byte_sequence(answer((), prove, REQUEST).fields[-1][1])
+        world.answers[A] = [Response(200, [], final), Response(200, [], served)]
+        assert (world.run(world.service.settle(promised)), world.service.policy.epoch) == expected
