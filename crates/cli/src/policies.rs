@@ -9,7 +9,9 @@ use quorate_client::{Authorities, Call, Endpoint, Ground, Pins, TrustError, Trus
 use quorate_ledger::FileDisk;
 use quorate_proof::{
     MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse, Strict,
-    TlogProof, read::has_read_proof,
+    TlogProof,
+    read::has_read_proof,
+    receipt::{LayerSeats, SoftReceipt, final_receipt},
 };
 use quorate_types::Epoch;
 use std::{path::Path, time::Duration};
@@ -147,19 +149,32 @@ pub(crate) fn named_epoch(response: &ReceivedResponse) -> Epoch {
 
 /// The policy under which a saved response must verify: that of its head, or of its read's epoch.
 pub(crate) fn for_response<'a>(chain: &'a PolicyChain, response: &ReceivedResponse) -> &'a Policy {
+    if let Ok(Some(receipt)) = final_receipt(response) {
+        return receipt.batch.policy_in(chain);
+    }
+    if let Some(Ok(soft)) = header(response, "quorate-soft").map(SoftReceipt::parse) {
+        return for_promise(chain, &soft);
+    }
     let size = || {
         let text = STANDARD.decode(header(response, "quorate-proof")?.trim_matches(':')).ok()?;
         Some(TlogProof::parse(str::from_utf8(&text).ok()?).ok()?.checkpoint.head.size)
     };
-    let named = chain.at(named_epoch(response)).unwrap_or(chain.newest());
-    // No policy counts for an epoch after its own.
-    let is_not_older =
-        |it: &&Policy| MembershipLine::epoch_of(it).is_ok_and(|it| it >= named_epoch(response));
-    size()
-        .filter(|_| !has_read_proof(response))
-        .map(|size| chain.covering(size))
-        .filter(is_not_older)
-        .unwrap_or(named)
+    chain.for_proof(named_epoch(response), size().filter(|_| !has_read_proof(response)))
+}
+
+/// The newest policy that has removed none of a soft receipt's signers.
+fn for_promise<'a>(chain: &'a PolicyChain, soft: &SoftReceipt) -> &'a Policy {
+    let lists_signers = |policy: &&Policy| {
+        let seats = LayerSeats::parse(policy.text()).unwrap_or_default();
+        !soft.second.iter().chain([&soft.promise]).any(|(name, _)| seats.is_removed(name))
+    };
+    chain.later().map(|it| it.1).rfind(lists_signers).unwrap_or(chain.first())
+}
+
+/// Explains why an entry of this epoch may not verify, if a recovery has ended the epoch.
+pub(crate) fn recovery_hint(chain: &PolicyChain, epoch: Epoch) -> Option<String> {
+    let first = chain.end_of(epoch).filter(|it| it.is_recovery())?.certificate.head.size - 1;
+    Some(format!("a recovery has discarded the entries of epoch {epoch} from entry {first} on"))
 }
 
 pub(crate) fn header<'a>(response: &'a ReceivedResponse, name: &str) -> Option<&'a str> {

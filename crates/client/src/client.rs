@@ -5,6 +5,7 @@ mod forward;
 mod layered;
 mod one_key;
 mod read;
+mod receipts;
 
 pub use one_key::Unanswered;
 pub use read::{ProvenRead, ReadAnswer};

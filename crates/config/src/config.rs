@@ -27,7 +27,7 @@ pub use counter::counter_lock_path;
 pub use epochs::MembershipConfig;
 pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
-pub use layer2::{LinkPeer, SequencerTable};
+pub use layer2::{Layer2Membership, LinkPeer, SequencerTable};
 pub use log::LogTable;
 pub use participation::Participation;
 pub use replay_table::chain_limits;
@@ -52,7 +52,7 @@ use quorate_host::{
 use quorate_ledger::Owner;
 use quorate_proof::{
     ChainRules, Hardening, Policy, PolicyChain, PolicyTree, PublicUrl, RequestRules,
-    receipt::LayerMember,
+    receipt::{LayerMember, LayerSeats},
 };
 use quorate_protocol::EngineKind;
 use quorate_replica::bodies::BODY_BYTES_MAX;
@@ -103,7 +103,7 @@ pub struct ConfigFile {
     pub hardening: Option<u32>,
     /// This replica's `id` in `[[members]]`. Required, except in a sequencer's file.
     pub replica: Option<u16>,
-    /// Only in a sequencer's file, in place of `replica`: its position in `layer2`, 0 or 1.
+    /// Only in a sequencer's file, in place of `replica`: its position in `layer2`.
     pub sequencer: Option<u8>,
     /// Only in a sequencer's file: whether responses wait until both sequencers have synced their
     /// disks. Otherwise a request can be lost if both lose power.
@@ -132,8 +132,8 @@ pub struct ConfigFile {
     /// whether this is the first start, which needs all of them, or a lost disk. Shared.
     #[serde(default, skip_serializing_if = "is_default")]
     pub bootstrap: bool,
-    /// Layer 2's two sequencers, each as `NAME KEY` with its seal key in hex. They order all
-    /// requests, including those sent to a replica. Fixed.
+    /// Layer 2's sequencers, each as `NAME KEY` with its seal key in hex. They order all requests,
+    /// including those sent to a replica. `join` appends ` removed` to former ones. Fixed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub layer2: Vec<String>,
     /// The URLs of the sequencers' gateways, in the same order. Used only to show their status.
@@ -383,7 +383,7 @@ pub struct Config {
     bundle: Option<Policy>,
     /// The chains of all groups. It is `None` until the policy file was read.
     tree: Option<Arc<PolicyTree>>,
-    layer2: Vec<LayerMember>,
+    layer2: LayerSeats,
     sequencer_links: Vec<LinkPeer>,
     counter_identities: Vec<quorate_types::PublicKey>,
     instance: Option<InstancePlan>,
@@ -582,7 +582,7 @@ impl Config {
 
     /// Returns layer 2's sequencers. The list is empty if the chain has no layer 2.
     pub fn layer2(&self) -> &[LayerMember] {
-        &self.layer2
+        &self.layer2.all
     }
 
     /// Returns the URLs that clients use, the main one first.

@@ -8,20 +8,25 @@ mod file;
 pub use file::SequencerFile;
 
 use crate::{
-    config::{Config, ConfigError, ConfigFile, LinkPeer, folder_of, read_text},
+    config::{
+        Config, ConfigError, ConfigFile, LinkPeer, epochs::MembershipConfig, folder_of, read_text,
+    },
     kind::FileKind,
+    member::parse_members,
     secrets::SEAL_FILE,
     settings::SharedSettings,
 };
 use quorate_crypto::{Role, SecretKey};
 use quorate_gateway::{GatewayConfig, TlsFiles};
 use quorate_host::{CallRules, program::ProgramPlan};
-use quorate_proof::{Policy, receipt::LayerMember};
+use quorate_proof::{Policy, PolicyChain, receipt::LayerSeats};
+use quorate_replica::epochs::committee_of;
 use quorate_rollup::thresholds::Thresholds;
 use quorate_types::Committee;
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 /// How a sequencer finds the replicas.
@@ -50,10 +55,12 @@ pub struct SequencerProgram {
 pub struct SequencerConfig {
     /// Its position in `sequencers`.
     pub me: u8,
-    /// The chain's policy.
+    /// The chain's first policy.
     pub policy: Policy,
-    /// The two sequencers, in the policy's order.
-    pub sequencers: Vec<LayerMember>,
+    /// Its policies so far.
+    pub policies: Arc<PolicyChain>,
+    /// The sequencers of the newest one.
+    pub sequencers: LayerSeats,
     /// The replicas' committee.
     pub committee: Committee,
     /// The file of the key that signs its seals.
@@ -72,8 +79,8 @@ pub struct SequencerConfig {
     pub operations: Option<SocketAddr>,
     /// The listen address for the other sequencer.
     pub link: SocketAddr,
-    /// The other sequencer.
-    pub peer: LinkPeer,
+    /// The other sequencer of the pair. A spare has none.
+    pub peer: Option<LinkPeer>,
     /// The replicas.
     pub replicas: ReplicaSource,
     /// The gateway's certificate and key.
@@ -90,6 +97,8 @@ pub struct SequencerConfig {
     pub shared: SharedSettings,
     /// The program, if the service is one.
     pub program: Option<SequencerProgram>,
+    /// The checked `quorate.toml`, if it has one.
+    source: Option<Arc<Config>>,
 }
 
 impl SequencerConfig {
@@ -105,25 +114,60 @@ impl SequencerConfig {
         match FileKind::of(&text) {
             FileKind::SequencerToml | FileKind::Unknown => SequencerFile::load(path)?.check(path),
             FileKind::Sequencer | FileKind::Replica => {
-                let mut config = Config::check_either(ConfigFile::parse(&text)?, folder_of(path)?)?;
-                config.check_policy()?;
-                Self::from_config(&config)
+                let config = Config::check_either(ConfigFile::parse(&text)?, folder_of(path)?)?;
+                Self::from_config(&config.in_newest_epoch()?)
             }
         }
     }
 
-    fn from_config(config: &Config) -> Result<Self, ConfigError> {
+    /// Moves to the newest epoch of a verified chain.
+    ///
+    /// # Errors
+    /// [`ConfigError`] if the chain does not fit this configuration.
+    pub fn with_chain(&self, chain: PolicyChain) -> Result<Self, ConfigError> {
+        if let Some(source) = &self.source {
+            return Self::from_config(&Config::clone(source).with_chain(chain)?);
+        }
+        let Some(membership) = MembershipConfig::all(&chain)?.pop() else {
+            return Ok(self.clone());
+        };
+        let links = parse_members(&membership.members)?
+            .into_iter()
+            .map(|it| LinkPeer { address: it.address, key: it.keys.tls });
+        Ok(Self {
+            committee: committee_of(chain.newest()).unwrap_or(self.committee),
+            replicas: ReplicaSource::Links(links.collect()),
+            policies: chain.into(),
+            ..self.clone()
+        })
+    }
+
+    /// The file in which it keeps the policy chain, from the first change of members on.
+    #[must_use]
+    pub fn chain_file(&self) -> PathBuf {
+        self.data.join(quorate_ledger::policies::FILE)
+    }
+
+    /// Whether the newest policy has removed it.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.sequencers.removed.contains(&self.me)
+    }
+
+    pub(crate) fn from_config(config: &Config) -> Result<Self, ConfigError> {
         let file = config.file();
-        let (Some(me), [first, second]) = (file.sequencer, config.sequencer_links()) else {
+        let Some(me) = file.sequencer else {
             let message = "this file configures a replica, not a sequencer";
             return Err(ConfigError::Sequencer(message.to_owned()));
         };
-        let keys = config.keys();
+        let (keys, peer) = (config.keys(), config.layer2_seats().peer_of(me));
         let program = config.program().cloned().zip(config.instance_rules());
         Ok(Self {
             me,
-            policy: config.policy().clone(),
-            sequencers: config.layer2().to_vec(),
+            policy: config.policies().first().clone(),
+            policies: config.policies().clone(),
+            sequencers: config.layer2_seats().clone(),
+            source: Some(config.clone().into()),
             committee: config.committee(),
             seal_key: keys.join(SEAL_FILE),
             tls_key: keys.join(Role::Tls.file_name()),
@@ -133,7 +177,7 @@ impl SequencerConfig {
             gateway: file.listen.gateway,
             operations: Some(file.listen.operations),
             link: file.listen.replica,
-            peer: if me == 0 { second } else { first }.clone(),
+            peer: peer.and_then(|it| config.sequencer_links().get(usize::from(it)).cloned()),
             replicas: ReplicaSource::Links(config.replica_links()),
             tls: config.tls(),
             gateway_config: GatewayConfig {
@@ -165,7 +209,7 @@ impl SequencerConfig {
         };
         let me = usize::from(self.me);
         let seal = read(&self.seal_key, Role::Client)?;
-        if self.sequencers.get(me).map(|sequencer| sequencer.key) != Some(seal.public()) {
+        if self.sequencers.all.get(me).map(|sequencer| sequencer.key) != Some(seal.public()) {
             return Err(not_in_policy(&self.seal_key, self.me));
         }
         if self.tls_key == self.seal_key {
@@ -183,8 +227,7 @@ impl SequencerConfig {
     /// Returns whether the gateway serves plain HTTP beyond loopback. It is never true for a
     /// `sequencer.toml`, which cannot name a certificate.
     pub fn is_exposed(&self) -> bool {
-        let is_quorate_toml = matches!(self.replicas, ReplicaSource::Links(_));
-        is_quorate_toml && self.tls.is_none() && !self.gateway.ip().is_loopback()
+        self.source.is_some() && self.tls.is_none() && !self.gateway.ip().is_loopback()
     }
 }
 

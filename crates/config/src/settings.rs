@@ -144,6 +144,14 @@ impl SharedSettings {
         Self([("service".to_owned(), shared_service(service).to_string())].into())
     }
 
+    /// Returns the settings that no change of members affects.
+    #[must_use]
+    pub fn lasting(mut self) -> Self {
+        let changing = ["members[", "layer2", "public_urls"];
+        self.0.retain(|field, _| !changing.iter().any(|it| field.starts_with(it)));
+        self
+    }
+
     /// Returns the TLS key that all members expect of a sequencer, if it has a table.
     pub(crate) fn sequencer_tls(&self, position: usize) -> Option<PublicKey> {
         parse_key(self.0.get(&sequencer_field(position, "tls"))?.trim_matches('"'))

@@ -6,7 +6,8 @@ use super::{
     instance::{NoAnswer, ServiceInstance},
     program::{Program, kept_layer::KeptLayer},
 };
-use quorate_proof::{ChainRules, Coverage, Policy, receipt::layer_members};
+use crate::{CallRules, LaterEpochs};
+use quorate_proof::{ChainRules, PolicyChain, receipt::layer_members};
 use quorate_replica::{deploy, was_called};
 use quorate_rollup::{
     layered::{PendingEntry, ProgramLayer, Switch},
@@ -26,6 +27,7 @@ pub(super) const LAYER2_TIMEOUT_FACTOR: u32 = 3;
 #[derive(Debug)]
 pub struct Unbatcher {
     layer: ProgramLayer,
+    epochs: LaterEpochs,
     /// The entry after the last one that it was called for.
     next: Index,
     /// The number of entries since then that the instances did not answer.
@@ -37,10 +39,13 @@ pub struct Unbatcher {
 impl Unbatcher {
     /// Creates an unbatcher at genesis. Returns `None` if the policy has no layer 2.
     #[must_use]
-    pub fn of(policy: &Policy, coverage: &Coverage) -> Option<Self> {
+    pub fn of(chain: &PolicyChain, rules: &CallRules) -> Option<Self> {
+        let (policy, epochs) = (chain.first(), rules.epochs.clone());
         let sequencers = layer_members(policy.text()).ok().filter(|it| !it.is_empty())?;
-        let layer = ProgramLayer::new(coverage.clone(), sequencers, policy.clone().into());
-        Some(Self { layer, next: FIRST_INDEX, unanswered: 0, decided: Vec::new() })
+        let mut layer =
+            ProgramLayer::new(rules.coverage.clone(), sequencers, policy.clone().into());
+        chain.later().for_each(|(first, policy)| layer.on_epoch(first, policy));
+        Some(Self { layer, epochs, next: FIRST_INDEX, unanswered: 0, decided: Vec::new() })
     }
 
     /// Returns to genesis, when the instance does.
@@ -114,6 +119,7 @@ impl Unbatcher {
     /// Executes the part of an entry that needs no program.
     pub(super) fn begin(&mut self, call: &Call) -> PendingEntry<'_> {
         self.next = call.index.next();
+        self.epochs.get().iter().for_each(|it| self.layer.on_epoch(it.first, &it.policy));
         self.layer.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX)
     }
 }

@@ -23,6 +23,7 @@ mod thread;
 mod waiters;
 
 use crate::{
+    Ended,
     error::{RunError, fatal::Fatal},
     process::{
         RunOptions, SHUTDOWN_TIMEOUT, Stopping, bind, check_confinement, descriptors, drain,
@@ -33,6 +34,7 @@ use crate::{
 };
 use events::Events;
 use front::{Front, FrontParts};
+use links::{LinkParts, Links};
 use quorate_config::{SequencerConfig, SequencerProgram};
 use quorate_crypto::{KeyLock, SecretKey};
 use quorate_gateway::{GatewayConfig, Limits, SequencerGateway, serve_sequencer_operations};
@@ -45,11 +47,21 @@ use quorate_rollup::{
     sequencer::Settings,
 };
 use quorate_service::Service;
+use quorate_system::files;
 use quorate_types::Digest;
 use std::{path::PathBuf, sync::Arc, thread::JoinHandle, time::Duration};
 use thread::{Driver, DriverParts};
-use tokio::{task::JoinHandle as Task, time::timeout};
+use tokio::{
+    sync::watch,
+    task::JoinHandle as Task,
+    task::block_in_place,
+    time::{sleep, timeout},
+};
 use tracing::{info, warn};
+
+/// How long a removed sequencer tries to post its tail. Replicas ignore it afterwards.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+const LEAVE_POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Runs one sequencer until SIGTERM or SIGINT, or until its parent ends if `with_parent` is set.
 /// `service` is `None` if the service is a program.
@@ -61,14 +73,21 @@ pub fn run_sequencer(
     config: SequencerConfig,
     service: Option<Box<dyn Service>>,
     options: &RunOptions,
-) -> Result<(), RunError> {
-    let fatal = Fatal::of("sequencer");
+) -> Result<Ended, RunError> {
+    let (fatal, mut ended) = (Fatal::of("sequencer"), Ended::Stopped);
     let start = async |stopping| Running::start(config, service, &fatal, stopping).await;
-    run_until_stopped(options, &fatal, start, async |_| std::future::pending().await, Running::stop)
+    let serve = async |running: &mut Running| match running.follow_epochs().await {
+        Ok(reason) => ended = reason,
+        Err(RunError { code, message }) => fatal.halt(code, message),
+    };
+    run_until_stopped(options, &fatal, start, serve, Running::stop)?;
+    Ok(ended)
 }
 
 /// A running sequencer.
 struct Running {
+    config: watch::Sender<SequencerConfig>,
+    links: Links,
     events: Events,
     driver: JoinHandle<()>,
     host: Option<SequencerHost>,
@@ -88,7 +107,7 @@ impl Running {
         let lock = lock_seal_key(&config, &seal)?;
         let tls = config.tls.clone().map(load_certificate).transpose()?;
         let clients = bind(config.gateway).await?;
-        let link_port = links::bind_port(config.me, config.link).await?;
+        let link_port = links::bind_port(&config).await?;
         let operators = match config.operations {
             Some(address) => Some(bind(address).await?),
             None => None,
@@ -108,11 +127,14 @@ impl Running {
         gateway_config.check().map_err(|error| RunError::new("config-value", error))?;
         let signatures = executor.signatures().clone();
         let (events, driver, host) = start_driver(&config, executor, seal.clone(), fatal)?;
-        links::start(&config, &link_key, link_port, &events, signatures.clone())?;
+        let parts =
+            LinkParts { key: link_key, events: events.clone(), signatures: signatures.clone() };
+        let links = Links::start(&config, link_port, parts)?;
+        let newest = watch::Sender::new(config.clone());
         let front = Front::new(FrontParts {
             events: events.clone(),
-            name: config.sequencers[usize::from(config.me)].name.clone(),
-            replicas: config.committee,
+            name: config.sequencers.all[usize::from(config.me)].name.clone(),
+            config: newest.subscribe(),
             versions: host.as_ref().map(SequencerHost::versions),
             disk_use: DiskUse::of(config.data.clone()),
             policy: config.policy,
@@ -133,7 +155,38 @@ impl Running {
             tokio::spawn(serve_sequencer_operations(listener, limits, front, stopping.wait()))
         }));
         info!(sequencer = config.me, gateway = %config.gateway, "running");
-        Ok(Self { events, driver, host, serving, grace, _lock: lock })
+        Ok(Self { config: newest, links, events, driver, host, serving, grace, _lock: lock })
+    }
+
+    /// Follows changes of members until one removes this sequencer, and its tail is final.
+    async fn follow_epochs(&mut self) -> Result<Ended, RunError> {
+        let mut config = self.config.borrow().clone();
+        while !config.is_removed() {
+            let chain = self.links.chain_after(config.policies.epoch()).await;
+            let next = config.with_chain(chain).map_err(|it| RunError::new(it.code(), it))?;
+            let path = next.chain_file();
+            block_in_place(|| files::write(&path, next.policies.text())).map_err(|error| {
+                RunError::new("disk-failed", format!("{}: {error}", path.display()))
+            })?;
+            info!(epoch = next.policies.epoch().0, "the members have changed");
+            self.config.send_replace(next.clone());
+            self.links.enter(&config, &next).await?;
+            config = next;
+        }
+        let posted = async {
+            while self
+                .events
+                .status()
+                .await
+                .is_some_and(|it| it.sequencer.soft > it.sequencer.settled)
+            {
+                sleep(LEAVE_POLL_PERIOD).await;
+            }
+        };
+        if timeout(LEAVE_TIMEOUT, posted).await.is_err() {
+            warn!("this sequencer leaves although its last records are not known to be final");
+        }
+        Ok(Ended::Retired(config.policies.epoch()))
     }
 
     /// Lets open requests finish, stops the sequencer and its program, and syncs its log.
@@ -188,7 +241,7 @@ fn start_driver(
     let settings = Settings {
         me: config.me,
         sequencers: config.sequencers.clone(),
-        policy: Arc::new(config.policy.clone()),
+        policy: Arc::new(config.policies.newest().clone()),
         key,
         synced: config.synced,
         thresholds: config.thresholds,
@@ -198,6 +251,7 @@ fn start_driver(
     getrandom::fill(&mut nonce.0).map_err(|error| RunError::new("key-randomness", error))?;
     let secret_folder = program.and_then(folder_for_missing_secret);
     let node = NodeSettings {
+        policies: config.policies.clone(),
         committee: config.committee,
         install_lag: config.install_lag,
         needs_secret: secret_folder.is_some(),

@@ -45,6 +45,10 @@ impl Tasks {
         Some(running.spawn_on(task, &self.runtime))
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        locked(&self.running).is_none()
+    }
+
     /// Cancels all tasks.
     pub(crate) fn cancel(&self) {
         let _cancelled = locked(&self.running).take();

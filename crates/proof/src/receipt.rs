@@ -25,7 +25,7 @@ pub mod settled;
 pub mod soft;
 
 pub use error::ReceiptError;
-pub use members::{LayerMember, MembersError, layer_lines, layer_members};
+pub use members::{LayerMember, LayerSeats, MembersError, layer_lines, layer_members};
 pub use outcome::{Outcome, outcome_of};
 pub use seal::{Seal, Word};
 pub use settled::{

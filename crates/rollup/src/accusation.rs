@@ -16,7 +16,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_proof::{
     Policy, ReceivedResponse, SentRequest, Strict,
-    receipt::{BatchProof, ReceiptError, Seal, Word, layer_members, outcome_of, verify_soft},
+    receipt::{BatchProof, LayerSeats, ReceiptError, Seal, Word, outcome_of, verify_soft},
     tree::root_from_path,
 };
 use quorate_types::{Digest, Signature, Wire as _};
@@ -118,7 +118,7 @@ impl Statement {
         let (position, seal) = (receipt.place, receipt.seal);
         let (outcome, _) =
             outcome_of(policy, (sent, received), (position, receipt.time, receipt.salt))?;
-        let sequencers = layer_members(policy.text())?;
+        let sequencers = LayerSeats::parse(policy.text())?.all;
         let signed = [(Word::Promise, Some(receipt.promise)), (Word::Seal, receipt.second)];
         let statements = signed.into_iter().filter_map(|(kind, signer)| {
             let (name, signature) = signer?;
@@ -172,7 +172,7 @@ impl OrderProof {
 
 /// Whether a sequencer of the policy signed a seal with this kind of signature.
 fn is_signed(policy: &Policy, signer: u8, seal: &Seal, kind: Word, signature: &Signature) -> bool {
-    let sequencers = layer_members(policy.text()).unwrap_or_default();
+    let sequencers = LayerSeats::parse(policy.text()).unwrap_or_default().all;
     has_signed(&sequencers, signer, seal.text(kind, policy.origin_text()), signature)
 }
 

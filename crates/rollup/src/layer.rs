@@ -117,7 +117,7 @@ pub struct LayerState {
     pub chain: Digest,
     /// The time of the last record.
     pub time: UnixMillis,
-    /// The sequencers that were convicted.
+    /// The sequencers that were convicted or removed.
     pub banned: Vec<u8>,
     /// The queue of forced requests, oldest first.
     pub waiting: Vec<ForcedRequest>,
@@ -126,6 +126,9 @@ pub struct LayerState {
     /// `None` in version 1.
     #[borsh(skip)]
     pub upgraded: Option<UpgradeState>,
+    /// The removed sequencers that may still post their tails, each with the time of its ban.
+    #[borsh(skip)]
+    pub leaving: Vec<(u8, LayerTime)>,
 }
 
 impl Default for LayerState {
@@ -146,6 +149,7 @@ impl Default for LayerState {
             waiting: Vec::new(),
             answered: Vec::new(),
             upgraded: None,
+            leaving: Vec::new(),
         }
     }
 }
@@ -226,7 +230,7 @@ impl LayerState {
         next: u64,
         chain: &Digest,
     ) -> Result<(), SkipReason> {
-        if self.banned.contains(&sequencer) {
+        if self.is_barred(sequencer) {
             return Err(SkipReason::Ended);
         }
         if step == Step::Tick {
@@ -322,7 +326,7 @@ impl LayerState {
     }
 
     fn form_pair(&mut self, sequencers: [u8; 2]) -> Result<(), SkipReason> {
-        if sequencers.iter().any(|sequencer| self.banned.contains(sequencer)) {
+        if sequencers.iter().any(|sequencer| self.is_barred(*sequencer)) {
             return Err(SkipReason::Ended);
         }
         let is_same = |pair: &Pair| sequencers.iter().all(|id| pair.sequencers.contains(id));
@@ -380,6 +384,32 @@ impl LayerState {
     pub fn record_batch(&mut self, next: u64, chain: Digest) {
         (self.next, self.chain) = (next, chain);
         self.renew_lease();
+    }
+
+    /// Whether a sequencer can take no more steps.
+    fn is_barred(&self, sequencer: u8) -> bool {
+        self.banned.contains(&sequencer) || self.leaving.iter().any(|it| it.0 == sequencer)
+    }
+
+    /// Lets a sequencer that the policy has removed post what it has promised, and then bans it
+    /// (rule `removal-gives-notice`).
+    pub fn retire(&mut self, sequencer: u8) {
+        if !self.is_barred(sequencer) {
+            let is_paired = self.pair.is_some_and(|pair| pair.sequencers.contains(&sequencer));
+            if is_paired {
+                self.end_pair();
+            }
+            let until = self.clock.max(self.notice_end).saturating_add(NOTICE_MS);
+            if self.leader == Some(sequencer) && !is_paired {
+                // Nobody else has its tail.
+                self.lease_end = until;
+            }
+            self.leaving.push((sequencer, until));
+        }
+        if self.leaving.iter().any(|&(id, until)| id == sequencer && until <= self.clock) {
+            self.leaving.retain(|it| it.0 != sequencer);
+            self.ban(sequencer);
+        }
     }
 
     /// Bans a convicted sequencer forever.

@@ -4,6 +4,7 @@
 //! state is in the service's replicated map, under keys longer than any that a client can create.
 //! Response texts are replicated and logged, so rewording one breaks the replay of old logs.
 
+mod epochs;
 mod forced;
 mod hosted;
 mod stored;
@@ -24,14 +25,14 @@ use crate::{
         PREFIX, SignedStep, signers,
     },
     record::{ClaimedRecord, Record, RecordRequest, RequestId, chain_digest, fold_digest},
-    rules::LayerRules,
 };
+use epochs::{LayerEpoch, LayerEpochs};
 use quorate_proof::{
     Frontier, Policy,
     receipt::{LayerMember, Outcome, Word},
 };
 use quorate_service::{Context, Service, State};
-use quorate_types::{Digest, Request, Response, UnixMillis, Wire as _};
+use quorate_types::{Digest, Index, Request, Response, UnixMillis, Wire as _};
 use std::sync::Arc;
 
 type Reply = Result<BaseAnswer, SkipReason>;
@@ -40,9 +41,9 @@ type Reply = Result<BaseAnswer, SkipReason>;
 #[derive(Debug)]
 pub struct Layered {
     executor: Executor,
-    sequencers: Vec<LayerMember>,
-    policy: Arc<Policy>,
-    rules: LayerRules,
+    epochs: LayerEpochs,
+    /// The epoch of the entry that is being executed.
+    epoch: Arc<LayerEpoch>,
     /// A cache of the key table, with the chain digest that it belongs to. If the state has another
     /// digest, the table is loaded from the state again.
     keys: Option<(Digest, KeyTable)>,
@@ -54,7 +55,7 @@ struct Transaction<'a> {
     keys: KeyTable,
     state: &'a mut State,
     now: UnixMillis,
-    entry: quorate_types::Index,
+    entry: Index,
     /// The work that remains for a program's instance.
     pending: &'a mut hosted::PendingWork,
 }
@@ -67,7 +68,7 @@ impl Transaction<'_> {
 }
 
 impl Layered {
-    /// Wraps a service. `sequencers` are the ones that `policy` names.
+    /// Wraps a service. `sequencers` are the ones that the chain's first `policy` names.
     pub fn new(
         service: Box<dyn Service>,
         sequencers: Vec<LayerMember>,
@@ -78,7 +79,8 @@ impl Layered {
 
     fn with(executor: Executor, sequencers: Vec<LayerMember>, policy: Arc<Policy>) -> Self {
         let executor = executor.under(&policy);
-        Self { executor, sequencers, rules: LayerRules::of(&policy), policy, keys: None }
+        let epochs = LayerEpochs::new(sequencers, policy);
+        Self { executor, epoch: epochs.at(Index(0)), epochs, keys: None }
     }
 
     fn answer(&mut self, tx: &mut Transaction<'_>, request: &Request) -> Response {
@@ -120,7 +122,7 @@ impl Layered {
     /// Whether a sequencer that is not banned signed a request with its seal key.
     fn is_by_sequencer(&self, tx: &Transaction<'_>, request: &Request) -> bool {
         let key = request.signature.as_ref().map(|signature| signature.key);
-        let mut sequencers = (0..).zip(&self.sequencers);
+        let mut sequencers = (0..).zip(&self.epoch.seats.all);
         sequencers.any(|(id, known)| Some(known.key) == key && !tx.layer.banned.contains(&id))
             && self.executor.signatures().verify(request)
     }
@@ -142,8 +144,8 @@ impl Layered {
         if (batch.seal.next, batch.seal.chain) != (next, chain) {
             return Err(SkipReason::Malformed);
         }
-        let text = batch.seal.text(Word::Seal, self.policy.origin_text());
-        let signers = signers(&self.sequencers, &text, &batch.signatures);
+        let text = batch.seal.text(Word::Seal, self.epoch.policy.origin_text());
+        let signers = signers(&self.epoch.seats.all, &text, &batch.signatures);
         if signers.is_empty() {
             return Err(SkipReason::Unsigned);
         }
@@ -162,7 +164,7 @@ impl Layered {
             tx.check_waiting(&records)?;
         }
         if self.executor.is_program() {
-            tx.check_switches(&self.rules, &records)?;
+            tx.check_switches(&self.epoch.rules, &records)?;
         }
         Ok((batch, records))
     }
@@ -191,7 +193,7 @@ impl Layered {
         record: Option<&ClaimedRecord>,
     ) -> Outcome {
         let outcome = self.fill_position(tx, position, record);
-        if self.executor.is_program() && self.rules.is_checkpoint(position + 1) {
+        if self.executor.is_program() && self.epoch.rules.is_checkpoint(position + 1) {
             tx.note_switch(position + 1, None);
         }
         outcome
@@ -267,10 +269,10 @@ impl Layered {
 
     fn handle_step(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> Reply {
         let signed = SignedStep::from_wire(body, 4096).map_err(|_| SkipReason::Malformed)?;
-        let is_valid = signed.is_valid(&self.sequencers, self.policy.origin_text());
+        let is_valid = signed.is_valid(&self.epoch.seats.all, self.epoch.policy.origin_text());
         let signer = match signed.step {
             // Older builds cannot decode these steps, and their logs must replay equally.
-            Step::Upgrade(version) if !is_valid || version > self.rules.version() => {
+            Step::Upgrade(version) if !is_valid || version > self.epoch.rules.version() => {
                 return Err(SkipReason::Malformed);
             }
             Step::Yield(_) if !is_valid || tx.layer.version() == 1 => {
@@ -290,13 +292,13 @@ impl Layered {
 
     fn convict(&mut self, tx: &mut Transaction<'_>, body: &[u8]) -> Reply {
         if let Ok(accusation) = Accusation::from_wire(body, BATCH_BYTES_MAX)
-            && accusation.check(&self.policy).is_ok()
+            && accusation.check(&self.epoch.policy).is_ok()
         {
             tx.layer.ban(accusation.sequencer);
             return Ok(BaseAnswer::default());
         }
         let evidence = Evidence::from_wire(body, 4096).map_err(|_| SkipReason::Malformed)?;
-        if !evidence.is_valid(&self.sequencers, self.policy.origin_text()) {
+        if !evidence.is_valid(&self.epoch.seats.all, self.epoch.policy.origin_text()) {
             return Err(SkipReason::Unsigned);
         }
         tx.layer.ban(evidence.sequencer);
@@ -314,10 +316,12 @@ impl Layered {
         let mut layer = stored::load_layer(state);
         let keys = match self.keys.take() {
             Some((chain, keys)) if chain == layer.chain && keys.next() == layer.next => keys,
-            _ => stored::load_keys(state, KeyWindow::of(&self.policy), &layer),
+            _ => stored::load_keys(state, KeyWindow::of(&self.epoch.policy), &layer),
         };
         let before = layer.next;
         layer.advance(now);
+        self.epoch = self.epochs.at(entry);
+        self.epoch.seats.removed.iter().for_each(|it| layer.retire(*it));
         let mut tx = Transaction { layer, keys, state, now, entry, pending };
         let response = self.answer(&mut tx, request);
         let Transaction { mut layer, mut keys, state, .. } = tx;
@@ -330,6 +334,10 @@ impl Layered {
 impl Service for Layered {
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
         self.handle_entry(cx, request, &mut hosted::PendingWork::default())
+    }
+
+    fn on_epoch(&mut self, first: Index, policy: &str) {
+        self.epochs.add(first, policy);
     }
 
     fn coverage(&self) -> (Vec<String>, Vec<String>) {

@@ -15,13 +15,16 @@ use crate::{
     units::Position,
 };
 use bytes::Bytes;
+use quorate_proof::PolicyChain;
 use quorate_replica::checkpoints::{PackedState, ProgramSecret};
 use quorate_types::{Committee, Digest, Index, Refusal, ReplicaId, Request, Wire as _};
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 /// How a sequencer uses the base layer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct NodeSettings {
+    /// The policies so far.
+    pub policies: Arc<PolicyChain>,
     /// The replicas.
     pub committee: Committee,
     /// A sequencer that lags by more entries installs the replicas' state instead of reading them.
@@ -57,6 +60,8 @@ pub enum NodeInput {
     /// The result of [`NodeEffect::AdoptCheckpoint`]: the first entry after the checkpoint, and the
     /// layer's saved state in it. `None` if a write failed or the file's hash is wrong.
     Adopted(Option<(Index, Bytes)>),
+    /// A later epoch has begun, with these replicas. All links to replicas are down.
+    Epoch(Arc<PolicyChain>, Committee),
     /// Time has passed. It is due every 20 ms.
     Timer,
 }
@@ -126,10 +131,10 @@ impl SequencerNode {
         checkpoint: Checkpoint,
         wal: impl IntoIterator<Item = WalRecord>,
     ) -> Self {
-        let NodeSettings { committee, install_lag, needs_secret, nonce } = node;
-        let (policy, is_program) = (settings.policy.clone(), executor.is_program());
+        let NodeSettings { policies, committee, install_lag, needs_secret, nonce } = node;
+        let is_program = executor.is_program();
         let base =
-            ClientSettings { policy, committee, is_program, install_lag, needs_secret, nonce };
+            ClientSettings { policies, committee, is_program, install_lag, needs_secret, nonce };
         let sequencer = Sequencer::new(settings, executor, checkpoint, wal);
         Self { sequencer, base: BaseClient::new(base), inputs: VecDeque::new() }
     }
@@ -159,6 +164,10 @@ impl SequencerNode {
                 self.run_client(now, ClientInput::Link(replica, is_up), out);
             }
             NodeInput::Adopted(result) => self.run_client(now, ClientInput::Adopted(result), out),
+            NodeInput::Epoch(policies, committee) => {
+                self.inputs.push_back(Input::Epoch(policies.newest().clone().into()));
+                self.run_client(now, ClientInput::Epoch(policies, committee), out);
+            }
             NodeInput::Timer => {
                 self.run_client(now, ClientInput::Timer, out);
                 self.inputs.push_back(Input::Timer);

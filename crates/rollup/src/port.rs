@@ -8,9 +8,13 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use quorate_proof::receipt::{BatchProof, Seal, SoftReceipt};
+use quorate_proof::{
+    Policy,
+    receipt::{BatchProof, Seal, SoftReceipt},
+};
 use quorate_service::State;
 use quorate_types::{Call, Digest, Index, Refusal, Request, Response, Signature, UnixMillis};
+use std::sync::Arc;
 
 /// Identifies a client that waits for an answer.
 pub type Ticket = u64;
@@ -60,6 +64,8 @@ pub enum Input {
     Instance(InstanceEvent),
     /// The result of [`Effect::ReadAcceptance`].
     Acceptance(Index, bool),
+    /// A change of members has led to this policy.
+    Epoch(Arc<Policy>),
     /// Time has passed.
     Timer,
 }

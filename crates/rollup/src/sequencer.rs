@@ -121,7 +121,7 @@ impl Sequencer {
             Input::PostAnswered { post, answer, proof } => self.on_answer(post, &answer, *proof),
             Input::Fetched(entry, request) => self.on_fetched(entry, request),
             Input::Forced(ticket, result) => self.on_forced(ticket, result),
-            Input::LogSize(size) => self.base.on_log_size(size, self.role.follows()),
+            Input::LogSize(size) => self.base.on_log_size(size, self.role.kind()),
             Input::BaseRead(derived, answer) => self.on_base_read(derived, &answer),
             Input::ReadBegan(answer) => self.adopt_version(&answer.layer),
             Input::Derived(derived, next) => self.on_derived(derived, next),
@@ -133,6 +133,7 @@ impl Sequencer {
             Input::Acceptance(entry, is_accepted) => {
                 self.instance.on_acceptance(entry, is_accepted, &self.tail, &mut self.cx)
             }
+            Input::Epoch(policy) => self.on_epoch(policy),
             Input::Timer => {}
         }
         self.update_role();
@@ -368,6 +369,7 @@ impl Sequencer {
                     self.base.read(&mut self.cx);
                 }
             }
+            Role::Spare => self.read_as_spare(),
             Role::Looking(_) | Role::Broken => {}
         }
     }

@@ -56,7 +56,7 @@ pub use rng::Rng;
 pub use services::{ServiceNameError, Services};
 pub use state::{CHUNKS, State};
 
-use quorate_types::{Request, Response};
+use quorate_types::{Index, Request, Response};
 
 /// A deterministic web service.
 ///
@@ -78,6 +78,10 @@ pub trait Service: Send {
     fn coverage(&self) -> (Vec<String>, Vec<String>) {
         (Vec::new(), Vec::new())
     }
+
+    /// Announces the policy that applies from the entry `first` on, after a change of members. It
+    /// may be repeated, and earlier entries may still follow. Few services need it.
+    fn on_epoch(&mut self, _first: Index, _policy: &str) {}
 }
 
 impl<S: Service + ?Sized> Service for Box<S> {
@@ -87,6 +91,10 @@ impl<S: Service + ?Sized> Service for Box<S> {
 
     fn coverage(&self) -> (Vec<String>, Vec<String>) {
         (**self).coverage()
+    }
+
+    fn on_epoch(&mut self, first: Index, policy: &str) {
+        (**self).on_epoch(first, policy);
     }
 }
 

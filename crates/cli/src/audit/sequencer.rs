@@ -20,7 +20,6 @@ use serde::Serialize;
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 /// How often a folder is read while its sequencer replaces files.
@@ -90,7 +89,7 @@ impl SequencerFolder {
 
     pub(crate) fn audit(self, policy: Policy, services: &Services) -> AuditResult<SequencerReport> {
         let Self { config, data } = self;
-        if policy.text() != config.policy.text() {
+        if policy != config.policy && config.policies.later().all(|it| *it.1 != policy) {
             let reason = "the sequencer's policy is not the trusted one";
             return Err(Finding::new("foreign-data", reason).into());
         }
@@ -111,7 +110,7 @@ impl SequencerFolder {
         }
         let (checkpoint, records) = read?;
         let origin = policy.origin_text().to_owned();
-        let summary = audit(Arc::new(policy), config.sequencers, executor, checkpoint, records)
+        let summary = audit(&config.policies, executor, checkpoint, records)
             .map_err(|defect| Finding::new(code_of(&defect), defect))?;
         Ok(SequencerReport {
             verified: true,

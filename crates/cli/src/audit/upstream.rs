@@ -137,7 +137,7 @@ impl FreshInstance {
             hardening: quorate_proof::Hardening::of_policy(policies.first().text()),
         };
         let instance = ServiceInstance::new(endpoint, rules.clone());
-        let layer2 = Unbatcher::of(policies.first(), &rules.coverage);
+        let layer2 = Unbatcher::of(policies, &rules);
         Ok(Self {
             url,
             policies: policies.clone(),

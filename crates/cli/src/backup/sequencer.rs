@@ -94,7 +94,7 @@ impl SequencerManifest {
             return Err(Failure::usage("backup-other-member", message)
                 .hint("without a backup, the sequencer fetches the state from the replicas"));
         }
-        let key = config.sequencers[usize::from(config.me)].key;
+        let key = config.sequencers.all[usize::from(config.me)].key;
         let signature = STANDARD.decode(&manifest.signature).ok().and_then(|it| it.try_into().ok());
         if !signature.is_some_and(|it| Strict.check(&key, &manifest.statement(), &Signature(it))) {
             let message = "the manifest was changed: it lacks this sequencer's signature";

@@ -137,6 +137,9 @@ impl Bench {
             let options = Options { authorities: authorities.clone(), ..Options::default() };
             Rc::new(Audit::new(Client::new(policy.into(), Vec::new(), options), targets.clone()))
         });
+        if let Some(audit) = &audit {
+            audit.update_policies().await;
+        }
         let auditing =
             audit.clone().map(|audit| local.spawn_local(async move { audit.run().await }));
         for index in (0..targets.len()).cycle().take(self.connections as usize) {

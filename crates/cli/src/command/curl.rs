@@ -18,7 +18,9 @@ use quorate_client::{
     Assurance, Call, Client, Endpoint, Ground, LayeredAnswer, LayeredError, Options, ProvenRead,
     ReadAnswer, SendError, TransportError, Trusted, Url, receipt::NOT_LEADING, served_policy,
 };
-use quorate_proof::{ReadKind, ReceivedResponse, SentRequest, write_request, write_response};
+use quorate_proof::{
+    MembershipLine, ReadKind, ReceivedResponse, SentRequest, write_request, write_response,
+};
 use serde::Serialize;
 use std::{
     io::IsTerminal as _,
@@ -361,7 +363,12 @@ impl Curl {
             url.endpoint,
             path.display()
         );
-        let hint = format!("this is a different cluster, or it was set up again{forget}");
+        let hint = match MembershipLine::of(&served) {
+            Ok(Some(_)) if served.origin_text() == trusted.policy.origin_text() => {
+                format!("after a recovery, get the new policy.txt from the operators{forget}")
+            }
+            _ => format!("this is a different cluster, or it was set up again{forget}"),
+        };
         Some(Failure::not_verified("policy-changed", message).hint(hint))
     }
 

@@ -10,7 +10,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
-use quorate_config::{Config, joint::late::LateMember};
+use quorate_config::{InitError, joint::late::LateMember};
 use quorate_host::program::Preamble;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
 use quorate_replica::epochs::approval::{Approvals, REQUEST_BYTES_MAX};
@@ -64,7 +64,48 @@ impl Join {
         if path.exists() {
             console.note(format_args!("note: {} exists, and stays as it is", path.display()));
         }
-        let config = self.wait_until_listed(&member, console)?;
+        if member.program.is_some() && self.dir.join("program").exists() {
+            console.note(
+                "note: the program's files stay too; to correct them before this member has voted, \
+                 stop it, delete quorate.toml, program, program.linked and data, and join again",
+            );
+        }
+        let exposed = match member.is_sequencer() {
+            true => self.join_sequencer(&member, console)?,
+            false => self.join_replica(&member, console)?,
+        };
+        if !console.is_json() {
+            console.note(format_args!(
+                "start it with\n  {} start --config {}",
+                program.name(),
+                path.display()
+            ));
+            if exposed {
+                print_tls_advice(program, console);
+            }
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Returns whether the gateway is exposed.
+    fn join_sequencer(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
+        let config = self.wait_until_listed(console, |chain, _| member.join_sequencer(chain))?;
+        if config.is_removed() {
+            return Err(Failure::failed("retired", "this sequencer was removed from the cluster"));
+        }
+        let (me, epoch, exposed) = (config.me, config.policies.epoch(), config.is_exposed());
+        let json = json!({
+            "sequencer": me, "epoch": epoch.0, "exposed": exposed,
+            "config": member.config_path().to_string_lossy(),
+        });
+        console.result(&json, format!("sequencer s{me} in epoch {epoch}"));
+        Ok(exposed)
+    }
+
+    /// Returns whether the gateway is exposed.
+    fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
+        let path = member.config_path();
+        let config = self.wait_until_listed(console, |chain, next| member.join(chain, next))?;
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
         }
@@ -90,17 +131,7 @@ impl Join {
             None => format!("replica {me} in epoch {epoch}"),
         };
         console.result(&json, text);
-        if !console.is_json() {
-            console.note(format_args!(
-                "start it with\n  {} start --config {}",
-                program.name(),
-                path.display()
-            ));
-            if exposed {
-                print_tls_advice(program, console);
-            }
-        }
-        Ok(Exit::Done)
+        Ok(exposed)
     }
 
     /// Extends the chain, and returns the proposal that a quorum of its newest members accepts.
@@ -124,7 +155,11 @@ impl Join {
         Ok(accepted.map(|it| NextEpoch::clone(&it.next)))
     }
 
-    fn wait_until_listed(&self, member: &LateMember, console: &Console) -> Result<Config, Failure> {
+    fn wait_until_listed<T>(
+        &self,
+        console: &Console,
+        join: impl Fn(&PolicyTree, Option<&NextEpoch>) -> Result<Option<T>, InitError>,
+    ) -> Result<T, Failure> {
         let given = self.policy.given().ok_or_else(|| {
             Failure::usage("policy-needed", "joining needs a trusted policy")
                 .hint("get it from a member, and pass it with --policy")
@@ -133,8 +168,7 @@ impl Join {
         let (started, mut reported) = (Instant::now(), None);
         loop {
             let obstacle = match block_on(self.fetch(&mut chain, &endpoint))? {
-                Ok(accepted) => match member
-                    .join(&chain, accepted.as_ref())
+                Ok(accepted) => match join(&chain, accepted.as_ref())
                     .map_err(|error| failure(&error))?
                 {
                     Some(config) => return Ok(config),

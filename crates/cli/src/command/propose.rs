@@ -73,6 +73,47 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
+    /// Add a spare sequencer, which joins the pair when one of those two is removed
+    #[command(after_help = "Examples:\n  \
+        quorate propose add-sequencer --member s.toml --config replica/quorate.toml")]
+    AddSequencer {
+        /// The new sequencer's file, from `quorate member new --sequencer`
+        #[arg(long, value_name = "FILE")]
+        member: PathBuf,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove a sequencer. At least two must stay
+    #[command(after_help = "Examples:\n  \
+        quorate propose remove-sequencer s1 --config replica/quorate.toml")]
+    RemoveSequencer {
+        /// The sequencer that leaves, such as s1
+        sequencer: String,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Remove a sequencer and add one
+    #[command(after_help = "Examples:\n  \
+        quorate propose replace-sequencer s1 --member s.toml --config replica/quorate.toml")]
+    ReplaceSequencer {
+        /// The sequencer that leaves, such as s1
+        sequencer: String,
+        /// The new sequencer's file, from `quorate member new --sequencer`
+        #[arg(long, value_name = "FILE")]
+        member: PathBuf,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Let the sequencers raise the version of layer 2
+    #[command(after_help = "Examples:\n  \
+        quorate propose layer2-version 2 --config replica/quorate.toml")]
+    Layer2Version {
+        /// The highest version to allow
+        #[arg(value_name = "VERSION")]
+        highest: u32,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
@@ -116,6 +157,16 @@ impl Propose {
             Self::ReplaceSite { site, member, common } => {
                 (Change::Site { leaves: Some(site), members: member }, common)
             }
+            Self::AddSequencer { member, common } => {
+                (Change::Sequencer { leaves: None, member: Some(member) }, common)
+            }
+            Self::RemoveSequencer { sequencer, common } => {
+                (Change::Sequencer { leaves: Some(sequencer), member: None }, common)
+            }
+            Self::ReplaceSequencer { sequencer, member, common } => {
+                (Change::Sequencer { leaves: Some(sequencer), member: Some(member) }, common)
+            }
+            Self::Layer2Version { highest, common } => (Change::LayerVersion(highest), common),
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)

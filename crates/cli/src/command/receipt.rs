@@ -5,7 +5,7 @@ use crate::{
     trust, verdict,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_client::Endpoint;
+use quorate_client::{Client, Endpoint, Options};
 use quorate_proof::{
     SentRequest, Strict,
     receipt::{FinalReceipt, ReceiptError, verify_final},
@@ -102,7 +102,10 @@ impl Receipt {
         let trusted = self.policy.find(endpoint).await?;
         let not_verified = |error: ReceiptError| Failure::not_verified(error.code(), &error);
         let receipt = FinalReceipt::parse(text).map_err(not_verified)?;
-        let policy = &trusted.policy;
+        let options = Options { authorities: self.policy.authorities(), ..Options::default() };
+        let client = Client::new(trusted.policy.clone().into(), Vec::new(), options);
+        let client = client.with_policies(crate::policies::trusted(&trusted)?.into());
+        let policy = &client.policy_for_batch(endpoint, &receipt.batch).await;
         if let Some(dir) = &self.save {
             let verdict = add_to_saved(dir, &receipt, policy)?;
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);

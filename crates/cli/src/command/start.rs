@@ -46,10 +46,7 @@ impl Start {
                 Failure::failed(error.code, error.message).blame_setting(changed_settings(&config))
             })
         })?;
-        match ended {
-            Ended::Stopped => Ok(Exit::Done),
-            Ended::Retired(epoch) => Ok(report_retired(epoch, console)),
-        }
+        Ok(report(ended, console))
     }
 
     /// Runs a sequencer until a signal stops it.
@@ -70,7 +67,7 @@ impl Start {
             quorate_node::run_sequencer(config, service, options)
                 .map_err(|error| Failure::failed(error.code, error.message))
         })
-        .map(|()| Exit::Done)
+        .map(|ended| report(ended, console))
     }
 
     /// Calls `run` with the log open, unless the gateway is exposed without the operator's consent.
@@ -96,7 +93,8 @@ impl Start {
     }
 }
 
-fn report_retired(Epoch(epoch): Epoch, console: &Console) -> Exit {
+fn report(ended: Ended, console: &Console) -> Exit {
+    let Ended::Retired(Epoch(epoch)) = ended else { return Exit::Done };
     let text = format!("retired: epoch {epoch} does not list this member's keys");
     console.result(&serde_json::json!({ "retired": true, "epoch": epoch }), text);
     Exit::Done

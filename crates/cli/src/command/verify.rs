@@ -133,7 +133,9 @@ impl Verify {
         let unverified = |error: VerifyError| {
             let hint = "the members have changed; get all policies with `quorate policy chain`";
             Failure {
-                hint: is_other_epoch.then(|| hint.to_owned()),
+                hint: is_other_epoch
+                    .then(|| hint.to_owned())
+                    .or(policies::recovery_hint(chain, policies::named_epoch(&received))),
                 ..Failure::not_verified(error.code(), error)
             }
         };

@@ -96,7 +96,10 @@ impl<'a> Consortium<'a> {
     }
 
     fn join(&mut self, folder: u16, program: &[&str]) {
-        let url = self.url(*self.running.keys().nth(1).unwrap());
+        self.join_at(&self.url(*self.running.keys().nth(1).unwrap()), folder, program);
+    }
+
+    fn join_at(&mut self, url: &str, folder: u16, program: &[&str]) {
         self.run_with(&format!("join {url} --policy {POLICY} --dir cluster/r{folder}"), program)
             .exits(0);
         self.launch(folder);
@@ -147,9 +150,13 @@ fn start_program<'a>(user: &'a User, port: u16, options: &str) -> Consortium<'a>
     Consortium::start(user, port, &[0, 1, 2, 3])
 }
 
-fn init_program(user: &User, port: u16, options: &str) {
+fn write_program(user: &User) {
     fs::create_dir(user.path("app")).unwrap();
     user.write("app/app.py", include_str!("../../testdata/sessions.py"));
+}
+
+fn init_program(user: &User, port: u16, options: &str) {
+    write_program(user);
     let init = format!("init --dir cluster --name shop.example --port {port} {options}");
     user.run(&[&init.split(' ').collect::<Vec<_>>(), &PROGRAM[..]].concat()).exits(0);
 }
@@ -347,6 +354,12 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     assert!(instance.is_string() && members.status(3)["copy"]["url"] == instance);
     assert_ne!(fs::read(user.path("cluster/r0/keys/vote.key")).unwrap(), old_key);
     assert_eq!(members.status(4)["replica"], 1);
+    // A lost configuration is written again, with rotated keys and beside the program's files.
+    members.new_member(9);
+    fs::copy(user.path("cluster/r9/member.toml"), user.path("cluster/r0/member.toml")).unwrap();
+    fs::rename(user.path(&config(0)), user.path("lost.toml")).unwrap();
+    members.run_with(&format!("join {url} --policy {POLICY} --dir cluster/r0"), &PROGRAM).exits(0);
+    fs::rename(user.path("lost.toml"), user.path(&config(0))).unwrap();
 
     // The new secret counts from this deployment on, so a replay with the old one differs.
     user.write("app/version", "2");
@@ -378,7 +391,7 @@ fn new_members_continue_from_a_backup_once_clients_trust_them() {
     let [old, new] = [0, 4].map(|it| format!("-H Cookie:{session} {}/count", members.url(it)));
     curl(POLICY, &old).exits(0);
     members.operate(0, "snapshot backup").exits(0);
-    assert_eq!(curl(POLICY, &old).exits(0).stdout, "2");
+    assert_eq!(curl(POLICY, &format!("--save lost {old}")).exits(0).stdout, "2");
     (0..4).for_each(|it| members.kill(it));
 
     (4..8).for_each(|it| members.new_member(it));
@@ -408,6 +421,10 @@ fn new_members_continue_from_a_backup_once_clients_trust_them() {
     let chain = "cluster/r4/policy.txt";
     assert_eq!(curl(chain, &new).exits(0).stdout, "2", "the write after the backup is lost");
     assert_eq!(curl(POLICY, &new).exit, 3);
+    let lost = "--request lost/request.http --response lost/response.http";
+    assert!(
+        user.line(&format!("verify --policy {chain} {lost}")).exits(3).stderr.contains("recovery")
+    );
     // One starts from its snapshot of the forced slot, and one fetches that slot.
     members.kill(5);
     members.kill(6);

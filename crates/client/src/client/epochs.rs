@@ -71,7 +71,7 @@ impl KnownPolicies {
 pub(super) struct Attempt<'a> {
     pub(super) endpoint: &'a Endpoint,
     /// An answer under this chain's newest policy counts, even if the epoch ends meanwhile.
-    chain: Option<Arc<PolicyTree>>,
+    pub(super) chain: Option<Arc<PolicyTree>>,
     started: Instant,
     timeout: ExchangeTimeout,
 }
@@ -161,6 +161,13 @@ impl Client {
         Attempt { endpoint, chain: self.policies(), started: Instant::now(), timeout }
     }
 
+    pub(super) fn check_fork(&self, chain: &PolicyChain) -> Result<(), SendError> {
+        match self.known.forks().get(&chain.newest().group()) {
+            Some(fork) => Err(refused(502, fork.code(), fork)),
+            None => Ok(()),
+        }
+    }
+
     /// Verifies a response under the attempt's policy, or else under the newest one that is proven.
     pub(super) async fn verify_live<T>(
         &self,
@@ -192,9 +199,7 @@ impl Client {
             }
             result = verify(chain.newest());
         }
-        if let Some(fork) = self.known.forks().get(&chain.newest().group()) {
-            return Err(refused(502, fork.code(), fork));
-        }
+        self.check_fork(chain)?;
         let has_ended = |size| size <= chain.first_index().0;
         let is_old = || {
             chain
@@ -203,11 +208,7 @@ impl Client {
                 .is_some_and(|it| verify(it).is_ok_and(|it| has_ended(it.1)))
         };
         match result {
-            Ok(_) if named > chain.epoch() => Err(refused(
-                502,
-                "policy-unserved",
-                format!("the gateway does not prove who the members of epoch {named} are"),
-            )),
+            Ok(_) if named > chain.epoch() => Err(unserved(named)),
             Ok((verified, size)) if !has_ended(size) => Ok(verified),
             Err(reason) if !is_old() => Err(unverified(reason)),
             _ => Err(refused(
@@ -240,7 +241,12 @@ pub(super) fn not_verified(
     }))
 }
 
-fn refused(status: u16, code: &str, detail: impl ToString) -> SendError {
+pub(super) fn unserved(epoch: Epoch) -> SendError {
+    let detail = format!("the gateway does not prove who the members of epoch {epoch} are");
+    refused(502, "policy-unserved", detail)
+}
+
+pub(super) fn refused(status: u16, code: &str, detail: impl ToString) -> SendError {
     let (code, detail) = (code.to_owned(), detail.to_string());
     // Callers may show a refusal's response, but nothing vouches for this one's content.
     let response = ReceivedResponse { status, ..ReceivedResponse::default() };

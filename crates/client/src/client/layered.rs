@@ -3,16 +3,11 @@
 use super::{Call, Client, Round, Unanswered, fetch_from, one_key, read};
 use crate::{
     answer::{SendError, Unsendable},
-    receipt::{
-        Assurance, LayeredAnswer, LayeredError, NOT_LEADING, RejectedReceipt, Rejection,
-        has_receipt, waits_for_final,
-    },
+    receipt::{Assurance, LayeredAnswer, LayeredError, NOT_LEADING, has_receipt},
     transport::{ExchangeTimeout, TransportError},
     url::Endpoint,
 };
-use quorate_proof::{
-    ReceivedResponse, SentRequest, VerifyError, as_sent::salt_of, receipt::ReceiptError,
-};
+use quorate_proof::SentRequest;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -218,13 +213,8 @@ impl Client {
         let exchange = self.transport.exchange(endpoint, sent, timeout);
         let response = exchange.await.map_err(SendError::from)?;
         let (assurance, response, first_form) = if has_receipt(&response) {
-            match self.check_receipt(sent, &response) {
-                Ok((assurance, first_form)) => (assurance, response, first_form),
-                Err(reason) => {
-                    let rejected = RejectedReceipt { reason, sent: sent.clone(), response };
-                    return Err(LayeredError::Receipt(Box::new(rejected)));
-                }
-            }
+            let (assurance, first_form) = self.check_receipt(&attempt, sent, &response).await?;
+            (assurance, response, first_form)
         } else {
             let (verdict, response, first_form) =
                 self.check_proof(&attempt, sent, response).await?;
@@ -238,22 +228,6 @@ impl Client {
             elapsed: Duration::ZERO,
             passed_over: Vec::new(),
         })
-    }
-
-    /// Verifies a receipt. The second value is the request that it covers, if that is not `sent`.
-    fn check_receipt(
-        &self,
-        sent: &SentRequest,
-        response: &ReceivedResponse,
-    ) -> Result<(Assurance, Option<SentRequest>), Rejection> {
-        let verify = |sent: &_, response: &_| Assurance::of_receipt(&self.policy, sent, response);
-        let (assurance, first_form) = self.verify_any_form(sent, response, verify)?;
-        let salt = salt_of(response).ok_or(VerifyError::Malformed("quorate-soft"));
-        salt.and_then(|it| self.check_as_sent(sent, response, &it)).map_err(ReceiptError::from)?;
-        if assurance.verdict().is_none() && waits_for_final(sent) {
-            return Err(Rejection::OnlySoft);
-        }
-        Ok((assurance, first_form))
     }
 
     /// Returns the error for a request that was never attempted.

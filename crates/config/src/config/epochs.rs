@@ -1,6 +1,6 @@
 //! The configuration of later epochs. A membership config overrides the members in `quorate.toml`.
 
-use super::{Config, ConfigError, ConfigFile, public_urls, read_text};
+use super::{Config, ConfigError, ConfigFile, Layer2Membership, public_urls, read_text};
 use crate::member::{Member, MemberFile, parse_members};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
@@ -28,6 +28,8 @@ pub struct MembershipConfig {
     pub members: Vec<MemberFile>,
     /// The members of the epoch before.
     pub previous: Vec<MemberFile>,
+    /// The sequencers, if the chain has layer 2.
+    pub layer2: Option<Layer2Membership>,
 }
 
 impl MembershipConfig {
@@ -58,7 +60,6 @@ impl Config {
         let file = &self.file;
         let obstacles = [
             (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
-            (!file.layer2.is_empty(), "layer 2"),
             // Each epoch needs another counter.
             (file.counter_socket.is_some(), "`counter_socket`"),
             (self.pinned_policy().ordering_part().is_some(), "the engine ring"),
@@ -92,8 +93,8 @@ impl Config {
                 })?;
             }
             let urls = config.public_urls.iter().filter_map(|it| PublicUrl::parse(it));
-            let new_urls: Vec<_> =
-                urls.filter(|it| local.public_urls.is_empty() && !known.contains(it)).collect();
+            let may_grow = local.public_urls.is_empty() && local.layer2.is_empty();
+            let new_urls: Vec<_> = urls.filter(|it| may_grow && !known.contains(it)).collect();
             known.extend_from_slice(&new_urls);
             let first = Index(proof.certificate.head.size);
             let policy = chain.covering(first.next().0).clone();
@@ -145,7 +146,8 @@ impl Config {
         &self,
         membership: MembershipConfig,
     ) -> Result<Self, ConfigError> {
-        let config = self.with_members(&membership.members, &membership.public_urls)?;
+        let MembershipConfig { members, public_urls, layer2, .. } = &membership;
+        let config = self.with_members(members, public_urls, layer2.as_ref())?;
         Ok(Self { membership: Some(membership.into()), ..config })
     }
 
@@ -153,9 +155,11 @@ impl Config {
         &self,
         members: &[MemberFile],
         urls: &[String],
+        layer2: Option<&Layer2Membership>,
     ) -> Result<Self, ConfigError> {
         let local = self.local_file().clone();
         let mut file = ConfigFile { members: members.to_vec(), ..local.clone() };
+        layer2.into_iter().for_each(|it| it.apply(&mut file));
         for member in &mut file.members {
             // Operators may reach each other through tunnels or private networks.
             let is_same = |it: &&MemberFile| {
@@ -194,10 +198,11 @@ impl Config {
     }
 
     /// Moves to the newest epoch that the policy file or the data folder knows.
-    pub(super) fn in_newest_epoch(mut self) -> Result<Self, ConfigError> {
+    pub(crate) fn in_newest_epoch(mut self) -> Result<Self, ConfigError> {
         let given = self.file.policy.as_ref().map(|name| self.folder.join(name));
-        let stored = Some(self.data().join("log").join(quorate_ledger::policies::FILE))
-            .filter(|it| it.exists());
+        // A sequencer has no log.
+        let folder = self.data().join(if self.file.sequencer.is_some() { "" } else { "log" });
+        let stored = Some(folder.join(quorate_ledger::policies::FILE)).filter(|it| it.exists());
         let is_chain = |path: &Path| {
             read_text(path).is_ok_and(|it| {
                 PolicyChain::is_chain_text(&it) || it.contains("# quorate-membership/")
@@ -242,8 +247,11 @@ impl Config {
         else {
             if let Some(next) = &joining {
                 // A new member's own file lists the next members.
-                self =
-                    self.with_members(&MembershipConfig::of(&next.successors[0])?.previous, &[])?;
+                self = self.with_members(
+                    &MembershipConfig::of(&next.successors[0])?.previous,
+                    &[],
+                    None,
+                )?;
             }
             let path = self.folder.join(self.file.policy.clone().unwrap_or_default());
             self.check_policy_text(tree.root().text().to_owned(), path)?;

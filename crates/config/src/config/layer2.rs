@@ -6,7 +6,7 @@ use crate::member::{
 };
 use quorate_proof::{
     ChainRules,
-    receipt::{LayerMember, layer_lines, layer_members},
+    receipt::{LayerMember, LayerSeats},
 };
 use quorate_rollup::{
     layer::VERSION, message::BATCH_RECORDS_MAX, rules::LayerRules, thresholds::RECORD_BYTES_MAX,
@@ -36,6 +36,48 @@ pub struct SequencerTable {
     pub tls: String,
 }
 
+/// The end of an entry in `layer2` whose sequencer was removed.
+const REMOVED: &str = " removed";
+
+/// What a membership config overrides of layer 2.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Layer2Membership {
+    /// The value of `layer2`.
+    pub keys: Vec<String>,
+    /// The value of `layer2_rules`.
+    pub rules: Option<u32>,
+    /// The value of `layer2_sequencers`.
+    pub tables: Vec<SequencerTable>,
+}
+
+impl Layer2Membership {
+    /// The current values, without this operator's own addresses. `None` without layer 2.
+    pub(crate) fn of(config: &Config) -> Option<Self> {
+        if let Some(membership) = config.membership() {
+            return membership.layer2.clone();
+        }
+        let ConfigFile { layer2: keys, layer2_rules: rules, layer2_sequencers: tables, .. } =
+            config.file().clone();
+        (!keys.is_empty()).then_some(Self { keys, rules, tables })
+    }
+
+    pub(crate) fn remove(&mut self, id: u8) {
+        self.keys[usize::from(id)].push_str(REMOVED);
+    }
+
+    /// Overrides a file, but keeps the addresses at which its operator reaches known sequencers.
+    pub(crate) fn apply(&self, file: &mut ConfigFile) {
+        (file.layer2, file.layer2_rules) = (self.keys.clone(), self.rules);
+        let local = std::mem::replace(&mut file.layer2_sequencers, self.tables.clone());
+        for (table, known) in file.layer2_sequencers.iter_mut().zip(local) {
+            table.address = known.address;
+        }
+        let new = self.tables.iter().skip(file.sequencers.len());
+        file.sequencers.extend(new.map(|it| it.gateway.trim_end_matches('/').to_owned()));
+    }
+}
+
 /// The other end of a link.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct LinkPeer {
@@ -46,13 +88,19 @@ pub struct LinkPeer {
 }
 
 impl Config {
+    /// All sequencers so far.
+    #[must_use]
+    pub fn layer2_seats(&self) -> &LayerSeats {
+        &self.layer2
+    }
+
     /// Returns the key with which each sequencer authenticates its links, in the policy's order.
     /// That is its seal key if the configuration has no table for it.
     pub fn sequencer_keys(&self) -> Vec<PublicKey> {
         let key = |(position, sequencer): (usize, &LayerMember)| {
             self.sequencer_links.get(position).map_or(sequencer.key, |link| link.key)
         };
-        self.layer2.iter().enumerate().map(key).collect()
+        self.layer2.all.iter().enumerate().map(key).collect()
     }
 
     /// Returns the address and TLS key of each replica's links, by replica id.
@@ -90,11 +138,11 @@ pub(super) fn check_role(file: &ConfigFile) -> Result<(), ConfigError> {
             (_, Some(_)) => Err(invalid("thresholds", "..", only_sequencers)),
             (None, None) => Ok(()),
         },
-        (None, Some(me)) if file.layer2.len() != 2 || file.layer2_sequencers.is_empty() => {
+        (None, Some(me)) if file.layer2.len() < 2 || file.layer2_sequencers.is_empty() => {
             let reason = "requires two sequencers in `layer2` and in [[layer2_sequencers]]";
             Err(invalid("sequencer", me.to_string(), reason))
         }
-        (None, Some(me)) => check_range("sequencer", me.into(), 0..=1),
+        (None, Some(me)) => check_range("sequencer", me.into(), 0..=file.layer2.len() as u64 - 1),
     }
 }
 
@@ -110,10 +158,11 @@ pub(super) fn raise_body_limits(file: &mut ConfigFile) {
 }
 
 /// Parses `layer2`, and checks that the other settings allow a layer 2.
-pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, ConfigError> {
+pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<LayerSeats, ConfigError> {
     let sequencers = file.layer2.iter().map(|text| {
         let error = || invalid("layer2", text, "expected `NAME KEY`, such as s0 and 64 hex digits");
-        let (name, key) = text.split_once(' ').ok_or_else(error)?;
+        let (name, key) =
+            text.strip_suffix(REMOVED).unwrap_or(text).split_once(' ').ok_or_else(error)?;
         Ok(LayerMember { name: name.to_owned(), key: parse_key(key).ok_or_else(error)? })
     });
     let sequencers = sequencers.collect::<Result<Vec<_>, ConfigError>>()?;
@@ -125,7 +174,7 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
         check_range("layer2_rules", version.into(), 1..=VERSION.into())?;
     }
     if sequencers.is_empty() {
-        return Ok(sequencers);
+        return Ok(LayerSeats::default());
     }
     if ChainRules::of_number(file.rules) != Some(ChainRules::V2) {
         return Err(invalid("rules", file.rules.to_string(), "layer 2 requires rules = 2"));
@@ -136,8 +185,10 @@ pub(super) fn parse_sequencers(file: &ConfigFile) -> Result<Vec<LayerMember>, Co
         return Err(invalid("service", file.service.clone(), reason));
     }
     check_distinct_keys(seal_keys(&sequencers))?;
+    let removed = (0..=u8::MAX).zip(&file.layer2).filter(|it| it.1.ends_with(REMOVED));
+    let sequencers = LayerSeats { all: sequencers, removed: removed.map(|it| it.0).collect() };
     // The list must be unchanged after a round trip through the policy's lines.
-    if !layer_members(&layer_lines(&sequencers)).is_ok_and(|parsed| parsed == sequencers) {
+    if !LayerSeats::parse(&sequencers.lines()).is_ok_and(|parsed| parsed == sequencers) {
         let reason = "expected 2 to 8 sequencers, each with its own lower-case name and valid key";
         return Err(invalid("layer2", file.layer2.join(", "), reason));
     }
@@ -153,7 +204,7 @@ fn seal_keys(sequencers: &[LayerMember]) -> impl Iterator<Item = (String, Public
 pub(super) fn parse_links(
     file: &ConfigFile,
     members: &[Member],
-    sequencers: &[LayerMember],
+    LayerSeats { all: sequencers, removed }: &LayerSeats,
 ) -> Result<Vec<LinkPeer>, ConfigError> {
     let tables = &file.layer2_sequencers;
     if !tables.is_empty() && tables.len() != sequencers.len() {
@@ -166,14 +217,15 @@ pub(super) fn parse_links(
     let mut keys: Vec<_> = named_keys(members).collect();
     keys.extend(seal_keys(sequencers));
     let mut links = Vec::new();
-    for (position, table) in tables.iter().enumerate() {
+    for (position, table) in (0..=u8::MAX).zip(tables) {
         let prefix = format!("layer2_sequencers[{position}].");
         check_contact(&prefix, &table.name, &table.address, &table.gateway)?;
         let key = parse_key_field(&prefix, "tls", &table.tls)?;
-        if !names.insert(&table.name) {
+        let is_current = !removed.contains(&position);
+        if is_current && !names.insert(&table.name) {
             return Err(ConfigError::DuplicateName(table.name.clone()));
         }
-        if !addresses.insert(table.address.to_lowercase()) {
+        if is_current && !addresses.insert(table.address.to_lowercase()) {
             return Err(ConfigError::DuplicateAddress(table.address.clone()));
         }
         keys.push((format!("{prefix}tls"), key));

@@ -4,9 +4,7 @@ use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_
 use crate::{answers::AnswerRules, member::Member};
 use quorate_proof::{
     ChainRules, GroupOrigin, Hardening, Origin, Policy, RequestRules, digest_value, flat_policy,
-    group_policy,
-    receipt::{LayerMember, layer_lines},
-    sha256, sites_policy,
+    group_policy, receipt::LayerSeats, sha256, sites_policy,
 };
 use quorate_protocol::EngineKind;
 use quorate_rollup::rules::LayerRules;
@@ -92,10 +90,10 @@ impl Config {
     /// Names the setting of layer 2 that differs, if the policy with this digest is the configured
     /// one with the rules `stated`.
     fn check_layer_rules(&self, stated: LayerRules, expected: &Digest) -> Result<(), ConfigError> {
-        let (configured, sequencers) = (layer2::rules(&self.file), layer_lines(&self.layer2));
+        let (configured, sequencers) = (layer2::rules(&self.file), self.layer2.lines());
         let lines = |rules: LayerRules| format!("{sequencers}{}", rules.lines());
         let text = self.policy.text().replacen(&lines(configured), &lines(stated), 1);
-        if self.layer2.is_empty() || sha256(text.as_bytes()) != *expected {
+        if self.layer2.all.is_empty() || sha256(text.as_bytes()) != *expected {
             return Ok(());
         }
         let (field, values) = if configured.version_max == stated.version_max {
@@ -135,14 +133,13 @@ pub(super) fn build_policy(
     rules: ChainRules,
     committee: Committee,
     members: &[Member],
-    layer2: &[LayerMember],
+    layer2: &LayerSeats,
 ) -> Result<Policy, ConfigError> {
     let origin = Origin { name: file.name.clone(), chain, model: committee.model() };
     let keys =
         members.iter().map(|Member { name, keys, .. }| (name.clone(), keys.cosign, keys.log));
     let keys: Vec<_> = keys.collect();
-    let comments =
-        file.instance.answers().policy_lines() + rules.policy_line() + &layer_lines(layer2);
+    let comments = file.instance.answers().policy_lines() + rules.policy_line() + &layer2.lines();
     let comments = comments + &layer2::rules(file).lines();
     let comments = comments + &replay_table::policy_line(file, rules)?;
     let comments = comments + request_rules(file, rules)?.policy_line();

@@ -2,6 +2,7 @@
 
 use super::{AnswerRules, Config, ConfigError};
 use quorate_groups::Rounds;
+use quorate_proof::receipt::layer_members;
 use quorate_rollup::Layered;
 use quorate_service::{Elsewhere, Service, Services};
 
@@ -20,10 +21,12 @@ impl Config {
         }
         let service = create_service(&self.file.service, services)?;
         self.check_tenant_is_covered(&service.coverage().0)?;
-        if self.layer2.is_empty() {
+        let first = self.policies.first();
+        let sequencers = layer_members(first.text()).unwrap_or_default();
+        if sequencers.is_empty() {
             return Ok(service);
         }
-        Ok(Box::new(Layered::new(service, self.layer2.clone(), self.policy.clone().into())))
+        Ok(Box::new(Layered::new(service, sequencers, first.clone().into())))
     }
 }
 

@@ -5,6 +5,7 @@ mod check;
 mod describe;
 mod members;
 pub mod recovery;
+mod sequencers;
 pub(super) mod settings;
 
 pub use accepted::Accepted;
@@ -41,6 +42,15 @@ pub enum Change {
         /// The public files of the new one's members.
         members: Vec<PathBuf>,
     },
+    /// A sequencer leaves, a new one comes, or both.
+    Sequencer {
+        /// The name of the one that leaves, such as `s1`.
+        leaves: Option<String>,
+        /// The public file of the new one.
+        member: Option<PathBuf>,
+    },
+    /// Leaders may raise layer 2 to this version.
+    LayerVersion(u32),
     /// The proposer gets new keys.
     Rotate,
     /// A new member takes over an id.
@@ -85,6 +95,7 @@ pub fn propose(
         settings: settings::of(config.local_file()),
         members,
         previous,
+        layer2: sequencers::apply(config, change)?,
     };
     let next = assemble(config, membership, without)?;
     check_next(config, &next)?;
@@ -157,7 +168,8 @@ fn extended_urls(config: &Config, members: &[MemberFile]) -> Result<Vec<String>,
         members: members.to_vec(),
         ..config.local_file().clone()
     })?;
-    new.retain(|it| !old.contains(it));
+    // A sequencer executes a request before it knows the epoch of its batch.
+    new.retain(|it| !old.contains(it) && config.layer2().is_empty());
     Ok(old.iter().chain(&new).map(url_text).collect())
 }
 

@@ -1,11 +1,14 @@
 //! Writes the files of a member that joins a running cluster.
 
 use super::{
+    PROGRAM_DIR, SEAL_FILE, SequencerSecrets,
     change::settings::{self, Settings},
     contact,
+    contact::Contact,
     roster::Roster,
 };
 use crate::{
+    SequencerConfig,
     config::{
         Config, ConfigError, ConfigFile, MembershipConfig, Participation, epochs::read_chain,
         folder_of, is_external, participation::ProposalFile, read_text,
@@ -57,28 +60,19 @@ impl LateMember {
         }
         let (own, keys) =
             (Roster::read_replica(&self.dir.join(MEMBER_FILE))?, self.dir.join("keys"));
-        if !own.matches_secrets(&Secrets::read(&keys)?) {
-            return Err(JointSetupError::NotListed(keys).into());
-        }
+        // After a rotation, the member file has the old keys.
+        let cosign = Secrets::read(&keys)?.keys.public().cosign.to_string();
         let proposed = accepted.map(|it| MembershipConfig::of(&it.successors[0])).transpose()?;
         let own_id = |config: &MembershipConfig| {
-            Some(config.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&own.cosign))?.id)
+            Some(config.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&cosign))?.id)
         };
         let newest =
             tree.chains().iter().filter_map(|it| it.proofs().next_back()?.next.successors.first());
         let mut configs = newest.filter_map(|it| MembershipConfig::of(it).ok()).chain(proposed);
-        let Some((id, MembershipConfig { settings, members, .. })) =
-            configs.find_map(|it| Some((own_id(&it)?, it)))
-        else {
+        let Some((id, membership)) = configs.find_map(|it| Some((own_id(&it)?, it))) else {
             return Ok(None);
         };
-        let (origin, contact) = (tree.root().origin(), own.contact());
-        let plan = self.plan(&origin.name, &settings)?;
-        let aliases = contact::aliases([&contact].into_iter(), &plan.name);
-        let cluster =
-            NewCluster { chain: origin.chain, genesis_ms: 0, aliases, members, bootstrap: false };
-        let file =
-            with_settings(config_file(&plan, &cluster, id, own.port, &contact.host()), &settings)?;
+        let (plan, file) = self.derive(tree, membership, id, &own.contact())?;
         if file.members.iter().any(|it| it.counter_identity.is_some())
             && self.counter_identity.is_none()
         {
@@ -94,17 +88,81 @@ impl LateMember {
             .transpose()
             .map_err(mismatch)?;
         let text = config_text_with(&ConfigFile { counter_identity, ..file }, true);
-        let config =
-            Config::parse(&text, folder_of(&path)?)?.with_tree(tree.clone(), accepted.cloned())?;
+        let config = self.parse(&text)?.with_tree(tree.clone(), accepted.cloned())?;
         if *config.participation() == Participation::Unlisted {
             return Ok(None);
         }
-        let staging = begin_staging(&self.dir)?;
-        copy_program(&plan, staging.path())?;
-        self.write_chain(&config)?;
-        write_new(&staging.path().join("quorate.toml"), &text)?;
-        commit_staging(staging, &self.dir)?;
+        self.write(&plan, &config, &text)?;
         Ok(Some(config))
+    }
+
+    /// Whether the folder has a sequencer's keys.
+    #[must_use]
+    pub fn is_sequencer(&self) -> bool {
+        self.dir.join("keys").join(SEAL_FILE).exists()
+    }
+
+    /// Like [`Self::join`], for a sequencer. It must wait for the epoch that lists it.
+    ///
+    /// # Errors
+    /// [`InitError`] if the folder does not fit the chain, or cannot be written.
+    pub fn join_sequencer(&self, tree: &PolicyTree) -> Result<Option<SequencerConfig>, InitError> {
+        let path = self.config_path();
+        if path.exists() {
+            self.update(tree.clone(), None)?;
+            return Ok(Some(SequencerConfig::load(&path)?));
+        }
+        let (own, keys) =
+            (Roster::read_sequencer(&self.dir.join(MEMBER_FILE))?, self.dir.join("keys"));
+        if !own.matches_secrets(&SequencerSecrets::read(&keys)?) {
+            return Err(JointSetupError::NotListed(keys).into());
+        }
+        let Some(membership) = MembershipConfig::all(&tree.chains()[0])?.pop() else {
+            return Ok(None);
+        };
+        let mut tables = (0..=u8::MAX).zip(membership.layer2.iter().flat_map(|it| &it.tables));
+        let Some((id, _)) = tables.find(|(_, it)| it.tls.eq_ignore_ascii_case(&own.tls)) else {
+            return Ok(None);
+        };
+        let number = u16::try_from(membership.members.len() + usize::from(id)).map_err(mismatch)?;
+        let (plan, file) = self.derive(tree, membership, number, &own.contact())?;
+        let text =
+            config_text_with(&ConfigFile { replica: None, sequencer: Some(id), ..file }, true);
+        let config = self.parse(&text)?.with_tree(tree.clone(), None)?;
+        self.write(&plan, &config, &text)?;
+        Ok(Some(SequencerConfig::from_config(&config)?))
+    }
+
+    fn derive(
+        &self,
+        tree: &PolicyTree,
+        membership: MembershipConfig,
+        number: u16,
+        own: &Contact,
+    ) -> Result<(ClusterPlan, ConfigFile), ConfigError> {
+        let MembershipConfig { settings, members, layer2, .. } = membership;
+        let origin = tree.root().origin();
+        let plan = self.plan(&origin.name, &settings)?;
+        let aliases = contact::aliases([own].into_iter(), &plan.name);
+        let cluster =
+            NewCluster { chain: origin.chain, genesis_ms: 0, aliases, members, bootstrap: false };
+        let mut file = config_file(&plan, &cluster, number, own.port, &own.host());
+        layer2.into_iter().for_each(|it| it.apply(&mut file));
+        Ok((plan, with_settings(file, &settings)?))
+    }
+
+    fn parse(&self, text: &str) -> Result<Config, ConfigError> {
+        Config::check_either(ConfigFile::parse(text)?, folder_of(&self.config_path())?)
+    }
+
+    fn write(&self, plan: &ClusterPlan, config: &Config, text: &str) -> Result<(), InitError> {
+        let staging = begin_staging(&self.dir)?;
+        if self.dir.join(PROGRAM_DIR).symlink_metadata().is_err() {
+            copy_program(plan, staging.path())?;
+        }
+        self.write_chain(config)?;
+        write_new(&staging.path().join("quorate.toml"), text)?;
+        commit_staging(staging, &self.dir)
     }
 
     fn update(
@@ -112,8 +170,7 @@ impl LateMember {
         mut chain: PolicyTree,
         accepted: Option<&NextEpoch>,
     ) -> Result<Option<Config>, InitError> {
-        let path = self.config_path();
-        let config = Config::parse(&read_text(&path)?, folder_of(&path)?)?;
+        let config = self.parse(&read_text(&self.config_path())?)?;
         // A gateway that lags must not set the file back.
         if let Ok(known) = read_chain(&self.policy_path(&config)) {
             chain.merge(&known).map_err(ConfigError::from)?;

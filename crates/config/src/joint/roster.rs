@@ -74,6 +74,19 @@ impl Roster {
         Ok(replica)
     }
 
+    /// Reads the file of a sequencer that joins a running cluster.
+    pub(super) fn read_sequencer(path: &Path) -> Result<PublicSequencer, InitError> {
+        let text = read_bounded(path)?;
+        if !is_sequencer(&text) {
+            return Err(
+                invalid(path, &"it describes no sequencer; see `member new --sequencer`").into()
+            );
+        }
+        let sequencer: PublicSequencer = parse(path, &text)?;
+        sequencer.check(path)?;
+        Ok(sequencer)
+    }
+
     /// Returns each replica's group. The list is empty if none names one.
     pub(super) fn groups(&self) -> Result<Vec<GroupId>, ConfigError> {
         let groups: Vec<_> = self

@@ -3,15 +3,15 @@
 use super::{ReplicaSource, SequencerConfig, SequencerProgram, checked, not_in_policy, referenced};
 use crate::{
     config::{
-        Config, ConfigError, LinkPeer, PROGRAM_SERVICE, SnapshotsTable, folder_of, read_text,
-        unreadable,
+        Config, ConfigError, LinkPeer, PROGRAM_SERVICE, SnapshotsTable, epochs::read_chain,
+        folder_of, read_text, unreadable,
     },
     settings::SharedSettings,
 };
-use quorate_client::{Url, read_policy};
+use quorate_client::Url;
 use quorate_gateway::{GatewayConfig, Limits};
 use quorate_proof::{
-    ChainRules, Policy, RequestRules,
+    ChainRules, Policy, PolicyChain, RequestRules,
     receipt::{LayerMember, layer_members},
 };
 use quorate_replica::bodies::BODY_BYTES_MAX;
@@ -99,7 +99,9 @@ impl SequencerFile {
 
     /// Checks the file that was loaded from `path` against the files that it names.
     pub(super) fn check(self, path: &Path) -> Result<SequencerConfig, ConfigError> {
-        let policy = read_policy(&self.policy).map_err(|error| referenced(error.code(), &error))?;
+        let tree = quorate_client::read_chain(&self.policy)
+            .map_err(|error| referenced(error.code(), &error))?;
+        let (policy, mut chain) = (tree.root().clone(), tree.chains()[0].clone());
         let sequencers = self.sequencers(&policy)?;
         if !self.data.is_dir() {
             return Err(ConfigError::SequencerData(self.data));
@@ -113,7 +115,9 @@ impl SequencerFile {
         let snapshots = replica.map_or_else(SnapshotsTable::default, |it| it.file().snapshots);
         let service = if program.is_some() { PROGRAM_SERVICE } else { &self.service };
         let other = &sequencers[usize::from(1 - self.number)];
-        Ok(SequencerConfig {
+        let config = SequencerConfig {
+            policies: PolicyChain::of(policy.clone())?.into(),
+            source: None,
             me: self.number,
             committee,
             seal_key: self.key.clone(),
@@ -123,7 +127,7 @@ impl SequencerFile {
             gateway: self.gateway,
             operations: None,
             link: self.link,
-            peer: LinkPeer { address: self.peer.to_string(), key: other.key },
+            peer: Some(LinkPeer { address: self.peer.to_string(), key: other.key }),
             tls: None,
             gateway_config: GatewayConfig { public_urls, ..self.gateway_config(&policy) },
             synced: self.synced,
@@ -133,9 +137,13 @@ impl SequencerFile {
             replicas: ReplicaSource::Gateways(self.replicas),
             data: self.data,
             policy,
-            sequencers,
+            sequencers: sequencers.into(),
             program,
-        })
+        };
+        if config.chain_file().exists() {
+            chain.merge(&read_chain(&config.chain_file())?.chains()[0])?;
+        }
+        config.with_chain(chain)
     }
 
     /// Returns the policy's two sequencers, of which `member` is one.
@@ -177,7 +185,8 @@ impl SequencerFile {
         })?;
         let home = canonical(path)?.with_file_name("program");
         let found = config.program_plan(home).zip(config.instance_rules());
-        let Some((mut plan, rules)) = found.filter(|_| config.policy().text() == policy.text())
+        let Some((mut plan, rules)) =
+            found.filter(|_| config.policies().first().text() == policy.text())
         else {
             let replica = replica.display();
             let message = format!("{replica} does not configure a program for this chain");

@@ -97,7 +97,10 @@ fn a_sequencer_of_organisations_agrees_with_the_replicas() {
     let link = LinkPeer { address: "c.example:7600".into(), key: replica.members()[2].keys.tls };
     assert_eq!(replica.replica_links()[2], link);
     let keys = replica.sequencer_keys();
-    assert_eq!(config.peer, LinkPeer { address: "x.example:7600".into(), key: keys[0] });
+    assert_eq!(
+        config.peer.clone().unwrap(),
+        LinkPeer { address: "x.example:7600".into(), key: keys[0] }
+    );
     let (seal, tls) = config.load_keys().unwrap();
     assert_eq!((seal.public(), tls.public()), (replica.layer2()[1].key, keys[1]));
     let listen = [config.gateway, config.operations.unwrap(), config.link].map(|it| it.to_string());
@@ -105,7 +108,10 @@ fn a_sequencer_of_organisations_agrees_with_the_replicas() {
     assert!(config.synced && config.thresholds.is_default() && config.is_exposed());
     assert!(config.program.is_none() && !config.data.exists());
     let first = SequencerConfig::load(&organisations.dir("x").join("quorate.toml")).unwrap();
-    assert_eq!(first.peer, LinkPeer { address: "y.example:7600".into(), key: keys[1] });
+    assert_eq!(
+        first.peer.clone().unwrap(),
+        LinkPeer { address: "y.example:7600".into(), key: keys[1] }
+    );
 }
 
 #[test]
@@ -203,7 +209,10 @@ fn a_sequencer_toml_yields_the_same_kind_of_configuration() {
     let replica = Config::load(&plan.dir.join("r0/quorate.toml")).unwrap();
     assert_eq!((config.me, config.committee), (1, replica.committee()));
     let keys = replica.sequencer_keys();
-    assert_eq!(config.peer, LinkPeer { address: "127.0.0.1:7604".into(), key: keys[0] });
+    assert_eq!(
+        config.peer.clone().unwrap(),
+        LinkPeer { address: "127.0.0.1:7604".into(), key: keys[0] }
+    );
     let (seal, tls) = config.load_keys().unwrap();
     assert_eq!([seal.public(), tls.public(), replica.layer2()[1].key], [keys[1]; 3]);
     assert_eq!(config.replicas, ReplicaSource::Gateways(vec!["http://127.0.0.1:7400".into()]));

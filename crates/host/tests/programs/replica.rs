@@ -14,7 +14,7 @@ use quorate_host::{
 };
 use quorate_ledger::{Log, MemoryDisk, Owner};
 use quorate_proof::{
-    ChainRules, Coverage, Entry, EntryKind, Origin, Policy, flat_policy,
+    ChainRules, Coverage, Entry, EntryKind, Origin, Policy, PolicyChain, flat_policy,
     receipt::{LayerMember, layer_lines},
     with_defaults,
 };
@@ -125,7 +125,7 @@ impl Replica {
         let host = Host::start(HostParts {
             // The program gets its port when it starts.
             instance: ServiceInstance::new(Endpoint::parse("127.0.0.1:0").unwrap(), call_rules()),
-            layer2: Unbatcher::of(&policy, &Coverage::default()),
+            layer2: Unbatcher::of(&PolicyChain::of(policy.clone()).unwrap(), &call_rules()),
             history: CallHistory { reader: log.reader(), rules: rules() },
             reset: Some(ResetMethod::Program(Box::new(site.plan()))),
             snapshots: None,

@@ -14,12 +14,15 @@ use crate::{
 };
 use quorate_gateway::{codes, wait_for_response};
 use quorate_host::{ResetMethod, agreed::read_program_secret, program::versions::ProgramVersions};
+use quorate_proof::{PolicyChain, receipt::LayerSeats};
 use quorate_rollup::base::{
     server::{BaseServer, CHECKPOINT_PART_BYTES, ServerEffect, ServerInput, Work},
     wire::{FromReplica, ToReplica},
 };
+use quorate_system::clock::since_epoch;
 use quorate_types::{Proven, Refusal, Request};
 use std::{
+    collections::BTreeMap,
     sync::mpsc::{Receiver, RecvTimeoutError},
     time::{Duration, Instant},
 };
@@ -31,7 +34,10 @@ const PERIOD: Duration = Duration::from_millis(50);
 /// How often the packed states of the service's program are listed.
 const STATES_PERIOD: Duration = Duration::from_secs(2);
 
-/// Starts the server's thread, which runs until the process ends.
+/// How long a removed sequencer may still post and read.
+const REMOVED_GRACE: Duration = Duration::from_secs(60);
+
+/// Starts the server's thread, which runs until the epoch ends.
 pub(crate) fn start(
     node: &Node,
     feed: ServerFeed,
@@ -45,12 +51,25 @@ pub(crate) fn start(
     let server = Server {
         server: BaseServer::new(sequencers),
         outboxes: (0..sequencers).map(|_| None).collect(),
+        served_until: served_until(node.config.policies()),
         node: node.clone(),
         feed,
         tasks: Tasks::current(),
         started: Instant::now(),
     };
     fatal.spawn("sequencers", move || server.run(&events)).map(drop)
+}
+
+/// The Unix time from which each removed sequencer is ignored.
+fn served_until(chain: &PolicyChain) -> BTreeMap<u8, Duration> {
+    let mut times = BTreeMap::new();
+    for (proof, (_, policy)) in chain.proofs().zip(chain.later()) {
+        let ended = Duration::from_millis(proof.certificate.record.time.0);
+        for id in LayerSeats::parse(policy.text()).unwrap_or_default().removed {
+            times.entry(id).or_insert(ended + REMOVED_GRACE);
+        }
+    }
+    times
 }
 
 async fn list_states(versions: ProgramVersions, feed: ServerFeed) {
@@ -67,6 +86,7 @@ struct Server {
     server: BaseServer,
     /// The connection of each sequencer whose link is up.
     outboxes: Vec<Option<Outbox<FromReplica>>>,
+    served_until: BTreeMap<u8, Duration>,
     node: Node,
     feed: ServerFeed,
     tasks: Tasks,
@@ -76,7 +96,7 @@ struct Server {
 impl Server {
     fn run(mut self, events: &Receiver<ServerEvent>) {
         let mut timer = Instant::now() + PERIOD;
-        loop {
+        while !self.tasks.has_ended() {
             match events.recv_timeout(timer.saturating_duration_since(Instant::now())) {
                 Ok(ServerEvent::Input(input)) => self.handle(input),
                 Ok(ServerEvent::Link(sequencer, event)) => self.on_link(sequencer, event),
@@ -96,6 +116,8 @@ impl Server {
                 self.outboxes[usize::from(sequencer)] = Some(outbox);
                 self.handle(ServerInput::Link(sequencer, true));
             }
+            LinkEvent::Message(..)
+                if self.served_until.get(&sequencer).is_some_and(|it| *it < since_epoch()) => {}
             LinkEvent::Message(message, _charge) => {
                 self.handle(ServerInput::Message(sequencer, message));
             }

@@ -47,6 +47,7 @@ impl SequencerPoller {
         let urls = config.file().sequencers.iter();
         let sequencers: Vec<_> = names
             .zip(urls)
+            .filter(|(name, _)| !config.layer2_seats().is_removed(name))
             .map(|(name, url)| SequencerStatus { name, url: url.clone(), role: None, error: None })
             .collect();
         if sequencers.is_empty() {

@@ -1,6 +1,6 @@
 //! The links of sequencers, on which one connection carries both directions.
 //!
-//! A sequencer dials every replica, and sequencer 1 dials sequencer 0. Unlike a link between
+//! A sequencer dials every replica, and one of the pair dials the other. Unlike a link between
 //! replicas, such a link loses no message between [`LinkEvent::Up`] and [`LinkEvent::Down`]: it is
 //! closed instead. Each connection has its own [`Outbox`], so a message that was meant for one
 //! connection never travels on the next.
@@ -108,7 +108,7 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
         Self { prepare: Arc::new(prepare), ..self }
     }
 
-    /// Keeps a connection to `address` open until the process ends.
+    /// Keeps a connection to `address` open until the caller's tasks end.
     pub(crate) fn dial(self, address: String, connector: Connector) {
         tasks::spawn(async move {
             let (peer, mut backoff, mut last_reason) = (&self.peer, BACKOFF.0, String::new());

@@ -274,7 +274,12 @@ impl Identity {
     fn sequencer_protocol(&self, compared: Compared) -> LinkProtocol {
         let name = format!("quorate-sequencer/{SEQUENCER_LINK_VERSION}/{}", self.chain);
         let settings = Arc::clone(&self.protocol.settings);
-        LinkProtocol { offered: vec![name.into_bytes()], settings, compared, epochs: None }
+        LinkProtocol {
+            offered: vec![name.into_bytes()],
+            settings,
+            compared,
+            epochs: self.protocol.epochs.clone(),
+        }
     }
 }
 

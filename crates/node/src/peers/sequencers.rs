@@ -27,7 +27,7 @@ impl ServerFeed {
     }
 
     pub(crate) fn send(&self, input: ServerInput) {
-        // The server ends only with the process.
+        // The server ends only with its epoch.
         let _ = self.0.send(ServerEvent::Input(input));
     }
 

@@ -170,8 +170,8 @@ fn start_host(
         Ok(InstanceSnapshots::new(plan, disk, config.owner(), config.committee().n()))
     });
     let host = Host::start(quorate_host::HostParts {
+        layer2: Unbatcher::of(config.policies(), &rules),
         instance: ServiceInstance::new(instance.endpoint.clone(), rules),
-        layer2: Unbatcher::of(config.policy(), coverage),
         history: history(config, coverage, reader),
         reset: instance.reset.clone(),
         snapshots: snapshots.transpose()?,

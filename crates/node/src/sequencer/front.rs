@@ -10,13 +10,14 @@ use crate::{
     status::disk_use::DiskUse,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use quorate_config::SequencerConfig;
 use quorate_crypto::SecretKey;
 use quorate_gateway::{
     NewVersion, Sequencer, SequencerOperations, SequencerPage, SequencerResponse, StagedVersion,
     codes,
 };
 use quorate_host::program::versions::ProgramVersions;
-use quorate_proof::Policy;
+use quorate_proof::{Policy, PolicyChain};
 use quorate_rollup::{
     record::RequestId,
     sequencer::{InstanceStatus, RequestStatus, Role, SequencerStatus, unconfirmed},
@@ -25,7 +26,7 @@ use quorate_rollup::{
 use quorate_types::{Committee, Refusal, Request, Wire as _};
 use serde_json::json;
 use std::{ops::Deref, sync::Arc, time::Duration};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 /// How long a request waits for its final receipt.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,7 +46,8 @@ pub(super) struct FrontParts {
     pub(super) policy: Policy,
     /// The sequencer's name in the policy.
     pub(super) name: String,
-    pub(super) replicas: Committee,
+    /// The configuration in the newest epoch.
+    pub(super) config: watch::Receiver<SequencerConfig>,
     /// The key with which the operator signs its requests.
     pub(super) seal: SecretKey,
     /// The store of the service's program, if it is one.
@@ -66,6 +68,14 @@ impl Deref for Front {
 impl Front {
     pub(super) fn new(parts: FrontParts) -> Self {
         Self(Arc::new(parts))
+    }
+
+    fn policies(&self) -> Arc<PolicyChain> {
+        self.config.borrow().policies.clone()
+    }
+
+    fn replicas(&self) -> Committee {
+        self.config.borrow().committee
     }
 
     async fn receipt(&self, id: &str) -> Result<SequencerPage, Refusal> {
@@ -101,7 +111,8 @@ impl Front {
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
         let (origin, status) = (self.policy.origin_text(), self.status().await?);
-        let mut body = report::status(&self.name, origin, self.replicas.n(), &status);
+        let mut body = report::status(&self.name, origin, self.replicas().n(), &status);
+        body["members_epoch"] = self.policies().epoch().0.into();
         if let Some((versions, instance)) = self.versions.as_ref().zip(status.sequencer.instance) {
             body["instance"]["rules"] =
                 serde_json::json!(versions.status(instance.version, self.policy.is_development()));
@@ -112,12 +123,12 @@ impl Front {
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {
         let front = self.clone();
         let disk = blocking(move || front.disk_use.bytes()).await?;
-        let text = report::metrics(self.replicas, &self.status().await?, disk);
+        let text = report::metrics(self.replicas(), &self.status().await?, disk);
         Ok(page(200, "text/plain; version=0.0.4; charset=utf-8", text))
     }
 }
 
-/// Checks that the sequencer leads. With `or_standby`, the standby of a pair passes too.
+/// Checks that the sequencer leads. With `or_standby`, a paired standby or a spare passes too.
 fn check_role(status: &SequencerStatus, or_standby: bool) -> Result<(), Refusal> {
     let problem = status.instance.as_ref().and_then(|it| it.problem.as_ref());
     if let Some(problem) = problem.filter(|_| status.role == Role::Leading) {
@@ -128,6 +139,7 @@ fn check_role(status: &SequencerStatus, or_standby: bool) -> Result<(), Refusal>
     let reason = match (status.role, &status.difference) {
         (_, Some(difference)) => difference.reason(),
         (Role::Leading, _) => return Ok(()),
+        (Role::Spare, _) if or_standby => return Ok(()),
         (Role::Following, _) if or_standby && status.paired => return Ok(()),
         (Role::Following, _) if or_standby => "the standby is not paired yet".to_owned(),
         (role, _) => format!("the sequencer is {}", role_name(role)),
@@ -197,7 +209,10 @@ impl Sequencer for Front {
         match path.split_once('/') {
             Some(("receipt", id)) => self.receipt(id).await,
             Some(("outcome", position)) => self.outcome(position).await,
-            None if path == "policy" => Ok(page(200, TEXT, self.policy.text().to_owned())),
+            None if path == "policy" => {
+                Ok(page(200, TEXT, self.policies().newest().text().to_owned()))
+            }
+            None if path == "policies" => Ok(page(200, TEXT, self.policies().text())),
             None if path == "status" => self.status_page().await,
             None if path == "readyz" => self.ready().await,
             None if path == "metrics" => self.metrics().await,

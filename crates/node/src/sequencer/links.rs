@@ -5,24 +5,26 @@ use crate::{
     error::RunError,
     link::{
         addresses::{PeerLists, SignedPeers},
-        duplex::{Duplex, PEER_QUEUE_BYTES, REPLICA_QUEUE_BYTES},
+        duplex::{Duplex, LinkEvent, PEER_QUEUE_BYTES, REPLICA_QUEUE_BYTES},
+        epochs::EpochHandshake,
         tls::Identity,
     },
     process::bind,
+    tasks::{self, Tasks},
 };
 use quorate_client::{Client, Endpoint, Options, Url};
-use quorate_config::{LinkPeer, ReplicaSource, SequencerConfig};
+use quorate_config::{LinkPeer, ReplicaSource, SequencerConfig, settings::SharedSettings};
 use quorate_crypto::SecretKey;
-use quorate_proof::Policy;
-use quorate_rollup::{port::PeerMessage, signatures::ClientSignatures};
+use quorate_proof::{Policy, PolicyChain};
+use quorate_rollup::{node::NodeInput, port::PeerMessage, signatures::ClientSignatures};
 use quorate_system::locked;
-use quorate_types::{Committee, ReplicaId};
+use quorate_types::{Committee, Epoch, ReplicaId};
 use std::{
-    net::SocketAddr,
+    mem::replace,
     sync::{Arc, Mutex},
     time::Duration,
 };
-use tokio::{net::TcpListener, task::JoinSet, time::sleep};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 use tracing::{error, warn};
 
 /// The least and the most time between two requests to a gateway for the replicas' addresses.
@@ -32,72 +34,170 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const LIST_BYTES_MAX: usize = 1 << 20;
 
-/// Binds the link port of sequencer 0. Sequencer 1 dials all its links, so it needs no port.
-pub(super) async fn bind_port(
-    me: u8,
-    address: SocketAddr,
-) -> Result<Option<TcpListener>, RunError> {
-    match me {
-        0 => bind(address).await.map(Some),
+/// The links of a sequencer. Their events go to its thread.
+pub(super) struct Links {
+    parts: LinkParts,
+    /// The longest chain that a replica has proven.
+    proven: watch::Sender<Arc<PolicyChain>>,
+    peer: Tasks,
+    replicas: Tasks,
+}
+
+/// What the links of every epoch need.
+#[derive(Clone)]
+pub(super) struct LinkParts {
+    pub(super) key: SecretKey,
+    pub(super) events: Events,
+    pub(super) signatures: ClientSignatures,
+}
+
+/// Binds the link port, if the peer dials.
+pub(super) async fn bind_port(config: &SequencerConfig) -> Result<Option<TcpListener>, RunError> {
+    match config.sequencers.peer_of(config.me) {
+        Some(peer) if listens(config.me, peer) => bind(config.link).await.map(Some),
         _ => Ok(None),
     }
 }
 
-/// Starts all links. Their events go to the sequencer's thread. `listener` is from [`bind_port`].
-pub(super) fn start(
-    config: &SequencerConfig,
-    key: &SecretKey,
-    listener: Option<TcpListener>,
-    events: &Events,
-    signatures: ClientSignatures,
-) -> Result<(), RunError> {
-    let (policy, LinkPeer { address, key: peer_key }) = (&config.policy, config.peer.clone());
-    let identity =
-        Identity::new(policy.origin().chain, &policy.digest(), config.shared.clone(), key)
-            .map_err(unusable)?;
-    let (other, peer_events) = (u8::from(config.me == 0), events.clone());
-    let deliver = move |event| peer_events.push(Event::Peer(event));
-    let peer = Duplex::new(format!("s{other}"), PEER_QUEUE_BYTES, deliver);
-    // The sequencer's thread then finds the verdicts on the clients' signatures.
-    let peer = peer.preparing(move |message| {
-        if let PeerMessage::Piece(piece) = message {
-            ClientSignatures::signed_requests(&piece.records)
-                .for_each(|it| _ = signatures.verify(&it));
-        }
-    });
-    if let Some(listener) = listener {
-        peer.accept().listen(listener, identity.peer_acceptor(other, peer_key).map_err(unusable)?);
-    } else {
-        peer.dial(address, identity.peer_connector(peer_key).map_err(unusable)?);
-    }
-    let urls = match &config.replicas {
-        ReplicaSource::Links(replicas) => return dial_replicas(&identity, replicas, events),
-        ReplicaSource::Gateways(urls) => urls,
-    };
-    let gateways = urls.iter().map(|url| Url::parse(url).map(|url| url.endpoint));
-    let gateways = gateways.collect::<Result<_, _>>().map_err(|it| RunError::new(it.code(), it))?;
-    let (found, events) =
-        (find_replicas(gateways, policy.clone(), config.committee), events.clone());
-    tokio::spawn(async move {
-        if let Err(error) = dial_replicas(&identity, &found.await, &events) {
-            error!(code = error.code, "{error}");
-        }
-    });
-    Ok(())
+/// In the first pair sequencer 0 listens. Later the newer one does, so that the other needs no
+/// change to its network.
+fn listens(me: u8, peer: u8) -> bool {
+    if me.max(peer) == 1 { me == 0 } else { me > peer }
 }
 
-fn dial_replicas(
-    identity: &Identity,
-    replicas: &[LinkPeer],
-    events: &Events,
-) -> Result<(), RunError> {
-    for (replica, LinkPeer { address, key }) in (0..).map(ReplicaId).zip(replicas) {
-        let (connector, events) = (identity.replica_connector(*key), events.clone());
-        let deliver = move |event| events.push(Event::Replica(replica, event));
-        Duplex::new(replica.to_string(), REPLICA_QUEUE_BYTES, deliver)
-            .dial(address.clone(), connector.map_err(unusable)?);
+impl Links {
+    /// `listener` is from [`bind_port`].
+    pub(super) fn start(
+        config: &SequencerConfig,
+        listener: Option<TcpListener>,
+        parts: LinkParts,
+    ) -> Result<Self, RunError> {
+        let proven = watch::Sender::new(config.policies.clone());
+        let links = Self { parts, proven, peer: Tasks::new(), replicas: Tasks::new() };
+        links.peer.enter(|| links.link_peer(config, listener))?;
+        links.replicas.enter(|| links.link_replicas(config))?;
+        Ok(links)
     }
-    Ok(())
+
+    /// Waits until a replica has proven a later epoch.
+    pub(super) async fn chain_after(&self, epoch: Epoch) -> PolicyChain {
+        let _ = self.proven.subscribe().wait_for(|it| it.epoch() > epoch).await;
+        PolicyChain::clone(&self.proven.borrow())
+    }
+
+    /// Moves the sequencer to a later epoch. No event of an old link follows that input.
+    pub(super) async fn enter(
+        &mut self,
+        ended: &SequencerConfig,
+        next: &SequencerConfig,
+    ) -> Result<(), RunError> {
+        let is_peer_new = ended.sequencers.peer_of(ended.me) != next.sequencers.peer_of(next.me);
+        replace(&mut self.replicas, Tasks::new()).end().await;
+        if is_peer_new {
+            replace(&mut self.peer, Tasks::new()).end().await;
+            self.parts.events.push(Event::Peer(LinkEvent::Down));
+        }
+        self.parts.events.send(NodeInput::Epoch(next.policies.clone(), next.committee));
+        if is_peer_new {
+            let listener = bind_port(next).await?;
+            self.peer.enter(|| self.link_peer(next, listener))?;
+        }
+        self.replicas.enter(|| self.link_replicas(next))
+    }
+
+    /// This link outlasts epochs, so it compares only the first policy.
+    fn link_peer(
+        &self,
+        config: &SequencerConfig,
+        listener: Option<TcpListener>,
+    ) -> Result<(), RunError> {
+        let Some((id, other)) = config.sequencers.peer_of(config.me).zip(config.peer.clone())
+        else {
+            return Ok(());
+        };
+        let LinkParts { key, events, signatures } = self.parts.clone();
+        let identity = identity(&config.policy, config.shared.clone().lasting(), &key)?;
+        let deliver = move |event| events.push(Event::Peer(event));
+        let peer = Duplex::new(format!("s{id}"), PEER_QUEUE_BYTES, deliver);
+        // The sequencer's thread then finds the verdicts on the clients' signatures.
+        let peer = peer.preparing(move |message| {
+            if let PeerMessage::Piece(piece) = message {
+                ClientSignatures::signed_requests(&piece.records)
+                    .for_each(|it| _ = signatures.verify(&it));
+            }
+        });
+        if let Some(listener) = listener {
+            peer.accept()
+                .listen(listener, identity.peer_acceptor(id, other.key).map_err(unusable)?);
+        } else {
+            peer.dial(other.address, identity.peer_connector(other.key).map_err(unusable)?);
+        }
+        Ok(())
+    }
+
+    fn link_replicas(&self, config: &SequencerConfig) -> Result<(), RunError> {
+        let dialler = ReplicaDialler {
+            identity: identity(config.policies.newest(), config.shared.clone(), &self.parts.key)?,
+            policies: config.policies.clone(),
+            proven: self.proven.clone(),
+            events: self.parts.events.clone(),
+        };
+        let urls = match &config.replicas {
+            ReplicaSource::Links(replicas) => return dialler.dial(replicas),
+            ReplicaSource::Gateways(urls) => urls,
+        };
+        let gateways = urls.iter().map(|url| Url::parse(url).map(|url| url.endpoint));
+        let gateways =
+            gateways.collect::<Result<_, _>>().map_err(|it| RunError::new(it.code(), it))?;
+        let found =
+            find_replicas(gateways, config.policy.clone(), config.committee, self.proven.clone());
+        tasks::spawn(async move {
+            if let Err(error) = dialler.dial(&found.await) {
+                error!(code = error.code, "{error}");
+            }
+        });
+        Ok(())
+    }
+}
+
+struct ReplicaDialler {
+    identity: Identity,
+    policies: Arc<PolicyChain>,
+    proven: watch::Sender<Arc<PolicyChain>>,
+    events: Events,
+}
+
+impl ReplicaDialler {
+    fn dial(self, replicas: &[LinkPeer]) -> Result<(), RunError> {
+        let Self { identity, policies, proven, events } = self;
+        let numbered = || (0..).map(ReplicaId).zip(replicas);
+        let identity = identity.with_epochs(EpochHandshake {
+            policies,
+            former: Vec::new(),
+            members: numbered().map(|(id, it)| (it.key, (id, Default::default()))).collect(),
+            stable_slot: Box::new(Default::default),
+            on_later: Box::new(move |_, _, chain| announce(&proven, &chain)),
+        });
+        for (replica, LinkPeer { address, key }) in numbered() {
+            let (connector, events) = (identity.replica_connector(*key), events.clone());
+            let deliver = move |event| events.push(Event::Replica(replica, event));
+            Duplex::new(replica.to_string(), REPLICA_QUEUE_BYTES, deliver)
+                .dial(address.clone(), connector.map_err(unusable)?);
+        }
+        Ok(())
+    }
+}
+
+fn announce(proven: &watch::Sender<Arc<PolicyChain>>, chain: &PolicyChain) {
+    proven.send_if_modified(|known| Arc::make_mut(known).merge(chain).is_ok());
+}
+
+fn identity(
+    policy: &Policy,
+    settings: SharedSettings,
+    key: &SecretKey,
+) -> Result<Identity, RunError> {
+    Identity::new(policy.origin().chain, &policy.digest(), settings, key).map_err(unusable)
 }
 
 fn unusable(error: rustls::Error) -> RunError {
@@ -109,13 +209,20 @@ async fn find_replicas(
     gateways: Vec<Endpoint>,
     policy: Policy,
     committee: Committee,
+    proven: watch::Sender<Arc<PolicyChain>>,
 ) -> Vec<LinkPeer> {
     let options =
         Options { attempt: LIST_TIMEOUT, answer_bytes_max: LIST_BYTES_MAX, ..Options::default() };
     let client = Client::new(Arc::new(policy), gateways.clone(), options);
     let (lists, mut asking) = (Arc::<Mutex<PeerLists>>::default(), JoinSet::new());
     for gateway in gateways {
-        asking.spawn(keep_asking(client.clone(), gateway, Arc::clone(&lists), committee));
+        asking.spawn(keep_asking(
+            client.clone(),
+            gateway,
+            Arc::clone(&lists),
+            committee,
+            proven.clone(),
+        ));
     }
     match asking.join_next().await {
         Some(Ok(replicas)) => replicas,
@@ -128,9 +235,13 @@ async fn keep_asking(
     gateway: Endpoint,
     lists: Arc<Mutex<PeerLists>>,
     committee: Committee,
+    proven: watch::Sender<Arc<PolicyChain>>,
 ) -> Vec<LinkPeer> {
     let (mut pause, mut logged) = (PAUSE.0, String::new());
     loop {
+        // The config of a later epoch has the links itself.
+        let _ = client.update_policies(&gateway, None, LIST_TIMEOUT).await;
+        client.policies().into_iter().for_each(|it| announce(&proven, &it.chains()[0]));
         let added = fetch_list(&client, &gateway).await.and_then(|list| {
             locked(&lists).add(list, client.policy(), committee).map_err(str::to_owned)
         });
@@ -165,11 +276,10 @@ async fn fetch_list(client: &Client, gateway: &Endpoint) -> Result<SignedPeers, 
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn only_sequencer_0_needs_its_link_port() {
-        let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = taken.local_addr().unwrap();
-        assert_eq!(bind_port(0, address).await.unwrap_err().code, "port-in-use");
-        assert!(bind_port(1, address).await.unwrap().is_none());
+    #[test]
+    fn one_of_each_pair_needs_its_link_port() {
+        for (listener, dialler) in [(0, 1), (2, 0), (2, 1), (5, 3)] {
+            assert!(listens(listener, dialler) && !listens(dialler, listener));
+        }
     }
 }

@@ -14,6 +14,7 @@ pub(super) fn role_name(role: Role) -> &'static str {
         Role::Claiming => "taking over",
         Role::Leading => "leading",
         Role::Following => "standby",
+        Role::Spare => "spare",
         Role::Broken => "broken: the quorum computed something else",
     }
 }

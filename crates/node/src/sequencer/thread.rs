@@ -126,7 +126,12 @@ impl Driver {
         };
         for event in std::iter::once(first).chain(events.try_iter()).take(ROUND_EVENTS_MAX) {
             match event {
-                Event::Input(input) => self.feed(input),
+                Event::Input(input) => {
+                    if let NodeInput::Epoch(_, committee) = &input {
+                        self.replicas = committee.replicas().map(|_| None).collect();
+                    }
+                    self.feed(input);
+                }
                 Event::Replica(replica, event) => self.on_replica_link(replica, event),
                 Event::Peer(event) => self.on_peer_link(event),
                 Event::Query(query, charge) => self.on_query(query, charge),

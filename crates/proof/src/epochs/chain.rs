@@ -75,6 +75,20 @@ impl PolicyChain {
         self.covering(size.saturating_add(is_recovery.into()))
     }
 
+    /// The policy for a saved proof of an entry in this epoch: that of its head, if it has one. No
+    /// policy counts for an epoch after its own.
+    #[must_use]
+    pub fn for_proof(&self, epoch: Epoch, head_size: Option<u64>) -> &Policy {
+        let is_not_older = |it: &&Policy| MembershipLine::epoch_of(it).is_ok_and(|it| it >= epoch);
+        let of_head = head_size.map(|size| self.certifying(size)).filter(is_not_older);
+        of_head.or(self.at(epoch)).unwrap_or(self.newest())
+    }
+
+    /// The policies after the first, each with the index of its first entry.
+    pub fn later(&self) -> impl DoubleEndedIterator<Item = (Index, &Policy)> {
+        self.links.iter().map(|it| (Index(it.proof.certificate.head.size), &*it.policy))
+    }
+
     /// The epochs that have begun in a log of this size.
     #[must_use]
     pub fn up_to(&self, size: u64) -> Self {

@@ -6,18 +6,23 @@
 //! # quorate-layer2/1 s0 BASE64 OF THE 32-BYTE PUBLIC KEY
 //! ```
 //!
-//! The policy's hash is in entry 0 of the log, so a chain keeps its initial sequencers. A chain
-//! without such a line has no layer 2.
+//! A chain without such a line has no layer 2. Seals name a sequencer by the position of its line,
+//! so a removed one keeps a line that starts with `# quorate-layer2-removed/1`.
 
 use crate::{
     strict::is_sound_key,
     text::{base64, base64_array},
 };
 use quorate_types::PublicKey;
+use std::collections::BTreeSet;
 use thiserror::Error;
 
 /// The start of a layer 2 line, in any version.
 const LINE_PREFIX: &str = "# quorate-layer2/";
+const REMOVED_PREFIX: &str = "# quorate-layer2-removed/";
+
+/// The maximum number of sequencers in the life of a chain.
+const SEATS_MAX: usize = 128;
 
 /// The maximum number of sequencers: a leader, its standby, and others that can take over.
 pub const MEMBERS_MAX: usize = 8;
@@ -53,34 +58,90 @@ impl MembersError {
     }
 }
 
+/// All sequencers that a chain has had. No id is used twice.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct LayerSeats {
+    /// The sequencers, by id.
+    pub all: Vec<LayerMember>,
+    /// The ids of those that were removed.
+    pub removed: BTreeSet<u8>,
+}
+
+impl From<Vec<LayerMember>> for LayerSeats {
+    fn from(all: Vec<LayerMember>) -> Self {
+        Self { all, removed: BTreeSet::new() }
+    }
+}
+
+impl LayerSeats {
+    /// Reads the lines of a policy.
+    ///
+    /// # Errors
+    /// [`MembersError`] if they are invalid.
+    pub fn parse(policy: &str) -> Result<Self, MembersError> {
+        let mut seats = Self::default();
+        for (number, line) in (1..).zip(policy.lines()) {
+            let removed = line.strip_prefix(REMOVED_PREFIX);
+            let Some(rest) = line.strip_prefix(LINE_PREFIX).or(removed) else { continue };
+            let sequencer = parse_sequencer(rest).filter(|_| seats.all.len() < SEATS_MAX);
+            let sequencer = sequencer.ok_or(MembersError::Line(number))?;
+            if seats.all.iter().any(|it| it.name == sequencer.name || it.key == sequencer.key) {
+                return Err(MembersError::Twice(sequencer.name));
+            }
+            seats.removed.extend(removed.and(u8::try_from(seats.all.len()).ok()));
+            seats.all.push(sequencer);
+            if seats.current().count() > MEMBERS_MAX {
+                return Err(MembersError::Count(MEMBERS_MAX + 1));
+            }
+        }
+        match seats.current().count() {
+            count @ 0..2 if !seats.all.is_empty() => Err(MembersError::Count(count)),
+            _ => Ok(seats),
+        }
+    }
+
+    /// Writes the lines for a policy.
+    #[must_use]
+    pub fn lines(&self) -> String {
+        let line = |(id, it): (u8, &LayerMember)| {
+            let prefix = if self.removed.contains(&id) { REMOVED_PREFIX } else { LINE_PREFIX };
+            format!("{prefix}1 {} {}\n", it.name, base64(it.key))
+        };
+        (0..=u8::MAX).zip(&self.all).map(line).collect()
+    }
+
+    /// The sequencers that were not removed, with their ids.
+    pub fn current(&self) -> impl Iterator<Item = (u8, &LayerMember)> {
+        (0..=u8::MAX).zip(&self.all).filter(|(id, _)| !self.removed.contains(id))
+    }
+
+    /// The sequencer with which this one pairs. The first two do, and the others are spares.
+    #[must_use]
+    pub fn peer_of(&self, id: u8) -> Option<u8> {
+        let mut ids = self.current().map(|it| it.0);
+        let (first, second) = (ids.next()?, ids.next()?);
+        if id == first { Some(second) } else { (id == second).then_some(first) }
+    }
+
+    /// Whether the sequencer with this name was removed.
+    #[must_use]
+    pub fn is_removed(&self, name: &str) -> bool {
+        (0..=u8::MAX).zip(&self.all).any(|(id, it)| it.name == name && self.removed.contains(&id))
+    }
+}
+
 /// Returns the sequencers that a policy names, in order. A chain without layer 2 has none.
 ///
 /// # Errors
 /// [`MembersError`] if the lines are invalid. An unrecognized layer 2 line is never ignored.
 pub fn layer_members(policy: &str) -> Result<Vec<LayerMember>, MembersError> {
-    let mut sequencers: Vec<LayerMember> = Vec::new();
-    for (number, line) in (1..).zip(policy.lines()) {
-        let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
-        let sequencer = parse_sequencer(rest).ok_or(MembersError::Line(number))?;
-        if sequencers.iter().any(|it| it.name == sequencer.name || it.key == sequencer.key) {
-            return Err(MembersError::Twice(sequencer.name));
-        }
-        sequencers.push(sequencer);
-        if sequencers.len() > MEMBERS_MAX {
-            return Err(MembersError::Count(sequencers.len()));
-        }
-    }
-    if sequencers.len() == 1 {
-        return Err(MembersError::Count(1));
-    }
-    Ok(sequencers)
+    Ok(LayerSeats::parse(policy)?.current().map(|(_, it)| it.clone()).collect())
 }
 
 /// Writes the policy lines for these sequencers.
 #[must_use]
 pub fn layer_lines(sequencers: &[LayerMember]) -> String {
-    let line = |it: &LayerMember| format!("{LINE_PREFIX}1 {} {}\n", it.name, base64(it.key));
-    sequencers.iter().map(line).collect()
+    LayerSeats::from(sequencers.to_vec()).lines()
 }
 
 fn parse_sequencer(rest: &str) -> Option<LayerMember> {

@@ -16,6 +16,7 @@
 
 use super::{error::ReceiptError, members::layer_members, outcome::outcome_of};
 use crate::{
+    PolicyChain, TlogProof,
     entry::{Entry, EntryKind},
     exchange::{content_digest, exchange_digest},
     policy::Policy,
@@ -117,6 +118,13 @@ impl BatchProof {
         let answer = String::from_utf8(received.body.to_vec());
         let answer = answer.map_err(|_| VerifyError::Malformed("answer to a batch"))?;
         Ok(Self { facts: parse_facts(&received.fields)?, exchange, answer, proof })
+    }
+
+    /// The policy whose members must have signed this proof.
+    #[must_use]
+    pub fn policy_in<'a>(&self, chain: &'a PolicyChain) -> &'a Policy {
+        let size = TlogProof::parse(&self.proof).ok().map(|it| it.checkpoint.head.size);
+        chain.for_proof(self.facts.epoch, size)
     }
 
     /// Checks that a quorum executed the batch.

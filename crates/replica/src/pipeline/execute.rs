@@ -207,7 +207,10 @@ impl std::error::Error for Diverged {}
 impl Execution {
     /// The state before the first slot.
     #[must_use]
-    pub fn genesis(service: Box<dyn Service>, rules: ExecutionRules) -> Self {
+    pub fn genesis(mut service: Box<dyn Service>, rules: ExecutionRules) -> Self {
+        for (first, policy) in rules.epochs.iter().flat_map(|it| it.policies.later()) {
+            service.on_epoch(first, policy.text());
+        }
         let mut state = State::new();
         let mut replay =
             ReplayTable::new(rules.version, rules.replay_window, rules.replay_signed_max);

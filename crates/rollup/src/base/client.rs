@@ -55,7 +55,7 @@ use context::{Context, Heard};
 use force::Submissions;
 use history::History;
 use posts::Posts;
-use quorate_proof::Policy;
+use quorate_proof::PolicyChain;
 use quorate_replica::checkpoints::{PackedState, ProgramSecret};
 use quorate_types::{Committee, Digest, Index, ReplicaId, Request};
 use read::Reader;
@@ -67,7 +67,7 @@ use waiting::WaitingFetches;
 /// The settings of a [`BaseClient`]. [`crate::node::NodeSettings`] describes them.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientSettings {
-    pub(crate) policy: Arc<Policy>,
+    pub(crate) policies: Arc<PolicyChain>,
     pub(crate) committee: Committee,
     pub(crate) is_program: bool,
     pub(crate) install_lag: u64,
@@ -105,6 +105,7 @@ pub(crate) enum ClientInput {
     Message(ReplicaId, FromReplica),
     Link(ReplicaId, bool),
     Adopted(Option<(Index, Bytes)>),
+    Epoch(Arc<PolicyChain>, Committee),
     Timer,
 }
 
@@ -147,7 +148,7 @@ impl BaseClient {
             waiting: WaitingFetches::default(),
             reader: Reader::new(&settings),
             history: None,
-            acceptances: AcceptanceReader::new(Policy::clone(&settings.policy)),
+            acceptances: AcceptanceReader::new(&settings.policies),
             secret: settings.needs_secret.then(SecretVote::default),
         }
     }
@@ -180,9 +181,26 @@ impl BaseClient {
                 self.reader.on_adopted(&mut self.cx, result);
                 self.poll(None);
             }
+            ClientInput::Epoch(policies, committee) => self.enter_epoch(&policies, committee),
             ClientInput::Timer => self.poll(None),
         }
         self.cx.finish(out);
+    }
+
+    /// Begins every open task again, because ids now stand for other replicas.
+    fn enter_epoch(&mut self, policies: &PolicyChain, committee: Committee) {
+        let cx = &mut self.cx;
+        cx.enter_epoch(policies, committee);
+        self.posts.restart(cx);
+        self.submissions.restart(cx);
+        if self.size.take().is_some() {
+            cx.deliver(Input::LogSize(None));
+        }
+        self.waiting.restart();
+        self.reader.restart(cx);
+        self.history.iter_mut().for_each(History::restart);
+        self.acceptances.restart(cx, policies);
+        self.secret = self.secret.take().map(|_| SecretVote::default());
     }
 
     fn ask(&mut self, question: Question) {

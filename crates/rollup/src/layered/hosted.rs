@@ -102,6 +102,11 @@ impl ProgramLayer {
         }
     }
 
+    /// Announces the policy that applies from the entry `first` on.
+    pub fn on_epoch(&mut self, first: Index, policy: &Policy) {
+        self.layered.epochs.add(first, policy.text());
+    }
+
     /// Returns to the initial state.
     pub fn reset(&mut self) {
         (self.state, self.layered.keys) = (State::new(), None);
@@ -166,7 +171,7 @@ impl ProgramLayer {
         }
         if self.entries.len() > ENTRIES_MAX
             && let Some((entry, result)) = self.entries.pop_first()
-            && self.layered.rules.checkpoint_positions.is_none()
+            && self.layered.epoch.rules.checkpoint_positions.is_none()
         {
             self.older.add(entry, result);
         }

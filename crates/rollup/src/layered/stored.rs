@@ -37,7 +37,12 @@ fn signed_name(number: u64) -> Vec<u8> {
 
 /// Loads the layer's state, or returns the initial state.
 pub(super) fn load_layer(state: &State) -> LayerState {
-    LayerState { upgraded: load(state, "upgraded"), ..load(state, "layer").unwrap_or_default() }
+    let leaving = load(state, "leaving").unwrap_or_default();
+    LayerState {
+        upgraded: load(state, "upgraded"),
+        leaving,
+        ..load(state, "layer").unwrap_or_default()
+    }
 }
 
 pub(super) fn load<T: Wire>(state: &State, item: &str) -> Option<T> {
@@ -104,6 +109,11 @@ pub(super) fn load_keys(state: &State, window: KeyWindow, layer: &LayerState) ->
 /// Stores the layer's state, and the keys that were added since position `before`.
 pub(super) fn save(state: &mut State, layer: &mut LayerState, before: u64, keys: &mut KeyTable) {
     state.put(name("layer"), layer.to_wire());
+    if layer.leaving.is_empty() {
+        state.delete(name("leaving"));
+    } else {
+        state.put(name("leaving"), layer.leaving.to_wire());
+    }
     if layer.next != before {
         save_keys(state, layer, before, keys);
         save_signed(state, layer, before, keys);

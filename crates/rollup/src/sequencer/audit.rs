@@ -13,8 +13,8 @@ use crate::{
 };
 use quorate_crypto::SecretKey;
 use quorate_proof::{
-    Policy, Strict,
-    receipt::{BatchProof, LayerMember, Seal, Word},
+    PolicyChain, Strict,
+    receipt::{BatchProof, LayerSeats, Seal, Word},
 };
 use quorate_types::Signature;
 use std::{sync::Arc, time::Duration};
@@ -51,10 +51,9 @@ pub enum AuditDefect {
     Outcomes(u64),
 }
 
-/// Audits a snapshot and the write-ahead log after it. `sequencers` are those of `policy`.
+/// Audits a snapshot and the write-ahead log after it.
 pub fn audit(
-    policy: Arc<Policy>,
-    sequencers: Vec<LayerMember>,
+    policies: &PolicyChain,
     executor: Executor,
     checkpoint: Checkpoint,
     wal: impl IntoIterator<Item = WalRecord>,
@@ -62,12 +61,14 @@ pub fn audit(
     // Recovery signs nothing, so it needs neither the sequencer's key nor its index.
     let key = SecretKey::from_seed(quorate_crypto::Role::Client, &[0; 32]);
     let (thresholds, start_timeout) = (Thresholds::MAX, Duration::ZERO);
+    let policy = Arc::new(policies.newest().clone());
+    let sequencers = LayerSeats::parse(policy.text()).unwrap_or_default();
     let settings =
         Settings { me: 0, sequencers, policy, key, synced: true, thresholds, start_timeout };
     let (snapshot, saved) = (checkpoint.point.next, checkpoint.batches.clone());
     let sequencer = Sequencer::new(settings, executor, checkpoint, []);
     let summary = AuditSummary { snapshot, ..AuditSummary::default() };
-    let mut audit = Audit { sequencer, summary };
+    let mut audit = Audit { policies, sequencer, summary };
     for batch in &saved {
         let answer = audit.verify_proof(batch.proof())?;
         if !batch.matches(&answer) {
@@ -82,12 +83,13 @@ pub fn audit(
     Ok(AuditSummary { next: audit.sequencer.tail.chain().tip().next, ..audit.summary })
 }
 
-struct Audit {
+struct Audit<'a> {
+    policies: &'a PolicyChain,
     sequencer: Sequencer,
     summary: AuditSummary,
 }
 
-impl Audit {
+impl Audit<'_> {
     fn check_record(&mut self, record: WalRecord) -> Result<(), AuditDefect> {
         let mut proven = None;
         match &record {
@@ -113,7 +115,7 @@ impl Audit {
         signatures: &[(u8, Signature)],
     ) -> Result<(), AuditDefect> {
         let text = seal.text(Word::Seal, self.sequencer.cx.origin());
-        let valid = signers(&self.sequencer.cx.settings.sequencers, &text, signatures);
+        let valid = signers(&self.sequencer.cx.settings.sequencers.all, &text, signatures);
         if valid.is_empty() || valid.len() < signatures.len() {
             return Err(AuditDefect::Seal(seal.next));
         }
@@ -123,7 +125,7 @@ impl Audit {
 
     fn verify_proof(&mut self, proof: &BatchProof) -> Result<BaseAnswer, AuditDefect> {
         let defect = |reason: String| AuditDefect::Proof(proof.facts.index.0, reason);
-        let verified = proof.verify(&self.sequencer.cx.settings.policy, &Strict);
+        let verified = proof.verify(proof.policy_in(self.policies), &Strict);
         verified.map_err(|error| defect(error.to_string()))?;
         self.summary.batches += 1;
         BaseAnswer::parse(&proof.answer).ok_or_else(|| defect("it names no state".to_owned()))

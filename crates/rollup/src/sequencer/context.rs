@@ -8,7 +8,7 @@ use crate::{
 use quorate_crypto::SecretKey;
 use quorate_proof::{
     Policy,
-    receipt::{LayerMember, Seal, Word},
+    receipt::{LayerSeats, Seal, Word},
 };
 use quorate_types::Signature;
 use std::{sync::Arc, time::Duration};
@@ -19,8 +19,8 @@ pub struct Settings {
     /// Its index in the policy.
     pub me: u8,
     /// All sequencers.
-    pub sequencers: Vec<LayerMember>,
-    /// The policy that verifies receipts.
+    pub sequencers: LayerSeats,
+    /// The newest policy.
     pub policy: Arc<Policy>,
     /// Its seal key.
     pub key: SecretKey,
@@ -33,9 +33,14 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The peer's index in the policy.
+    /// The peer's index in the policy. For a spare it is one that nobody has.
     pub(super) fn peer(&self) -> u8 {
-        u8::from(self.me == 0)
+        self.sequencers.peer_of(self.me).unwrap_or(u8::MAX)
+    }
+
+    /// Whether it is outside the pair, and so only reads, and posts what it has promised.
+    pub(super) fn is_spare(&self) -> bool {
+        self.sequencers.peer_of(self.me).is_none()
     }
 }
 

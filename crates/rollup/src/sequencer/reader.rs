@@ -4,10 +4,10 @@
 //! needs an upper bound, so it is dated by the request. The agreed time must not be overestimated,
 //! so it is dated by the answer.
 
-use super::context::Context;
+use super::{context::Context, role::Role};
 use crate::{
     answers::SealedRecords,
-    layer::{LayerState, NOTICE_MS, Pair, SLOT_MS_MAX},
+    layer::{LayerState, NOTICE_MS, SLOT_MS_MAX},
     message::BaseAnswer,
     port::Effect,
     units::{LayerTime, LocalTime, Position},
@@ -23,6 +23,7 @@ const STANDBY_POLL_MS: u64 = 1_000;
 /// How many entries a standby may leave unread. Without this allowance, each sequencer would answer
 /// the other's tick with a tick, forever.
 const UNREAD_MAX: u64 = 2;
+const SPARE_UNREAD_MAX: u64 = 64;
 
 /// A slower answer says too little about the agreed time, so the sequencer asks again.
 const SLOW_MS: u64 = NOTICE_MS;
@@ -99,12 +100,20 @@ impl Reader {
         self.layer.pair.is_some()
     }
 
+    fn is_in_notice(&self) -> bool {
+        !self.is_paired() && self.layer.clock < self.layer.notice_end
+    }
+
     /// Whether the base layer would accept a batch with this seal now.
     pub(super) fn is_postable(&self, sealed: &SealedRecords) -> bool {
         let check = |signers: &[u8]| self.layer.check_seal(&sealed.seal, signers).is_ok();
         match sealed.signatures[..] {
             [(one, _)] => check(&[one]),
-            [(one, _), (other, _)] => check(&[one, other]),
+            // An answer does not name the pair that ended, so assume these two. If they are an
+            // earlier pair, the base layer skips the seal, and the sequencer then drops it.
+            [(one, _), (other, _)] => {
+                check(&[one, other]) || self.is_in_notice() && sealed.seal.epoch <= self.layer.term
+            }
             _ => false,
         }
     }
@@ -158,17 +167,12 @@ impl Reader {
     }
 
     /// Adopts an answer's state unless it is older, and then returns the previous term.
-    pub(super) fn adopt(&mut self, answer: &BaseAnswer, cx: &Context) -> Option<u64> {
+    pub(super) fn adopt(&mut self, answer: &BaseAnswer) -> Option<u64> {
         let age = |layer: &LayerState| (layer.agreed_time, layer.term, layer.next);
         if age(&answer.layer) < age(&self.layer) {
             return None;
         }
-        // An answer does not name the pair that ended, so assume these two. If a seal is from an
-        // earlier pair, the base layer skips it, and the sequencer then drops it.
-        let ended_pair = Some(Pair { sequencers: [cx.settings.me, cx.settings.peer()], since: 0 });
-        let layer = LayerState { ended_pair, ..answer.layer.clone() };
-        let term = std::mem::replace(&mut self.layer, layer).term;
-        Some(term)
+        Some(std::mem::replace(&mut self.layer, answer.layer.clone()).term)
     }
 
     /// Requests the size of the base layer's log if a poll is due.
@@ -183,8 +187,12 @@ impl Reader {
 
     /// Handles the log's size. If the log has grown, there may be forced requests or another
     /// leader. Otherwise nothing has changed, not even the layer clock.
-    pub(super) fn on_log_size(&mut self, log_size: Option<u64>, is_standby: bool) {
-        let allowed = if is_standby && self.is_paired() { UNREAD_MAX } else { 0 };
+    pub(super) fn on_log_size(&mut self, log_size: Option<u64>, role: Role) {
+        let allowed = match role {
+            Role::Following if self.is_paired() => UNREAD_MAX,
+            Role::Spare => SPARE_UNREAD_MAX,
+            _ => 0,
+        };
         self.is_polling = false;
         let unread = log_size.map(|log_size| log_size.saturating_sub(self.log_size));
         match unread.filter(|unread| *unread <= allowed) {

@@ -9,6 +9,8 @@
 //! | claiming | leading | the base layer accepts the claim, once the old lease has ended |
 //! | leading | claiming | records were rolled back, which needs a new term |
 //! | leading | looking | the base layer names the peer, or the instance cannot serve |
+//! | any | spare | the policy has removed it, or has two sequencers before it |
+//! | spare | looking | one of those was removed |
 //! | any | broken | the quorum's outcomes differ from its own |
 
 use super::{
@@ -19,12 +21,15 @@ use super::{
     standby::Standby,
 };
 use crate::{
-    layer::Step,
+    layer::{SLOT_MS_MAX, Step},
+    rules::LayerRules,
     units::{LocalTime, Position},
 };
+use quorate_proof::{Policy, receipt::LayerSeats};
 use quorate_types::Digest;
+use std::sync::Arc;
 
-/// How long a starting sequencer waits for a leader, multiplied by its index plus one.
+/// How long a starting sequencer waits for a leader. The second of the pair waits twice as long.
 const LEADER_TIMEOUT_MS: u64 = 600;
 
 /// A sequencer's current role.
@@ -38,6 +43,8 @@ pub enum Role {
     Leading,
     /// It is the standby.
     Following,
+    /// It is not one of the pair, and only follows the base layer.
+    Spare,
     /// Its outcomes differ from the quorum's, so it has stopped answering.
     Broken,
 }
@@ -49,6 +56,7 @@ pub(super) enum RoleState {
     Claiming(Clients),
     Leading(Leader),
     Following(Standby),
+    Spare,
     Broken,
 }
 
@@ -59,6 +67,7 @@ impl RoleState {
             Self::Claiming(_) => Role::Claiming,
             Self::Leading(_) => Role::Leading,
             Self::Following(_) => Role::Following,
+            Self::Spare => Role::Spare,
             Self::Broken => Role::Broken,
         }
     }
@@ -104,6 +113,7 @@ impl Sequencer {
             self.send_hello();
         }
         match self.role.kind() {
+            Role::Looking(_) if self.cx.settings.is_spare() => self.role = RoleState::Spare,
             Role::Looking(since) if !self.base.is_reading() => {
                 self.look_for_leader(LocalTime(since))
             }
@@ -124,6 +134,34 @@ impl Sequencer {
         }
     }
 
+    /// Takes on a later policy. The pair goes on undisturbed, unless one of the two was removed.
+    pub(super) fn on_epoch(&mut self, policy: Arc<Policy>) {
+        let (peer, was_spare) = (self.cx.settings.peer(), self.cx.settings.is_spare());
+        self.cx.settings.sequencers = LayerSeats::parse(policy.text()).unwrap_or_default();
+        self.tail.set_rules(LayerRules::of(&policy));
+        self.cx.settings.policy = policy;
+        self.base.mark_stale();
+        if self.cx.settings.peer() == peer {
+            return;
+        }
+        self.peer.on_link(false, &mut self.cx);
+        if was_spare || self.cx.settings.is_spare() {
+            self.step_down();
+            self.base.read(&mut self.cx);
+        }
+    }
+
+    /// Keeps a spare close to the base layer. With a tail it also keeps the layer clock running.
+    pub(super) fn read_as_spare(&mut self) {
+        self.base.poll_log_size(false, &mut self.cx);
+        let has_tail = self.tail.next() > self.tail.settled();
+        if self.base.is_stale()
+            || has_tail && self.cx.now.since(self.base.answered_at()) >= SLOT_MS_MAX
+        {
+            self.base.read(&mut self.cx);
+        }
+    }
+
     fn look_for_leader(&mut self, since: LocalTime) {
         let waited = self.cx.now.since(since);
         if self.is_peer_leading() {
@@ -140,7 +178,8 @@ impl Sequencer {
         }
         let was_leader = self.base.layer().leader == Some(self.cx.settings.me);
         let resumes = was_leader && (self.peer.is_up() || waited >= LEADER_TIMEOUT_MS / 2);
-        if resumes || waited >= LEADER_TIMEOUT_MS * (u64::from(self.cx.settings.me) + 1) {
+        let is_second = self.cx.settings.me > self.cx.settings.peer();
+        if resumes || waited >= LEADER_TIMEOUT_MS * (u64::from(is_second) + 1) {
             self.role = RoleState::Claiming(Clients::default());
         }
     }

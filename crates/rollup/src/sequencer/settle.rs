@@ -164,7 +164,7 @@ impl Sequencer {
     ) {
         self.base.date_answer(answer, asked_at, entry, &self.cx);
         self.adopt_version(&answer.layer);
-        let Some(term) = self.base.adopt(answer, &self.cx) else { return };
+        let Some(term) = self.base.adopt(answer) else { return };
         self.fetcher.keep_waiting(&self.base);
         if self.role.leads() && self.base.layer().leader != Some(self.cx.settings.me) {
             self.cx.log("another sequencer leads now");

@@ -27,7 +27,7 @@ pub(super) fn is_signed_by_peer(
     cx: &Context,
 ) -> bool {
     let cache = &tail.chain().executor.signatures().cache;
-    let peer = cx.settings.sequencers.get(usize::from(cx.settings.peer()));
+    let peer = cx.settings.sequencers.all.get(usize::from(cx.settings.peer()));
     peer.is_some_and(|peer| cache.check(&peer.key, text.as_bytes(), signature))
 }
 

@@ -308,6 +308,10 @@ impl Tail {
         self.chain.deployments.extend(deployment.map(|version| (next, version)));
     }
 
+    pub(super) fn set_rules(&mut self, rules: LayerRules) {
+        self.chain.rules = rules;
+    }
+
     pub(super) fn set_upgrade(&mut self, upgrade: Upgrade) {
         self.chain.upgrade = Some(upgrade);
     }

@@ -1,10 +1,11 @@
 //! Tests the audit of a sequencer's stored data.
 
 use crate::{
-    base::{TestBase, sequencers},
+    base::TestBase,
     net::Network,
     switches::{call, pair_on},
 };
+use quorate_proof::PolicyChain;
 use quorate_rollup::{
     execute::Executor,
     sequencer::{AuditDefect, AuditSummary, Checkpoint, WalRecord, audit},
@@ -33,7 +34,7 @@ fn audit_changed(
     let (mut checkpoint, mut wal) = (net.snapshot(number), net.disk(number).clone());
     change(&mut checkpoint, &mut wal);
     let executor = Executor::new(Box::new(Kv), "dev.localhost");
-    audit(net.base.policy.clone(), sequencers(), executor, checkpoint, wal)
+    audit(&PolicyChain::of((*net.base.policy).clone()).unwrap(), executor, checkpoint, wal)
 }
 
 #[test]

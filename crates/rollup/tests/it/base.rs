@@ -99,6 +99,7 @@ pub(crate) struct TestBase {
     pub(crate) state: State,
     pub(crate) policy: Arc<Policy>,
     pub(crate) time: UnixMillis,
+    later: Option<(Index, Arc<Policy>)>,
     log: Frontier,
     exchanges: BTreeMap<u64, (Exchange, BatchProof)>,
 }
@@ -170,6 +171,7 @@ impl TestBase {
             state: State::new(),
             policy: policy.clone(),
             time: UnixMillis(GENESIS),
+            later: None,
             log,
             exchanges: BTreeMap::new(),
         }
@@ -181,6 +183,10 @@ impl TestBase {
         if self.log.size().is_multiple_of(3) {
             // A restarted replica has only the replicated state.
             self.service = Layered::new(Box::new(Kv), sequencers(), self.policy.clone());
+        }
+        if let Some((first, policy)) = &self.later {
+            self.service.on_epoch(*first, policy.text());
+            self.hosted.iter_mut().for_each(|it| it.0.on_epoch(*first, policy));
         }
         let index = Index(self.log.size());
         let seed = Digest::ZERO;
@@ -230,6 +236,13 @@ impl TestBase {
     /// Returns the batch that a proof covers.
     pub(crate) fn batch(&self, proof: &BatchProof) -> Batch {
         executed_batch(&self.exchanges[&proof.facts.index.0].0).unwrap()
+    }
+
+    /// Begins an epoch whose policy has `new` in the place of `old`.
+    pub(crate) fn change_policy(&mut self, old: &str, new: &str) -> Arc<Policy> {
+        let policy = Arc::new(Policy::parse(&self.policy.text().replace(old, new)).unwrap());
+        self.later = Some((Index(self.size()), policy.clone()));
+        policy
     }
 
     /// The number of entries in the log.

@@ -6,6 +6,7 @@ mod audits;
 mod base;
 mod claims;
 mod derivation;
+mod epochs;
 mod forced;
 mod installs;
 mod large;

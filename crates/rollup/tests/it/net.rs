@@ -1,11 +1,11 @@
 //! Simulates two sequencers with their disks, link and clients, in virtual time from a seed.
 
 use crate::{
-    base::{TestBase, key, sequencers},
+    base::{TestBase, key},
     programs::{Files, Program},
 };
 use quorate_crypto::Role;
-use quorate_proof::{Coverage, ReceivedResponse, SentRequest, content_digest};
+use quorate_proof::{Coverage, ReceivedResponse, SentRequest, content_digest, receipt::LayerSeats};
 use quorate_proof::{
     Strict,
     receipt::{BatchAnswer, outcome_of, verify_final},
@@ -189,7 +189,7 @@ impl Network {
     pub(crate) fn boot(&mut self, number: usize) {
         let settings = Settings {
             me: u8::try_from(number).unwrap(),
-            sequencers: sequencers(),
+            sequencers: LayerSeats::parse(self.base.policy.text()).unwrap(),
             policy: self.base.policy.clone(),
             key: key(Role::Client, u8::try_from(number).unwrap()),
             synced: self.synced[number],

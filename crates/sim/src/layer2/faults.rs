@@ -63,6 +63,14 @@ impl Run {
                 let version = self.deploy();
                 self.machine(id).host.missing_versions.push(version);
             }
+            FaultKind::BaseCut => {
+                self.change_links(id, kind, 1);
+                if duration_ms % 2 == 1 {
+                    // A new epoch also ends these links, and begins every open task again.
+                    let cluster = self.base.cluster.clone();
+                    self.input(id, NodeInput::Epoch(cluster.policies.clone(), cluster.committee));
+                }
+            }
             _ => self.change_links(id, kind, 1),
         }
     }

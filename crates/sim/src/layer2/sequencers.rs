@@ -11,7 +11,7 @@ use super::{
 };
 use crate::checks::violation::Check;
 use quorate_ledger::{MemoryDisk, Owner};
-use quorate_proof::{Coverage, receipt::layer_members, sha256};
+use quorate_proof::{Coverage, receipt::LayerSeats, sha256};
 use quorate_replica::checkpoints::PackedState;
 use quorate_rollup::{
     execute::Executor,
@@ -107,7 +107,7 @@ impl Run {
         };
         let settings = Settings {
             me: id,
-            sequencers: layer_members(self.policy.text()).unwrap_or_default(),
+            sequencers: LayerSeats::parse(self.policy.text()).unwrap_or_default(),
             policy: self.policy.clone(),
             key: self.keys[usize::from(id)].clone(),
             synced: true,
@@ -115,6 +115,7 @@ impl Run {
             start_timeout: Duration::from_secs(2),
         };
         let node = NodeSettings {
+            policies: self.base.cluster.policies.clone(),
             committee: self.base.cluster.committee,
             install_lag: self.plan.install_lag,
             needs_secret: self.plan.is_program() && !self.machine(id).host.has_secret,

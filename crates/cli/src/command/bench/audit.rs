@@ -109,6 +109,13 @@ impl Audit {
         Self { client, sequencers, signatures, pending, finality, load_ended_at }
     }
 
+    /// Learns who the sequencers are now. Final receipts show later changes.
+    pub(super) async fn update_policies(&self) {
+        for sequencer in &self.sequencers {
+            let _ = self.client.update_policies(sequencer, None, Duration::from_secs(1)).await;
+        }
+    }
+
     /// Verifies a soft response, and keeps its promise. The error is the failed check's code.
     pub(super) fn add(
         &self,
@@ -116,7 +123,9 @@ impl Audit {
         received: ReceivedResponse,
     ) -> Result<(), &'static str> {
         let policy = self.client.policy();
-        let verdict = verify_soft(policy, &self.signatures, &sent, &received);
+        let verdict = self
+            .client
+            .with_newest_policy(|it| verify_soft(it, &self.signatures, &sent, &received));
         let receipt = verdict.map_err(|error| error.code())?.receipt;
         let at = (receipt.place, receipt.time, receipt.salt);
         let (outcome, _) = outcome_of(policy, (&sent, &received), at).map_err(|it| it.code())?;
@@ -195,10 +204,11 @@ impl Audit {
 
     /// Returns the hash of the outcome that the quorum proves at a position, and its batch.
     async fn outcome(&self, position: u64) -> Option<(Digest, BatchAnswer)> {
-        self.ask(&format!("outcome/{position}"), |body| {
+        self.ask(&format!("outcome/{position}"), async |from, body| {
             let QuorumOutcome { leaf, path, batch } =
                 QuorumOutcome::from_wire(body, body.len()).ok()?;
-            let (batch, _) = batch.verify(self.client.policy(), &self.signatures).ok()?;
+            let policy = self.client.policy_for_batch(from, &batch).await;
+            let (batch, _) = batch.verify(&policy, &self.signatures).ok()?;
             let root =
                 root_from_path(&leaf, position.checked_sub(batch.first)?, batch.count, &path);
             (root == Some(batch.outcomes)).then_some((leaf, batch))
@@ -208,10 +218,10 @@ impl Audit {
 
     async fn check_receipt(&self, position: u64, sample: (String, SentRequest, ReceivedResponse)) {
         let (id, sent, received) = sample;
-        let verify = |body: &[u8]| {
+        let verify = async |from: &Endpoint, body: &[u8]| {
             let receipt = FinalReceipt::parse(std::str::from_utf8(body).ok()?).ok()?;
-            let verdict =
-                verify_final(self.client.policy(), &self.signatures, (&sent, &received), &receipt);
+            let policy = self.client.policy_for_batch(from, &receipt.batch).await;
+            let verdict = verify_final(&policy, &self.signatures, (&sent, &received), &receipt);
             (verdict.ok()?.place == position).then_some(())
         };
         let verified = self.ask(&format!("receipt/{id}"), verify).await;
@@ -223,12 +233,17 @@ impl Audit {
     }
 
     /// Asks the sequencers in turn, until `accept` takes the page of one.
-    async fn ask<T>(&self, page: &str, accept: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+    async fn ask<T>(
+        &self,
+        page: &str,
+        accept: impl AsyncFn(&Endpoint, &[u8]) -> Option<T>,
+    ) -> Option<T> {
         for sequencer in &self.sequencers {
-            let response = self.client.fetch(sequencer, page).await.ok();
-            let accepted = response.filter(|it| it.status == 200).and_then(|it| accept(&it.body));
-            if accepted.is_some() {
-                return accepted;
+            if let Ok(response) = self.client.fetch(sequencer, page).await
+                && response.status == 200
+                && let Some(accepted) = accept(sequencer, &response.body).await
+            {
+                return Some(accepted);
             }
         }
         None

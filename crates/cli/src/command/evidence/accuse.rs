@@ -6,7 +6,7 @@ use crate::{
     Console, Exit, Failure, arguments::parse_endpoints, files::read_saved, http, runtime::block_on,
     trust,
 };
-use quorate_proof::{Policy, receipt::layer_members};
+use quorate_proof::{Policy, receipt::LayerSeats};
 use quorate_rollup::accusation::{
     Accusation, AccusationError, Contradiction, OrderProof, QuorumOutcome, Statement,
 };
@@ -156,7 +156,7 @@ impl Accuse {
         replicas: &Replicas,
         console: &Console,
     ) -> Result<(), Failure> {
-        let sequencers = layer_members(policy.text()).unwrap_or_default();
+        let sequencers = LayerSeats::parse(policy.text()).unwrap_or_default().all;
         let name = sequencers.get(usize::from(accusation.sequencer)).map_or("", |it| &it.name);
         let file = self.answer.join(format!("evidence-{name}.json"));
         crate::files::write(&file, accusation.to_json())?;

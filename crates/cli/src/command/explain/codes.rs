@@ -247,8 +247,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Replicas submitted approvals that had expired, or whose epoch had just ended. Several \
          replicas submit each change of members, so this is normal. Nothing needs to be done.";
     "members-unsupported":
-        "Members can change only under the engines pbft and dqpbft, without groups or layer 2. \
-         The message names the obstacle. docs/operate/members.md has the conditions.";
+        "Members cannot change under the engine ring, or with `counter_socket`. \
+         docs/operate/members.md has the conditions.";
     "members-needs-upgrade":
         "A replica runs a release that cannot change members. Upgrade it. If the proposal \
          removes it, stop it instead.";

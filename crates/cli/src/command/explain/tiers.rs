@@ -56,12 +56,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The file configures a sequencer, but it was given where only a replica's quorate.toml \
          works. Name a replica's file instead. `quorate start --config FILE` runs a sequencer.";
     "member-sequencers":
-        "A chain has exactly two sequencers, or none. Give `quorate init` the member files of \
+        "A new chain has two sequencers, or none. Give `quorate init` the member files of \
          both, and of no third one. `quorate member new --sequencer` creates such a file.";
     "sequencer-key":
         "A sequencer's key file does not match its public key in the policy, or in \
-         `[[layer2_sequencers]]`. A chain's sequencers cannot change, so use the original key \
-         files. Check `sequencer` in quorate.toml, or `member` in sequencer.toml.";
+         `[[layer2_sequencers]]`. Use the original key files, or `propose \
+         replace-sequencer`. Check `sequencer` in quorate.toml, or `member` in sequencer.toml.";
     // The session tier.
     "gate-replicas":
         "There are too few instances to tolerate a fault. That takes 2f + 1, so set `--replicas` \

@@ -220,7 +220,8 @@ impl Inner {
                     ("quorate-final", value.clone()),
                 ];
                 // The final receipt does not cover the soft one, which older clients look for.
-                let soft = verify_soft(self.client.policy(), &Strict, sent, response);
+                let soft =
+                    self.client.with_newest_policy(|it| verify_soft(it, &Strict, sent, response));
                 headers.extend(soft.ok().map(|soft| ("quorate-soft", soft.receipt.value())));
                 headers
             }
@@ -242,7 +243,7 @@ impl Inner {
                 continue;
             };
             match page.status {
-                200 => match self.check_final(&String::from_utf8_lossy(&page.body), exchanges) {
+                200 => match self.check_final(endpoint, &page.body, exchanges).await {
                     Ok(text) => return Ok(Some(text)),
                     Err(error) => {
                         let (gateway, code) = (endpoint.to_string(), error.code());
@@ -264,13 +265,18 @@ impl Inner {
     }
 
     /// Checks that a final receipt proves every exchange that was promised under its id.
-    fn check_final(&self, text: &str, exchanges: &[Arc<Exchange>]) -> Result<String, ReceiptError> {
-        let receipt = FinalReceipt::parse(text)?;
+    async fn check_final(
+        &self,
+        from: &Endpoint,
+        text: &[u8],
+        exchanges: &[Arc<Exchange>],
+    ) -> Result<String, ReceiptError> {
+        let receipt = FinalReceipt::parse(&String::from_utf8_lossy(text))?;
+        let policy = self.client.policy_for_batch(from, &receipt.batch).await;
         for exchange in exchanges {
             let (sent, response) = &**exchange;
-            let verify = |sent: &SentRequest| {
-                verify_final(self.client.policy(), &Strict, (sent, response), &receipt)
-            };
+            let verify =
+                |sent: &SentRequest| verify_final(&policy, &Strict, (sent, response), &receipt);
             verify(sent).map_err(|error| receipt_cause(error, sent, verify))?;
         }
         Ok(receipt.text())

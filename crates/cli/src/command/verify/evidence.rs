@@ -157,11 +157,6 @@ fn check(
     chain: &PolicyChain,
     config: Option<&Config>,
 ) -> Result<Conviction, Failure> {
-    let epoch = Epoch(document.evidence.epoch);
-    let policy = chain.at(epoch).ok_or_else(|| {
-        Failure::not_verified("evidence-wrong", format!("the policy is not that of epoch {epoch}"))
-            .hint("get all policies with `quorate policy chain`")
-    })?;
     let messages: Result<Vec<_>, _> =
         document.evidence.messages.iter().map(|text| STANDARD.decode(text)).collect();
     let messages =
@@ -170,8 +165,13 @@ fn check(
         .map_err(|_| malformed("the evidence must contain exactly two messages"))?;
     let (charge, [first, second]) = (document.evidence.charge.as_str(), &messages);
     if layer2::CHARGES.contains(&charge) {
-        return layer2::check(document.id, charge, &messages, policy);
+        return layer2::check(document.id, charge, &messages, chain);
     }
+    let epoch = Epoch(document.evidence.epoch);
+    let policy = chain.at(epoch).ok_or_else(|| {
+        Failure::not_verified("evidence-wrong", format!("the policy is not that of epoch {epoch}"))
+            .hint("get all policies with `quorate policy chain`")
+    })?;
     let accused = ReplicaId(document.id);
     let witness = policy.witnesses().get(accused.position());
     let witness = witness.ok_or_else(|| {

@@ -130,3 +130,71 @@ fn a_destroyed_site_is_replaced_slow() {
     });
     user.line(&format!("audit --policy {POLICY} {}", members.url(12))).exits(0);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_replica_and_both_sequencers_are_replaced_slow() {
+    let (user, port) = (User::new(), free_ports());
+    let mut members = Consortium::start(&user, port, &[]);
+    let mut sequencers = Consortium::start(&user, port, &[]);
+    write_program(&user);
+    (0..4).for_each(|it| members.new_member(it));
+    (4..8).for_each(|it| members.new_member_with(it, " --sequencer"));
+    let files: String = (0..6).map(|it| format!(" --member cluster/r{it}/member.toml")).collect();
+    for folder in 0..6 {
+        members
+            .run_with(&format!("init --name shop.example --dir cluster/r{folder}{files}"), &PROGRAM)
+            .exits(0);
+    }
+    fs::copy(user.path("cluster/r0/policy.txt"), user.path(POLICY)).unwrap();
+    (0..4).for_each(|it| members.launch(it));
+    members.wait_for_epoch(0);
+    (4..6).for_each(|it| sequencers.launch(it));
+    let wait_for_pair = |all: &Consortium<'_>, new| {
+        wait_for("a pair", || {
+            let status = all.status(new);
+            status["role"] == "standby" && status["paired"] == true
+        })
+    };
+    wait_for_pair(&sequencers, 5);
+    let urls = [4, 5, 6, 7].map(|it| members.url(it));
+    user.line(&format!("curl --policy {POLICY} --save soft -X POST {}/login", urls[0])).exits(0);
+    members.operate(0, "propose remove-sequencer s0").fails(2, "proposal-invalid");
+    while_counting(&mut members, &urls, |members| {
+        members.agree("add-sequencer --member cluster/r6/member.toml");
+        sequencers.join_at(&members.url(1), 6, &PROGRAM);
+        wait_for("the spare", || sequencers.status(6)["role"] == "spare");
+        members.agree("remove-sequencer s0");
+        wait_for_pair(&sequencers, 6);
+        assert!(sequencers.running.remove(&4).unwrap().wait().unwrap().success());
+        members.kill(0);
+        members.replace(0, 8, &PROGRAM);
+        members.wait_for_epoch(3);
+        sequencers.kill(5);
+        members.agree("replace-sequencer s1 --member cluster/r7/member.toml");
+        sequencers.join_at(&members.url(1), 7, &PROGRAM);
+        members.wait_for_epoch(4);
+        members.kill(1);
+        sequencers.kill(6);
+        sequencers.launch(6);
+        wait_for_pair(&sequencers, 7);
+    });
+    user.line(&format!(
+        "curl --policy {POLICY} --wait final --save final -X POST {}/login",
+        urls[2]
+    ))
+    .exits(0);
+    user.write(
+        "chain.txt",
+        user.line(&format!("policy chain --policy {POLICY} {}", urls[2])).exits(0).stdout,
+    );
+    for saved in ["soft", "final"] {
+        let files = format!("--request {saved}/request.http --response {saved}/response.http");
+        user.line(&format!("verify --policy chain.txt {files}")).exits(0);
+    }
+    for folder in [6, 8] {
+        members
+            .operate(folder, &format!("audit --policy {POLICY} cluster/r{folder}/data"))
+            .exits(0);
+    }
+}

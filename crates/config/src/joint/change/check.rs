@@ -62,6 +62,7 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
         return Err(refused("it drops or reorders this replica's public URLs"));
     }
     check_members(config, &after)?;
+    super::sequencers::check(config, &after)?;
     check_size(config, &after, next).map(|()| after)
 }
 

@@ -37,6 +37,7 @@ pub fn describe(config: &Config, after: &Config) -> Vec<String> {
             lines.extend(changed);
         }
     }
+    lines.extend(super::sequencers::describe(config, after));
     if lines.is_empty() {
         lines.push("keep all members".to_owned());
     }

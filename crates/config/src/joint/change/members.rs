@@ -26,7 +26,7 @@ pub(super) fn apply(
             .ok_or_else(|| refused(format!("there is no member {id}")))
     };
     match change {
-        Change::Renew { .. } => {}
+        Change::Renew { .. } | Change::Sequencer { .. } | Change::LayerVersion(_) => {}
         Change::Replace { replica, member } => {
             let (place, new) = (&mut members[position(replica)?], new_entry(config, member)?);
             *place = MemberFile { site: new.site.or(place.site.take()), ..new };
@@ -79,7 +79,11 @@ pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, Init
     }
     let entry = public.to_entry(0, &config.file().name);
     if config.file().members.iter().any(|it| it.cosign.eq_ignore_ascii_case(&entry.cosign)) {
-        return Err(refused(format!("{} is a member already", entry.name)).into());
+        return Err(refused(format!(
+            "{} is a member already; `quorate member new` makes new keys",
+            entry.name
+        ))
+        .into());
     }
     Ok(MemberFile {
         counter_identity: public.counter_identity,

@@ -3,7 +3,7 @@
 
 use super::{assemble, extended_urls, has_secret, id_of, listed, members::new_entry, settings};
 use crate::{
-    config::{Config, ConfigError, MembershipConfig, read_text},
+    config::{Config, ConfigError, Layer2Membership, MembershipConfig, read_text},
     init::InitError,
     member::{named_keys, parse_key, parse_members},
     secrets::save_common_secret,
@@ -78,6 +78,7 @@ impl Recovery {
             settings: settings::of(old.local_file()),
             members,
             previous: listed(&old),
+            layer2: Layer2Membership::of(&old),
         };
         let next = assemble(&old, membership, &BTreeSet::new())?;
         let after = old.with_successor(&next.successors[0])?;

@@ -23,6 +23,8 @@ const OF_PROGRAMS: [&str; 2] = ["copy.agree", "copy.replace"];
 pub(crate) fn of(file: &ConfigFile) -> Settings {
     let mut settings =
         SharedSettings::from_config(&ConfigFile { members: Vec::new(), ..file.clone() }).values();
+    // The membership config has these itself.
+    settings.retain(|field, _| !field.starts_with("layer2"));
     settings.insert("chain".to_owned(), file.chain.to_ascii_lowercase().into());
     let groups = file.groups.iter().flat_map(|it| toml::Table::try_from(it).unwrap_or_default());
     settings.extend(

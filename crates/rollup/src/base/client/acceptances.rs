@@ -9,7 +9,7 @@ use super::{
     size::SizeQuery,
 };
 use crate::{message::PREFIX, port::Input, ticker::tick};
-use quorate_proof::Policy;
+use quorate_proof::PolicyChain;
 use quorate_replica::{acceptance::Acceptances, difference::Parts};
 use quorate_types::{Index, Request, Salt};
 use std::ops::Range;
@@ -34,8 +34,14 @@ struct Search {
 }
 
 impl AcceptanceReader {
-    pub(super) fn new(policy: Policy) -> Self {
-        Self { acceptances: Acceptances::new(policy), done: 0..0, search: None }
+    pub(super) fn new(policies: &PolicyChain) -> Self {
+        Self { acceptances: Acceptances::of_chain(policies), done: 0..0, search: None }
+    }
+
+    pub(super) fn restart(&mut self, cx: &mut Context, policies: &PolicyChain) {
+        if let Some(search) = std::mem::replace(self, Self::new(policies)).search {
+            self.ask(cx, search.entry);
+        }
     }
 
     pub(super) fn ask(&mut self, cx: &mut Context, entry: Index) {

@@ -2,10 +2,10 @@
 
 use crate::base::wire::ProvenEntry;
 use quorate_proof::{
-    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, RequestFault,
-    RequestRules, Strict, TlogProof, exchange_base, exchange_digest, receipt::BatchProof,
-    request_rules::SIGNER, response_content, root_from_path, verify_checkpoint, verify_stable,
-    with_defaults,
+    ChainRules, Checkpoint, Coverage, Entry, EntryKind, FieldRules, Policy, PolicyChain,
+    RequestFault, RequestRules, Strict, TlogProof, exchange_base, exchange_digest,
+    receipt::BatchProof, request_rules::SIGNER, response_content, root_from_path,
+    verify_checkpoint, verify_stable, with_defaults,
 };
 use quorate_types::{
     EntryFacts, Exchange, Index, Proven, Request, Response, Salt, StableCertificate,
@@ -31,7 +31,7 @@ pub(super) struct Invalid;
 
 #[derive(Debug)]
 pub(super) struct Checker {
-    policy: Arc<Policy>,
+    policy: Policy,
     /// The signed head that was verified last. The entries of a slot share theirs.
     last_head: Option<Checkpoint>,
     /// The largest size of the log that a quorum is known to have signed.
@@ -39,8 +39,9 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub(super) fn new(policy: Arc<Policy>) -> Self {
-        Self { policy, last_head: None, size: 0 }
+    /// Only the newest policy counts. Replicas prove old entries under their own heads.
+    pub(super) fn new(policies: &PolicyChain) -> Self {
+        Self { policy: policies.newest().clone(), last_head: None, size: policies.first_index().0 }
     }
 
     pub(super) fn policy(&self) -> &Policy {

@@ -6,7 +6,7 @@ use crate::{
     port::Input,
     units::Position,
 };
-use quorate_proof::sha256;
+use quorate_proof::{PolicyChain, sha256};
 use quorate_types::{Committee, Digest, Index, ReplicaId, Salt, StableCertificate};
 use std::{collections::VecDeque, sync::Arc};
 
@@ -45,14 +45,13 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn new(settings: &ClientSettings) -> Self {
-        let links = settings.committee.replicas().map(|_| Link::default()).collect();
         Self {
             now: 0,
             progress: Progress { cursor: Index(1), settled: Position(0) },
             committee: settings.committee,
             is_program: settings.is_program,
-            links: Links { links, session_count: 0, fastest: 0, turn: 0 },
-            checker: Checker::new(settings.policy.clone()),
+            links: Links::new(settings.committee),
+            checker: Checker::new(&settings.policies),
             cache: ForcedCache::default(),
             install_count: 0,
             nonce: settings.nonce,
@@ -60,6 +59,11 @@ impl Context {
             warn_at: 0,
             effects: Vec::new(),
         }
+    }
+
+    pub(super) fn enter_epoch(&mut self, policies: &PolicyChain, committee: Committee) {
+        (self.committee, self.links) = (committee, Links::new(committee));
+        self.checker = Checker::new(policies);
     }
 
     pub(super) fn begin(&mut self, now: u64, progress: Progress) {
@@ -130,6 +134,11 @@ struct Link {
 }
 
 impl Links {
+    fn new(committee: Committee) -> Self {
+        let links = committee.replicas().map(|_| Link::default()).collect();
+        Self { links, session_count: 0, fastest: 0, turn: 0 }
+    }
+
     fn get(&self, replica: ReplicaId) -> Option<&Link> {
         self.links.get(replica.position())
     }

@@ -57,6 +57,10 @@ impl Submissions {
         self.0.push(Submission { ticket, order, deadline });
     }
 
+    pub(super) fn restart(&mut self, cx: &mut Context) {
+        self.0.iter_mut().for_each(|submission| submission.order.restart(cx));
+    }
+
     pub(super) fn poll(&mut self, cx: &mut Context, heard: Heard<'_>) {
         self.0.retain_mut(|submission| {
             let Some(result) = submission.poll(cx, heard) else { return true };

@@ -31,6 +31,10 @@ impl History {
         Self { from, page: None, backoff, warn_at: 0, install_count: cx.install_count }
     }
 
+    pub(super) fn restart(&mut self) {
+        self.page = None;
+    }
+
     pub(super) fn poll(&mut self, cx: &mut Context, heard: Heard<'_>) -> Option<DerivedPage> {
         if !self.backoff.is_over(cx.now) {
             return None;

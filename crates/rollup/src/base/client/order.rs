@@ -57,6 +57,11 @@ impl Order {
         Self { id: cx.new_id(), request, race, holders, last_holder: None, probes, refusals }
     }
 
+    /// Forgets all attempts, and keeps the salt.
+    pub(super) fn restart(&mut self, cx: &mut Context) {
+        *self = Self::new(cx, self.request.clone());
+    }
+
     pub(super) fn request(&self) -> &Request {
         &self.request
     }
@@ -176,6 +181,10 @@ impl Query {
     fn of(cx: &mut Context, request: Request) -> Self {
         let backoff = Backoff::new(PAUSE_MS_FIRST, PAUSE_MS_MAX);
         Self { order: Order::new(cx, request), renew_at: cx.now + SALT_TIMEOUT_MS, backoff }
+    }
+
+    pub(super) fn restart(&mut self, cx: &mut Context) {
+        self.order.restart(cx);
     }
 
     pub(super) fn body(&self) -> &Bytes {

@@ -42,6 +42,11 @@ impl Posts {
         }
     }
 
+    pub(super) fn restart(&mut self, cx: &mut Context) {
+        let posts = self.posts.iter_mut().map(|post| &mut post.query);
+        posts.chain(&mut self.convictions).for_each(|query| query.restart(cx));
+    }
+
     pub(super) fn poll(&mut self, cx: &mut Context, heard: Heard<'_>) {
         for post in self.posts.iter_mut().filter(|post| post.answer.is_none()) {
             post.answer = post.query.receive(cx, heard, base_answer).map(|(answer, proven)| {

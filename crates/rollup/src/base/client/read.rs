@@ -91,7 +91,7 @@ struct Read {
 
 impl Reader {
     pub(super) fn new(settings: &ClientSettings) -> Self {
-        let distance = LayerRules::of(&settings.policy).checkpoint_positions;
+        let distance = LayerRules::of(settings.policies.newest()).checkpoint_positions;
         let (states, positions) = match distance {
             _ if !settings.is_program => (States::Snapshots(None), POSITION_LAG_MAX),
             Some(distance) => (
@@ -111,6 +111,15 @@ impl Reader {
     pub(super) fn read_state(&mut self, cx: &mut Context, position: Position) {
         self.wanted = Some(position);
         self.begin(cx, Cause::ReadState, cx.progress.cursor);
+    }
+
+    pub(super) fn restart(&mut self, cx: &mut Context) {
+        if let States::Checkpoints(fetch) = &mut self.states {
+            **fetch = ProgramFetch::new(cx.committee);
+        }
+        if let Some(Read { cause, next, .. }) = self.read {
+            self.begin(cx, cause, next);
+        }
     }
 
     fn begin(&mut self, cx: &mut Context, cause: Cause, next: Index) {

@@ -34,6 +34,11 @@ impl WaitingFetches {
         }
     }
 
+    pub(super) fn restart(&mut self) {
+        self.asked.splice(..0, self.tick.take().into_iter().flat_map(|(_, entries)| entries));
+        self.lookups.iter_mut().for_each(|lookup| *lookup = Lookup::new(lookup.entry()));
+    }
+
     pub(super) fn poll(&mut self, cx: &mut Context, heard: Heard<'_>) {
         self.poll_tick(cx, heard);
         if self.tick.is_none() && !self.asked.is_empty() {

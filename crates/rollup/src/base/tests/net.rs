@@ -10,7 +10,7 @@ use crate::{
     port::Input,
     units::Position,
 };
-use quorate_proof::sha256;
+use quorate_proof::{PolicyChain, sha256};
 use quorate_replica::checkpoints::ProgramSecret;
 use quorate_types::{Committee, Digest, FaultModel, Index, ReplicaId, Request, Salt};
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ impl Net {
     pub(super) fn with(lines: &str, change: impl FnOnce(&mut ClientSettings)) -> Self {
         let log = Log::new(lines);
         let mut settings = ClientSettings {
-            policy: log.policy.clone(),
+            policies: PolicyChain::of((*log.policy).clone()).unwrap().into(),
             committee: Committee::new(4, FaultModel::Bft).unwrap(),
             is_program: false,
             install_lag: 1_000,

@@ -19,10 +19,12 @@ pub(super) fn build_answer(
 ) -> Option<SoftAnswer> {
     let answer = tail.answers().get(position)?;
     let name = |sequencer: u8| {
-        let sequencer = cx.settings.sequencers.get(usize::from(sequencer));
+        let sequencer = cx.settings.sequencers.all.get(usize::from(sequencer));
         sequencer.map(|sequencer| sequencer.name.clone()).unwrap_or_default()
     };
     let second = sealed.signatures.iter().find(|(sequencer, _)| *sequencer != cx.settings.me);
+    // Clients refuse the name of a removed sequencer.
+    let second = second.filter(|(it, _)| !cx.settings.sequencers.removed.contains(it));
     let receipt = SoftReceipt {
         id: answer.id.to_string(),
         place: position.0,

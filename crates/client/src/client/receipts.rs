@@ -1,0 +1,128 @@
+//! Verifies the receipts of layer 2 while members change (rule `receipts-follow-epochs`).
+
+use super::{
+    Client,
+    epochs::{Attempt, refused, unserved},
+};
+use crate::{
+    Endpoint,
+    receipt::{Assurance, LayeredError, RejectedReceipt, Rejection, waits_for_final},
+};
+use quorate_proof::{
+    Policy, PolicyChain, ReceivedResponse, SentRequest, Strict, VerifyError,
+    as_sent::salt_of,
+    receipt::{BatchProof, LayerSeats, ReceiptError, final_receipt, verify_soft},
+};
+use quorate_types::Epoch;
+
+/// A verified receipt, and the request that it covers if that is not the one sent.
+type Checked = (Assurance, Option<SentRequest>);
+
+impl Client {
+    /// Calls `work` with the newest policy that this client has verified.
+    pub fn with_newest_policy<T>(&self, work: impl FnOnce(&Policy) -> T) -> T {
+        work(
+            self.policies()
+                .as_deref()
+                .and_then(|it| it.for_group(None))
+                .map_or(&self.policy, PolicyChain::newest),
+        )
+    }
+
+    /// Returns the policy under which a final receipt's batch must verify. If the members may have
+    /// changed, it first asks the sequencer that sent the receipt.
+    pub async fn policy_for_batch(&self, endpoint: &Endpoint, batch: &BatchProof) -> Policy {
+        let known = || {
+            let tree = self.policies()?;
+            let chain = tree.for_group(None)?;
+            Some((batch.policy_in(chain).clone(), chain.epoch()))
+        };
+        if let Some((policy, epoch)) = known()
+            && batch.facts.epoch <= epoch
+            && batch.verify(&policy, &*self.signatures).is_ok()
+        {
+            return policy;
+        }
+        let _ = self.update_policies(endpoint, None, self.options.attempt).await;
+        known().map_or_else(|| Policy::clone(&self.policy), |it| it.0)
+    }
+
+    pub(super) async fn check_receipt(
+        &self,
+        attempt: &Attempt<'_>,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+    ) -> Result<Checked, LayeredError> {
+        let rejected = |reason| {
+            let (sent, response) = (sent.clone(), response.clone());
+            LayeredError::Receipt(Box::new(RejectedReceipt { reason, sent, response }))
+        };
+        let updated;
+        let Some(mut chain) = attempt.chain.as_ref().and_then(|it| it.for_group(None)) else {
+            return self.check_under(&self.policy, &self.policy, sent, response).map_err(rejected);
+        };
+        let batch = final_receipt(response).ok().flatten().map(|it| it.batch);
+        let named = batch.as_ref().map_or(Epoch(0), |it| it.facts.epoch);
+        let check = |chain: &PolicyChain| {
+            let policy = batch.as_ref().map_or(chain.newest(), |it| it.policy_in(chain));
+            self.check_under(policy, chain.newest(), sent, response)
+        };
+        let mut result = check(chain);
+        if named > chain.epoch() || result.as_ref().is_err_and(is_about_signers) {
+            let fetched =
+                self.update_policies(attempt.endpoint, None, attempt.time_left(response)).await;
+            updated = self.policies();
+            chain = updated.as_ref().and_then(|it| it.for_group(None)).unwrap_or(chain);
+            if named > chain.epoch() {
+                fetched.map_err(crate::SendError::from)?;
+            }
+            result = check(chain);
+        }
+        self.check_fork(chain)?;
+        let is_removed = |name: &str| {
+            LayerSeats::parse(chain.newest().text()).is_ok_and(|it| it.is_removed(name))
+        };
+        match result {
+            Ok(_) if named > chain.epoch() => Err(unserved(named).into()),
+            Err(Rejection::Invalid(ReceiptError::Stranger(name))) if is_removed(&name) => {
+                Err(refused(503, "epoch-change", "a removed sequencer signed the receipt").into())
+            }
+            result => result.map_err(rejected),
+        }
+    }
+
+    fn check_under(
+        &self,
+        policy: &Policy,
+        newest: &Policy,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+    ) -> Result<Checked, Rejection> {
+        let verify = |sent: &_, response: &_| {
+            if policy != newest {
+                // The keys of an ended epoch must not be enough for a live answer.
+                verify_soft(newest, &Strict, sent, response)?;
+            }
+            Assurance::of_receipt(policy, sent, response)
+        };
+        let (assurance, first_form) = self.verify_any_form(sent, response, verify)?;
+        let salt = salt_of(response).ok_or(VerifyError::Malformed("quorate-soft"));
+        salt.and_then(|it| self.check_as_sent(sent, response, &it)).map_err(ReceiptError::from)?;
+        if assurance.verdict().is_none() && waits_for_final(sent) {
+            return Err(Rejection::OnlySoft);
+        }
+        Ok((assurance, first_form))
+    }
+}
+
+/// Whether another policy might accept the receipt. A retry in another form fails with `Other`.
+fn is_about_signers(rejection: &Rejection) -> bool {
+    matches!(
+        rejection,
+        Rejection::Invalid(
+            ReceiptError::Stranger(_)
+                | ReceiptError::Other
+                | ReceiptError::Verify(VerifyError::NoLog | VerifyError::Quorum { .. })
+        )
+    )
+}
