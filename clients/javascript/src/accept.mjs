@@ -10,6 +10,7 @@ import { NotVerified, steps, verify } from "./verify.mjs";
 
 /** @import { FetchVerdict, Fields, ReceivedResponse, SentRequest } from "../types/index.mjs" */
 /** @import { Attempt, Parsed, Sending } from "../types/internal.mjs" */
+/** @typedef {Sending & { since: number | bigint }} Checking See `verifyLiveReceipt`. */
 
 export const FRONT_END = "front-end";
 export const NOT_FINAL = "layer2-not-final";
@@ -70,7 +71,7 @@ export async function accept(sending, attempt, isKeyGenerated) {
   // The whole request selects the part, because the response decides which headers are essential.
   const chain = await steps.ownerOf(pinned, attempt.request);
   const check = async (/** @type {Parsed} */ policy) => {
-    const toOwner = { ...sending, policy };
+    const toOwner = { ...sending, policy, since: chain.epoch ?? 0 };
     return { toOwner, ...(await verifyEssential(toOwner, sent, response)) };
   };
   const isReceipt = sending.acceptsReceipts && hasReceipt(response);
@@ -84,7 +85,9 @@ export async function accept(sending, attempt, isKeyGenerated) {
     throw new Inconclusive(code, response, verdict);
   }
   const tolerance = { ...sending.tolerance, ...(isKeyGenerated && { acceptFirstAnswer: false }) };
-  const salt = isReceipt ? saltOfReceipt(response) : steps.entryFacts(response.fields).salt;
+  // A final receipt that did not count must neither supply the salt nor reach the caller.
+  const kept = verdict.verified ? response : withoutFinal(response);
+  const salt = isReceipt ? saltOfReceipt(kept) : steps.entryFacts(response.fields).salt;
   await checkAsSent(toOwner.policy, request, response, salt, tolerance);
   if (!verdict.verified && WAITS_FOR_FINAL.test(headerOf(sent, "prefer"))) {
     const message = "the response has only a soft receipt, but the request asked for a final one";
@@ -92,13 +95,13 @@ export async function accept(sending, attempt, isKeyGenerated) {
   }
   const arrived = await withoutIncidental(request, response, tolerance, salt);
   const unchecked = steps.uncheckedHeaders(arrived, response);
-  return { request: arrived, response, verdict: { ...verdict, unchecked } };
+  return { request: arrived, response: kept, verdict: { ...verdict, unchecked } };
 }
 
 /**
  * Verifies all but the incidental headers. Also returns the request with its key as it is covered.
  *
- * @param {Sending} sending
+ * @param {Checking} sending
  * @param {SentRequest} sent
  * @param {ReceivedResponse} response
  */
@@ -146,15 +149,16 @@ function inconclusiveCode({ policy }, { method }, response) {
 /**
  * Verifies a proof or a receipt. A read proof fails unless the request asks for its kind.
  *
- * @param {Sending} sending
+ * @param {Checking} sending
  * @param {SentRequest} request
  * @param {ReceivedResponse} response
  * @returns {Promise<FetchVerdict>}
  */
-async function verifyExchange({ policy, acceptsReceipts }, request, response) {
+async function verifyExchange({ policy, acceptsReceipts, since }, request, response) {
   const verifyProof = hasReadProof(response) ? verifyRead : verify;
-  const verifier = acceptsReceipts && hasReceipt(response) ? verifyLiveReceipt : verifyProof;
-  const verdict = await verifier({ policy, request, response });
+  const inputs = { policy, request, response };
+  const isReceipt = acceptsReceipts && hasReceipt(response);
+  const verdict = await (isReceipt ? verifyLiveReceipt(since, inputs) : verifyProof(inputs));
   return { ...verdict, unchecked: steps.uncheckedHeaders(request, response) };
 }
 
@@ -242,6 +246,10 @@ async function isOfOtherGroup({ policy }, request, proof) {
 /** @type {(response: ReceivedResponse, name: string, bytes: Uint8Array) => ReceivedResponse} */
 export const withHeader = (response, name, bytes) =>
   ({ ...response, fields: [...response.fields, [name, `:${steps.base64(bytes)}:`]] });
+
+/** @type {(response: ReceivedResponse) => ReceivedResponse} */
+const withoutFinal = (response) =>
+  ({ ...response, fields: response.fields.filter(([name]) => name !== "quorate-final") });
 
 /**
  * Adds or removes the quotes of the request's idempotency key.

@@ -7,7 +7,7 @@ import { startSending } from "./options.mjs";
 import { Outgoing } from "./outgoing.mjs";
 import { Race } from "./race.mjs";
 import { withFloor } from "./read.mjs";
-import { batchEpoch, verifyReceipt } from "./receipt.mjs";
+import { batchEpoch, verifySince } from "./receipt.mjs";
 import { prefersInline, prepare, toCall } from "./request.mjs";
 import { PAUSE_MS, mostRelevant } from "./rounds.mjs";
 import { Refused, ask, isFault, resource, sleep } from "./transport.mjs";
@@ -79,12 +79,13 @@ async function askForReceipt(sending, server, exchange, id) {
   const response = withHeader(exchange.response, "quorate-final", page.body);
   const [{ known }, { request }] = [sending, exchange];
   const pinned = await steps.ownerOf(known.chain, request);
+  const since = exchange.policy?.epoch ?? 0;
   const [chain, result] = await known.catchUp(pinned, batchEpoch(response),
-    (policy) => verifyReceipt({ policy, request, response }),
+    (policy) => verifySince(since, { policy, request, response }),
     () => fetchPolicies(sending, attempt, pinned.group));
   if (result instanceof NotVerified) throw result;
   const verdict = { ...result, unchecked: steps.uncheckedHeaders(request, response) };
-  const hasLearned = (chain.epoch ?? 0) > (exchange.policy?.epoch ?? 0);
+  const hasLearned = (chain.epoch ?? 0) > since;
   return { ...exchange, response, verdict, ...(hasLearned && { policy: known.chain }) };
 }
 

@@ -15,6 +15,7 @@ const first = await firstMembers(rulesWith(2));
 const second = await endEpoch(first, { rules: rulesWith(3, 1) });
 const late = await endEpoch(first, { rules: rulesWith(3, 1), index: 8 });
 const third = await endEpoch(second, { rules: rulesWith(4, 2) });
+const lateThird = await endEpoch(second, { rules: rulesWith(4, 2), index: 8 });
 const { request } = await savedExchange(first);
 
 async function endedOrCode(policy, signers, quorum) {
@@ -74,7 +75,8 @@ test("a live receipt needs keys of the newest policy", async () => {
     ["new batch", first.policy, [], second, second.chain, 1],
     ["later head", first.policy, [], { ...second, epoch: 0 }, second.chain, 1],
     ["unserved", first.policy, [0, 1], { ...first, epoch: 1 }, "", "policy-unserved"],
-    ["old batch", late.chain, [1, 2], first, "", 1],
+    ["current epoch, old keys", late.chain, [1, 2], { ...first, epoch: 1 }, "", UNKNOWN],
+    ["ended meanwhile", first.policy, [], second, lateThird.chain, 2],
     ["old batch and leader", late.chain, [0, 1], first, "", "epoch-change"],
     ["old batch alone", late.chain, [], first, "", "field-missing"],
   ]) {
@@ -90,12 +92,26 @@ test("a retry with the other form of its key follows the chain too", async () =>
   assert.equal((await send(url, { policy: first.policy, fetch })).verdict.standby, "s2");
 });
 
-test("a promise becomes final after its signer was removed", async () => {
-  const promised = await send(url, { policy: first.policy, fetch: sequencerOf([0, 1]) });
-  for (const [policy, quorum, served, expected] of [
-    [first.policy, second, second.chain, 1],
-    [late.chain, first, "", 1],
-    [first.policy, second, "", UNKNOWN],
+test("the keys of an ended epoch cannot make a new request final", async () => {
+  for (const policy of [late.chain, late.policy]) {
+    const call = (quorum, wait) => send(url, { policy, wait, fetch: sequencerOf([1], quorum, "") });
+    const { verdict, response } = await call(first);
+    assert.ok(!verdict.verified && !new Headers(response.fields).has("quorate-final"));
+    await assert.rejects(call(first, "final"), { code: "layer2-not-final" });
+    assert.ok((await call({ ...late, epoch: 0 }, "final")).verdict.verified);
+  }
+});
+
+test("a fetched receipt needs a policy no older than its promise", async () => {
+  const before = await send(url, { policy: first.policy, fetch: sequencerOf([0, 1]) });
+  const after = await send(url, { policy: late.chain, fetch: sequencerOf([1, 2], first) });
+  for (const [promised, policy, quorum, served, expected] of [
+    [before, first.policy, second, second.chain, 1],
+    [before, late.chain, first, "", 1],
+    [before, first.policy, second, "", UNKNOWN],
+    [after, late.chain, first, "", UNKNOWN],
+    [after, first.policy, first, "", "quorum-missing"],
+    [after, first.policy, late, late.chain, 1],
   ]) {
     const { fields } = await withReceipts(promised.request.fields, [], quorum);
     const final = Buffer.from(fields.at(-1)[1].slice(1, -1), "base64");

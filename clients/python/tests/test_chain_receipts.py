@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 from members import FLAT, Members
-from quorate_client import Exchange, NotVerified, Policy, Request, Response, verify_receipt
+from quorate_client import NotVerified, Policy, Request, Response, verify_receipt
 from quorate_client.receipt import BATCH, members_of, outcome
-from quorate_client.request import with_other_key_form
+from quorate_client.request import with_other_key_form, with_wait
 from quorate_client.verifier import byte_sequence, digest, exchange, exchange_lines, sha256, wrapped
 from quorum import ORIGIN, SALT, TIME_MS, new_key, public
 from test_chain_live import UNKNOWN, call, trusting
@@ -105,7 +105,8 @@ def test_a_live_receipt_needs_keys_of_the_newest_policy():
         ("new batch", FIRST.text, (), NEW, SECOND.chain, 200),
         ("later head", FIRST.text, (), partial(NEW, epoch=0), SECOND.chain, 200),
         ("unserved", FIRST.text, (0, 1), UNPROVEN, b"", "policy-unserved"),
-        ("old batch", SECOND.chain, (1, 2), OLD, b"", 200),
+        ("current epoch, old keys", SECOND.chain, (1, 2), UNPROVEN, b"", UNKNOWN),
+        ("ended meanwhile", FIRST.text, (), NEW, THIRD.chain, 200),
         ("old batch and leader", SECOND.chain, (0, 1), OLD, b"", "epoch-change"),
         ("old batch alone", SECOND.chain, (), OLD, b"", "field-missing"),
     ]:
@@ -120,14 +121,39 @@ def test_a_retry_with_the_other_form_of_its_key_fetches_the_chain_once():
     assert len(world.sent) == 3
 
 
-def test_a_promise_becomes_final_after_its_signer_was_removed():
-    soft = answer((0, 1), None, REQUEST)
-    promised = Exchange(verify_receipt(FIRST.text, REQUEST, soft), REQUEST, soft, [A])
-    for given, prove, served, expected in [
-        (FIRST.text, NEW, SECOND.chain, (200, 1)),
-        (SECOND.chain, OLD, b"", (200, 1)),
-        (FIRST.text, NEW, b"", (UNKNOWN, 0)),
+def send(given, signers, prove, wait="soft"):
+    world = trusting(given)
+    world.answers[A] = [partial(answer, signers, prove)]
+    exchanges = []
+
+    def steps():
+        exchanges.append((yield from world.service.send([A], with_wait(REQUEST, wait), True)))
+        return exchanges[0]
+
+    result = world.run(steps())
+    return exchanges[0] if exchanges else result
+
+
+def test_the_keys_of_an_ended_epoch_cannot_make_a_new_request_final():
+    for given in SECOND.chain, SECOND.text:
+        promised = send(given, (1,), OLD)
+        assert not promised.verdict.verified
+        assert b"quorate-final" not in dict(promised.response.fields)
+        assert send(given, (1,), OLD, "final") == "layer2-not-final"
+        assert send(given, (1,), partial(SECOND.prove, epoch=0), "final").verdict.verified
+
+
+def test_a_fetched_receipt_needs_a_policy_no_older_than_its_promise():
+    early, late = send(FIRST.text, (0, 1), None), send(SECOND.chain, (1, 2), OLD)
+    for promised, given, prove, served, expected in [
+        (early, FIRST.text, NEW, SECOND.chain, (200, 1)),
+        (early, SECOND.chain, OLD, b"", (200, 1)),
+        (early, FIRST.text, NEW, b"", (UNKNOWN, 0)),
+        (late, SECOND.chain, OLD, b"", (UNKNOWN, 1)),
+        (late, FIRST.text, OLD, b"", ("quorum-missing", 0)),
+        (late, FIRST.text, NEW, THIRD.chain, (200, 2)),
     ]:
-        world, final = trusting(given), byte_sequence(answer((), prove, REQUEST).fields[-1][1])
+        final = byte_sequence(answer((), prove, promised.request).fields[-1][1])
+        world = trusting(given)
         world.answers[A] = [Response(200, [], final), Response(200, [], served)]
         assert (world.run(world.service.settle(promised)), world.service.policy.epoch) == expected

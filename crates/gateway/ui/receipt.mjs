@@ -11,7 +11,7 @@
 // In receipts and verdicts, `place` is the request's position. In a soft receipt, `epoch` is the
 // leader's term.
 
-import { parseRequest, parseResponse, steps } from "./verify.mjs";
+import { NotVerified, parseRequest, parseResponse, steps } from "./verify.mjs";
 
 /** @import { Final, Inputs, Policy, ReceivedResponse, SentRequest, Soft, Verdict }
  *   from "../types/index.mjs" */
@@ -50,7 +50,18 @@ const malformed = (what) => fail("receipt-malformed", `the receipt is malformed:
  * @param {Inputs} inputs
  * @returns {Promise<Final | Soft>}
  */
-export async function verifyReceipt({ policy, request, response }) {
+export async function verifyReceipt(inputs) {
+  return await verifySince(0, inputs);
+}
+
+/**
+ * Like `verifyReceipt`, but no policy before the epoch `since` counts for a final receipt.
+ *
+ * @param {number | bigint} since
+ * @param {Inputs} inputs
+ * @returns {Promise<Final | Soft>}
+ */
+export async function verifySince(since, { policy, request, response }) {
   const pinned = await toPolicy(policy);
   const sent = request instanceof Uint8Array ? parseRequest(request) : request;
   const chain = requireLayer2(await ownerOf(pinned, sent));
@@ -58,7 +69,9 @@ export async function verifyReceipt({ policy, request, response }) {
   const final = single(received.fields, "quorate-final");
   if (final !== undefined) {
     const receipt = parseFinal(final);
-    const signing = requireLayer2(steps.policyOfProof(chain, receipt.entry.epoch, receipt.proof));
+    const oldest = receipt.entry.epoch > since ? receipt.entry.epoch : BigInt(since);
+    const signing = requireLayer2(steps.policyOfProof(chain, oldest, receipt.proof));
+    if ((signing.epoch ?? 0) < since) fail("quorum-missing", "the policy ended before the request");
     const verdict = await verifyFinal(signing, receipt, sent, received);
     steps.checkFloor(verdict, received, steps.floorOf(sent));
     return { ...verdict, ...steps.endedMark(chain, signing) };
@@ -69,14 +82,22 @@ export async function verifyReceipt({ policy, request, response }) {
 }
 
 /**
- * Like `verifyReceipt`, but the keys of an ended epoch are not enough.
+ * Verifies the receipt of a request that was made when `since` was the newest known epoch.
  *
+ * @param {number | bigint} since
  * @param {{ policy: Policy, request: SentRequest, response: ReceivedResponse }} inputs
  */
-export async function verifyLiveReceipt({ policy, request, response }) {
-  const verdict = await verifyReceipt({ policy, request, response });
-  if (verdict.ended) await verifySoft((await ownerOf(policy, request)).newest, request, response);
-  return verdict;
+export async function verifyLiveReceipt(since, { policy, request, response }) {
+  if (single(response.fields, "quorate-final") !== undefined) {
+    try {
+      return await verifySince(since, { policy, request, response });
+    } catch (error) {
+      // A retry may get a proof by former members. Only the promise beside it counts.
+      if (!(error instanceof NotVerified) || batchEpoch(response) >= since) throw error;
+    }
+  }
+  const { newest } = await ownerOf(policy, request);
+  return await verifySoft(requireLayer2(newest), request, response);
 }
 
 /**

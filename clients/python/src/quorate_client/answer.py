@@ -9,11 +9,12 @@ import re
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from .as_sent import INCIDENTAL_HINT, Tolerance, check_as_sent, covered_values, without_incidental
 from .errors import FRONT_END, KEY_REUSED, NOT_FINAL, Inconclusive, Refused, refusal, reporting_key
 from .read import READ_PROOF, ReadVerdict, has_read_proof, verify_read
-from .receipt import Promise, members_of, salt_of_receipt, verify_live_receipt
+from .receipt import Promise, members_of, salt_of_receipt, verify_live_receipt, without_final
 from .request import Redirect, key_of, waits_for_final, with_other_key_form
 from .verifier import (
     RESPONSE_FIELDS,
@@ -117,14 +118,19 @@ class Exchange:
 def check(
     policy: Policy, request: Request, response: Response, allows_receipt: bool,
     tolerance: Tolerance = DEFAULT_TOLERANCE, is_key_generated: bool = False,
+    since: int | None = None,
 ) -> tuple[Verdict | Promise, Request]:
-    """Verifies a proof or a receipt of the request as sent. Also returns the request as covered."""
+    """Verifies a proof or a receipt of the request as sent. Also returns the request as covered.
+
+    `since` is the newest epoch that was known when the request was made, by default the policy's.
+    """
     # The whole request selects the part, because the response decides what is removed below.
     policy = owner_of(policy, request)
     is_receipt = allows_receipt and has_receipt(response)
     # Old signatures could fit a key that the caller chose.
     is_read = is_key_generated and not is_receipt and has_read_proof(response)
-    verifier = verify_live_receipt if is_receipt else verify_read if is_read else verify
+    verify_receipt = partial(verify_live_receipt, (policy.epoch or 0) if since is None else since)
+    verifier = verify_receipt if is_receipt else verify_read if is_read else verify
     essential = without_incidental(request, response, tolerance)
     try:
         verdict = verifier(policy, essential, response)
@@ -144,6 +150,8 @@ def check(
         raise inconclusive(code, response, verdict)
     if is_key_generated:
         tolerance = replace(tolerance, accept_first_answer=False)
+    if not verdict.verified:
+        response = without_final(response)  # Its salt is not proven.
     salt = salt_of_receipt(response) if is_receipt else salt_of_proof(response)
     check_as_sent(policy, request, response, salt, tolerance)
     if waits_for_final(request) and not verdict.verified:

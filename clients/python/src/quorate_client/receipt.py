@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import base64
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from .verifier import (
     Entry,
     Inclusion,
+    NotVerified,
     Policy,
     Proof,
     Request,
@@ -96,11 +97,18 @@ class Promise:
 
 def verify_receipt(text: bytes | Policy, request: Request, response: Response) -> Verdict | Promise:
     """Verifies the response's final receipt if it has one, and otherwise its soft receipt."""
-    chain = owner_of(text if isinstance(text, Policy) else Policy(text), request)
+    return verify_since(0, text if isinstance(text, Policy) else Policy(text), request, response)
+
+
+def verify_since(
+    since: int, pinned: Policy, request: Request, response: Response
+) -> Verdict | Promise:
+    """Like `verify_receipt`, but no policy before the epoch `since` counts for a final receipt."""
+    chain = owner_of(pinned, request)
     need(members_of(chain.text), *NO_LAYER)
     final = single(response.fields, b"quorate-final")
     if final is not None:
-        verdict = verify_final(chain, byte_sequence(final), request, response)
+        verdict = verify_final(chain, byte_sequence(final), request, response, since)
         check_floor(verdict, response, floor_of(request))
         return verdict
     later = (it.policy for it in reversed(chain.proofs))
@@ -111,13 +119,23 @@ def verify_receipt(text: bytes | Policy, request: Request, response: Response) -
     return promise
 
 
-def verify_live_receipt(chain: Policy, request: Request, response: Response) -> Verdict | Promise:
-    """Like `verify_receipt`, but the keys of an ended epoch are not enough."""
-    verdict = verify_receipt(chain, request, response)
-    if verdict.ended:
-        soft = required(response.fields, b"quorate-soft")
-        verify_soft(chain.newest, members_of(chain.text), soft, request, response)
-    return verdict
+def verify_live_receipt(
+    since: int, chain: Policy, request: Request, response: Response
+) -> Verdict | Promise:
+    """Verifies the receipt of a request that was made when `since` was the newest known epoch."""
+    if every(response.fields, b"quorate-final"):
+        try:
+            return verify_since(since, chain, request, response)
+        except NotVerified as error:
+            # A retry may get a proof by former members. Only the promise beside it counts.
+            if batch_epoch(response) >= since or error.code == "receipt-malformed":
+                raise
+    return verify_receipt(chain.newest, request, without_final(response))
+
+
+def without_final(response: Response) -> Response:
+    headers = [it for it in response.fields if it[0].lower() != b"quorate-final"]
+    return replace(response, fields=headers)
 
 
 def has_removed_signer(policy: Policy, response: Response) -> bool:
@@ -227,7 +245,7 @@ def verify_soft(
 
 
 def verify_final(
-    policy: Policy, text: bytes | None, request: Request, response: Response
+    policy: Policy, text: bytes | None, request: Request, response: Response, since: int = 0
 ) -> Verdict:
     """Verifies `Quorate-Final`: the replicas' proof of a batch that includes the exchange."""
     text = parsed(text, "quorate-final")
@@ -246,7 +264,8 @@ def verify_final(
     answer, rest = take_section(rest, "answer")
     entry = parse_entry(lines[5], batch_exchange)
     proof = Proof(wrapped(b"\n".join(rest)))
-    signing = policy.for_proof(entry.epoch, proof.size)
+    signing = policy.for_proof(max(entry.epoch, since), proof.size)
+    need((signing.epoch or 0) >= since, "quorum-missing", "the policy ended before the request")
     need(members_of(signing.text), *NO_LAYER)
     names, replicas = verify_entry(signing, entry, proof)
     first, count, outcomes = executed_batch(signing, batch_exchange, answer)

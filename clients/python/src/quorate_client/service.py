@@ -22,7 +22,7 @@ from .epochs import KnownPolicies, is_behind
 from .errors import NOT_FINAL, NoResponse, Unsendable, refusal, report, reporting_key
 from .failover import Failover
 from .read import Freshness, ReadVerdict, check_read, with_read
-from .receipt import Promise, batch_epoch, members_of, verify_receipt
+from .receipt import Promise, batch_epoch, members_of, verify_since, without_final
 from .receipt_poll import poll_servers
 from .request import Redirect, Redirects, check_wait, key_of, origin_of, page, with_key, with_wait
 from .rounds import PAUSE_S, Rounds
@@ -297,11 +297,13 @@ class Service:
             check_linked_group(self.policy_for(response), send.request, proof)
             response.fields.append((b"quorate-proof", wrapped(proof)))
 
-        def check_under(policy: Policy) -> Exchange:
+        def check_under(policy: Policy, since: int | None = None) -> Exchange:
             verdict, sent = check(
-                policy, send.request, response, allows_receipt, self.tolerance, is_key_generated
+                policy, send.request, response, allows_receipt, self.tolerance, is_key_generated,
+                since,
             )
-            return Exchange(verdict, sent, response, [send.server], policy=self.policy)
+            kept = response if verdict.verified else without_final(response)
+            return Exchange(verdict, sent, kept, [send.server], policy=self.policy)
 
         chosen = self.policy_for(response)
         is_followed = self.known.follows(chosen.for_request(send.request) or chosen)
@@ -309,7 +311,9 @@ class Service:
             return check_under(chosen.newest)
         fetch = self.fetch_policies(send.server, chain.group_name, deadline)
         if allows_receipt and has_receipt(response):
-            return (yield from self.known.verify_receipt(chain, response, check_under, fetch))
+            return (yield from self.known.verify_receipt(
+                chain, response, lambda it: check_under(it, chain.epoch), fetch
+            ))
         return (yield from self.known.verify_live(chain, named_epoch(response), check_under, fetch))
 
     def fetch_policies(self, server: str, group: bytes | None, deadline: float) -> Steps[bytes]:
@@ -359,8 +363,9 @@ class Service:
         chain = owner_of(self.policy_for(response), exchange.request)
         if not self.known.follows(chain):
             return self.settled(exchange, receipt)
+        since = (exchange.policy.epoch or 0) if exchange.policy else 0
         chain, result = yield from self.known.catch_up(
-            chain, batch_epoch(response), lambda _: self.settled(exchange, receipt),
+            chain, batch_epoch(response), lambda _: self.settled(exchange, receipt, since),
             self.fetch_policies(server, chain.group_name, deadline),
         )
         if isinstance(result, QuorateError):
@@ -368,9 +373,9 @@ class Service:
         has_learned = result.policy is None or is_behind(result.policy, chain.epoch or 0)
         return replace(result, policy=self.policy) if has_learned else result
 
-    def settled(self, exchange: Exchange, receipt: Response) -> Exchange:
+    def settled(self, exchange: Exchange, receipt: Response, since: int = 0) -> Exchange:
         response = with_final(exchange.response, receipt)
-        verdict = verify_receipt(self.policy_for(response), exchange.request, response)
+        verdict = verify_since(since, self.policy_for(response), exchange.request, response)
         return replace(exchange, verdict=verdict, response=response)
 
     def fetch_forced(self, exchange: Exchange, max_time: float | None = None) -> Steps[Exchange]:
