@@ -84,7 +84,10 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
     let mut all = concentrations(after);
     let staying = after.members().iter().filter(|it| config.member_with(&it.keys.cosign).is_some());
     let staying_count = staying.count();
-    if config.program().is_some() && staying_count < config.members().len() {
+    if config.program().is_some()
+        && config.layer2().is_empty()
+        && staying_count < config.members().len()
+    {
         all.push(
             "whoever held the old keys knows the programs' secret; afterwards, run `propose \
          renew --new-secret`"

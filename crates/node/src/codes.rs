@@ -123,7 +123,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          Take a new backup, from another replica if necessary.";
     "restore-exists":
         "`quorate restore` never overwrites. If the data folder is damaged, move it away first. A \
-         replica or sequencer with an intact data folder needs no backup.";
+         replica or sequencer with an intact data folder needs no backup. With --keep-votes, the \
+         backup must continue the log.";
     "init-one-copy":
         "Each replica needs its own instance of an external service, but all replicas were given \
          the same one. Write {i} for the replica's number, for example `--service \

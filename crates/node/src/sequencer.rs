@@ -59,8 +59,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-/// How long a removed sequencer tries to post its tail. Replicas ignore it afterwards.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a removed sequencer checks whether its tail is final.
 const LEAVE_POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// Runs one sequencer until SIGTERM or SIGINT, or until its parent ends if `with_parent` is set.
@@ -173,19 +172,12 @@ impl Running {
             self.links.enter(&config, &next).await?;
             config = next;
         }
-        let posted = async {
-            while self
-                .events
-                .status()
-                .await
-                .is_some_and(|it| it.sequencer.soft > it.sequencer.settled)
-            {
-                sleep(LEAVE_POLL_PERIOD).await;
-            }
-        };
-        if timeout(LEAVE_TIMEOUT, posted).await.is_err() {
-            warn!("this sequencer leaves although its last records are not known to be final");
+        info!("this sequencer was removed; it stays until its last records are final");
+        while self.events.status().await.is_some_and(|it| it.sequencer.soft > it.sequencer.settled)
+        {
+            sleep(LEAVE_POLL_PERIOD).await;
         }
+
         Ok(Ended::Retired(config.policies.epoch()))
     }
 

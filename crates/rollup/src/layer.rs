@@ -343,7 +343,7 @@ impl LayerState {
     }
 
     fn renew_lease(&mut self) {
-        self.lease_end = self.clock.saturating_add(LEASE_MS);
+        self.lease_end = self.lease_end.max(self.clock.saturating_add(LEASE_MS));
     }
 
     /// Checks that a seal with these signers authorises a batch now.

@@ -284,6 +284,7 @@ impl Layered {
                 u8::MAX
             }
             _ if !is_valid => return Err(SkipReason::Unsigned),
+            step if !self.epoch.allows(step, signed.sequencer) => return Err(SkipReason::Ended),
             _ => signed.sequencer,
         };
         tx.layer.step(signed.step, signer, signed.term, signed.next, &signed.chain)?;

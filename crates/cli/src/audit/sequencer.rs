@@ -9,7 +9,7 @@ use crate::{
 use quorate_config::{SequencerConfig, create_service};
 use quorate_ledger::{FileDisk, Owner, Wal, WalError};
 use quorate_node::sequencer_backup::{owner, read_checkpoint};
-use quorate_proof::Policy;
+use quorate_proof::{Policy, PolicyChain};
 use quorate_rollup::{
     execute::Executor,
     sequencer::{AuditDefect, Checkpoint, WalRecord, audit},
@@ -89,7 +89,10 @@ impl SequencerFolder {
 
     pub(crate) fn audit(self, policy: Policy, services: &Services) -> AuditResult<SequencerReport> {
         let Self { config, data } = self;
-        if policy != config.policy && config.policies.later().all(|it| *it.1 != policy) {
+        // Merging stops at a recovery, which anybody can sign.
+        let mut trusted = PolicyChain::of(policy.clone()).map_err(Failure::from)?;
+        if trusted.merge(&config.policies).is_err() || trusted.newest() != config.policies.newest()
+        {
             let reason = "the sequencer's policy is not the trusted one";
             return Err(Finding::new("foreign-data", reason).into());
         }

@@ -21,7 +21,7 @@ pub(crate) enum MemberCommand {
     The keys stay in DIR/keys. DIR/member.toml contains nothing secret: give it to the other\n\
     organisations. Use it for only one cluster.")]
 pub(crate) struct New {
-    /// Create a sequencer of layer 2 instead of a replica. A chain has two sequencers, or none
+    /// Create a sequencer of layer 2 instead of a replica. A new chain has two, or none
     #[arg(long)]
     sequencer: bool,
     /// The member's name. A replica's name appears with its signatures in every proof

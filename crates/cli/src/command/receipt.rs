@@ -11,6 +11,7 @@ use quorate_proof::{
     receipt::{FinalReceipt, ReceiptError, verify_final},
     write_response,
 };
+use quorate_types::Epoch;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -105,7 +106,13 @@ impl Receipt {
         let options = Options { authorities: self.policy.authorities(), ..Options::default() };
         let client = Client::new(trusted.policy.clone().into(), Vec::new(), options);
         let client = client.with_policies(crate::policies::trusted(&trusted)?.into());
-        let policy = &client.policy_for_batch(endpoint, &receipt.batch).await;
+        let policy = &client.policy_for_batch(endpoint, &receipt.batch, Epoch(0)).await;
+        if client
+            .with_newest_policy(|it| receipt.batch.verify(it, &Strict).is_err() && it != policy)
+        {
+            console
+                .note("note: this epoch has ended, so the proof is only as safe as its old keys");
+        }
         if let Some(dir) = &self.save {
             let verdict = add_to_saved(dir, &receipt, policy)?;
             let report = verdict::AnyReport::settled(&verdict, policy.origin_text(), false);

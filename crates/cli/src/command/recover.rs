@@ -23,9 +23,10 @@ use std::path::PathBuf;
     Each new member runs this twice, with the same files. The first run writes recovery.txt,\n\
     which all exchange. The second takes those with --signed, and writes the replica's folder.\n\n\
     Writes after the backup are lost. No old member vouches for the new ones, so clients\n\
-    refuse all responses until they get the new policy.txt. Stop all old replicas first.")]
+    refuse all responses until they get the new policy.txt. First stop all old replicas\n\
+    and sequencers.")]
 pub(crate) struct Recover {
-    /// The newest backup, from `quorate snapshot`
+    /// The longest backup. Run `quorate snapshot` at every survivor first
     #[arg(long, value_name = "BACKUP")]
     from: PathBuf,
     /// Any old member's quorate.toml, with its policy.txt beside it

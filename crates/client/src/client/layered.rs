@@ -211,9 +211,9 @@ impl Client {
     ) -> Result<LayeredAnswer, LayeredError> {
         let attempt = self.begin(endpoint, timeout);
         let exchange = self.transport.exchange(endpoint, sent, timeout);
-        let response = exchange.await.map_err(SendError::from)?;
+        let mut response = exchange.await.map_err(SendError::from)?;
         let (assurance, response, first_form) = if has_receipt(&response) {
-            let (assurance, first_form) = self.check_receipt(&attempt, sent, &response).await?;
+            let (assurance, first_form) = self.check_receipt(&attempt, sent, &mut response).await?;
             (assurance, response, first_form)
         } else {
             let (verdict, response, first_form) =

@@ -9,9 +9,9 @@ use crate::{
     receipt::{Assurance, LayeredError, RejectedReceipt, Rejection, waits_for_final},
 };
 use quorate_proof::{
-    Policy, PolicyChain, ReceivedResponse, SentRequest, Strict, VerifyError,
+    MembershipLine, Policy, PolicyChain, ReceivedResponse, SentRequest, VerifyError,
     as_sent::salt_of,
-    receipt::{BatchProof, LayerSeats, ReceiptError, final_receipt, verify_soft},
+    receipt::{BatchProof, LayerSeats, ReceiptError, final_receipt},
 };
 use quorate_types::Epoch;
 
@@ -30,12 +30,18 @@ impl Client {
     }
 
     /// Returns the policy under which a final receipt's batch must verify. If the members may have
-    /// changed, it first asks the sequencer that sent the receipt.
-    pub async fn policy_for_batch(&self, endpoint: &Endpoint, batch: &BatchProof) -> Policy {
+    /// changed, it first asks the sequencer that sent the receipt. `since` is the newest epoch that
+    /// was known when the request was made; the keys of earlier ones do not count.
+    pub async fn policy_for_batch(
+        &self,
+        endpoint: &Endpoint,
+        batch: &BatchProof,
+        since: Epoch,
+    ) -> Policy {
         let known = || {
             let tree = self.policies()?;
             let chain = tree.for_group(None)?;
-            Some((batch.policy_in(chain).clone(), chain.epoch()))
+            Some((policy_since(since, batch, chain).clone(), chain.epoch()))
         };
         if let Some((policy, epoch)) = known()
             && batch.facts.epoch <= epoch
@@ -51,21 +57,24 @@ impl Client {
         &self,
         attempt: &Attempt<'_>,
         sent: &SentRequest,
-        response: &ReceivedResponse,
+        response: &mut ReceivedResponse,
     ) -> Result<Checked, LayeredError> {
-        let rejected = |reason| {
+        let rejected = |reason, response: &ReceivedResponse| {
             let (sent, response) = (sent.clone(), response.clone());
             LayeredError::Receipt(Box::new(RejectedReceipt { reason, sent, response }))
         };
         let updated;
         let Some(mut chain) = attempt.chain.as_ref().and_then(|it| it.for_group(None)) else {
-            return self.check_under(&self.policy, &self.policy, sent, response).map_err(rejected);
+            return self
+                .check_under(&self.policy, sent, response)
+                .map_err(|it| rejected(it, response));
         };
         let batch = final_receipt(response).ok().flatten().map(|it| it.batch);
         let named = batch.as_ref().map_or(Epoch(0), |it| it.facts.epoch);
+        let since = chain.epoch();
         let check = |chain: &PolicyChain| {
-            let policy = batch.as_ref().map_or(chain.newest(), |it| it.policy_in(chain));
-            self.check_under(policy, chain.newest(), sent, response)
+            let policy = batch.as_ref().map_or(chain.newest(), |it| policy_since(since, it, chain));
+            self.check_under(policy, sent, response)
         };
         let mut result = check(chain);
         if named > chain.epoch() || result.as_ref().is_err_and(is_about_signers) {
@@ -79,6 +88,11 @@ impl Client {
             result = check(chain);
         }
         self.check_fork(chain)?;
+        if result.is_err() && batch.is_some() && named < since {
+            // A retry may get a proof by former members. Only the promise beside it counts.
+            response.fields.retain(|(name, _)| !name.eq_ignore_ascii_case("quorate-final"));
+            result = self.check_under(chain.newest(), sent, response);
+        }
         let is_removed = |name: &str| {
             LayerSeats::parse(chain.newest().text()).is_ok_and(|it| it.is_removed(name))
         };
@@ -87,24 +101,17 @@ impl Client {
             Err(Rejection::Invalid(ReceiptError::Stranger(name))) if is_removed(&name) => {
                 Err(refused(503, "epoch-change", "a removed sequencer signed the receipt").into())
             }
-            result => result.map_err(rejected),
+            result => result.map_err(|it| rejected(it, response)),
         }
     }
 
     fn check_under(
         &self,
         policy: &Policy,
-        newest: &Policy,
         sent: &SentRequest,
         response: &ReceivedResponse,
     ) -> Result<Checked, Rejection> {
-        let verify = |sent: &_, response: &_| {
-            if policy != newest {
-                // The keys of an ended epoch must not be enough for a live answer.
-                verify_soft(newest, &Strict, sent, response)?;
-            }
-            Assurance::of_receipt(policy, sent, response)
-        };
+        let verify = |sent: &_, response: &_| Assurance::of_receipt(policy, sent, response);
         let (assurance, first_form) = self.verify_any_form(sent, response, verify)?;
         let salt = salt_of(response).ok_or(VerifyError::Malformed("quorate-soft"));
         salt.and_then(|it| self.check_as_sent(sent, response, &it)).map_err(ReceiptError::from)?;
@@ -115,13 +122,21 @@ impl Client {
     }
 }
 
-/// Whether another policy might accept the receipt. A retry in another form fails with `Other`.
+fn policy_since<'a>(since: Epoch, batch: &BatchProof, chain: &'a PolicyChain) -> &'a Policy {
+    let own = batch.policy_in(chain);
+    let is_older = MembershipLine::epoch_of(own).is_ok_and(|it| it < since);
+    chain.at(since).filter(|_| is_older).unwrap_or(own)
+}
+
+/// Whether another policy might accept the receipt. A retry in another form fails with
+/// `Other` or `Signature`.
 fn is_about_signers(rejection: &Rejection) -> bool {
     matches!(
         rejection,
         Rejection::Invalid(
             ReceiptError::Stranger(_)
                 | ReceiptError::Other
+                | ReceiptError::Signature(_)
                 | ReceiptError::Verify(VerifyError::NoLog | VerifyError::Quorum { .. })
         )
     )

@@ -50,6 +50,7 @@ pub async fn serve_sequencer_operations<S: SequencerOperations>(
         .route("/metrics", page_at("metrics"))
         .route("/status", page_at("status"))
         .route(&format!("{PREFIX}policy"), page_at("policy"))
+        .route(&format!("{PREFIX}policies"), page_at("policies"))
         .route("/deploy", post(deploy::<S>));
     serve(listener, limits, with_common_routes(routes, sequencer), shutdown).await;
 }

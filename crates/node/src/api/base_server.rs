@@ -3,6 +3,8 @@
 //! The server has a thread of its own, because a page of a snapshot takes a while to build. Its
 //! reads of the disk and its orders run on the runtime.
 
+mod removals;
+
 use crate::{
     api::backend::{Node, blocking},
     error::{RunError, fatal::Fatal},
@@ -14,15 +16,14 @@ use crate::{
 };
 use quorate_gateway::{codes, wait_for_response};
 use quorate_host::{ResetMethod, agreed::read_program_secret, program::versions::ProgramVersions};
-use quorate_proof::{PolicyChain, receipt::LayerSeats};
+use quorate_ledger::{FileDisk, LogReader};
 use quorate_rollup::base::{
     server::{BaseServer, CHECKPOINT_PART_BYTES, ServerEffect, ServerInput, Work},
     wire::{FromReplica, ToReplica},
 };
-use quorate_system::clock::since_epoch;
 use quorate_types::{Proven, Refusal, Request};
+use removals::Removals;
 use std::{
-    collections::BTreeMap,
     sync::mpsc::{Receiver, RecvTimeoutError},
     time::{Duration, Instant},
 };
@@ -34,12 +35,10 @@ const PERIOD: Duration = Duration::from_millis(50);
 /// How often the packed states of the service's program are listed.
 const STATES_PERIOD: Duration = Duration::from_secs(2);
 
-/// How long a removed sequencer may still post and read.
-const REMOVED_GRACE: Duration = Duration::from_secs(60);
-
 /// Starts the server's thread, which runs until the epoch ends.
 pub(crate) fn start(
     node: &Node,
+    log: LogReader<FileDisk>,
     feed: ServerFeed,
     events: Receiver<ServerEvent>,
     fatal: &Fatal,
@@ -51,25 +50,13 @@ pub(crate) fn start(
     let server = Server {
         server: BaseServer::new(sequencers),
         outboxes: (0..sequencers).map(|_| None).collect(),
-        served_until: served_until(node.config.policies()),
+        removals: Removals::new(node.config.policies(), log),
         node: node.clone(),
         feed,
         tasks: Tasks::current(),
         started: Instant::now(),
     };
     fatal.spawn("sequencers", move || server.run(&events)).map(drop)
-}
-
-/// The Unix time from which each removed sequencer is ignored.
-fn served_until(chain: &PolicyChain) -> BTreeMap<u8, Duration> {
-    let mut times = BTreeMap::new();
-    for (proof, (_, policy)) in chain.proofs().zip(chain.later()) {
-        let ended = Duration::from_millis(proof.certificate.record.time.0);
-        for id in LayerSeats::parse(policy.text()).unwrap_or_default().removed {
-            times.entry(id).or_insert(ended + REMOVED_GRACE);
-        }
-    }
-    times
 }
 
 async fn list_states(versions: ProgramVersions, feed: ServerFeed) {
@@ -86,7 +73,7 @@ struct Server {
     server: BaseServer,
     /// The connection of each sequencer whose link is up.
     outboxes: Vec<Option<Outbox<FromReplica>>>,
-    served_until: BTreeMap<u8, Duration>,
+    removals: Removals,
     node: Node,
     feed: ServerFeed,
     tasks: Tasks,
@@ -116,8 +103,7 @@ impl Server {
                 self.outboxes[usize::from(sequencer)] = Some(outbox);
                 self.handle(ServerInput::Link(sequencer, true));
             }
-            LinkEvent::Message(..)
-                if self.served_until.get(&sequencer).is_some_and(|it| *it < since_epoch()) => {}
+            LinkEvent::Message(..) if self.removals.is_dismissed(sequencer) => {}
             LinkEvent::Message(message, _charge) => {
                 self.handle(ServerInput::Message(sequencer, message));
             }

@@ -152,7 +152,9 @@ impl RunningEpoch {
             sequencers,
         });
         let driver = fatal.spawn("replica", move || driver.run(recovered))?;
-        server.map(|(feed, events)| base_server::start(&node, feed, events, fatal)).transpose()?;
+        if let Some((feed, events)) = server {
+            base_server::start(&node, lasting.reader.clone(), feed, events, fatal)?;
+        }
         Ok(Self { node, counter: trust.counter, driver, tasks: Tasks::current() })
     }
 }

@@ -18,10 +18,14 @@ use quorate_rollup::{
 };
 use std::sync::Arc;
 
+fn third() -> LayerMember {
+    LayerMember { name: "s2".to_owned(), key: key(Role::Client, 2).public() }
+}
+
 /// Replaces a sequencer with one that never starts.
 fn replace(net: &mut Network, id: u8) -> Arc<Policy> {
     let mut seats = LayerSeats { all: sequencers(), removed: [id].into() };
-    seats.all.push(LayerMember { name: "s2".to_owned(), key: key(Role::Client, 2).public() });
+    seats.all.push(third());
     let policy = net.base.change_policy(&layer_lines(&sequencers()), &seats.lines());
     assert_eq!(LayerSeats::parse(policy.text()).unwrap(), seats);
     assert!(!layer_members(policy.text()).unwrap().contains(&seats.all[usize::from(id)]));
@@ -92,6 +96,15 @@ fn a_removed_leader_that_goes_on_is_banned() {
         net.put(0);
         net.leader() == Some(1)
     });
+}
+
+#[test]
+fn a_spare_cannot_lead() {
+    let mut base = TestBase::new(false);
+    let (lines, spare) = (layer_lines(&sequencers()), layer_lines(&[third()]));
+    base.change_policy(&lines, &(lines.clone() + &spare));
+    assert_eq!(base.step(0, 2, Step::Lead, 0).skipped, Some(SkipReason::Ended));
+    assert_eq!(base.step(0, 1, Step::Lead, 0).skipped, None);
 }
 
 #[test]

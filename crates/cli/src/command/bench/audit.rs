@@ -11,7 +11,7 @@ use quorate_proof::{
     root_from_path,
 };
 use quorate_rollup::{accusation::QuorumOutcome, signatures::SignatureCache};
-use quorate_types::{Digest, Wire as _};
+use quorate_types::{Digest, Epoch, Wire as _};
 use serde::Serialize;
 use std::{
     cell::{Cell, RefCell},
@@ -207,7 +207,7 @@ impl Audit {
         self.ask(&format!("outcome/{position}"), async |from, body| {
             let QuorumOutcome { leaf, path, batch } =
                 QuorumOutcome::from_wire(body, body.len()).ok()?;
-            let policy = self.client.policy_for_batch(from, &batch).await;
+            let policy = self.client.policy_for_batch(from, &batch, Epoch(0)).await;
             let (batch, _) = batch.verify(&policy, &self.signatures).ok()?;
             let root =
                 root_from_path(&leaf, position.checked_sub(batch.first)?, batch.count, &path);
@@ -220,7 +220,7 @@ impl Audit {
         let (id, sent, received) = sample;
         let verify = async |from: &Endpoint, body: &[u8]| {
             let receipt = FinalReceipt::parse(std::str::from_utf8(body).ok()?).ok()?;
-            let policy = self.client.policy_for_batch(from, &receipt.batch).await;
+            let policy = self.client.policy_for_batch(from, &receipt.batch, Epoch(0)).await;
             let verdict = verify_final(&policy, &self.signatures, (&sent, &received), &receipt);
             (verdict.ok()?.place == position).then_some(())
         };

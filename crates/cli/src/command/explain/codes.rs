@@ -266,7 +266,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          release.";
     "join-unlisted":
         "The newest epoch does not list the keys in this folder. Send its member.toml to an \
-         operator, who runs `quorate propose replace`, and join once a quorum has accepted.";
+         operator, who runs `quorate propose`, and join once a quorum has accepted.";
     "join-settings":
         "The options of `quorate join` do not fit the cluster. For a program, pass the files and \
          the command line of its first version. All shared settings come from the policy chain.";

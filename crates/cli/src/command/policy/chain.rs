@@ -6,7 +6,7 @@ use quorate_client::Ground;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
-    quorate policy chain https://a.example:7400 --policy policy.txt > chain.txt")]
+    quorate policy chain https://a.example:7400 --policy policy.txt > new-chain.txt")]
 pub(crate) struct Chain {
     #[command(flatten)]
     policy: PolicyArgument,

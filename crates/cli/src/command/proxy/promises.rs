@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_proof::{ReceivedResponse, SentRequest};
 use quorate_system::locked;
+use quorate_types::Epoch;
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex},
@@ -14,8 +15,8 @@ use std::{
 const EXCHANGES_MAX: usize = 16_384;
 const BYTES_MAX: usize = 64 << 20;
 
-/// A request, and the response that a sequencer promised.
-pub(super) type Exchange = (SentRequest, ReceivedResponse);
+/// A request, the response that a sequencer promised, and the newest epoch at that time.
+pub(super) type Exchange = (SentRequest, ReceivedResponse, Epoch);
 
 /// The newest promised exchanges.
 pub(super) struct Promises {
@@ -38,12 +39,18 @@ impl Default for Promises {
 
 impl Promises {
     /// Remembers an exchange, and forgets the oldest ones that no longer fit.
-    pub(super) fn remember(&self, id: &str, sent: &SentRequest, response: &ReceivedResponse) {
+    pub(super) fn remember(
+        &self,
+        epoch: Epoch,
+        id: &str,
+        sent: &SentRequest,
+        response: &ReceivedResponse,
+    ) {
         let (mut sent, mut response) = (sent.clone(), response.clone());
         // A body may be a slice of a larger buffer, which the limit would not count.
         sent.body = Bytes::copy_from_slice(&sent.body);
         response.body = Bytes::copy_from_slice(&response.body);
-        let exchange = Arc::new((sent, response));
+        let exchange = Arc::new((sent, response, epoch));
         let mut kept = locked(&self.kept);
         kept.bytes += size(&exchange);
         kept.exchanges.push_back((id.to_owned(), exchange));
@@ -62,7 +69,7 @@ impl Promises {
     }
 }
 
-fn size((sent, response): &Exchange) -> usize {
+fn size((sent, response, _): &Exchange) -> usize {
     let headers = sent.fields.iter().chain(&response.fields);
     let headers: usize = headers.map(|(name, value)| name.len() + value.len()).sum();
     headers + sent.path.len() + sent.query.len() + sent.body.len() + response.body.len()
@@ -77,7 +84,7 @@ mod tests {
         let promises = Promises { exchanges_max: 3, bytes_max: 1000, ..Promises::default() };
         let remember = |id, bytes: usize| {
             let sent = SentRequest { body: vec![0; bytes].into(), ..SentRequest::default() };
-            promises.remember(id, &sent, &ReceivedResponse::default());
+            promises.remember(Epoch(0), id, &sent, &ReceivedResponse::default());
         };
         let counts = || ["a", "b", "c"].map(|id| promises.find(id).len());
         for id in ["a", "b", "b", "c"] {

@@ -17,7 +17,8 @@ use quorate_client::{
 };
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
 use quorate_proof::{
-    GroupId, Policy, PublicUrl, ReadKind, RequestRules, SentRequest, Strict, Tolerance,
+    GroupId, MembershipLine, Policy, PublicUrl, ReadKind, RequestRules, SentRequest, Strict,
+    Tolerance,
     as_sent::service_preferences,
     client_signature::{complete_components, signs_header},
     read::READ,
@@ -208,7 +209,9 @@ impl Inner {
                 return Err(Refusal::new(504, NOT_FINAL, detail));
             }
             Assurance::Soft(soft) => {
-                self.promises.remember(&soft.receipt.id, sent, response);
+                let epoch =
+                    self.client.with_newest_policy(MembershipLine::epoch_of).unwrap_or_default();
+                self.promises.remember(epoch, &soft.receipt.id, sent, response);
                 vec![("quorate-verdict", "soft".to_owned()), ("quorate-soft", soft.receipt.value())]
             }
             Assurance::Final(_) => {
@@ -272,9 +275,10 @@ impl Inner {
         exchanges: &[Arc<Exchange>],
     ) -> Result<String, ReceiptError> {
         let receipt = FinalReceipt::parse(&String::from_utf8_lossy(text))?;
-        let policy = self.client.policy_for_batch(from, &receipt.batch).await;
+        let since = exchanges.iter().map(|it| it.2).min().unwrap_or_default();
+        let policy = self.client.policy_for_batch(from, &receipt.batch, since).await;
         for exchange in exchanges {
-            let (sent, response) = &**exchange;
+            let (sent, response, _) = &**exchange;
             let verify =
                 |sent: &SentRequest| verify_final(&policy, &Strict, (sent, response), &receipt);
             verify(sent).map_err(|error| receipt_cause(error, sent, verify))?;

@@ -165,7 +165,8 @@ fn check(
         .map_err(|_| malformed("the evidence must contain exactly two messages"))?;
     let (charge, [first, second]) = (document.evidence.charge.as_str(), &messages);
     if layer2::CHARGES.contains(&charge) {
-        return layer2::check(document.id, charge, &messages, chain);
+        // The keys of an ended epoch could invent a batch that contradicts an honest receipt.
+        return layer2::check(document.id, charge, &messages, chain.newest());
     }
     let epoch = Epoch(document.evidence.epoch);
     let policy = chain.at(epoch).ok_or_else(|| {

@@ -75,7 +75,10 @@ impl Leader {
         let has_tail = parts.tail.next() > parts.tail.settled();
         if has_tail || !self.is_upgrading(parts.tail, parts.base) {
             self.post_tail_or_pairing(parts);
-        } else if let Some(step) = self.upgrade_step(parts.tail, parts.base) {
+        } else if let Some(step) = self.upgrade_step(parts.tail, parts.base)
+// A call in flight will be promised under the old version.
+&& !parts.instance.is_ahead()
+        {
             parts.poster.post_step(step, Vec::new(), parts.tail, parts.base, parts.cx);
         }
         if !parts.poster.is_idle() {

@@ -2,7 +2,7 @@
 
 use super::{Conviction, malformed};
 use crate::Failure;
-use quorate_proof::{PolicyChain, receipt::LayerSeats};
+use quorate_proof::{Policy, receipt::LayerSeats};
 use quorate_rollup::{
     accusation::{Accusation, Contradiction, FALSE_ANSWER, TWO_ANSWERS},
     message::{Evidence, TWO_ORDERS},
@@ -16,10 +16,10 @@ pub(super) fn check(
     sequencer: u16,
     charge: &str,
     messages: &[Vec<u8>; 2],
-    chain: &PolicyChain,
+    policy: &Policy,
 ) -> Result<Conviction, Failure> {
     let invalid = |reason: String| Failure::not_verified("evidence-wrong", reason);
-    let policy = chain.newest();
+
     let sequencers = LayerSeats::parse(policy.text())
         .map_err(|error| Failure::not_verified(error.code(), &error))?
         .all;
@@ -39,10 +39,7 @@ pub(super) fn check(
         let accusation = Accusation::from_messages(sequencer, messages)
             .filter(|accusation| accusation.charge() == charge)
             .ok_or_else(|| malformed(format!("the messages do not fit the charge {charge}")))?;
-        let policy = match &accusation.contradiction {
-            Contradiction::Quorum(outcome, _) => outcome.batch.policy_in(chain),
-            Contradiction::Own(_) => policy,
-        };
+
         accusation.check(policy).map_err(|reason| invalid(reason.to_string()))?;
         (accusation.charge(), describe(&accusation))
     };
