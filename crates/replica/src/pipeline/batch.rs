@@ -59,8 +59,8 @@ pub(crate) struct Waiting {
     pub(crate) asked: Index,
     /// When this replica began to expect it to be ordered.
     pub(crate) since: Time,
-    /// Whether this replica has forwarded it again, after half the timeout.
-    pub(crate) is_escalated: bool,
+    /// How often this replica has forwarded it again, first after half the timeout.
+    pub(crate) escalations: u32,
     /// Whether it is ordered, and waits only for the service instances or an external orderer.
     pub(crate) ordered: bool,
     /// Whether it was ordered as older than it is, and so was skipped.
@@ -253,7 +253,7 @@ impl Batcher {
             ticket,
             asked,
             since: now,
-            is_escalated: false,
+            escalations: 0,
             ordered: false,
             was_backdated: false,
             excused: None,

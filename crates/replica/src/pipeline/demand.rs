@@ -57,6 +57,10 @@ struct Offer {
     is_forwarded: bool,
 }
 
+/// After this many timeouts a client's request goes to all again. If a partition has swallowed
+/// the earlier copies, nobody else waits for it, so no view would change.
+const REPEAT_TIMEOUTS: u32 = 8;
+
 /// Holds requests and rejoins until they are executed, and times the replicas that must order them.
 pub(crate) struct Demand {
     config: Arc<Config>,
@@ -518,12 +522,13 @@ impl Demand {
                 waiting.since = now;
             }
             let waited = waited(waiting.since);
-            if waited >= timeout / 2 && !waiting.is_escalated {
+            let due = timeout / 2 + timeout * REPEAT_TIMEOUTS.saturating_mul(waiting.escalations);
+            if waited >= due && (waiting.escalations == 0 || waiting.ticket.is_some()) {
                 // A request that a peer forwarded here may never have reached the proposer.
                 let requests =
                     if waiting.ticket.is_some() { &mut to_all } else { &mut to_proposer };
                 requests.push(waiting.asked());
-                waiting.is_escalated = true;
+                waiting.escalations += 1;
             }
             is_ignored |= waited >= timeout;
         }
@@ -584,7 +589,7 @@ impl Demand {
     /// Gives a new proposer the whole timeout for everything that waits.
     fn restart_timeouts(&mut self, now: Time) {
         for waiting in self.batcher.waiting_mut() {
-            (waiting.is_escalated, waiting.excused) = (false, None);
+            (waiting.escalations, waiting.excused) = (0, None);
             waiting.views = waiting.views.saturating_add(1);
         }
         for offer in self.offers.values_mut() {

@@ -514,11 +514,10 @@ mod tests {
         let mut plan = Scenario::named("calm").unwrap().plan(0, Some(4));
         plan.faults = vec![(
             Time(200_000_000),
-            crate::faults::plan::Fault::Crash {
-                machines: vec![MachineId(99)],
-                power: false,
-                down: std::time::Duration::ZERO,
-                empty: false,
+            crate::faults::plan::Fault::Counter {
+                at: MachineId(99),
+                kind: crate::faults::counters::CounterFault::Restart,
+                duration: std::time::Duration::ZERO,
             },
         )];
         let (outcome, journal) = run_recorded(plan);

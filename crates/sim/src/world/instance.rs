@@ -131,6 +131,8 @@ pub struct InstanceHealth {
     /// The replicas in each site, and how many of them may be faulty.
     site_size: u16,
     f: usize,
+    /// With trusted counters, one faulty instance and one late report prevent agreement.
+    has_small_quorum: bool,
     faults: BTreeMap<ReplicaId, InstanceFault>,
     faulty: BTreeSet<ReplicaId>,
     /// The instances that could not be restored because a disk was unreadable.
@@ -147,7 +149,18 @@ impl InstanceHealth {
         let faulty = faulty.chain(&plan.roles.twins).copied().collect();
         let n = plan.sites.map_or(plan.layout().members(), |_| plan.n);
         let site_size = n / plan.sites.map_or(1, |sites| sites.count.max(1));
-        Self { n, site_size, f: plan.faults_max(), faults, faulty, unrestored: BTreeSet::new() }
+        // A change of members may shrink such a committee.
+        let has_small_quorum = usize::from(plan.n) <= 3 * plan.faults_max()
+            || plan.engine.has_counters() && !plan.changes.is_empty();
+        Self {
+            n,
+            site_size,
+            has_small_quorum,
+            f: plan.faults_max(),
+            faults,
+            faulty,
+            unrestored: BTreeSet::new(),
+        }
     }
 
     /// Records that an instance could not be restored.
@@ -183,9 +196,11 @@ impl InstanceHealth {
         // A wrong answer needs a majority of sites.
         let wrong = counts(&wrong);
         let wrong = wrong.get(wrong.len() / 2).copied().unwrap_or(0);
-        // With trusted counters, one faulty instance and one late report prevent agreement.
-        let has_small_quorum = usize::from(self.n) <= 3 * f;
-        Tolerance { no_agreement: bad > f || has_small_quorum && bad > 0, wrong_answers: wrong > f }
+
+        Tolerance {
+            no_agreement: bad > f || self.has_small_quorum && bad > 0,
+            wrong_answers: wrong > f,
+        }
     }
 }
 
