@@ -58,6 +58,9 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Renames a file atomically, replacing any file named `to`.
     fn rename(&self, from: &str, to: &str) -> Result<(), DiskError>;
 
+    /// Releases what the disk holds for a synced file that will not be used soon.
+    fn close(&self, _file: &str) {}
+
     /// Removes a file.
     fn remove(&self, file: &str) -> Result<(), DiskError>;
 }

@@ -197,6 +197,10 @@ impl Disk for FileDisk {
         Ok(())
     }
 
+    fn close(&self, file: &str) {
+        self.0.close(file);
+    }
+
     fn remove(&self, file: &str) -> Result<(), DiskError> {
         fs::remove_file(self.0.path.join(file))
             .map_err(|error| DiskError::from_io("remove", file, error))?;

@@ -237,6 +237,7 @@ impl<D: Disk> Wal<D> {
             let file = segment.file();
             let bytes = read_exactly(&disk, &file, 0, usize::try_from(length).unwrap_or(0))?
                 .unwrap_or_default();
+            disk.close(&file);
             let header = parse_header(&bytes, &file, owner, number)?;
             if closed.back().is_some_and(|previous| !follows(previous, durable, &header)) {
                 let reason = "the segment before this one is missing or too short";
@@ -435,6 +436,7 @@ impl<D: Disk> Wal<D> {
         // An earlier attempt may have left a part of the header.
         truncate_file(&self.disk, &file, 0)?;
         self.disk.append(&file, &header.to_bytes())?;
+        self.disk.close(&self.file);
         (self.active, self.file) = (segment, file);
         self.durable = HEADER_BYTES as u64;
         self.fsync()
