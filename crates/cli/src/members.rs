@@ -132,8 +132,11 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
 fn released_clients(config: &Config, after: &Config) -> Option<&'static str> {
     let first = config.policies().first();
     let lasts = !after.committee().has_sites()
+        && after.layer2().is_empty()
         && is_quorum(first, staying(first, after.policy()).into_keys());
-    (after.policy().witnesses() != config.policy().witnesses()).then_some(match lasts {
+    let is_changed = after.policy().witnesses() != config.policy().witnesses()
+        || after.layer2_seats() != config.layer2_seats();
+    is_changed.then_some(match lasts {
         true => {
             "clients of releases up to 0.4.0 can keep the first policy, but only at the \
          first members' gateways, and while a quorum of those is up"

@@ -16,6 +16,15 @@ pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How often the files of the TLS certificate are checked for changes.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
 
+/// Why a replica or a sequencer has stopped without an error.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Ended {
+    /// It was told to.
+    Stopped,
+    /// This epoch does not list its keys.
+    Retired(quorate_types::Epoch),
+}
+
 /// The options of [`run`](crate::run()) and [`run_sequencer`](crate::run_sequencer).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunOptions {

@@ -5,7 +5,7 @@ mod lasting;
 mod links;
 mod replica;
 
-pub use crate::process::RunOptions;
+pub use crate::process::{Ended, RunOptions};
 
 use crate::{
     api::{backend::Node, current::CurrentNode, router},
@@ -35,15 +35,6 @@ use quorate_types::Epoch;
 use std::time::Duration;
 use tokio::{sync::watch, task::JoinHandle as Task, time::timeout};
 use tracing::{info, warn};
-
-/// Why a replica has stopped without an error.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Ended {
-    /// It was told to.
-    Stopped,
-    /// This epoch does not list its keys.
-    Retired(quorate_types::Epoch),
-}
 
 /// Runs one replica until SIGTERM or SIGINT, or until its parent ends if `with_parent` is set. The
 /// caller handles SIGHUP for its log. `service` comes from [`Config::service`].

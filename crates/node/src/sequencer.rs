@@ -23,10 +23,9 @@ mod thread;
 mod waiters;
 
 use crate::{
-    Ended,
     error::{RunError, fatal::Fatal},
     process::{
-        RunOptions, SHUTDOWN_TIMEOUT, Stopping, bind, check_confinement, descriptors, drain,
+        Ended, RunOptions, SHUTDOWN_TIMEOUT, Stopping, bind, check_confinement, descriptors, drain,
         load_certificate, run_until_stopped,
     },
     status::disk_use::DiskUse,

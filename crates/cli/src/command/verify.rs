@@ -143,7 +143,7 @@ impl Verify {
             ["quorate-final", "quorate-soft"].iter().any(|it| it.eq_ignore_ascii_case(name))
         };
         let report = if received.fields.iter().any(|(name, _)| is_receipt(name)) {
-            AnyReport::verify_receipt(policy, &sent, &received, false)?
+            AnyReport::verify_receipt(policy, &sent, &received, false).map_err(suggest_chain)?
         } else if has_read_proof(&received) {
             let verdict = verify_read(policy, &Strict, &sent, &received).map_err(unverified)?;
             AnyReport::Read(ReadReport::new(
@@ -174,6 +174,15 @@ impl Verify {
             console.note(format_args!("warning: {error}"));
         }
         Ok(report)
+    }
+}
+
+fn suggest_chain(failure: Failure) -> Failure {
+    match &*failure.code {
+        "receipt-stranger" | "quorum-missing" if failure.hint.is_none() => {
+            failure.hint("if members have changed, get all policies with `quorate policy chain`")
+        }
+        _ => failure,
     }
 }
 

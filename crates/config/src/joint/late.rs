@@ -8,7 +8,6 @@ use super::{
     roster::Roster,
 };
 use crate::{
-    SequencerConfig,
     config::{
         Config, ConfigError, ConfigFile, MembershipConfig, Participation, epochs::read_chain,
         folder_of, is_external, participation::ProposalFile, read_text,
@@ -20,6 +19,7 @@ use crate::{
     joint_error::JointSetupError,
     member::MEMBER_FILE,
     secrets::Secrets,
+    sequencer::SequencerConfig,
 };
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;

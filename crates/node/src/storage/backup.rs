@@ -139,11 +139,7 @@ pub fn copy<S: Disk, T: Disk>(
         }
     };
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
-    let mut policies = policies.clone();
-    if let Some(text) = quorate_ledger::policies::read(&from.log)? {
-        let merged = PolicyChain::parse(&text, &Strict).and_then(|it| policies.merge(&it));
-        merged.map_err(|error| BackupError::NotCertified(error.to_string()))?;
-    }
+    let policies = with_stored(policies, &from.log)?;
     let certificate = newest_certificate(&reader, &policies)?;
     copy_log(&reader, &certificate, to)?;
     quorate_ledger::policies::update(&to.log, &policies)?;
@@ -155,6 +151,16 @@ pub fn copy<S: Disk, T: Disk>(
         snapshots.save(read.slot(), &manifest, chunks)?;
     }
     Ok(Copied { certificate, snapshot: slot })
+}
+
+/// Adds the later epochs that a log's folder can prove.
+fn with_stored(known: &PolicyChain, log: &impl Disk) -> Result<PolicyChain, BackupError> {
+    let mut policies = known.clone();
+    if let Some(text) = quorate_ledger::policies::read(log)? {
+        let merged = PolicyChain::parse(&text, &Strict).and_then(|it| policies.merge(&it));
+        merged.map_err(|error| BackupError::NotCertified(error.to_string()))?;
+    }
+    Ok(policies)
 }
 
 /// Returns the newest certificate within the log, after verifying it against the entries.
@@ -317,14 +323,18 @@ pub fn restore<S: Disk>(
 pub fn extend<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, BackupError> {
     let (_, _lock) = load_keys(config)?;
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
-    let certificate = newest_certificate(&reader, config.policies())?;
-    let mut log = Log::open(DataFolder::open_without_wal(&config.data())?.0, config.owner())?.log;
+    let policies = with_stored(config.policies(), &from.log)?;
+    let certificate = newest_certificate(&reader, &policies)?;
+    let (disk, _) = DataFolder::open_without_wal(&config.data())?;
+    let mut log = Log::open(disk.clone(), config.owner())?.log;
     let size = log.size();
     let continues = (reader.pruned_below().max(1)..=certificate.head.size).contains(&size)
         && reader.root(size)? == log.reader().root(size)?;
     if !continues {
         return Err(BackupError::NoContinuation(size));
     }
+    // The chain goes first, because entries of a later epoch cannot be read without it.
+    quorate_ledger::policies::update(&disk, &policies)?;
     for (item, _) in reader.items(Index(size))?.zip(size..certificate.head.size) {
         log.append(&[item?])?;
     }

@@ -3,7 +3,7 @@
 use crate::{Failure, arguments::parse_url, policies, runtime::block_on};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Authorities;
-use quorate_proof::{PolicyTree, ReceivedResponse, read::has_read_proof};
+use quorate_proof::{PolicyTree, ReceivedResponse, read::has_read_proof, receipt::final_receipt};
 
 /// Extends the chain, and gives the response the gateway's proof, which is not verified yet.
 pub(super) fn replace_proof(
@@ -12,16 +12,26 @@ pub(super) fn replace_proof(
     url: &str,
     authorities: &Authorities,
 ) -> Result<(), Failure> {
+    let receipt = final_receipt(response).ok().flatten();
     let index = policies::header(response, "quorate-index").and_then(|it| it.parse().ok());
+    let index = receipt.as_ref().map(|it| it.batch.facts.index.0).or(index);
     let index = index.filter(|_| !has_read_proof(response)).ok_or_else(|| {
         Failure::usage("arguments", "--refresh needs a response with its own entry in the log")
+            .hint("a soft receipt first needs its final one, from `quorate receipt --save`")
     })?;
     let endpoint = parse_url(url)?.endpoint;
     let proof = block_on(async {
         policies::follow(chain, &endpoint, authorities).await?;
         policies::fetch_proof(&endpoint, authorities, index).await
     })??;
-    response.fields.retain(|it| !it.0.eq_ignore_ascii_case("quorate-proof"));
-    response.fields.push(("quorate-proof".to_owned(), format!(":{}:", STANDARD.encode(proof))));
+    let (name, text) = match receipt {
+        Some(mut receipt) => {
+            receipt.batch.proof = proof;
+            ("quorate-final", receipt.text())
+        }
+        None => ("quorate-proof", proof),
+    };
+    response.fields.retain(|it| !it.0.eq_ignore_ascii_case(name));
+    response.fields.push((name.to_owned(), format!(":{}:", STANDARD.encode(text))));
     Ok(())
 }

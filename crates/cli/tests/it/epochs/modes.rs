@@ -159,6 +159,11 @@ fn a_replica_and_both_sequencers_are_replaced_slow() {
     wait_for_pair(&sequencers, 5);
     let urls = [4, 5, 6, 7].map(|it| members.url(it));
     user.line(&format!("curl --policy {POLICY} --save soft -X POST {}/login", urls[0])).exits(0);
+    user.line(&format!(
+        "curl --policy {POLICY} --wait final --save final -X POST {}/login",
+        urls[0]
+    ))
+    .exits(0);
     members.operate(0, "propose remove-sequencer s0").fails(2, "proposal-invalid");
     while_counting(&mut members, &urls, |members| {
         members.agree("add-sequencer --member cluster/r6/member.toml");
@@ -179,22 +184,37 @@ fn a_replica_and_both_sequencers_are_replaced_slow() {
         sequencers.launch(6);
         wait_for_pair(&sequencers, 7);
     });
-    user.line(&format!(
-        "curl --policy {POLICY} --wait final --save final -X POST {}/login",
-        urls[2]
-    ))
-    .exits(0);
+    user.line(&format!("curl --policy {POLICY} --wait final -X POST {}/login", urls[2])).exits(0);
     user.write(
         "chain.txt",
         user.line(&format!("policy chain --policy {POLICY} {}", urls[2])).exits(0).stdout,
     );
-    for saved in ["soft", "final"] {
+    let refresh = format!(" --refresh {}", members.url(8));
+    for (saved, option) in [("soft", ""), ("final", ""), ("final", &refresh)] {
         let files = format!("--request {saved}/request.http --response {saved}/response.http");
-        user.line(&format!("verify --policy chain.txt {files}")).exits(0);
+        user.line(&format!("verify --policy chain.txt {files}{option}")).exits(0);
     }
     for folder in [6, 8] {
         members
             .operate(folder, &format!("audit --policy {POLICY} cluster/r{folder}/data"))
             .exits(0);
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_that_keeps_its_votes_takes_the_next_epoch_from_a_backup_slow() {
+    let (user, port) = (User::new(), free_ports());
+    user.line(&format!("init --dir cluster --engine hybster --replicas 3 --port {port}")).exits(0);
+    let mut members = Consortium::start(&user, port, &[0, 1, 2]);
+    members.kill(1);
+    members.agree("renew --without r1");
+    members.wait_for_epoch(1);
+    user.line(&format!("curl -X PUT -d tea {}/kv/a", members.url(0))).exits(0);
+    members.operate(0, "snapshot backup").exits(0);
+    members.operate(1, "restore --keep-votes backup").exits(0);
+    members.launch(1);
+    members.wait_for_epoch(1);
+    members.kill(0);
+    assert_eq!(user.line(&format!("curl {}/kv/a", members.url(1))).exits(0).stdout, "tea");
 }
