@@ -69,7 +69,8 @@ pub(crate) struct Waiting {
     pub(crate) excused: Option<Slot>,
     /// How many views began while it waited.
     pub(crate) views: u32,
-    peer: Option<ReplicaId>,
+    /// The replica that forwarded it, unless it came through this one's gateway.
+    pub(crate) peer: Option<ReplicaId>,
 }
 
 /// The decided slots with requests that the service instances have not answered yet.

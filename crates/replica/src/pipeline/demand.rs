@@ -58,7 +58,8 @@ struct Offer {
 }
 
 /// After this many timeouts a client's request goes to all again. If a partition has swallowed
-/// the earlier copies, nobody else waits for it, so no view would change.
+/// the earlier copies, nobody else waits for it, so no view would change. That holds after its
+/// client has left too, because the request blocks every retry with its key.
 const REPEAT_TIMEOUTS: u32 = 8;
 
 /// Holds requests and rejoins until they are executed, and times the replicas that must order them.
@@ -523,10 +524,10 @@ impl Demand {
             }
             let waited = waited(waiting.since);
             let due = timeout / 2 + timeout * REPEAT_TIMEOUTS.saturating_mul(waiting.escalations);
-            if waited >= due && (waiting.escalations == 0 || waiting.ticket.is_some()) {
+            if waited >= due && (waiting.escalations == 0 || waiting.peer.is_none()) {
                 // A request that a peer forwarded here may never have reached the proposer.
-                let requests =
-                    if waiting.ticket.is_some() { &mut to_all } else { &mut to_proposer };
+                let is_for_all = waiting.ticket.is_some() || waiting.escalations > 0;
+                let requests = if is_for_all { &mut to_all } else { &mut to_proposer };
                 requests.push(waiting.asked());
                 waiting.escalations += 1;
             }

@@ -49,11 +49,13 @@ fn all_members_are_replaced_in_turn_while_the_log_is_pruned() {
     }
 }
 
-/// In this run a gateway is cut off for the first 2.5 s of a request, and no view changes.
+/// In these runs a gateway is cut off at the start of a request, and no view changes.
 #[test]
 fn a_request_is_forwarded_again_after_a_partition() {
     let scenario = Scenario::named("swarm-members").unwrap();
-    assert_eq!(run(scenario.plan_with_engine(EngineKind::Pbft, 100_513, Some(4))).failures, []);
+    for (seed, n) in [(100_513, 4), (101_874, 6)] {
+        assert_eq!(run(scenario.plan_with_engine(EngineKind::Pbft, seed, Some(n))).failures, []);
+    }
 }
 
 fn ids(all: &[u16]) -> BTreeSet<ReplicaId> {
