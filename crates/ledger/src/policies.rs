@@ -6,7 +6,7 @@ use crate::{
     Disk, DiskError, LogError,
     disk::{read_exactly, replace_atomically},
 };
-use quorate_proof::{PolicyChain, Strict, epochs::CHAIN_BYTES_MAX};
+use quorate_proof::{PolicyChain, PolicyTree, Strict, epochs::CHAIN_BYTES_MAX};
 
 /// The file's name in the log's folder.
 pub const FILE: &str = "policies";
@@ -39,7 +39,8 @@ pub fn write(disk: &impl Disk, chain: &PolicyChain) -> Result<(), LogError> {
 /// If the disk fails.
 pub fn update(disk: &impl Disk, chain: &PolicyChain) -> Result<(), LogError> {
     let is_current = |text: String| {
-        PolicyChain::parse(&text, &Strict).is_ok_and(|it| it.epoch() >= chain.epoch())
+        PolicyTree::parse(&text, &Strict)
+            .is_ok_and(|tree| tree.overlapping(chain.group()).any(|it| it.epoch() >= chain.epoch()))
     };
     if chain.end().is_none() || read(disk)?.is_some_and(is_current) {
         Ok(())

@@ -6,6 +6,7 @@
 mod chain;
 mod error;
 mod line;
+mod split;
 mod text;
 mod tree;
 
@@ -28,6 +29,8 @@ pub enum EpochKind {
     /// Too many members were lost, and new ones continue from a backup. They certify the end
     /// themselves, so this counts only in a chain that the user gives.
     Recover,
+    /// A quorum has decided that two groups continue the log, each with half of the tenants.
+    Split,
 }
 
 impl EpochKind {
@@ -37,11 +40,16 @@ impl EpochKind {
         match self {
             Self::Next => "next",
             Self::Recover => "recover",
+            Self::Split => "split",
         }
     }
 
+    fn successors(self) -> usize {
+        if self == Self::Split { 2 } else { 1 }
+    }
+
     fn parse(word: &str) -> Option<Self> {
-        [Self::Next, Self::Recover].into_iter().find(|kind| kind.word() == word)
+        [Self::Next, Self::Recover, Self::Split].into_iter().find(|kind| kind.word() == word)
     }
 }
 
@@ -76,16 +84,39 @@ impl NextEpoch {
         sha256(&bytes)
     }
 
-    /// Checks that the proposal follows `current`, and returns its policy.
+    /// Checks that the proposal follows `current`, and returns the policies of its successors.
     ///
     /// # Errors
     /// [`PolicyChainError`] names the first condition that fails.
-    pub fn check(&self, current: &Policy) -> Result<Policy, PolicyChainError> {
+    pub fn check(&self, current: &Policy) -> Result<Vec<Policy>, PolicyChainError> {
+        let epoch = MembershipLine::epoch_of(current)?;
+        let broken = |reason| PolicyChainError::Link { epoch, reason };
+        if self.successors.len() != self.kind.successors() {
+            return Err(broken("it has the wrong number of successors"));
+        }
+        let policies: Vec<_> = self
+            .successors
+            .iter()
+            .map(|it| self.check_line(it, current))
+            .collect::<Result<_, _>>()?;
+        match &policies[..] {
+            [only]
+                if only.origin_text() == current.origin_text()
+                    && only.shard() == current.shard()
+                    && !only.witnesses().is_empty() => {}
+            [first, second] => split::check(current, [first, second]).map_err(broken)?,
+            _ => return Err(broken("the next policy has another origin, or other tenants")),
+        }
+        Ok(policies)
+    }
+
+    fn check_line(
+        &self,
+        successor: &Successor,
+        current: &Policy,
+    ) -> Result<Policy, PolicyChainError> {
         let epoch = MembershipLine::epoch_of(current)?;
         let broken = |reason| Err(PolicyChainError::Link { epoch, reason });
-        let [successor] = &self.successors[..] else {
-            return broken("it must have exactly one successor");
-        };
         let policy = Policy::parse(&successor.policy)?;
         let Some(line) = MembershipLine::of(&policy)? else {
             return broken("the next policy names no epoch");
@@ -96,12 +127,7 @@ impl NextEpoch {
         if line.kind != self.kind || line.config != sha256(successor.config.as_bytes()) {
             return broken("the next policy names another kind or config");
         }
-        let is_same_log = policy.origin_text() == current.origin_text()
-            && policy.shard() == current.shard()
-            && !policy.witnesses().is_empty();
-        if !is_same_log {
-            return broken("the next policy has another origin, or other tenants");
-        }
+
         if line.exempt.iter().any(|it| it.position() >= policy.witnesses().len()) {
             return broken("the next policy exempts a replica that it does not list");
         }

@@ -27,6 +27,10 @@ impl GroupId {
     /// The group that orders the blocks of the others. It owns no tenant.
     pub const ORDER: Self = Self { first: HASHES, bits: 0 };
 
+    /// The most bits that splits give to a name. A bundle has no room for more groups, and this
+    /// bounds how many a captured group can make others follow.
+    pub const SPLITS_MAX: u32 = 10;
+
     /// Parses a name. `Display` reproduces it.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
@@ -59,6 +63,26 @@ impl GroupId {
     #[must_use]
     pub fn bits(self) -> u32 {
         self.bits
+    }
+
+    /// The two halves into which it splits.
+    #[must_use]
+    pub fn children(self) -> Option<[Self; 2]> {
+        let bits = self.bits + 1;
+        (self != Self::ORDER && bits <= Self::SPLITS_MAX)
+            .then(|| [0, HASHES >> bits].map(|it| Self { first: self.first + it, bits }))
+    }
+
+    /// Whether it is the other group, or descends from it.
+    #[must_use]
+    pub fn is_within(self, other: Self) -> bool {
+        self.bits >= other.bits && other.owns_hash(self.first)
+    }
+
+    /// Whether one of the two is within the other.
+    #[must_use]
+    pub fn overlaps(self, other: Self) -> bool {
+        self.is_within(other) || other.is_within(self)
     }
 
     fn hashes(self) -> Range<u64> {

@@ -122,8 +122,7 @@ impl Verify {
         if let Some(url) = &self.refresh {
             refresh::replace_proof(tree, &mut received, url, &self.cacert.authorities())?;
         }
-        // Any part refuses a request that no group owns.
-        let chain = tree.for_request(&sent).unwrap_or(&tree.chains()[0]);
+        let chain = tree.for_request(&sent);
         let policy = if self.refresh.is_some() {
             chain.newest()
         } else {

@@ -26,8 +26,8 @@ type LastFetch = Arc<tokio::sync::Mutex<Option<Instant>>>;
 pub(super) struct KnownPolicies {
     /// `None` if the given policy has a membership line of a later release.
     chain: RwLock<Option<Arc<PolicyTree>>>,
-    /// A fork stops only its group.
-    forks: Mutex<BTreeMap<Option<GroupId>, PolicyChainError>>,
+    /// A fork stops only its group, and the halves of that.
+    forks: Mutex<BTreeMap<GroupId, PolicyChainError>>,
     fetches: Mutex<BTreeMap<(String, Option<GroupId>), LastFetch>>,
 }
 
@@ -45,24 +45,25 @@ impl KnownPolicies {
     }
 
     /// The tree stays the same `Arc` unless it grows.
-    fn merge(&self, served: &PolicyChain) {
-        let (mut known, group) =
-            (self.chain.write().unwrap_or_else(PoisonError::into_inner), served.newest().group());
+    fn merge(&self, asked: &PolicyChain, served: &PolicyTree) {
+        let mut known = self.chain.write().unwrap_or_else(PoisonError::into_inner);
         let Some(tree) = known.as_mut() else { return };
-        let Some((epoch, mut chain)) = tree.for_group(group).map(|it| (it.epoch(), it.clone()))
-        else {
-            return;
-        };
-        match chain.merge(served) {
-            Ok(()) if chain.epoch() > epoch => {
-                *tree = PolicyTree::clone(tree).replacing(chain).into()
+        let mut merged = PolicyTree::clone(tree);
+        match merged.merge(served) {
+            Ok(()) if merged != **tree => *tree = merged.into(),
+            // If the group has split meanwhile, the next fetch tells which half is meant.
+            Err(fork @ PolicyChainError::Fork(epoch)) => {
+                if let Some(forked) =
+                    tree.for_group(asked.newest().group()).and_then(|it| it.at(epoch))
+                {
+                    self.forks().insert(forked.group_or_root(), fork);
+                }
             }
-            Err(fork @ PolicyChainError::Fork(_)) => drop(self.forks().insert(group, fork)),
             _ => {}
         }
     }
 
-    fn forks(&self) -> MutexGuard<'_, BTreeMap<Option<GroupId>, PolicyChainError>> {
+    fn forks(&self) -> MutexGuard<'_, BTreeMap<GroupId, PolicyChainError>> {
         self.forks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -145,12 +146,34 @@ impl Client {
                 && let Ok(served) =
                     known.parse_sequel(&String::from_utf8_lossy(&page.body), &*self.signatures)
             {
-                self.known.merge(&served);
+                self.known.merge(known, &served);
             }
             *last = Some(began);
             Ok(())
         };
         timeout(limit, fetch).await.unwrap_or(Err(TransportError::TimedOut(limit)))
+    }
+
+    /// Like [`Self::update_policies`], for the group that may answer a request.
+    ///
+    /// # Errors
+    /// [`TransportError`] if the gateway does not respond within `limit`.
+    pub async fn update_policies_for(
+        &self,
+        endpoint: &Endpoint,
+        request: &SentRequest,
+        limit: Duration,
+    ) -> Result<(), TransportError> {
+        let (started, owner) =
+            (Instant::now(), || self.policies()?.for_request(request).newest().group());
+        // Another gateway may prove a split meanwhile, and know less about its halves.
+        loop {
+            let group = owner();
+            self.update_policies(endpoint, group, limit.saturating_sub(started.elapsed())).await?;
+            if owner() == group {
+                return Ok(());
+            }
+        }
     }
 
     pub(super) fn begin<'a>(
@@ -162,8 +185,8 @@ impl Client {
     }
 
     pub(super) fn check_fork(&self, chain: &PolicyChain) -> Result<(), SendError> {
-        match self.known.forks().get(&chain.newest().group()) {
-            Some(fork) => Err(refused(502, fork.code(), fork)),
+        match self.known.forks().iter().find(|it| chain.group().is_within(*it.0)) {
+            Some((_, fork)) => Err(refused(502, fork.code(), fork)),
             None => Ok(()),
         }
     }
@@ -177,7 +200,7 @@ impl Client {
     ) -> Result<T, SendError> {
         let unverified = |reason| not_verified(reason, sent, response);
         let updated;
-        let Some(mut chain) = attempt.chain.as_ref().and_then(|it| it.for_request(sent)) else {
+        let Some(mut chain) = attempt.chain.as_ref().map(|it| it.for_request(sent)) else {
             return verify(&self.policy).map(|it| it.0).map_err(unverified);
         };
         let named = header(response, "quorate-epoch")
@@ -185,15 +208,10 @@ impl Client {
             .map_or(Epoch(0), Epoch);
         let mut result = verify(chain.newest());
         if named > chain.epoch() || result.as_ref().is_err_and(is_about_signers) {
-            let fetched = self
-                .update_policies(
-                    attempt.endpoint,
-                    chain.newest().group(),
-                    attempt.time_left(response),
-                )
-                .await;
+            let fetched =
+                self.update_policies_for(attempt.endpoint, sent, attempt.time_left(response)).await;
             updated = self.policies();
-            chain = updated.as_ref().and_then(|it| it.for_request(sent)).unwrap_or(chain);
+            chain = updated.as_ref().map_or(chain, |it| it.for_request(sent));
             if named > chain.epoch() {
                 fetched?;
             }
@@ -225,7 +243,12 @@ impl Client {
 fn is_about_signers(reason: &Reason) -> bool {
     matches!(
         reason,
-        Reason::Verify(VerifyError::NoLog | VerifyError::NotInLog | VerifyError::Quorum { .. })
+        Reason::Verify(
+            VerifyError::Origin
+                | VerifyError::NoLog
+                | VerifyError::NotInLog
+                | VerifyError::Quorum { .. }
+        )
     )
 }
 

@@ -151,7 +151,9 @@ impl Client {
             .then(|| self.prepare(call.clone()))?
             .ok()?;
         sent.fields.push((READ.to_owned(), kind.to_string()));
-        ReadQuorum::of(self.policy.for_request(&sent)?)?
+        let tree = self.policies();
+        let newest = tree.as_ref().map_or(&*self.policy, |it| it.for_request(&sent).newest());
+        ReadQuorum::of(newest.for_request(&sent)?)?
             .is_met(kind.is_current(), |_| true)
             .then_some(sent)
     }

@@ -20,6 +20,8 @@ pub(super) struct OtherEpoch(Epoch);
 /// What a replica's handshakes know about epochs.
 pub(crate) struct EpochHandshake {
     pub(crate) policies: Arc<PolicyChain>,
+    /// This member's cosigner key, which selects its half at a split.
+    pub(crate) cosigner: Option<PublicKey>,
     /// The TLS keys of earlier members. They get the chain, and no link.
     pub(crate) former: Vec<PublicKey>,
     /// The TLS keys of the current ones. Only they may send a chain, and each only one at a time.
@@ -68,7 +70,8 @@ impl EpochHandshake {
             .parse_sequel(text, &Strict)
             .ok()?;
         let mut chain = PolicyChain::clone(&self.policies);
-        chain.merge(&sequel).ok()?;
+        let own = self.cosigner.and_then(|key| sequel.for_member(chain.group(), &key));
+        chain.merge(own.or(sequel.chains().first())?).ok()?;
         (chain.epoch() > self.policies.epoch()).then_some((Slot(stable.parse().ok()?), chain))
     }
 }

@@ -94,6 +94,7 @@ fn epoch_handshake(config: &Config, status: &Arc<NodeStatus>) -> Result<EpochHan
     let removed = earlier.iter().filter(|it| config.member_with(&it.keys.cosign).is_none());
     let (ending, status) = (Arc::clone(status), Arc::clone(status));
     Ok(EpochHandshake {
+        cosigner: config.own_member().map(|it| it.keys.cosign),
         policies: config.policies().clone(),
         members: config
             .members()

@@ -172,6 +172,7 @@ impl ReplicaDialler {
         let Self { identity, policies, proven, events } = self;
         let numbered = || (0..).map(ReplicaId).zip(replicas);
         let identity = identity.with_epochs(EpochHandshake {
+            cosigner: None,
             policies,
             former: Vec::new(),
             members: numbered().map(|(id, it)| (it.key, (id, Default::default()))).collect(),

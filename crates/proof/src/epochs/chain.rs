@@ -1,19 +1,20 @@
 //! A verified sequence of policies.
 
-use super::{EpochProof, MembershipLine, PolicyChainError};
-use crate::{Entry, EntryKind, Policy, SignatureCheck, verify_stable};
+use super::{EpochKind, EpochProof, MembershipLine, PolicyChainError, Successor};
+use crate::{Entry, EntryKind, GroupId, Policy, SignatureCheck, verify_stable};
 use quorate_types::{
     Epoch, Index, StableCertificate,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
 
-/// The policies of consecutive epochs, with the proofs between them. A clone shares them.
+/// The policies of consecutive epochs, with the proofs between them. A clone shares them. At a
+/// split it follows one half.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PolicyChain {
     first: Arc<Policy>,
     first_epoch: Epoch,
-    links: Vec<Link>,
+    links: Vec<Arc<Link>>,
     /// The newest epoch that the user vouched for. Earlier keys cannot contradict it.
     pub(super) given: Epoch,
 }
@@ -23,6 +24,8 @@ struct Link {
     proof: Arc<EpochProof>,
     /// The policy that the proof leads to.
     policy: Arc<Policy>,
+    /// At a split, the other half's.
+    sibling: Option<Arc<Policy>>,
 }
 
 impl PolicyChain {
@@ -51,6 +54,33 @@ impl PolicyChain {
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         Epoch(self.first_epoch.0 + self.links.len() as u64)
+    }
+
+    /// The newest policy's group, which is `g` if there are no groups.
+    #[must_use]
+    pub fn group(&self) -> GroupId {
+        self.newest().group_or_root()
+    }
+
+    /// All policies, oldest first.
+    pub fn policies(&self) -> impl DoubleEndedIterator<Item = &Policy> {
+        [self.first()].into_iter().chain(self.later().map(|it| it.1))
+    }
+
+    /// The texts of the epochs after the first.
+    pub fn successors(&self) -> impl DoubleEndedIterator<Item = &Successor> {
+        self.links.iter().filter_map(|link| {
+            link.proof.next.successors.iter().find(|it| it.policy == link.policy.text())
+        })
+    }
+
+    /// The first index after the newest split.
+    #[must_use]
+    pub fn split_index(&self) -> Option<Index> {
+        self.links
+            .iter()
+            .rfind(|it| it.sibling.is_some())
+            .map(|it| Index(it.proof.certificate.head.size))
     }
 
     /// The policy of an epoch.
@@ -139,8 +169,51 @@ impl PolicyChain {
     /// Appends the proof that the newest epoch has ended.
     ///
     /// # Errors
-    /// If the proof is invalid. The chain then stays as it was.
+    /// If the proof is invalid, or is a split. The chain then stays as it was.
     pub fn push(
+        &mut self,
+        proof: EpochProof,
+        check: &impl SignatureCheck,
+    ) -> Result<(), PolicyChainError> {
+        if proof.next.kind == EpochKind::Split {
+            return Err(PolicyChainError::Link {
+                epoch: self.epoch(),
+                reason: "it has two successors",
+            });
+        }
+        self.push_first(proof, check)
+    }
+
+    /// The chains that a proof leads to: one, or two at a split.
+    ///
+    /// # Errors
+    /// If the proof is invalid.
+    pub fn branches(
+        mut self,
+        proof: EpochProof,
+        check: &impl SignatureCheck,
+    ) -> Result<Vec<Self>, PolicyChainError> {
+        self.push_first(proof, check)?;
+        let second = self.sibling_at(self.links.len() - 1);
+        Ok([self].into_iter().chain(second).collect())
+    }
+
+    /// The chains of the other halves, each as far as its split.
+    pub(super) fn siblings(&self) -> impl Iterator<Item = Self> {
+        (0..self.links.len()).filter_map(|it| self.sibling_at(it))
+    }
+
+    fn sibling_at(&self, position: usize) -> Option<Self> {
+        let Link { proof, policy, sibling } = &**self.links.get(position)?;
+        let turn =
+            Link { policy: sibling.clone()?, sibling: Some(policy.clone()), proof: proof.clone() };
+        let mut chain = self.clone();
+        chain.links.truncate(position);
+        chain.links.push(turn.into());
+        Some(Self { given: self.given.min(chain.epoch()), ..chain })
+    }
+
+    fn push_first(
         &mut self,
         proof: EpochProof,
         check: &impl SignatureCheck,
@@ -148,8 +221,12 @@ impl PolicyChain {
         let (epoch, certificate) = (self.epoch(), &proof.certificate);
         let own_signers =
             proof.is_recovery().then(|| proof.next.check(self.newest())).transpose()?;
-        verify_stable(own_signers.as_ref().unwrap_or(self.newest()), check, certificate)
-            .map_err(|source| PolicyChainError::Certificate { epoch, source })?;
+        verify_stable(
+            own_signers.iter().flatten().next().unwrap_or(self.newest()),
+            check,
+            certificate,
+        )
+        .map_err(|source| PolicyChainError::Certificate { epoch, source })?;
         let is_end = Entry::parse(&certificate.last_entry).is_ok_and(|entry| {
             entry.kind == EntryKind::Policy(proof.next.digest())
                 && entry.epoch == epoch
@@ -159,8 +236,10 @@ impl PolicyChain {
             let reason = "the certified entry does not name the next policy";
             return Err(PolicyChainError::Link { epoch, reason });
         }
-        let policy = Arc::new(proof.next.check(self.newest())?);
-        self.links.push(Link { proof: Arc::new(proof), policy });
+        let mut policies = proof.next.check(self.newest())?.into_iter().map(Arc::new);
+        let (policy, sibling) =
+            (policies.next().ok_or(PolicyChainError::Membership)?, policies.next());
+        self.links.push(Link { proof: Arc::new(proof), policy, sibling }.into());
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! The text form of a policy chain. The last four lines repeat for each epoch proof. If the first
-//! policy is a bundle, each proof extends the part with its origin.
+//! policy is a bundle, each proof extends the part with its origin. A split has a second policy
+//! and config. All proofs of its first half precede those of the second.
 //!
 //! ```text
 //! quorate-policies/1
@@ -58,21 +59,26 @@ impl PolicyChain {
         &self,
         text: &str,
         check: &impl SignatureCheck,
-    ) -> Result<Self, PolicyChainError> {
-        let given = self.at(self.given).unwrap_or(self.first());
-        let (mut lines, _) = Lines::begin(text)?;
-        let mut chain = Self::of(given.clone())?;
+    ) -> Result<PolicyTree, PolicyChainError> {
+        let mut tree = PolicyTree::of(self.at(self.given).unwrap_or(self.first()).clone())?;
+        let ((mut lines, _), mut recovered) = (Lines::begin(text)?, Vec::new());
         while !lines.rest.is_empty() {
-            let (is_own, proof) = lines.proof(|origin| Some(origin == given.origin_text()))?;
-            if !is_own || proof.certificate.record.epoch < self.given {
+            let (found, proof) = lines.proof(|origin| Some(tree.position_of(origin)))?;
+            let Some((position, group)) = found.map(|it| (it, tree.chains[it].group())) else {
+                continue;
+            };
+            if !group.overlaps(self.group())
+                || proof.certificate.record.epoch < self.given
+                || recovered.contains(&group)
+            {
                 continue;
             }
-            if proof.is_recovery() {
-                break;
+            match proof.is_recovery() {
+                true => recovered.push(group),
+                false => tree.push(position, proof, check)?,
             }
-            chain.push(proof, check)?;
         }
-        Ok(chain)
+        Ok(tree)
     }
 
     /// The text that [`Self::parse`] reads.
@@ -93,19 +99,35 @@ impl PolicyTree {
         }
         let (mut lines, root) = Lines::begin(text)?;
         let mut tree = Self::of(Policy::parse(&root)?)?;
-        if text.len() > CHAIN_BYTES_MAX * tree.chains.len() {
-            return Err(PolicyChainError::TooLong);
-        }
         // The groups come in order, so that a tree has only one text.
-        let mut rest = &mut tree.chains[..];
+        let mut reached = 0;
         while !lines.rest.is_empty() {
-            let (skipped, proof) = lines
-                .proof(|origin| rest.iter().position(|it| it.newest().origin_text() == origin))?;
-            rest = &mut rest[skipped..];
-            rest[0].push(proof, check)?;
-            rest[0].given = rest[0].epoch();
+            let (position, proof) =
+                lines.proof(|origin| tree.position_of(origin).filter(|it| *it >= reached))?;
+            if text.len() - lines.rest.len() > CHAIN_BYTES_MAX * tree.chains.len() {
+                return Err(PolicyChainError::TooLong);
+            }
+            tree.push(position, proof, check)?;
+            reached = position;
         }
+        tree.chains.iter_mut().for_each(|it| it.given = it.epoch());
         Ok(tree)
+    }
+
+    fn position_of(&self, origin: &str) -> Option<usize> {
+        self.chains.iter().position(|it| it.newest().origin_text() == origin)
+    }
+
+    /// After an error, the tree is unusable.
+    fn push(
+        &mut self,
+        position: usize,
+        proof: EpochProof,
+        check: &impl SignatureCheck,
+    ) -> Result<(), PolicyChainError> {
+        let branches = self.chains.remove(position).branches(proof, check)?;
+        self.chains.splice(position..position, branches);
+        Ok(())
     }
 
     /// The text that [`Self::parse`] reads.
@@ -114,21 +136,25 @@ impl PolicyTree {
         write(&self.root, &self.chains)
     }
 
-    /// The same with only the proofs that lead to one group, and those of the ordering group.
+    /// The same with only the proofs of one group's tenants, and those of the ordering group.
     #[must_use]
     pub fn text_for(&self, group: GroupId) -> String {
-        let is_needed = |it: &&PolicyChain| {
-            it.newest().group().is_none_or(|it| it == group || it == GroupId::ORDER)
-        };
+        let is_needed =
+            |it: &&PolicyChain| it.group().overlaps(group) || it.group() == GroupId::ORDER;
         write(&self.root, self.chains.iter().filter(is_needed))
     }
 }
 
 fn write<'a>(root: &Policy, chains: impl IntoIterator<Item = &'a PolicyChain>) -> String {
     let mut out = format!("{FIRST_LINE}\npolicy {}\n", base64(root.text()));
+    let mut previous: Option<GroupId> = None;
     for chain in chains {
-        for EpochProof { certificate, next } in chain.proofs() {
-            let _ = writeln!(out, "end {} {}", next.kind.word(), chain.first().origin_text());
+        let written = previous.replace(chain.group());
+        for (ended, EpochProof { certificate, next }) in chain.policies().zip(chain.proofs()) {
+            if written.is_some_and(|it| it.is_within(ended.group_or_root())) {
+                continue;
+            }
+            let _ = writeln!(out, "end {} {}", next.kind.word(), ended.origin_text());
             let _ = writeln!(out, "certificate {}", base64(certificate.to_wire()));
             for Successor { policy, config } in &next.successors {
                 let _ = writeln!(out, "policy {}\nconfig {}", base64(policy), base64(config));
@@ -164,8 +190,13 @@ impl<'a> Lines<'a> {
             let bytes = base64_bytes(line.strip_prefix("certificate ")?)?;
             StableCertificate::from_wire(&bytes, bytes.len()).ok()
         })?;
-        let (policy, config) = (self.text("policy BASE64")?, self.text("config BASE64")?);
-        let successors = vec![Successor { policy, config }];
+        let mut successors = Vec::new();
+        for _ in 0..kind.successors() {
+            successors.push(Successor {
+                policy: self.text("policy BASE64")?,
+                config: self.text("config BASE64")?,
+            });
+        }
         Ok((found, EpochProof { certificate, next: NextEpoch { kind, successors } }))
     }
 

@@ -2,9 +2,12 @@
 
 use super::{PolicyChain, PolicyChainError};
 use crate::{GroupId, Policy, PolicyError, SentRequest, shard};
+use quorate_types::PublicKey;
 
 /// One [`PolicyChain`] for each group, or only one if there are no groups. This is what a policy
 /// file holds. Select a group's chain first: no group has a say in another's.
+///
+/// A group that has split is replaced by its halves, whose chains both begin with its epochs.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PolicyTree {
     /// The oldest known policy, or the bundle of those.
@@ -14,7 +17,7 @@ pub struct PolicyTree {
 
 impl From<PolicyChain> for PolicyTree {
     fn from(chain: PolicyChain) -> Self {
-        Self { root: chain.first().clone(), chains: vec![chain] }
+        Self { root: chain.first().clone(), chains: with_siblings(vec![chain]) }
     }
 }
 
@@ -51,13 +54,17 @@ impl PolicyTree {
     /// # Errors
     /// If the groups' policies make no bundle. One captured group can cause that.
     pub fn current(&self) -> Result<Policy, PolicyError> {
-        if self.has_changes() { self.join(PolicyChain::newest) } else { Ok(self.root.clone()) }
+        if self.has_changes() {
+            self.join(self.chains.iter().map(PolicyChain::newest))
+        } else {
+            Ok(self.root.clone())
+        }
     }
 
-    /// The chain of the log with this origin.
+    /// The chain of the log with this origin. After a split, it is that of the first half.
     #[must_use]
     pub fn for_origin(&self, origin: &str) -> Option<&PolicyChain> {
-        self.chains.iter().find(|it| it.newest().origin_text() == origin)
+        self.chains.iter().find(|chain| chain.policies().any(|it| it.origin_text() == origin))
     }
 
     /// A group's chain, or the only one of a service without groups.
@@ -66,13 +73,49 @@ impl PolicyTree {
         self.chains.iter().find(|it| it.newest().group() == group)
     }
 
-    /// The chain of the group that may answer a request.
+    /// The chain of the group that may answer a request. If none may, it is one whose policies refuse
+    /// the request, except those from before the first split.
     #[must_use]
-    pub fn for_request(&self, request: &SentRequest) -> Option<&PolicyChain> {
-        let first = self.chains.first()?;
-        let Some(shard) = first.newest().shard() else { return Some(first) };
-        let hash = shard::hash(&shard.rule.tenant(&request.path, &request.fields)?);
-        self.chains.iter().find(|it| it.newest().group().is_some_and(|it| it.owns_hash(hash)))
+    pub fn for_request(&self, request: &SentRequest) -> &PolicyChain {
+        let first = &self.chains[0];
+        let tenant =
+            first.newest().shard().and_then(|it| it.rule.tenant(&request.path, &request.fields));
+        tenant.and_then(|it| self.for_tenant(&it)).unwrap_or(first)
+    }
+
+    /// The chain of the group that owns a tenant.
+    #[must_use]
+    pub fn for_tenant(&self, tenant: &[u8]) -> Option<&PolicyChain> {
+        let hash = shard::hash(tenant);
+        self.chains.iter().find(|it| it.group().owns_hash(hash))
+    }
+
+    /// The chain in which a cosigner key goes on from a group: at each split, the half that lists it, or else the first.
+    #[must_use]
+    pub fn for_member(&self, mut group: GroupId, key: &PublicKey) -> Option<&PolicyChain> {
+        loop {
+            let chain = self.overlapping(group).next()?;
+            let Some([first, second]) =
+                group.children().filter(|_| !group.is_within(chain.group()))
+            else {
+                return Some(chain);
+            };
+            let begun = self
+                .overlapping(second)
+                .next()
+                .and_then(|it| it.policies().find(|it| it.group() == Some(second)));
+            group =
+                if begun.is_some_and(|policy| policy.witnesses().iter().any(|it| it.key == *key)) {
+                    second
+                } else {
+                    first
+                };
+        }
+    }
+
+    /// The chain of a group, or that of its ancestor, or those of its descendants.
+    pub fn overlapping(&self, group: GroupId) -> impl Iterator<Item = &PolicyChain> {
+        self.chains.iter().filter(move |it| it.group().overlaps(group))
     }
 
     /// Merges each of the other's chains into that of its group, as [`PolicyChain::merge`] does.
@@ -80,34 +123,59 @@ impl PolicyTree {
     /// # Errors
     /// As there, and nothing changes then. A chain that shares no policy is ignored, unless all do.
     pub fn merge(&mut self, other: &Self) -> Result<(), PolicyChainError> {
-        let (mut merged, mut is_related) = (self.clone(), false);
-        for chain in &mut merged.chains {
-            match other.for_origin(chain.newest().origin_text()).map(|it| chain.merge(it)) {
-                Some(Ok(())) => is_related = true,
-                None | Some(Err(PolicyChainError::Unrelated)) => {}
-                Some(Err(error)) => return Err(error),
+        let (mut chains, mut is_related) = (Vec::new(), false);
+        for own in &self.chains {
+            let mut branches = Vec::new();
+            for theirs in other.overlapping(own.group()) {
+                let mut merged = own.clone();
+                match merged.merge(theirs) {
+                    Ok(()) => branches.push(merged),
+                    Err(PolicyChainError::Unrelated) => {}
+                    Err(error) => return Err(error),
+                }
             }
+            is_related |= !branches.is_empty();
+            chains.extend(if branches.is_empty() { vec![own.clone()] } else { branches });
         }
-        if !merged.chains.iter().map(PolicyChain::first).eq(self.root.parts()) {
-            merged.root = merged.join(PolicyChain::first)?;
+        chains.dedup_by_key(|it| it.group());
+        let chains = with_siblings(chains);
+        let mut roots = Vec::from_iter(chains.iter().map(PolicyChain::first));
+        roots.dedup();
+        if !roots.iter().copied().eq(self.root.parts()) {
+            self.root = self.join(roots.into_iter()).map_err(|_| PolicyChainError::Unrelated)?;
         }
-        *self = merged;
+        self.chains = chains;
         is_related.then_some(()).ok_or(PolicyChainError::Unrelated)
     }
 
-    /// Trusts a chain instead of the one with the same first policy.
+    /// Trusts a chain instead of those of its group, if it has the same first policy.
     #[must_use]
     pub fn replacing(mut self, chain: PolicyChain) -> Self {
-        if let Some(own) = self.chains.iter_mut().find(|it| it.first() == chain.first()) {
-            *own = chain;
+        if self.chains.iter().any(|it| it.first() == chain.first()) {
+            self.chains.retain(|it| !it.group().overlaps(chain.group()));
+            self.chains.push(chain);
+            self.chains = with_siblings(self.chains);
         }
         self
     }
 
-    fn join(&self, select: impl Fn(&PolicyChain) -> &Policy) -> Result<Policy, PolicyError> {
-        match &self.chains[..] {
-            [only] if !self.root.witnesses().is_empty() => Ok(select(only).clone()),
-            all => Policy::bundle(&all.iter().map(select).cloned().collect::<Vec<_>>()),
+    fn join<'a>(&self, parts: impl Iterator<Item = &'a Policy>) -> Result<Policy, PolicyError> {
+        match &Vec::from_iter(parts.cloned())[..] {
+            [only] if only.group().is_none() || !self.root.witnesses().is_empty() => {
+                Ok(only.clone())
+            }
+            all => Policy::bundle(all),
         }
     }
+}
+
+/// Sorts chains, and adds the other half of each split for which there is none.
+fn with_siblings(mut chains: Vec<PolicyChain>) -> Vec<PolicyChain> {
+    for position in 0..chains.len() {
+        let is_missing =
+            |half: &PolicyChain| chains.iter().all(|it| !it.group().overlaps(half.group()));
+        chains.extend(Vec::from_iter(chains[position].siblings().filter(is_missing)));
+    }
+    chains.sort_by_key(PolicyChain::group);
+    chains
 }

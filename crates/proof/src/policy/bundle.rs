@@ -72,7 +72,7 @@ pub(super) fn parse(text: &str) -> Result<Policy, PolicyError> {
     })
 }
 
-fn belong_together(first: &Policy, part: &Policy) -> bool {
+pub(crate) fn belong_together(first: &Policy, part: &Policy) -> bool {
     let [rules, own] = [first, part].map(|it| chain_rules::versions(&it.text).collect::<Vec<_>>());
     let [one, other] = [first, part].map(|it| (it.origin.model, it.shard().map(|it| &it.rule)));
     (&first.origin.name, first.origin.chain) == (&part.origin.name, part.origin.chain)
@@ -89,8 +89,7 @@ impl Policy {
     pub fn bundle(parts: &[Self]) -> Result<Self, PolicyError> {
         let mut text = FIRST_LINE.to_owned();
         for part in parts {
-            let _ =
-                write!(text, "{PART_LINE}{}\n{}", part.group.unwrap_or(GroupId::ROOT), part.text);
+            let _ = write!(text, "{PART_LINE}{}\n{}", part.group_or_root(), part.text);
         }
         Self::parse(&text)
     }
@@ -99,6 +98,12 @@ impl Policy {
     #[must_use]
     pub fn group(&self) -> Option<GroupId> {
         self.group
+    }
+
+    /// Like [`Self::group`], but a cluster without groups counts as `g`.
+    #[must_use]
+    pub fn group_or_root(&self) -> GroupId {
+        self.group.unwrap_or(GroupId::ROOT)
     }
 
     /// The requests that this group serves, unless it serves all.

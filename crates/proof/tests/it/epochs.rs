@@ -18,6 +18,8 @@ use quorate_types::{
     UnixMillis, Wire, text::plain_text,
 };
 
+mod split;
+
 /// The members of an epoch. Each epoch replaces one more of the first four.
 fn members(epoch: Epoch) -> Quorum {
     let mut quorum = Quorum::new(4);
@@ -193,7 +195,7 @@ fn the_shared_vectors_are_current() {
     let mut files =
         Vec::from(valid.map(|(name, configs)| (name.to_owned(), chain(configs).text())));
     files.push(("recover".to_owned(), recovered().text()));
-    files.extend(group_vectors().into_iter().chain(site_vectors()));
+    files.extend(group_vectors().into_iter().chain(site_vectors()).chain(split::vectors()));
     for (name, proof) in invalid_proofs() {
         files.push((format!("invalid-{name}"), appended(&chain(&["a"]).text(), ORIGIN, &proof)));
     }
@@ -235,7 +237,10 @@ fn a_fetched_text_counts_only_from_the_given_policy_on() {
     let whole = chain(&["a", "b", "c"]);
     for epoch in (0..3).map(Epoch) {
         let known = PolicyChain::of(whole.at(epoch).unwrap().clone()).unwrap();
-        assert_eq!(known.parse_sequel(&whole.text(), &Strict).ok(), whole.since(epoch));
+        assert_eq!(
+            known.parse_sequel(&whole.text(), &Strict).ok(),
+            whole.since(epoch).map(Into::into)
+        );
     }
     let stranger = PolicyChain::of(chain(&["z"]).newest().clone()).unwrap();
     assert!(stranger.parse_sequel(&whole.text(), &Strict).is_err());
@@ -280,7 +285,10 @@ fn a_recovery_counts_only_if_the_user_gives_it() {
     assert_eq!((given.epoch(), given.certifying(20)), (Epoch(2), given.newest()));
     for (known, expected) in [(&[][..], &["a"][..]), (&["a", "b"], &["a", "b"])] {
         let mut client = chain(known);
-        assert_eq!(client.parse_sequel(&given.text(), &Strict).unwrap().epoch(), Epoch(1));
+        assert_eq!(
+            client.parse_sequel(&given.text(), &Strict).unwrap().chains()[0].epoch(),
+            Epoch(1)
+        );
         client.merge(&given).unwrap();
         assert_eq!(client.text(), chain(expected).text());
     }
@@ -288,13 +296,12 @@ fn a_recovery_counts_only_if_the_user_gives_it() {
 
 /// Adds a proof to a text without checking it.
 fn appended(text: &str, origin: &str, EpochProof { certificate, next }: &EpochProof) -> String {
-    let Successor { policy, config } = &next.successors[0];
-    let [certificate, policy, config] =
-        [&certificate.to_wire(), policy.as_bytes(), config.as_bytes()]
-            .map(|it| STANDARD.encode(it));
-    format!(
-        "{text}end next {origin}\ncertificate {certificate}\npolicy {policy}\nconfig {config}\n"
-    )
+    let lines = |it: &Successor| {
+        format!("policy {}\nconfig {}\n", STANDARD.encode(&it.policy), STANDARD.encode(&it.config))
+    };
+    let (kind, certificate) = (next.kind.word(), STANDARD.encode(certificate.to_wire()));
+    format!("{text}end {kind} {origin}\ncertificate {certificate}\n")
+        + &String::from_iter(next.successors.iter().map(lines))
 }
 
 /// A proof that these members of a quorum have appointed the keys of `next`.
@@ -302,6 +309,15 @@ fn appoint(chain: &PolicyChain, next: &str, quorum: &Quorum, signers: &[u16]) ->
     let mut proposal = proposal(chain, "a");
     let policy = &mut proposal.successors[0].policy;
     policy.replace_range(policy.find('\n').unwrap() + 1.., next);
+    certify_by(chain, proposal, quorum, signers)
+}
+
+fn certify_by(
+    chain: &PolicyChain,
+    proposal: NextEpoch,
+    quorum: &Quorum,
+    signers: &[u16],
+) -> EpochProof {
     let mut proof = certify(chain, proposal, &[]);
     let StableCertificate { head, record, cosignatures, .. } = &mut proof.certificate;
     let text = head_text(chain.newest().origin_text(), head);
@@ -344,7 +360,10 @@ fn a_change_in_one_group_leaves_the_other_alone() {
     let mut pinned = PolicyTree::of(changed.root().clone()).unwrap();
     let epochs = |text: &str| {
         Vec::from_iter(
-            pinned.chains().iter().map(|it| it.parse_sequel(text, &Strict).unwrap().epoch().0),
+            pinned
+                .chains()
+                .iter()
+                .map(|it| it.parse_sequel(text, &Strict).unwrap().chains()[0].epoch().0),
         )
     };
     assert_eq!(epochs(&text), [0, 1]);

@@ -151,7 +151,7 @@ impl Approvals {
         if !(self.approvals.iter().all(counts) && self.proves_acceptance(current, check)) {
             return false;
         }
-        let Ok(next) = self.next.check(current) else { return false };
+        let Ok(Ok([next])) = self.next.check(current).map(<[_; 1]>::try_from) else { return false };
         let (required, present) = (required_members(&next), BTreeSet::from_iter(self.ready()));
         (required.iter().all(|it| present.contains(it)) || seeded(Bug::EndsWithoutReady))
             && is_quorum(&next, required)

@@ -216,7 +216,7 @@ impl Epochs {
             fit.filter(|it| facts.votes && it.is_accepted(current)).cloned()
             && let cosigner = stance.next_cosigner.unwrap_or_else(|| self.cosigner.clone())
             && let Some(member) =
-                next.check(current).ok().and_then(|it| id_in(&it, &cosigner.public()))
+                next.check(current).ok().and_then(|it| id_in(&it[0], &cosigner.public()))
         {
             let kind = ApprovalKind::Ready {
                 successor: 0,

@@ -69,7 +69,7 @@ pub(super) fn is_valid(part: &Approvals, from: ReplicaId, rules: &EpochRules) ->
     let Ok(next) = part.next.check(current) else { return false };
     let is_signed = |it: &Approval| match it.accepts() {
         true => it.member == from && it.is_valid(current, &digest, rules),
-        false => it.is_valid(&next, &digest, rules),
+        false => it.is_valid(&next[0], &digest, rules),
     };
     part.approvals.iter().all(is_signed)
 }

@@ -70,7 +70,7 @@ fn wrong_expired_repeated_and_missing_approvals_decide_nothing() {
         |it| it.next = approved(&policy(), &[2]).next,
         |it| Arc::make_mut(&mut it.next).successors[0].config.push('x'),
         |it| *it = approved(&policy(), &[1, 2]),
-        |it| *it = approved(&it.next.check(&policy()).unwrap(), &[]),
+        |it| *it = approved(&it.next.check(&policy()).unwrap()[0], &[]),
     ];
     for (number, change) in changes.iter().enumerate() {
         let mut changed = good.clone();
@@ -101,7 +101,7 @@ fn one_request_decides_although_its_salt_is_spent() {
 #[test]
 fn a_log_with_two_end_slots_replays_from_every_slot() {
     let first = approved(&policy(), &[]);
-    let second = approved(&first.next.check(&policy()).unwrap(), &[]);
+    let second = approved(&first.next.check(&policy()).unwrap()[0], &[]);
     let (mut execution, mut followers) = (genesis(), vec![genesis()]);
     let (mut recorder, _) = recorder(&execution);
     for request in [request(&first, 1), put(2, "a", "1"), request(&second, 3), put(4, "a", "2")] {

@@ -104,7 +104,8 @@ impl World {
     fn open_proposal(&mut self, change: &Change) {
         let newest = self.newest_cluster();
         let is_safe = |next: &NextEpoch| {
-            next.check(&newest.policy).is_ok_and(|it| enough_stay(&newest.policy, &it))
+            next.check(&newest.policy)
+                .is_ok_and(|all| all.iter().all(|it| enough_stay(&newest.policy, it)))
                 && newest.with_learners(next).seats.len() <= newest.committee.ids_with_learners()
         };
         let renewal =

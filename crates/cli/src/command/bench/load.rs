@@ -218,7 +218,7 @@ impl Load {
             let tree = client.policies().filter(|it| it.has_changes());
             let policy = tree
                 .as_ref()
-                .and_then(|it| it.for_request(sent))
+                .map(|it| it.for_request(sent))
                 .map_or(given, |it| policies::for_response(it, response));
             match has_read_proof(response) {
                 true => verify_read(policy, &Strict, sent, response).map(drop),
@@ -228,14 +228,7 @@ impl Load {
         let mut checked = check();
         for gateway in gateways {
             if checked.is_err()
-                && client
-                    .update_policies(
-                        gateway,
-                        given.for_request(sent).and_then(|it| it.group()),
-                        Duration::from_secs(2),
-                    )
-                    .await
-                    .is_ok()
+                && client.update_policies_for(gateway, sent, Duration::from_secs(2)).await.is_ok()
             {
                 checked = check();
             }

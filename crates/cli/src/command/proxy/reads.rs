@@ -1,7 +1,7 @@
 //! Chooses the kind of each read that the proxy sends.
 
-use quorate_client::Call;
-use quorate_proof::{GroupId, Policy, ReadKind, SentRequest, idempotency};
+use quorate_client::{Call, Client};
+use quorate_proof::{GroupId, ReadKind, SentRequest, idempotency};
 use quorate_system::locked;
 use quorate_types::Index;
 use std::{collections::BTreeMap, sync::Mutex};
@@ -17,7 +17,7 @@ pub(super) enum ReadMode {
 pub(super) struct Reads {
     mode: ReadMode,
     /// The highest verified index of each group, since each counts its own.
-    highest: Mutex<BTreeMap<Option<GroupId>, u64>>,
+    highest: Mutex<BTreeMap<GroupId, u64>>,
 }
 
 impl Reads {
@@ -25,22 +25,27 @@ impl Reads {
         Self { mode, highest: Mutex::default() }
     }
 
-    pub(super) fn kind(&self, policy: &Policy, call: &Call) -> ReadKind {
+    pub(super) fn kind(&self, client: &Client, call: &Call) -> ReadKind {
         let ReadMode::After = self.mode else { return ReadKind::Current };
         if call.fields.iter().any(|it| it.0 == idempotency::HEADER) {
             // This may be a retry, which gets its first response however old that is.
             return ReadKind::After(Index(0));
         }
         let Call { method, path, query, fields, body } = call.clone();
-        let group = policy
-            .for_request(&SentRequest { method, path, query, fields, body })
-            .and_then(Policy::group);
-        ReadKind::After(Index(locked(&self.highest).get(&group).copied().unwrap_or(0)))
+        let group = owner(client, &SentRequest { method, path, query, fields, body });
+        let highest = locked(&self.highest);
+        // A half continues the log of the group that has split.
+        let of_log = highest.iter().filter(|it| group.is_within(*it.0)).map(|it| *it.1);
+        ReadKind::After(Index(of_log.max().unwrap_or(0)))
     }
 
-    pub(super) fn note(&self, policy: &Policy, sent: &SentRequest, index: Index) {
+    pub(super) fn note(&self, client: &Client, sent: &SentRequest, index: Index) {
         let mut highest = locked(&self.highest);
-        let highest = highest.entry(policy.for_request(sent).and_then(Policy::group)).or_default();
+        let highest = highest.entry(owner(client, sent)).or_default();
         *highest = index.0.max(*highest);
     }
+}
+
+fn owner(client: &Client, request: &SentRequest) -> GroupId {
+    client.policies().map_or(GroupId::ROOT, |it| it.for_request(request).group())
 }

@@ -90,7 +90,7 @@ impl Upstream for VerifyingUpstream {
             ReadAnswer::Read(read) => (&read.sent, self.0.accept_read(read)?),
         };
         if let (Some(reads), Relayed::Proven(proven)) = (&self.0.reads, &relayed) {
-            reads.note(self.0.client.policy(), sent, proven.facts.index);
+            reads.note(&self.0.client, sent, proven.facts.index);
         }
         Ok(relayed)
     }
@@ -137,7 +137,8 @@ impl Inner {
     async fn ask(&self, mut request: Request) -> Result<ReadAnswer, Refusal> {
         ReadKind::of_headers(&request.fields)
             .map_err(|error| codes::READ_MALFORMED.refusal(error.to_string()))?;
-        let policy = self.client.policy();
+        let tree = self.client.policies();
+        let policy = tree.as_ref().map_or(&**self.client.policy(), |it| it.chains()[0].newest());
         if RequestRules::of_policy(policy.text()) != RequestRules::None {
             drop_forbidden_headers(&mut request);
         }
@@ -152,7 +153,7 @@ impl Inner {
         let extended = (mebibytes > 0)
             .then(|| self.client.clone().allowing_longer(self.per_mebibyte * mebibytes));
         let client = extended.as_ref().unwrap_or(&self.client);
-        let result = match self.reads.as_ref().map(|it| it.kind(policy, &call)) {
+        let result = match self.reads.as_ref().map(|it| it.kind(&self.client, &call)) {
             Some(kind) => client.read(&order, call, kind).await,
             None => client.call(&order, call).await.map(|it| ReadAnswer::Ordered(it.into())),
         };
