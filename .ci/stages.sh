@@ -489,6 +489,8 @@ steward reads 8
 ring reads 20
 pbft members 150
 dqpbft members 50
+pbft splits 20
+dqpbft splits 6
 steward members 20
 hybster members 60
 destiny members 30

@@ -158,6 +158,12 @@ impl EngineKind {
         }
     }
 
+    /// Whether its clusters can be groups.
+    #[must_use]
+    pub fn has_groups(self) -> bool {
+        matches!(self, Self::Pbft | Self::DqPbft | Self::Ring)
+    }
+
     /// Whether a chain with this engine can change its members.
     #[must_use]
     pub fn changes_members(self) -> bool {

@@ -52,6 +52,10 @@ impl Service for Kv {
         // Both variants hold a response. `Err` only allows early returns.
         result.unwrap_or_else(|problem| problem)
     }
+
+    fn tenant_of(&self, key: &[u8]) -> Option<Vec<u8>> {
+        Some(key.to_vec())
+    }
 }
 
 /// A parsed request.

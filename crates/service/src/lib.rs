@@ -82,6 +82,12 @@ pub trait Service: Send {
     /// Announces the policy that applies from the entry `first` on, after a change of members. It
     /// may be repeated, and earlier entries may still follow. Few services need it.
     fn on_epoch(&mut self, _first: Index, _policy: &str) {}
+
+    /// Returns the tenant to which a key of the state belongs. When a group splits, each half deletes
+    /// the keys of the other's tenants, and keeps those without one. The results must never change.
+    fn tenant_of(&self, _key: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 impl<S: Service + ?Sized> Service for Box<S> {
@@ -95,6 +101,10 @@ impl<S: Service + ?Sized> Service for Box<S> {
 
     fn on_epoch(&mut self, first: Index, policy: &str) {
         (**self).on_epoch(first, policy);
+    }
+
+    fn tenant_of(&self, key: &[u8]) -> Option<Vec<u8>> {
+        (**self).tenant_of(key)
     }
 }
 

@@ -21,5 +21,6 @@ pub mod plan;
 pub mod roles;
 pub mod scenario;
 pub mod sites;
+pub(crate) mod splits;
 pub mod watch;
 pub(crate) mod wrong_service;

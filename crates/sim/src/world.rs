@@ -72,6 +72,7 @@ use machine_id::{MachineId, MachineLayout};
 use ordering_group::OrderingGroup;
 use process::{Action, DiskWork, PeerMessage, Process, StartOptions, TimerName};
 use quorate_crypto::{Counter, Verifier};
+use quorate_proof::GroupId;
 use quorate_protocol::{Accusation, To, wire::RingRequest};
 use quorate_replica::{Handover, Message, Ticket, message::Sync};
 use quorate_types::{Epoch, Index, LogItem, ReplicaId, StableCertificate, Time};
@@ -191,7 +192,7 @@ pub(crate) struct World {
     faults_enabled: bool,
     /// Whether the last phase has begun, in which each gateway gets one more request.
     pub(crate) probing: bool,
-    witnesses: BTreeMap<Epoch, Witness>,
+    witnesses: BTreeMap<(GroupId, Epoch), Witness>,
     pub(crate) changes: epochs::ChangeProgress,
     site_witnesses: BTreeMap<Epoch, SiteWitness>,
     pub(crate) ordering_group: Option<OrderingGroup>,
@@ -266,6 +267,11 @@ impl World {
         if !plan.changes.is_empty() && !plan.engine.changes_members() {
             let reason = format!("the engine {} cannot change members", plan.engine.name());
             return Err(Failure { at: Time::default(), violation: Check::Running.broken(reason) });
+        }
+        if plan.splits() {
+            let violation =
+                Check::Running.broken(format!("the engine {} has no groups", plan.engine.name()));
+            cluster = cluster.for_splits().ok_or(Failure { at: Time::default(), violation })?;
         }
         let executes_wrongly =
             |behaviours: &BTreeSet<Behaviour>| behaviours.contains(&Behaviour::ExecuteWrongly);
@@ -833,7 +839,7 @@ impl World {
                         }
                         _ => Ok(()),
                     };
-                    let epoch = self.cluster_of(id).epoch();
+                    let epoch = self.cluster_of(id).period();
                     let sent = self.witnesses.entry(epoch).or_default().check_sent(from, &message);
                     let sent = sent.and(self.site_witness(id).check_sent(from, &message));
                     self.report(id, sent.and(signed));

@@ -241,7 +241,13 @@ bugs! {
     TooFewStay = "too-few-stay",
     /// A replica executes the old engine's slots after the end slot.
     ExecutesPastEnd = "executes-past-end",
-    /// A replica cosigns the end slot, and leaves the epoch, without syncing its log.
+    /// A group goes on executing after the slot that splits it.
+ParentOutlivesSplit = "parent-outlives-split",
+/// The halves of a group start from its first state instead of the certified one.
+HalfStartsEarlier = "half-starts-earlier",
+/// The halves of a group start with an empty replay table.
+HalfForgetsRequests = "half-forgets-requests",
+/// A replica cosigns the end slot, and leaves the epoch, without syncing its log.
     EndNotSynced = "end-not-synced",
     /// A replica stops its engine as soon as it has executed the end slot.
     StopsAtEnd = "stops-at-end",

@@ -64,13 +64,12 @@ impl GroupsTable {
     /// Checks the table against the rest of the file. Returns the group, and its policy's lines.
     pub(super) fn check(&self, file: &ConfigFile) -> Result<(GroupId, String), ConfigError> {
         let (own, rule) = (parse_group("groups.own", &self.own)?, self.rule()?);
-        let has_groups =
-            |it| matches!(it, EngineKind::Pbft | EngineKind::DqPbft | EngineKind::Ring);
+
         let orders = own == GroupId::ORDER;
         let is_unfit = |name: &str| !Tolerance::default().is_essential(name, "");
         let problems = [
             (
-                !EngineKind::from_name(&file.engine).is_some_and(has_groups),
+                !EngineKind::from_name(&file.engine).is_some_and(EngineKind::has_groups),
                 "groups need the engine pbft, dqpbft or ring",
             ),
             (

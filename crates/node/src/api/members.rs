@@ -110,7 +110,7 @@ impl Node {
             proposal: id_of(&approvals.next),
             accepted: approvals.accepted_by().map(|it| it.0).collect(),
             needed: self.config.committee().quorum_min(),
-            ready: approvals.ready().map(|it| it.0).collect(),
+            ready: approvals.ready(0).map(|it| it.0).collect(),
             reason,
             code,
             ..OpenProposal::default()

@@ -63,6 +63,26 @@ impl Approval {
         self.kind == ApprovalKind::Accept
     }
 
+    /// The position of the successor for which it is ready.
+    pub(crate) fn successor(&self) -> Option<usize> {
+        match self.kind {
+            ApprovalKind::Accept => None,
+            ApprovalKind::Ready { successor, .. } => Some(successor.into()),
+        }
+    }
+
+    /// Whether a member of one of these successors has signed that it is ready.
+    pub(super) fn proves_ready(
+        &self,
+        next: &[Policy],
+        proposal: &Digest,
+        check: &impl SignatureCheck,
+    ) -> bool {
+        self.successor()
+            .and_then(|it| next.get(it))
+            .is_some_and(|it| self.is_valid(it, proposal, check))
+    }
+
     /// Whether the member with its id in `policy` has signed it.
     pub(super) fn is_valid(
         &self,
@@ -72,8 +92,7 @@ impl Approval {
     ) -> bool {
         let statement = self.statement(policy.origin_text(), proposal);
         let signer = policy.witnesses().get(self.member.position());
-        matches!(self.kind, ApprovalKind::Accept | ApprovalKind::Ready { successor: 0, .. })
-            && signer.is_some_and(|it| check.check(&it.key, &statement, &self.signature))
+        signer.is_some_and(|it| check.check(&it.key, &statement, &self.signature))
     }
 
     fn statement(&self, origin: &str, proposal: &Digest) -> Vec<u8> {
@@ -119,9 +138,12 @@ impl Approvals {
         self.approvals.iter().filter(|it| it.accepts()).map(|it| it.member)
     }
 
-    /// The next members who are ready.
-    pub fn ready(&self) -> impl Iterator<Item = ReplicaId> {
-        self.approvals.iter().filter(|it| !it.accepts()).map(|it| it.member)
+    /// The members of a successor who are ready.
+    pub fn ready(&self, successor: usize) -> impl Iterator<Item = ReplicaId> {
+        self.approvals
+            .iter()
+            .filter(move |it| it.successor() == Some(successor))
+            .map(|it| it.member)
     }
 
     /// Whether a quorum accepts. This verifies no signature.
@@ -146,16 +168,23 @@ impl Approvals {
     /// Whether the approvals end the epoch of `current` at this agreed time.
     pub fn decides(&self, current: &Policy, time: UnixMillis, check: &impl SignatureCheck) -> bool {
         let (digest, mut seen) = (self.next.digest(), BTreeSet::new());
-        let counts = |it: &Approval| it.expires >= time && seen.insert((it.accepts(), it.member));
+        let counts = |it: &Approval| it.expires >= time && seen.insert((it.successor(), it.member));
         // The next policy is costly to parse, so a quorum must vouch for it first.
         if !(self.approvals.iter().all(counts) && self.proves_acceptance(current, check)) {
             return false;
         }
-        let Ok(Ok([next])) = self.next.check(current).map(<[_; 1]>::try_from) else { return false };
-        let (required, present) = (required_members(&next), BTreeSet::from_iter(self.ready()));
-        (required.iter().all(|it| present.contains(it)) || seeded(Bug::EndsWithoutReady))
-            && is_quorum(&next, required)
-            && self.approvals.iter().all(|it| it.accepts() || it.is_valid(&next, &digest, check))
+        let Ok(next) = self.next.check(current) else { return false };
+        let is_ready = |(successor, policy)| {
+            let (required, present) =
+                (required_members(policy), BTreeSet::from_iter(self.ready(successor)));
+            (required.iter().all(|it| present.contains(it)) || seeded(Bug::EndsWithoutReady))
+                && is_quorum(policy, required)
+        };
+        next.iter().enumerate().all(is_ready)
+            && self
+                .approvals
+                .iter()
+                .all(|it| it.accepts() || it.proves_ready(&next, &digest, check))
     }
 }
 

@@ -129,6 +129,8 @@ impl Epochs {
             log.execution().and_then(|it| it.epoch().last()).filter(|it| it.line.epoch == epoch);
         let names_disk = |it: &Approval| {
             it.member == self.config.me
+                && it.successor()
+                    == decision.map(|it| it.own_position(self.config.epochs.as_deref()))
                 && matches!(it.kind, ApprovalKind::Ready { disk, .. } if disk == name)
         };
         begun_in == epoch
@@ -208,22 +210,24 @@ impl Epochs {
             (self.config.me, rules.policies.newest(), agreed_time(at, facts.log));
         let accepted =
             stance.accepts.filter(|it| !self.config.is_learner() && it.check(current).is_ok());
-        let mut own = Vec::from_iter(
-            accepted.map(|it| self.approval(it, (me, &self.cosigner), ApprovalKind::Accept, time)),
-        );
+        let mut own = Vec::from_iter(accepted.map(|it| {
+            self.approval(it, (current, me, &self.cosigner), ApprovalKind::Accept, time)
+        }));
         let fit = self.pool.open().iter().find(|it| Some(it.next.digest()) == stance.is_fit_for);
         if let Some(Approvals { next, .. }) =
             fit.filter(|it| facts.votes && it.is_accepted(current)).cloned()
             && let cosigner = stance.next_cosigner.unwrap_or_else(|| self.cosigner.clone())
-            && let Some(member) =
-                next.check(current).ok().and_then(|it| id_in(&it[0], &cosigner.public()))
+            && let Ok(policies) = next.check(current)
+            && let Some((successor, policy, member)) = (0..)
+                .zip(&policies)
+                .find_map(|(at, it)| Some((at, it, id_in(it, &cosigner.public())?)))
         {
             let kind = ApprovalKind::Ready {
-                successor: 0,
+                successor,
                 disk: self.name_disk(out),
                 counter: stance.next_counter,
             };
-            own.push(self.approval(next, (member, &cosigner), kind, time));
+            own.push(self.approval(next, (policy, member, &cosigner), kind, time));
         }
         let is_due = !own.is_empty() && at.now.since(self.sent_at) >= RESEND_PERIOD;
         if is_due || self.pool.sent_by(me) != own {
@@ -269,8 +273,9 @@ impl Epochs {
         let rules = self.config.epochs.as_deref()?;
         let next = NextEpoch::clone(&log.execution()?.epoch().ending()?.approvals.next);
         let certificate = StableCertificate::clone(log.certifier().stable()?);
-        let mut chain = PolicyChain::clone(&rules.policies);
-        chain.push(EpochProof { certificate, next }, rules).ok().map(|()| chain)
+        let chain = PolicyChain::clone(&rules.policies);
+        let branches = chain.branches(EpochProof { certificate, next }, rules).ok()?;
+        branches.into_iter().min_by_key(|it| id_in(it.newest(), &self.cosigner.public()).is_none())
     }
 
     fn name_disk<P: Protocol>(&mut self, out: &mut Effects<P>) -> Digest {
@@ -290,7 +295,7 @@ impl Epochs {
     fn approval(
         &self,
         next: Arc<NextEpoch>,
-        (member, cosigner): (ReplicaId, &Cosigner),
+        (policy, member, cosigner): (&Policy, ReplicaId, &Cosigner),
         kind: ApprovalKind,
         time: UnixMillis,
     ) -> Approvals {
@@ -301,7 +306,7 @@ impl Epochs {
             || {
                 let new =
                     Approval::new(member, kind, UnixMillis(time.0.saturating_add(LIFETIME_MS)));
-                let signed = new.signed(self.config.domain.origin(), &next.digest(), cosigner);
+                let signed = new.signed(policy.origin_text(), &next.digest(), cosigner);
                 Approvals { next, approvals: vec![signed] }
             },
         )

@@ -49,8 +49,10 @@ impl Pool {
             }
         }
         for Approvals { approvals, .. } in &mut open {
-            approvals.sort_by_key(|it| (it.accepts(), it.member, std::cmp::Reverse(it.expires)));
-            approvals.dedup_by_key(|it| (it.accepts(), it.member));
+            approvals.sort_by_key(|it| {
+                (it.accepts(), it.successor(), it.member, std::cmp::Reverse(it.expires))
+            });
+            approvals.dedup_by_key(|it| (it.successor(), it.member));
         }
         self.open = open.into();
     }
@@ -69,7 +71,7 @@ pub(super) fn is_valid(part: &Approvals, from: ReplicaId, rules: &EpochRules) ->
     let Ok(next) = part.next.check(current) else { return false };
     let is_signed = |it: &Approval| match it.accepts() {
         true => it.member == from && it.is_valid(current, &digest, rules),
-        false => it.is_valid(&next[0], &digest, rules),
+        false => it.proves_ready(&next, &digest, rules),
     };
     part.approvals.iter().all(is_signed)
 }

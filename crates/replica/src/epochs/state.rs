@@ -3,7 +3,9 @@
 use super::approval::{Approvals, REQUEST_BYTES_MAX};
 use crate::ExecutionRules;
 use quorate_crypto::MacKeyring;
-use quorate_proof::{MembershipLine, NextEpoch, Policy, PolicyChain, SignatureCheck, Strict};
+use quorate_proof::{
+    MembershipLine, NextEpoch, Policy, PolicyChain, SignatureCheck, Strict, epochs::EpochKind,
+};
 use quorate_types::{
     Committee, Digest, Epoch, PublicKey, Request, Signature, StateRecord, UnixMillis, Wire,
 };
@@ -12,8 +14,8 @@ use std::sync::Arc;
 /// What a replica needs to check approvals.
 #[derive(Clone, Debug)]
 pub struct EpochRules {
-    /// The chain from epoch 0. Execution reads only its first policy and its recoveries, and finds
-    /// the rest in the log.
+    /// The chain from epoch 0. Execution reads only its first policy, its recoveries and its
+    /// turns at splits. It finds the rest in the log.
     pub policies: Arc<PolicyChain>,
     /// Stands in for signatures in simulations.
     pub keyring: Option<MacKeyring>,
@@ -40,8 +42,9 @@ impl SignatureCheck for EpochRules {
 #[derive(Debug)]
 pub(crate) struct Decision {
     pub(crate) approvals: Approvals,
+    /// That of the first successor. A second has the same epoch and the same previous policy.
     pub(crate) line: MembershipLine,
-    policy: Policy,
+    policies: Vec<Policy>,
 }
 
 impl Decision {
@@ -50,8 +53,31 @@ impl Decision {
     }
 
     fn of(approvals: Approvals) -> Option<Arc<Self>> {
-        let policy = Policy::parse(&approvals.next.successors.first()?.policy).ok()?;
-        Some(Arc::new(Self { line: MembershipLine::of(&policy).ok()??, approvals, policy }))
+        let policies: Vec<_> = approvals
+            .next
+            .successors
+            .iter()
+            .map(|it| Policy::parse(&it.policy).ok())
+            .collect::<Option<_>>()?;
+        Some(Arc::new(Self {
+            line: MembershipLine::of(policies.first()?).ok()??,
+            approvals,
+            policies,
+        }))
+    }
+
+    /// The position of the successor that the chain follows. The end slot is the same for both.
+    pub(crate) fn own_position(&self, rules: Option<&EpochRules>) -> usize {
+        let followed = rules.and_then(|it| it.policies.at(self.line.epoch)).map(Policy::group);
+        self.policies.iter().position(|it| Some(it.group()) == followed).unwrap_or(0)
+    }
+
+    pub(crate) fn policy(&self, rules: Option<&EpochRules>) -> &Policy {
+        &self.policies[self.own_position(rules)]
+    }
+
+    pub(crate) fn is_split(&self) -> bool {
+        self.line.kind == EpochKind::Split
     }
 }
 
@@ -104,7 +130,7 @@ impl EpochState {
         let (policy, is_in_force) = (last.line.previous, last.line.epoch == record.epoch);
         let mut state = Self { policy, committee: None, last: Some(last), is_ending: true };
         if is_in_force {
-            state.enter();
+            state.enter(rules);
         }
         Ok(state)
     }
@@ -119,10 +145,10 @@ impl EpochState {
     }
 
     /// Enters the next epoch and returns it, if the last slot has ended one.
-    pub(crate) fn enter(&mut self) -> Option<Epoch> {
+    pub(crate) fn enter(&mut self, rules: &ExecutionRules) -> Option<Epoch> {
         let last = self.ending()?;
-        let epoch = last.line.epoch;
-        (self.policy, self.committee) = (last.policy.digest(), committee_of(&last.policy));
+        let (epoch, policy) = (last.line.epoch, last.policy(rules.epochs.as_deref()));
+        (self.policy, self.committee) = (policy.digest(), committee_of(policy));
         self.is_ending = false;
         Some(epoch)
     }
@@ -140,7 +166,7 @@ impl EpochState {
     ) -> bool {
         let Some(approvals) = Approvals::in_request(request) else { return false };
         let Some(rules) = rules.epochs.as_deref().filter(|_| !self.is_ending) else { return false };
-        let current = self.last().map_or(rules.policies.first(), |last| &last.policy);
+        let current = self.last().map_or(rules.policies.first(), |last| last.policy(Some(rules)));
         if approvals.decides(current, time, rules)
             && let Some(decision) = Decision::of(approvals)
         {

@@ -282,8 +282,14 @@ impl Log {
     /// The next slot, if it is decided and not too far ahead of the newest certificate.
     pub(crate) fn next_executable(&self) -> Option<Slot> {
         let next = self.executed().next();
-        let may_follow =
-            self.certifier.has_room() && (!self.has_ended() || seeded(Bug::ExecutesPastEnd));
+        let may_follow = self.certifier.has_room()
+            && (!self.has_ended()
+                || seeded(Bug::ExecutesPastEnd)
+                || seeded(Bug::ParentOutlivesSplit)
+                    && self
+                        .execution()
+                        .and_then(|it| it.epoch().ending())
+                        .is_some_and(|it| it.is_split()));
         (may_follow && self.is_decided(next)).then_some(next)
     }
 

@@ -6,9 +6,10 @@ use crate::{
     was_called,
 };
 use quorate_proof::{
-    EntryKind, EpochKind, MembershipLine, NextEpoch, PolicyChain, Successor, sha256,
+    ChainRules, EntryKind, EpochKind, EpochProof, GroupId, GroupOrigin, MembershipLine, NextEpoch,
+    PolicyChain, Successor, cosignature_message, group_policy, head_text, sha256,
 };
-use quorate_types::Epoch;
+use quorate_types::{Cosignature, Epoch};
 
 const EXPIRES: UnixMillis = UnixMillis(GENESIS.0 + 1_000);
 
@@ -119,4 +120,91 @@ fn a_log_with_two_end_slots_replays_from_every_slot() {
         );
     }
     assert_eq!(execution.record().epoch, Epoch(2));
+}
+
+/// Three acceptances, and the ready approvals of two halves of two.
+fn approved_split(parent: &Policy) -> Approvals {
+    let line = ChainRules::V2.policy_line();
+    let half = |(group, first): (GroupId, usize)| {
+        let member = |at: usize| {
+            (format!("r{at}.example"), parent.witnesses()[at].key, parent.logs()[at].key)
+        };
+        let keys = group_policy(
+            &GroupOrigin { base: parent.origin().clone(), group },
+            &[first, first + 1].map(member),
+            2,
+        );
+        let place = MembershipLine {
+            epoch: Epoch(1),
+            kind: EpochKind::Split,
+            previous: parent.digest(),
+            config: sha256(b""),
+            exempt: Vec::new(),
+        };
+        Successor {
+            policy: place.text() + line + "# quorate-tenant/1 path /kv/{tenant}\n" + &keys,
+            config: String::new(),
+        }
+    };
+    let successors = GroupId::ROOT.children().unwrap().into_iter().zip([0, 2]).map(half).collect();
+    let next = Arc::new(NextEpoch { kind: EpochKind::Split, successors });
+    let halves = next.check(parent).unwrap();
+    let sign = |policy: &Policy, id, kind, key| {
+        Approval::new(ReplicaId(id), kind, EXPIRES).signed(
+            policy.origin_text(),
+            &next.digest(),
+            &cosigner(key),
+        )
+    };
+    let ready = |key: u8| {
+        let kind = ApprovalKind::Ready { successor: key / 2, disk: digest(1), counter: None };
+        sign(&halves[usize::from(key / 2)], (key % 2).into(), kind, key.into())
+    };
+    let approvals = (0..3)
+        .map(|id| sign(parent, id, ApprovalKind::Accept, id))
+        .chain((0..4).map(ready))
+        .collect();
+    Approvals { next, approvals }
+}
+
+#[test]
+fn both_halves_replay_the_log_and_keep_their_own_keys() {
+    let parent = Policy::parse(&[ChainRules::V2.policy_line(), policy().text()].concat()).unwrap();
+    let all = approved_split(&parent);
+    let check = rules().epochs.unwrap();
+    assert!(
+        !Approvals { approvals: all.approvals[..6].into(), ..all.clone() }
+            .decides(&parent, GENESIS, &*check)
+    );
+
+    let start = |chain: PolicyChain| {
+        let epochs =
+            Some(Arc::new(EpochRules { policies: chain.into(), keyring: Some(keyring()) }));
+        Execution::genesis(
+            Box::new(Kv),
+            ExecutionRules { epochs, policy: parent.digest(), ..rules() },
+        )
+    };
+    let (chain, writes) =
+        (PolicyChain::of(parent.clone()).unwrap(), [put(1, "k1", "1"), put(2, "k0", "1")]);
+    let mut execution = start(chain.clone());
+    let end = recorder(&execution).0.record(slot(
+        &mut execution,
+        1,
+        &[&writes[..], &[request(&all, 3)]].concat(),
+    ));
+    let message =
+        cosignature_message(&head_text(parent.origin_text(), &end.head), end.record.time.seconds());
+    let cosign =
+        |id| Cosignature { replica: ReplicaId(id), signature: cosigner(id).cosign(&message) };
+    let proof = EpochProof {
+        certificate: end.certificate((0..3).map(cosign).collect()).unwrap(),
+        next: NextEpoch::clone(&all.next),
+    };
+    for (chain, key) in chain.branches(proof, &*check).unwrap().into_iter().zip(["k1", "k0"]) {
+        let mut half = start(chain);
+        half.replay_slot(&end.items).unwrap();
+        assert_eq!(statuses(&slot(&mut half, 2, &writes)), [0; 0], "retries execute nothing");
+        assert!(half.state().iter().map(|it| it.0).eq([key.as_bytes()]));
+    }
 }

@@ -14,7 +14,7 @@ use crate::{
     },
     world::{client::Operation, cluster::Tuning},
 };
-use quorate_proof::{Frontier, leaf_hash};
+use quorate_proof::{Frontier, Policy, Shard, leaf_hash};
 use quorate_types::{
     Digest, Epoch, Head, Index, Lanes, LogItem, Request, Slot, StableCertificate, StateRecord,
 };
@@ -39,6 +39,8 @@ pub struct ReferenceLog {
     window: u64,
     /// Whether replicas prune their logs.
     prunes: bool,
+    /// Since the last split: the first index, and what the group owns.
+    shard: Option<(Index, Shard)>,
 }
 
 impl ReferenceLog {
@@ -56,6 +58,7 @@ impl ReferenceLog {
             effects: BTreeSet::new(),
             window: tuning.replay_window,
             prunes: tuning.kept.is_some(),
+            shard: None,
         }
     }
 
@@ -67,6 +70,11 @@ impl ReferenceLog {
     /// Stops checking requests and responses, because the caller does that.
     pub(crate) fn drop_model(&mut self) {
         self.model = None;
+    }
+
+    /// From this index on, no request of the other half may be executed.
+    pub(crate) fn narrow(&mut self, first: Index, policy: &Policy) {
+        self.shard = policy.shard().map(|it| (first, it.clone()));
     }
 
     /// Whether the entry before `next` ends an epoch.
@@ -210,6 +218,13 @@ impl ReferenceLog {
         let (position, Some(model)) = (self.items.len(), &mut self.model) else { return Ok(()) };
         if let Some(exchange) = &item.exchange {
             self.requests.covers(&exchange.request, invented)?;
+            if let Some((_, Shard { group, rule })) =
+                self.shard.as_ref().filter(|it| it.0.0 <= position as u64)
+                && rule.tenant(&exchange.request.path, &[]).is_some_and(|it| !group.owns(&it))
+            {
+                return Err(Check::Execution
+                    .broken(format!("entry {position} has a tenant that {group} does not own")));
+            }
         }
         let locate = |it: Violation| it.check.broken(format!("entry {position}: {}", it.reason));
         let expected = model.next(item).map_err(locate)?;

@@ -58,6 +58,7 @@ impl World {
             self.newest_cluster().id_of(self.replica_of(id)).is_some()
                 || self.plan.loses(self.replica_of(id))
                 || !self.is_correct(id)
+                || self.is_in_sibling(id)
                 || self.machines[id.position()].process.is_none()
         };
         common.is_some() && (self.plan.changes.len() != 1 || self.layout.all().all(has_left))

@@ -36,6 +36,9 @@ pub struct Change {
     /// A member that gets new keys, and keeps its disk.
     #[serde(with = "crate::faults::plain", skip_serializing_if = "Option::is_none")]
     pub rotates: Option<ReplicaId>,
+    /// If the group splits: the members of the half that the run does not follow.
+    #[serde(with = "crate::faults::plain", skip_serializing_if = "BTreeSet::is_empty")]
+    pub sibling: BTreeSet<ReplicaId>,
     /// How long the operators first accept another proposal, whose new member never comes.
     #[serde(with = "crate::faults::plain")]
     pub overtaken_after: Duration,
@@ -98,16 +101,9 @@ impl Plan {
     /// replicas are exempt, because an exempt member counts among the f.
     pub(crate) fn with_changes(mut self) -> Self {
         let mut rng = Rng::new(self.seed ^ MEMBERS_STREAM);
-        let faulty = Vec::from_iter(self.roles.faulty.iter().copied());
+
         let mut members = Vec::from_iter((0..self.n).map(ReplicaId));
-        let may_refuse =
-            |it: &ReplicaId| self.roles.is_byzantine(*it) || self.roles.clocks.contains_key(it);
-        let without: BTreeSet<_> = faulty
-            .iter()
-            .copied()
-            .filter(may_refuse)
-            .chain(members.iter().copied().filter(|it| self.loses(*it)))
-            .collect();
+        let without = self.exempt_members();
         let settle_time = self.end.since(self.healed);
         for _ in 0..rng.range(1, 3) {
             let change = Change {
@@ -131,6 +127,13 @@ impl Plan {
             behaviours.extend(about_epochs.into_iter().filter(|_| rng.permille(300)));
         }
         Self { has_readers: rng.permille(400), ..self }
+    }
+
+    pub(super) fn exempt_members(&self) -> BTreeSet<ReplicaId> {
+        let may_refuse =
+            |it: &ReplicaId| self.roles.is_byzantine(*it) || self.roles.clocks.contains_key(it);
+        let lost = (0..self.n).map(ReplicaId).filter(|it| self.loses(*it));
+        self.roles.faulty.iter().copied().filter(may_refuse).chain(lost).collect()
     }
 
     /// Draws who comes and goes, and updates the members. One correct member always keeps its
@@ -198,7 +201,7 @@ impl Plan {
         Some(Change { adds, removes, ..Change::default() })
     }
 
-    fn draw_sudden_faults(&self, rng: &mut Rng) -> Vec<Fault> {
+    pub(super) fn draw_sudden_faults(&self, rng: &mut Rng) -> Vec<Fault> {
         let layout = self.layout();
         let (machines, down) = (layout.all().collect(), Duration::from_millis(rng.below(500)));
         match rng.below(6) {

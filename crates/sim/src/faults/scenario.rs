@@ -51,6 +51,7 @@ impl Scenario {
         Self::swarm(Mix::Leaders, "one seed with Byzantine leaders"),
         Self::swarm(Mix::Reads, "one seed with reads that are not ordered"),
         Self::swarm(Mix::Members, "one seed with changes of members"),
+        Self::swarm(Mix::Splits, "one seed in which a group splits"),
         Self::fixed("calm", "nothing fails", calm),
         Self::fixed("view-change", "the primary is down for a while", view_change),
         Self::fixed("neighbours-down", "the first f primaries are down", neighbours_down),
@@ -60,6 +61,7 @@ impl Scenario {
         Self::fixed("pruned", "a replica rejoins after others pruned", pruned),
         Self::fixed("epoch-change", "the same members begin a new epoch", members::renew),
         Self::fixed("replace", "a new member replaces the destroyed primary", members::replace),
+        Self::fixed("split", "eight replicas become two groups", super::splits::split),
         Self::fixed("equivocation", "the primary equivocates", equivocation),
         Self::fixed("lane-equivocation", "a lane's owner equivocates", lane_equivocation),
         Self::fixed(

@@ -18,6 +18,10 @@ pub(crate) struct WrongService {
 }
 
 impl Service for WrongService {
+    fn tenant_of(&self, key: &[u8]) -> Option<Vec<u8>> {
+        Kv.tenant_of(key)
+    }
+
     fn handle(&mut self, context: &mut Context<'_>, request: &Request) -> Response {
         let header_bytes = request.fields.iter().flat_map(|(_, value)| value.bytes());
         let number =

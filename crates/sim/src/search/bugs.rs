@@ -63,11 +63,13 @@ pub enum PlanSource {
     Reads,
     /// Plans in which members change.
     Members,
+    /// Plans in which a group splits.
+    Splits,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -82,6 +84,7 @@ impl PlanSource {
         Self::Ring,
         Self::Reads,
         Self::Members,
+        Self::Splits,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -102,6 +105,7 @@ impl PlanSource {
             Self::Ring => "ring",
             Self::Reads => "reads",
             Self::Members => "members",
+            Self::Splits => "splits",
         }
     }
 
@@ -123,6 +127,7 @@ impl PlanSource {
             Self::Twins => plan_of(Mix::Twins),
             Self::Reads => plan_of(Mix::Reads),
             Self::Members => plan_of(Mix::Members),
+            Self::Splits => plan_of(Mix::Splits),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),
             Self::Lanes => plan_of(Mix::Swarm).with_engine(EngineKind::DqPbft),

@@ -41,11 +41,13 @@ pub enum CrashScenario {
     Restart,
     /// The primary ends an epoch in which another member is replaced, and begins the next.
     Epoch,
+    /// The primary of eight replicas goes on in one half of them.
+    Split,
 }
 
 impl CrashScenario {
     /// All scenarios.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Steady,
         Self::ViewChange,
         Self::Transfer,
@@ -53,11 +55,16 @@ impl CrashScenario {
         Self::Rejoin,
         Self::Restart,
         Self::Epoch,
+        Self::Split,
     ];
 
     /// The scenarios that an engine can run.
     pub fn of(engine: EngineKind) -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(move |it| *it != Self::Epoch || engine.changes_members())
+        Self::ALL.into_iter().filter(move |it| match it {
+            Self::Epoch => engine.changes_members(),
+            Self::Split => engine.changes_members() && engine.has_groups(),
+            _ => true,
+        })
     }
 
     /// Returns the value for `--course`.
@@ -71,6 +78,7 @@ impl CrashScenario {
             Self::Rejoin => "rejoin",
             Self::Restart => "restart",
             Self::Epoch => "epoch",
+            Self::Split => "split",
         }
     }
 
@@ -78,7 +86,7 @@ impl CrashScenario {
     #[must_use]
     pub fn plan(self) -> (Plan, MachineId) {
         let milliseconds = |ms| Time::default().plus(Duration::from_millis(ms));
-        let mut plan = Plan::calm(1, 4);
+        let mut plan = Plan::calm(1, if self == Self::Split { 8 } else { 4 });
         (plan.clients, plan.requests) = (2, 4);
         plan.healed = milliseconds(2_500);
         plan.end = plan.healed.plus(Duration::from_secs(60));
@@ -100,6 +108,12 @@ impl CrashScenario {
             Self::Epoch => {
                 let (at, replaces) = (milliseconds(150), Some(ReplicaId(2)));
                 plan.changes.push(Change { at, replaces, ..Change::default() });
+                plan.tuning.window = 4;
+                MachineId(0)
+            }
+            Self::Split => {
+                let (at, sibling) = (milliseconds(150), (4..8).map(ReplicaId).collect());
+                plan.changes.push(Change { at, sibling, ..Change::default() });
                 plan.tuning.window = 4;
                 MachineId(0)
             }
@@ -192,7 +206,7 @@ impl CrashReport {
 pub fn run_random_crash(seed: u64) -> (u16, Outcome) {
     let mut rng = Rng::new(seed);
     // Changes of members have their own plans.
-    let [fixed_members @ .., _] = CrashScenario::ALL;
+    let [fixed_members @ .., _, _] = CrashScenario::ALL;
     let (plan, at) = rng.pick(&fixed_members).copied().unwrap_or(CrashScenario::Steady).plan();
     let limit = Some(rng.range(1, DRAWN_POINT_MAX));
     let crash_plan = CrashPlan { id: at, limit, power: rng.permille(500), seed };

@@ -59,11 +59,13 @@ pub enum Mix {
     Reads,
     /// Members change amid the faults of other mixes.
     Members,
+    /// A group grows and splits amid the same faults.
+    Splits,
 }
 
 impl Mix {
     /// All mixes.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Swarm,
         Self::Twins,
         Self::Disks,
@@ -72,6 +74,7 @@ impl Mix {
         Self::Leaders,
         Self::Reads,
         Self::Members,
+        Self::Splits,
     ];
 
     /// Returns the value for `--mix`.
@@ -86,6 +89,7 @@ impl Mix {
             Self::Leaders => "leaders",
             Self::Reads => "reads",
             Self::Members => "members",
+            Self::Splits => "splits",
         }
     }
 
@@ -101,6 +105,7 @@ impl Mix {
             Self::Leaders => "swarm-leaders",
             Self::Reads => "swarm-reads",
             Self::Members => "swarm-members",
+            Self::Splits => "swarm-splits",
         }
     }
 
@@ -112,7 +117,7 @@ impl Mix {
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
             Self::Leaders => Plan::draw_leaders(seed, size),
-            Self::Members => {
+            Self::Members | Self::Splits => {
                 let faults = match seed % 6 {
                     0 => Self::Twins,
                     1 => Self::Disks,
@@ -172,7 +177,11 @@ impl Options {
     pub fn plan(&self, seed: u64) -> Plan {
         // With 2f + 1 replicas, tolerating a fault takes one replica fewer.
         let saved_replicas = u16::from(self.engine.fault_model() == FaultModel::Hybrid);
-        let n = self.replicas.unwrap_or_else(|| size(seed) - saved_replicas);
+        let n = self.replicas.unwrap_or_else(|| match self.mix {
+            Mix::Splits if saved_replicas == 0 && seed % 5 < 3 => 8,
+            Mix::Splits => 4 - saved_replicas,
+            _ => size(seed) - saved_replicas,
+        });
         let size = match self.engine.has_sites() {
             true => crate::faults::sites::size(seed, self.replicas, self.sites),
             false => CommitteeSize::for_engine(n, self.engine),
@@ -182,9 +191,11 @@ impl Options {
         plan = plan.with_engine(self.engine);
         plan.draw_site_faults();
         plan.draw_term_length();
-        if self.mix == Mix::Members {
-            plan = plan.with_changes();
-        }
+        plan = match self.mix {
+            Mix::Members => plan.with_changes(),
+            Mix::Splits => plan.with_splits(),
+            _ => plan,
+        };
         match self.commands {
             None => plan,
             Some(commands) => plan.with_commands(commands),

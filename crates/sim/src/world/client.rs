@@ -1,5 +1,6 @@
 //! Simulated clients. Most retry with one idempotency key at any gateway, and some misbehave.
 
+use super::seats::FOLLOWED_KEY;
 use crate::world::{cluster::Cluster, keys::ClientSigner, rng::Rng};
 use bytes::Bytes;
 use quorate_proof::{signature_base, signature_params};
@@ -207,7 +208,10 @@ impl Client {
     }
 
     fn draw_request(&mut self) -> Request {
-        let path = format!("/kv/k{}", self.rng.below(3));
+        let mut path = format!("/kv/k{}", self.rng.below(3));
+        if !self.cluster.serves(&path) {
+            path = format!("/kv/{FOLLOWED_KEY}");
+        }
         let value = format!("value-{}-{}", self.number, self.remaining);
         match self.rng.below(10) {
             _ if self.pinned.is_some() => self.request("PUT", path, Bytes::from(value)),

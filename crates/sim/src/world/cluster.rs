@@ -240,20 +240,7 @@ impl Cluster {
         let chain = Chain::parse("0123456789abcdef").ok()?;
         let name = "simulation.localhost".to_owned();
         let origin = Origin { name, chain, model };
-        let policy = match group {
-            None => keys.policy(&origin, committee).ok()?,
-            Some(group) => {
-                let rule =
-                    TenantRule::parse("path:/kv/{tenant}", &[]).ok().filter(|_| group.bits() > 0);
-                let signers = group_policy(
-                    &GroupOrigin { base: origin, group },
-                    &keys.members(),
-                    committee.quorum(),
-                );
-                Policy::parse(&(rule.map(|it| it.policy_lines()).unwrap_or_default() + &signers))
-                    .ok()?
-            }
-        };
+        let policy = policy_of(&keys, &origin, committee, group)?;
         let policies = Arc::new(PolicyChain::of(policy.clone()).ok()?);
         keys.membership(committee, policies.clone()).verifier().ok()?;
         let limits = Limits {
@@ -385,4 +372,21 @@ impl Cluster {
     pub fn owner(&self, replica: ReplicaId) -> Owner {
         Owner { chain: self.chain, replica }
     }
+}
+
+pub(super) fn policy_of(
+    keys: &Keys,
+    origin: &Origin,
+    committee: Committee,
+    group: Option<GroupId>,
+) -> Option<Policy> {
+    let Some(group) = group else { return keys.policy(origin, committee).ok() };
+    let rule = TenantRule::parse("path:/kv/{tenant}", &[]).ok().filter(|_| group.bits() > 0);
+    let tenants = rule.map(|it| it.policy_lines()).unwrap_or_default();
+    let signers = group_policy(
+        &GroupOrigin { base: origin.clone(), group },
+        &keys.members(),
+        committee.quorum(),
+    );
+    Policy::parse(&[ChainRules::NEWEST.policy_line(), &tenants, &signers].concat()).ok()
 }

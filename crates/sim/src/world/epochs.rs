@@ -6,13 +6,14 @@ use super::{
     machine::Input,
     machine_id::MachineId,
     process::{PeerMessage, Process, locked},
+    seats::FOLLOWED_KEY,
     transport::Hop,
 };
 use crate::{
     Check,
     faults::members::{Ambush, Change},
 };
-use quorate_proof::{Entry, EntryKind, NextEpoch, PolicyChain, ReceivedResponse};
+use quorate_proof::{Entry, EntryKind, NextEpoch, PolicyChain, PolicyTree, ReceivedResponse};
 use quorate_protocol::To;
 use quorate_replica::{
     Message,
@@ -51,6 +52,11 @@ impl World {
 
     pub(crate) fn newest_cluster(&self) -> Arc<Cluster> {
         self.changes.newest.as_ref().unwrap_or(&self.cluster).clone()
+    }
+
+    /// Whether a machine is in the half that the run does not follow. It only passes the chain on.
+    pub(crate) fn is_in_sibling(&self, id: MachineId) -> bool {
+        !self.cluster_of(id).policies.group().owns(FOLLOWED_KEY.as_bytes())
     }
 
     /// Lets every operator accept the open proposal.
@@ -123,7 +129,7 @@ impl World {
     /// An epoch with its learners.
     pub(crate) fn linked<'a>(&'a self, cluster: &'a Arc<Cluster>) -> &'a Arc<Cluster> {
         let mut all = self.changes.proposals.iter().map(|it| &it.1);
-        all.find(|it| it.epoch() == cluster.epoch()).unwrap_or(cluster)
+        all.find(|it| it.period() == cluster.period()).unwrap_or(cluster)
     }
 
     /// The id that a machine has in its epoch.
@@ -221,12 +227,18 @@ impl World {
     }
 
     fn note_chain(&mut self, policies: &PolicyChain) {
+        let tree = PolicyTree::from(policies.clone());
+        let policies = tree.for_tenant(FOLLOWED_KEY.as_bytes()).unwrap_or(policies);
         let known = self.newest_cluster();
         let change = self.plan.changes.get(known.policies.proofs().count());
         let Some(change) = change.filter(|_| policies.epoch() > known.epoch()).cloned() else {
             return;
         };
         self.outcome.count_injected("epoch-change");
+        if !change.sibling.is_empty() {
+            self.outcome.count_injected("split");
+            self.reference_log.narrow(policies.first_index(), policies.newest());
+        }
         self.changes.newest = Some(known.at(policies));
         for fault in change.at_proof {
             self.schedule(self.now, Event::Fault(fault));
@@ -282,6 +294,11 @@ impl World {
         if self.is_ambushed(from, &sender, to) {
             return None;
         }
+        if !sender.policies.group().overlaps(receiver.policies.group())
+            || self.is_in_sibling(to) && sender.epoch() == receiver.epoch()
+        {
+            return None;
+        }
         if sender.epoch() == receiver.epoch() {
             return Some(Input::Deliver { from: sender.id_of(holder)?, message });
         }
@@ -295,7 +312,8 @@ impl World {
         let linked = self.linked(&receiver);
         let peer = linked.id_of(holder).filter(|_| linked.shares(holder, &sender))?;
         let mut policies = PolicyChain::clone(&receiver.policies);
-        policies.merge(&sender.policies.since(receiver.epoch())?).ok()?;
+        let sent = sender.policies.since(receiver.epoch())?.into();
+        policies.merge(receiver.branch_of(self.replica_of(to), &sent)?).ok()?;
         let stable = if let Message::Progress(it) = *message { it.stable } else { Slot(0) };
         Some(Input::Policies {
             peer,

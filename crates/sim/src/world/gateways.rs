@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_proof::ReceivedResponse;
 use quorate_replica::{Reply, Ticket};
-use quorate_types::{ReplicaId, Response};
+use quorate_types::{ReplicaId, Response, View};
 use std::time::Duration;
 
 /// How long a client waits before it tries another gateway.
@@ -49,6 +49,9 @@ impl World {
         if self.history[operation].returned.is_some() {
             return;
         }
+        if !self.newest_cluster().serves(&self.history[operation].request.path) {
+            self.history[operation].retry_mode = RetryMode::Once;
+        }
         if self.history[operation].retry_mode == RetryMode::Once {
             self.outcome.count_injected("client-leaves");
             return self.call(number);
@@ -68,7 +71,12 @@ impl World {
     fn send(&mut self, number: usize, operation: usize) {
         self.attempts += 1;
         let ticket = Ticket(self.attempts);
-        let replica = self.clients[number].gateway(self.layout.members());
+        let mut replica = self.clients[number].gateway(self.layout.members());
+        if self.layout.machines_of(replica).any(|it| self.is_in_sibling(it)) {
+            // That gateway would forward it.
+            let half = self.newest_cluster();
+            replica = half.holder(half.committee.primary(View(self.attempts)));
+        }
         let machines: Vec<MachineId> = self.layout.machines_of(replica).collect();
         let gateway = self.rng.pick(&machines).copied().unwrap_or_default();
         let (salt, is_reused) = self.clients[number].salt(!self.plan.checks_blame);
@@ -248,7 +256,7 @@ impl World {
             (0..self.layout.members()).map(ReplicaId).filter(|&id| self.must_serve(id)).collect();
         for gateway in gateways {
             let number = self.clients.len();
-            let (cluster, rng) = (self.cluster.clone(), self.rng.fork());
+            let (cluster, rng) = (self.newest_cluster(), self.rng.fork());
             self.clients.push(Client::probe(number, gateway, cluster, rng));
             self.outcome.count_checked("probes");
             self.call(number);

@@ -4,7 +4,7 @@ use crate::world::{cluster::Cluster, halt::Halt, process::Engine};
 use quorate_ledger::{
     Disk, DiskError, Log, LogError, MemoryDisk, SnapshotError, Snapshots, Wal, policies,
 };
-use quorate_proof::PolicyChain;
+use quorate_proof::PolicyTree;
 use quorate_replica::{Recovered, Snapshot, entries::executable};
 use quorate_types::{Index, ReplicaId, Wire};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Opened {
     ) -> Result<Self, Halt> {
         let owner = configured.owner(me);
         probe(disk)?;
-        let cluster = read_epoch(configured, disk)?;
+        let cluster = read_epoch(configured, me, disk)?;
         let me =
             cluster.find(me, configured).ok_or_else(|| Halt::new(RETIRED, "it is no member"))?;
         let votes = Wal::open(disk.clone(), owner).map_err(|e| Halt::new(e.code(), e))?;
@@ -93,9 +93,14 @@ fn read_snapshot(snapshots: &mut Snapshots<MemoryDisk>) -> Result<Option<Arc<Sna
     Ok(Some(Arc::new(snapshot)))
 }
 
-fn read_epoch(configured: &Arc<Cluster>, disk: &MemoryDisk) -> Result<Arc<Cluster>, Halt> {
+fn read_epoch(
+    configured: &Arc<Cluster>,
+    me: ReplicaId,
+    disk: &MemoryDisk,
+) -> Result<Arc<Cluster>, Halt> {
     let text = policies::read(disk).map_err(|error| Halt::new(error.code(), error))?;
     let Some(text) = text else { return Ok(configured.clone()) };
-    let stored = PolicyChain::parse(&text, &configured.verifier());
-    Ok(configured.at(&stored.map_err(|error| Halt::new(error.code(), error))?))
+    let stored = PolicyTree::parse(&text, &configured.verifier())
+        .map_err(|error| Halt::new(error.code(), error))?;
+    Ok(configured.at(configured.branch_of(me, &stored).unwrap_or(&configured.policies)))
 }

@@ -3,16 +3,22 @@
 //! A simulated membership config lists the seats. An exempt new member takes over the machine of
 //! the one that it replaces, with an empty disk, and inherits its number and its role.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, policy_of};
 use crate::faults::members::Change;
 use quorate_crypto::{Cosigner, Domain};
-use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PolicyChain, Successor, sha256};
+use quorate_proof::{
+    ChainRules, EpochKind, GroupId, MembershipLine, NextEpoch, Policy, PolicyChain, PolicyTree,
+    Successor, sha256,
+};
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Committee, Epoch, ReplicaId};
 use std::sync::Arc;
 
 /// Keys that are made for epoch `e` have numbers from `e` times this on.
 const KEYS_PER_EPOCH: u16 = 500;
+
+/// After a split, a run follows the half that owns this key.
+pub(crate) const FOLLOWED_KEY: &str = "k0";
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Seat {
@@ -34,8 +40,12 @@ impl Seat {
     }
 
     fn all_in(next: &NextEpoch) -> Vec<Self> {
+        next.successors.iter().flat_map(Self::listed_by).collect()
+    }
+
+    fn listed_by(successor: &Successor) -> Vec<Self> {
         let numbers: Vec<u16> =
-            next.successors[0].config.split_whitespace().filter_map(|it| it.parse().ok()).collect();
+            successor.config.split_whitespace().filter_map(|it| it.parse().ok()).collect();
         numbers
             .as_chunks()
             .0
@@ -48,6 +58,39 @@ impl Seat {
 impl Cluster {
     pub(crate) fn epoch(&self) -> Epoch {
         self.policies.epoch()
+    }
+
+    /// After a split, an epoch's number exists in both halves.
+    pub(crate) fn period(&self) -> (GroupId, Epoch) {
+        (self.policies.group(), self.epoch())
+    }
+
+    /// The same cluster, with a policy that names its rules.
+    pub(crate) fn for_splits(self) -> Option<Self> {
+        if self.policy.group().is_some() {
+            return Some(self);
+        }
+        let policy =
+            Policy::parse(&[ChainRules::NEWEST.policy_line(), self.policy.text()].concat()).ok()?;
+        let policies = PolicyChain::of(policy.clone()).ok()?.into();
+        self.engine.has_groups().then_some(Self { policy, policies, ..self })
+    }
+
+    /// The chain in which a member of this cluster goes on.
+    pub(crate) fn branch_of<'a>(
+        &self,
+        holder: ReplicaId,
+        tree: &'a PolicyTree,
+    ) -> Option<&'a PolicyChain> {
+        let key = self.keys.cosigner(self.id_of(holder).unwrap_or_default()).public();
+        tree.for_member(self.policies.group(), &key)
+    }
+
+    /// Whether the group owns the tenant of a path.
+    pub(crate) fn serves(&self, path: &str) -> bool {
+        self.policy
+            .shard()
+            .is_none_or(|it| it.rule.tenant(path, &[]).is_some_and(|tenant| it.group.owns(&tenant)))
     }
 
     pub(crate) fn holder(&self, id: ReplicaId) -> ReplicaId {
@@ -86,7 +129,8 @@ impl Cluster {
 
     /// The same cluster in the newest epoch of a chain, unless that is no later.
     pub(crate) fn at(self: &Arc<Self>, policies: &PolicyChain) -> Arc<Self> {
-        let Some(last) = policies.proofs().next_back().filter(|_| policies.epoch() > self.epoch())
+        let Some(last) =
+            policies.successors().next_back().filter(|_| policies.epoch() > self.epoch())
         else {
             return self.clone();
         };
@@ -95,7 +139,7 @@ impl Cluster {
             policy: policies.newest().clone(),
             domain: Domain::of(policies.newest()),
             policies: Arc::new(policies.clone()),
-            ..self.with_seats(Seat::all_in(&last.next))
+            ..self.with_seats(Seat::listed_by(last))
         })
     }
 
@@ -127,6 +171,28 @@ impl Cluster {
         for holder in &change.removes {
             seats.swap_remove(seats.iter().position(|it| it.holder == *holder)?);
         }
+        if change.sibling.is_empty() {
+            let successor = self.successor(change, seats, self.policy.group())?;
+            return Some(NextEpoch { kind: EpochKind::Next, successors: vec![successor] });
+        }
+
+        let half = |group: GroupId| {
+            let own = seats.iter().filter(|it| {
+                change.sibling.contains(&it.holder) != group.owns(FOLLOWED_KEY.as_bytes())
+            });
+            self.successor(change, own.copied().collect(), Some(group))
+        };
+        let successors =
+            self.policies.group().children()?.into_iter().map(half).collect::<Option<_>>()?;
+        Some(NextEpoch { kind: EpochKind::Split, successors })
+    }
+
+    fn successor(
+        &self,
+        change: &Change,
+        seats: Vec<Seat>,
+        group: Option<GroupId>,
+    ) -> Option<Successor> {
         let line = |Seat { holder, first_keys, keys }: &Seat| {
             format!("{} {first_keys} {keys}\n", holder.0)
         };
@@ -142,14 +208,17 @@ impl Cluster {
             change.replaces == Some(next.holder(*it)) || change.without.contains(&next.holder(*it))
         };
         let line = MembershipLine {
-            epoch,
-            kind: EpochKind::Next,
+            epoch: self.epoch().next(),
+            kind: if group == self.policy.group() { EpochKind::Next } else { EpochKind::Split },
             previous: self.policy.digest(),
             config: sha256(config.as_bytes()),
             exempt: committee.replicas().filter(is_exempt).collect(),
         };
-        let signers = next.keys.policy(self.policy.origin(), committee).ok()?;
-        let successor = Successor { policy: line.text() + signers.text(), config };
-        Some(NextEpoch { kind: line.kind, successors: vec![successor] })
+        let signers = policy_of(&next.keys, self.policy.origin(), committee, group)?;
+        let rules = ChainRules::of_policy(self.policy.text()).ok().filter(|_| group.is_none());
+        Some(Successor {
+            policy: line.text() + rules.map_or("", ChainRules::policy_line) + signers.text(),
+            config,
+        })
     }
 }

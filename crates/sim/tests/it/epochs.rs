@@ -111,3 +111,12 @@ fn a_cluster_grows_and_shrinks_while_a_replica_is_offline_and_the_log_is_pruned(
         assert!(outcome.checked["entries-alone"] > 0);
     }
 }
+
+#[test]
+fn a_half_continues_the_log_and_refuses_the_other_tenants() {
+    for engine in ENGINES {
+        let outcome = run(Plan { requests: 30, ..plan("split", engine, 8) });
+        assert_eq!(outcome.failures, [], "{engine:?}");
+        assert!(outcome.injected["split"] == 1 && outcome.checked["refusals"] > 0);
+    }
+}

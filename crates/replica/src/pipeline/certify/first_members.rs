@@ -31,8 +31,9 @@ impl FirstMembers {
         let policies = &config.epochs.as_ref().filter(|_| !config.committee.has_sites())?.policies;
         let (first, newest) = (policies.first(), policies.newest());
         let ids = crate::epochs::staying(newest, first);
-        let is_useful =
-            first.witnesses() != newest.witnesses() && is_quorum(first, ids.values().copied());
+        let is_useful = first.origin_text() == newest.origin_text()
+            && first.witnesses() != newest.witnesses()
+            && is_quorum(first, ids.values().copied());
         let (absent, held, timed) = Default::default();
         is_useful.then(|| Box::new(Self { policy: first.clone(), ids, absent, held, timed }))
     }

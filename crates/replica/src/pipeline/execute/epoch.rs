@@ -5,8 +5,11 @@ use crate::{
     epochs::{EpochState, approval, forced},
     outcomes::deploy,
 };
-use quorate_proof::{EntryKind, EpochProof, state_digest};
-use quorate_types::{Index, Request, Slot, StateRecord, UnixMillis};
+use quorate_proof::{EntryKind, EpochProof, GroupId, state_digest};
+use quorate_types::{
+    Index, Request, Slot, StateRecord, UnixMillis,
+    bug::{Bug, seeded},
+};
 use std::sync::Arc;
 
 impl ExecutionRules {
@@ -43,7 +46,7 @@ impl Execution {
     pub(super) fn force_end(&mut self) -> Option<Executed> {
         let slot = self.record.slot.next();
         let next = &self.rules.last_recovery(slot).filter(|it| it.certificate.slot() == slot)?.next;
-        self.record.epoch = self.epoch.enter().unwrap_or(self.record.epoch);
+        self.record.epoch = self.epoch.enter(&self.rules).unwrap_or(self.record.epoch);
         self.record = forced::record_after(&self.record, next);
         self.epoch.force_end(next);
         Some(Executed {
@@ -58,12 +61,32 @@ impl Execution {
     }
 
     pub(super) fn enter_epoch(&mut self) {
-        if let Some(epoch) = self.epoch.enter() {
+        if let Some(epoch) = self.epoch.enter(&self.rules) {
             self.record.epoch = epoch;
             if self.rules.has_instances {
                 // A recovery's end slot has left them.
                 deploy::drop_acceptances(&mut self.state);
             }
+            if let Some(split) = self.epoch.last().filter(|it| it.is_split()) {
+                self.keep_half(split.policy(self.rules.epochs.as_deref()).group_or_root());
+            }
+        }
+    }
+
+    /// Deletes the other half's keys. The replay table stays whole (rule `halves-continue`).
+    fn keep_half(&mut self, group: GroupId) {
+        let is_foreign = |key: &&[u8]| {
+            self.service
+                .tenant_of(key)
+                .is_some_and(|it| !group.owns(&it) || seeded(Bug::HalfStartsEarlier))
+        };
+        let foreign: Vec<_> =
+            self.state.iter().map(|it| it.0).filter(is_foreign).map(<[u8]>::to_vec).collect();
+        for key in foreign {
+            self.state.delete(key);
+        }
+        if seeded(Bug::HalfForgetsRequests) {
+            self.replay.evict(Index(u64::MAX), UnixMillis(u64::MAX));
         }
     }
 
