@@ -4,9 +4,15 @@ use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::Authorities;
 use quorate_config::{Config, GroupPlan};
 use quorate_gateway::{GroupGateways, Status};
-use quorate_proof::{GroupId, Policy, PolicyChain, PolicyTree, SentRequest, TenantRule};
+use quorate_ledger::{FileDisk, policies};
+use quorate_proof::{
+    GroupId, GroupOrigin, Origin, Policy, PolicyChain, PolicyTree, SentRequest, TenantRule,
+};
 use serde::Serialize;
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -87,42 +93,62 @@ pub(crate) struct GroupChoice {
 }
 
 impl GroupChoice {
-    /// Whether a policy has several parts, and the option names none.
-    pub(crate) fn is_open(&self, policy: &Policy) -> bool {
-        self.group.is_none() && policy.parts().len() > 1
-    }
-
     /// Like [`Self::select`], with all known epochs.
     pub(crate) fn select_chain(
         &self,
         tree: PolicyTree,
         origin: Option<&str>,
     ) -> Result<PolicyChain, Failure> {
-        let policy = self.select(tree.root(), origin)?;
-        Ok(tree
-            .for_origin(policy.origin_text())
-            .cloned()
-            .map_or_else(|| PolicyChain::of(policy), Ok)?)
+        let parts = Vec::from_iter(tree.chains().iter().map(PolicyChain::newest));
+        Ok(tree.chains()[self.position(&parts, origin)?].clone())
+    }
+
+    /// Like [`Self::select_chain`], but a folder of a half names its group itself.
+    pub(crate) fn select_for_files(
+        &self,
+        tree: PolicyTree,
+        path: &Path,
+        origin: Option<String>,
+    ) -> Result<PolicyChain, Failure> {
+        let folders = [path.join("log"), path.join("data/log"), path.to_owned()];
+        let half = folders
+            .iter()
+            .filter(|it| it.is_dir())
+            .find_map(|it| policies::group(&FileDisk::open(it).ok()?).ok()?);
+        let of_half =
+            half.map(|group| GroupOrigin { base: tree.root().origin().clone(), group }.to_string());
+        self.select_chain(tree, of_half.or(origin).as_deref())
     }
 
     /// Returns the named part of a policy, or else its only one, or else the one with `origin`.
     pub(crate) fn select(&self, policy: &Policy, origin: Option<&str>) -> Result<Policy, Failure> {
-        let part = match (&self.group, policy.parts()) {
-            (Some(name), parts) => GroupId::parse(&name.to_ascii_lowercase())
-                .and_then(|group| parts.iter().find(|it| it.group() == Some(group))),
-            (None, [only]) => Some(only),
-            (None, _) => origin.and_then(|it| policy.for_origin(it)),
+        Ok(policy.parts()[self.position(&Vec::from_iter(policy.parts()), origin)?].clone())
+    }
+
+    /// A half selects its parent, whose log it continues.
+    fn position(&self, parts: &[&Policy], origin: Option<&str>) -> Result<usize, Failure> {
+        let named = self.group.as_ref().and_then(|it| GroupId::parse(&it.to_ascii_lowercase()));
+        let actual = origin.and_then(|it| group_of(parts, it));
+        let find = |group: GroupId| parts.iter().position(|it| it.group_or_root().overlaps(group));
+        let part = match (&self.group, parts) {
+            (Some(_), _) => named
+                .filter(|group| {
+                    actual.is_some_and(|it| it.is_within(*group))
+                        || parts.iter().any(|it| it.group() == Some(*group))
+                })
+                .map(|it| it.max(actual.unwrap_or(it)))
+                .and_then(find),
+            (None, [_]) => Some(0),
+            (None, _) => actual.and_then(find),
         };
-        let actual = origin.and_then(|it| policy.for_origin(it)?.group());
-        if let Some((named, actual)) =
-            part.and_then(Policy::group).zip(actual).filter(|it| it.0 != it.1)
-        {
+        if let Some((named, actual)) = named.zip(actual).filter(|it| !it.0.overlaps(it.1)) {
             return Err(Failure::not_verified(
                 "origin-differs",
                 format!("this belongs to {actual}, not to {named}"),
             ));
         }
-        part.cloned().ok_or_else(|| match (names(policy).join(", "), origin) {
+        let names = Vec::from_iter(parts.iter().filter_map(|it| Some(it.group()?.to_string())));
+        part.ok_or_else(|| match (names.join(", "), origin) {
             (names, _) if names.is_empty() => {
                 Failure::usage("group-needed", "this policy has no groups").hint("omit --group")
             }
@@ -136,6 +162,13 @@ impl GroupChoice {
             }
         })
     }
+}
+
+/// Returns the group of a log, if it belongs to the chain of these policies.
+pub(crate) fn group_of(parts: &[&Policy], origin: &str) -> Option<GroupId> {
+    let plain = || Some(GroupOrigin { base: Origin::parse(origin).ok()?, group: GroupId::ROOT });
+    let GroupOrigin { base, group } = GroupOrigin::parse(origin).or_else(plain)?;
+    parts.iter().any(|it| *it.origin() == base).then_some(group)
 }
 
 /// Returns the names of a policy's groups.
@@ -256,7 +289,7 @@ pub(crate) fn summary_text(all: &[GroupSummary]) -> String {
 }
 
 /// Describes a group's share of the tenants.
-pub(crate) fn share_text(name: &str) -> String {
+pub(crate) fn share_text(name: &str, since: Option<u64>) -> String {
     let share = match GroupId::parse(name).filter(|it| *it != GroupId::ORDER).map(GroupId::bits) {
         None => "none".to_owned(),
         Some(0) => "all".to_owned(),
@@ -264,5 +297,6 @@ pub(crate) fn share_text(name: &str) -> String {
         Some(2) => "a quarter".to_owned(),
         Some(bits) => format!("1/{}", 1_u64 << bits),
     };
-    format!("{name}, {share} of the tenants")
+    let since = since.map(|it| format!(", since entry {it}")).unwrap_or_default();
+    format!("{name}, {share} of the tenants{since}")
 }

@@ -1,6 +1,7 @@
 //! What the commands that change members share.
 
 use crate::{Console, Exit, Failure, files, http, operations, status};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::{
     Config, ConfigError, Participation,
@@ -8,8 +9,13 @@ use quorate_config::{
 };
 use quorate_gateway::{Status, proposals::Proposals};
 use quorate_proof::NextEpoch;
-use quorate_replica::epochs::{approval::is_quorum, approval::required_members, staying};
+use quorate_replica::epochs::{
+    Approvals,
+    approval::{REQUEST_BYTES_MAX, is_quorum, required_members},
+    staying,
+};
 use quorate_system::clock::wall_clock;
+use quorate_types::Wire;
 use serde_json::json;
 use std::path::Path;
 
@@ -51,7 +57,10 @@ impl OwnReplica {
         let config = &self.config;
         let after = check_next(config, next).map_err(refusal)?;
         let status = status::fetch(&Authorities::of_system(), &self.listener).await?;
-        let mut warnings = warnings(config, &after, &status);
+        let mut warnings = match &after[..] {
+            [only] => warnings(config, only, &status),
+            halves => split_warnings(config, halves),
+        };
         for id in self.proposals().await?.needs_upgrade {
             warnings.push(format!(
                 "r{id} runs an earlier release: upgrade it, or stop it if it leaves"
@@ -128,10 +137,36 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
     all
 }
 
+fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
+    let mut all = Vec::new();
+    for half in halves {
+        all.extend(
+            concentrations(half)
+                .iter()
+                .map(|it| format!("in {}, {it}", half.policy().group_or_root())),
+        );
+    }
+    all.push(
+        "afterwards, give clients the new policy: those of releases up to 0.4.0 need it, and \
+ with an older one, a half that has its keys can forge the other's responses"
+            .to_owned(),
+    );
+    if config.program().is_some() {
+        all.push(
+            "both halves know the programs' secret; afterwards, run `propose renew \
+         --new-secret` in \
+ each"
+                .to_owned(),
+        );
+    }
+    all
+}
+
 /// Says whether clients that follow no changes can keep the first policy.
 fn released_clients(config: &Config, after: &Config) -> Option<&'static str> {
     let first = config.policies().first();
-    let lasts = !after.committee().has_sites()
+    let lasts = first.origin_text() == after.policy().origin_text()
+        && !after.committee().has_sites()
         && after.layer2().is_empty()
         && is_quorum(first, staying(first, after.policy()).into_keys());
     let is_changed = after.policy().witnesses() != config.policy().witnesses()
@@ -169,4 +204,9 @@ pub(crate) async fn fetch(
 /// Keeps another member's text from controlling the terminal.
 pub(crate) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
+}
+
+/// Reads the `approvals` of an open proposal.
+pub(crate) fn decode(approvals: &str) -> Option<Approvals> {
+    Approvals::from_wire(&STANDARD.decode(approvals).ok()?, REQUEST_BYTES_MAX).ok()
 }

@@ -5,16 +5,19 @@ use crate::{
     trust::{pin_failure, trust_failure},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_client::{Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, plain_with};
+use quorate_client::{
+    Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, Url, plain_with,
+};
+use quorate_config::{Config, MembershipConfig};
 use quorate_ledger::FileDisk;
 use quorate_proof::{
-    MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse, Strict,
-    TlogProof,
+    GroupId, MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse,
+    Strict, TlogProof,
     read::has_read_proof,
     receipt::{LayerSeats, SoftReceipt, final_receipt},
 };
 use quorate_types::Epoch;
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -68,7 +71,8 @@ pub(crate) async fn follow(
     })?;
     let mut merged = tree.clone();
     merged.merge(&served)?;
-    for (known, chain) in tree.clone().chains().iter().zip(merged.chains()) {
+    let (mut confirmed, mut shared) = (tree.clone(), BTreeMap::<_, PolicyTree>::new());
+    for chain in merged.chains() {
         let next =
             served.for_origin(chain.newest().origin_text()).and_then(|it| it.end_of(chain.epoch()));
         if next.is_some_and(|it| it.is_recovery()) {
@@ -81,15 +85,37 @@ pub(crate) async fn follow(
             )
             .hint("get the new policy.txt from the operators, on a channel that you trust"));
         }
+        let Some(known) = tree.overlapping(chain.group()).next() else { continue };
         let first_trusted = MembershipLine::epoch_of(known.first())?;
-        let confirmed = match confirm_before(first_trusted, chain, endpoint, authorities).await {
-            Ok(()) => Some(chain.clone()),
-            // A gateway can prove only its own group's entries.
-            Err(_) if merged.chains().len() > 1 => chain.since(first_trusted),
+        let mut result = confirm_before(first_trusted, chain, endpoint, authorities).await;
+        // A gateway can prove only its own group's entries, but halves share their past.
+        let shares_past = chain.first().group() != known.first().group();
+        let newest = chain.successors().next_back().filter(|_| shares_past);
+        for member in
+            newest.and_then(|it| MembershipConfig::of(it).ok()).iter().flat_map(|it| &it.members)
+        {
+            if result.is_err()
+                && let Ok(url) = Url::parse(&member.gateway)
+            {
+                result = confirm_before(first_trusted, chain, &url.endpoint, authorities).await;
+            }
+        }
+        match result {
+            Ok(()) if shares_past => {
+                let branch = PolicyTree::from(chain.clone());
+                shared.entry(chain.first().group()).or_insert(branch.clone()).merge(&branch)?;
+            }
+            Ok(()) => confirmed.merge(&chain.clone().into())?,
+            Err(_) if merged.chains().len() > 1 && !shares_past => {
+                chain.since(first_trusted).map_or(Ok(()), |it| confirmed.merge(&it.into()))?
+            }
             Err(failure) => return Err(failure),
-        };
-        confirmed.map_or(Ok(()), |it| tree.merge(&it.into()))?;
+        }
     }
+    for part in shared.values() {
+        confirmed.merge(part)?;
+    }
+    *tree = confirmed;
     Ok(())
 }
 
@@ -129,14 +155,32 @@ pub(crate) async fn fetch_proof(
 pub(crate) fn add_stored(chain: &mut PolicyChain, disk: &FileDisk) -> Result<(), Failure> {
     let text = quorate_ledger::policies::read(disk)
         .map_err(|error| Failure::failed(error.code(), error))?;
-    add_related(chain, text.map(|it| PolicyTree::parse(&it, &Strict)).transpose()?)
+    let half = quorate_ledger::policies::group(disk)
+        .map_err(|error| Failure::failed(error.code(), error))?;
+    add_related(chain, text.map(|it| PolicyTree::parse(&it, &Strict)).transpose()?, half)
 }
 
+/// Moves a configuration past the splits that a backup can prove, into its member's half.
+pub(crate) fn with_backup(config: Config, backup: &Path) -> Result<Config, Failure> {
+    let mut chain = PolicyChain::clone(config.policies());
+    add_stored(
+        &mut chain,
+        &FileDisk::open(backup.join("log")).map_err(|it| Failure::failed(it.code(), it))?,
+    )?;
+    if chain.group() == config.policies().group() {
+        return Ok(config);
+    }
+    config.with_chain(chain).map_err(|it| Failure::usage(it.code(), it))
+}
+
+/// `half` is the group to follow at later splits.
 pub(crate) fn add_related(
     chain: &mut PolicyChain,
     other: Option<PolicyTree>,
+    half: Option<GroupId>,
 ) -> Result<(), Failure> {
-    match other.and_then(|it| Some(chain.merge(it.for_origin(chain.newest().origin_text())?))) {
+    let group = half.filter(|it| it.is_within(chain.group())).unwrap_or(chain.group());
+    match other.and_then(|it| Some(chain.merge(it.overlapping(group).next()?))) {
         None | Some(Ok(()) | Err(PolicyChainError::Unrelated)) => Ok(()),
         Some(Err(error)) => Err(error.into()),
     }
@@ -193,7 +237,9 @@ pub(crate) fn advance_pins(tree: &PolicyTree, endpoints: &[Endpoint], console: &
     };
     let is_earlier = |pinned: Policy| {
         pinned != current
-            && pinned.parts().len() == current.parts().len()
+            && tree.chains().iter().all(|chain| {
+                pinned.parts().iter().any(|it| chain.group().is_within(it.group_or_root()))
+            })
             && pinned.parts().iter().all(is_known)
     };
     for endpoint in endpoints {

@@ -9,6 +9,7 @@ mod bounds;
 mod counter;
 pub(crate) mod epochs;
 pub(crate) mod groups;
+pub(crate) mod halves;
 mod instance;
 mod layer2;
 mod log;

@@ -222,6 +222,9 @@ pub struct Status {
     /// This replica's group, if the chain has groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<String>,
+    /// The first entry of that group, if it comes from a split.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group_since: Option<u64>,
     /// All groups, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupGateways>,

@@ -13,7 +13,7 @@ use crate::{
     well_known::{self, PLAIN_TEXT, Page},
 };
 use http::{HeaderMap, HeaderValue};
-use quorate_proof::{GroupId, Policy, ReadKind, certificate::with_certificate, read::READ};
+use quorate_proof::{GroupId, GroupOrigin, ReadKind, certificate::with_certificate, read::READ};
 use quorate_types::{Proven, Refusal, Request};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -65,80 +65,108 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
     }
 
     async fn forward(&self, call: Call<'_>, request: Request, permits: Permits) -> Forwarded {
-        let Some(own) = self.backend.policy().and_then(|it| it.group()) else {
-            return self
-                .answer(call, request, permits, ProofPreference::from_headers(&call.head.headers))
-                .await;
+        let (backend, headers, policy) =
+            (self.backend.clone(), &call.head.headers, self.backend.policy());
+        let hops = match policy.as_ref().and_then(|it| it.group()) {
+            Some(_) => hops(headers)?,
+            None => hops(headers).unwrap_or(0),
         };
-        let (hops, other) = (hops(&call.head.headers)?, self.backend.route(&request)?);
-        // A link to the proof would name another entry at another group's gateway. The header
-        // `Prefer` stays as the client sent it, because the proof binds it.
-        let preference = match ProofPreference::from_headers(&call.head.headers) {
-            Some(ProofPreference::Link) if hops == 0 && other.is_none() && own != GroupId::ROOT => {
-                None
+        let other = backend.route(&request)?;
+        if other.is_some() {
+            permits.in_flight.permit.check_may_forward(&permits.body_permit, call.limits)?;
+        }
+        let errand = Errand {
+            limit: call.limits.certify_timeout_for(request.body.len()),
+            read: read_kind(headers)?,
+            request,
+            hops,
+        };
+        let (Answer { mut proven, timing, other }, in_flight) =
+            permits.hold_during(errand.run(backend, other)).await?;
+        let now = self.backend.policy();
+        let own = now.as_ref().and_then(|it| it.group());
+        let mut preference = ProofPreference::from_headers(headers);
+        if let Some(own) = own {
+            preference = preference_in_group(preference, own, hops, other.is_some());
+        }
+        if preference == Some(ProofPreference::Certificate) && other.is_none() {
+            // If the members have changed meanwhile, either policy may have signed.
+            let lasting = policy.zip(now).filter(|it| Arc::ptr_eq(&it.0, &it.1));
+            match lasting.and_then(|it| with_certificate(&it.0, &proven.proof)) {
+                Some(shorter) => proven.proof = shorter,
+                None => preference = Some(ProofPreference::Inline),
             }
-            asked if hops == 0 && other.is_none() => asked,
-            asked @ Some(ProofPreference::None) if hops == 0 => asked,
-            asked @ Some(ProofPreference::Certificate) => asked,
-            _ => Some(ProofPreference::Inline),
-        };
-        let (mut reply, in_flight) = match other {
-            None => self.answer(call, request, permits, preference).await?,
-            Some(group) => {
-                permits.in_flight.permit.check_may_forward(&permits.body_permit, call.limits)?;
-                let (proven, in_flight) = permits
-                    .hold_during(relay(
-                        self.backend.clone(),
-                        group,
-                        request,
-                        hops,
-                        read_kind(&call.head.headers)?,
-                    ))
-                    .await?;
-                (
-                    call.writer.certified(
-                        proven,
-                        None,
-                        call.head.method.as_str(),
-                        call.origin,
-                        preference,
-                    )?,
-                    in_flight,
-                )
-            }
-        };
-        if let Ok(group) = HeaderValue::try_from(other.unwrap_or(own).to_string()) {
+        }
+        // The other group may have split.
+        let signer = other.and_then(|_| proven.proof.lines().find_map(GroupOrigin::parse));
+        let group = signer.map(|it| it.group).or(other).or(own);
+        let mut reply = call.writer.certified(
+            proven,
+            timing,
+            call.head.method.as_str(),
+            call.origin,
+            preference,
+        )?;
+        if let Some(Ok(group)) = group.map(|it| HeaderValue::try_from(it.to_string())) {
             reply.0.headers_mut().insert("quorate-group", group);
         }
         Ok((reply, in_flight))
     }
 }
 
-impl<B: Backend> ReplicaHandler<B> {
-    async fn answer(
-        &self,
-        call: Call<'_>,
-        request: Request,
-        permits: Permits,
-        mut preference: Option<ProofPreference>,
-    ) -> Forwarded {
-        let limit = call.limits.certify_timeout_for(request.body.len());
-        let policy = self.backend.policy();
-        let ordering = order(self.backend.clone(), limit, request, read_kind(&call.head.headers)?);
-        let (TimedResponse { mut proven, timing }, in_flight) =
-            permits.hold_during(ordering).await?;
-        if preference == Some(ProofPreference::Certificate) {
-            // If the members have changed meanwhile, either policy may have signed.
-            let lasts =
-                |it: &Arc<Policy>| self.backend.policy().is_some_and(|now| Arc::ptr_eq(it, &now));
-            match policy.filter(lasts).and_then(|policy| with_certificate(&policy, &proven.proof)) {
-                Some(shorter) => proven.proof = shorter,
-                None => preference = Some(ProofPreference::Inline),
-            }
-        }
-        let method = call.head.method.as_str();
-        let reply = call.writer.certified(proven, Some(timing), method, call.origin, preference)?;
-        Ok((reply, in_flight))
+/// A link to the proof would name another entry at another group's gateway. The header `Prefer`
+/// stays as the client sent it, because the proof binds it.
+fn preference_in_group(
+    asked: Option<ProofPreference>,
+    own: GroupId,
+    hops: u8,
+    is_relayed: bool,
+) -> Option<ProofPreference> {
+    match asked {
+        Some(ProofPreference::Link) if hops == 0 && !is_relayed && own != GroupId::ROOT => None,
+        _ if hops == 0 && !is_relayed => asked,
+        Some(ProofPreference::None) if hops == 0 => asked,
+        Some(ProofPreference::Certificate) => asked,
+        _ => Some(ProofPreference::Inline),
+    }
+}
+
+/// A request on its way to the group that owns it.
+struct Errand {
+    request: Request,
+    read: Option<ReadKind>,
+    hops: u8,
+    limit: Duration,
+}
+
+struct Answer {
+    proven: Proven,
+    timing: Option<Timing>,
+    /// The group to which the request was relayed.
+    other: Option<GroupId>,
+}
+
+impl Errand {
+    async fn run(self, backend: impl Backend, other: Option<GroupId>) -> Result<Answer, Refusal> {
+        let Self { request, read, hops, limit } = self;
+        let group = match other {
+            Some(group) => group,
+            None => match order(backend.clone(), limit, request.clone(), read).await {
+                // This group has split, and the other half may get the request.
+                Err(refusal) if refusal.code == codes::GROUP_WRONG.name => {
+                    backend.route(&request)?.ok_or(refusal)?
+                }
+                ordered => {
+                    return ordered.map(|it| Answer {
+                        proven: it.proven,
+                        timing: Some(it.timing),
+                        other,
+                    });
+                }
+            },
+        };
+        let proven = Box::pin(relay(backend, group, request, hops, read)).await?;
+        Ok(Answer { proven, timing: None, other: Some(group) })
     }
 }
 

@@ -24,7 +24,7 @@ pub struct OpenProposal {
     pub accepted: Vec<u16>,
     /// How many must.
     pub needed: usize,
-    /// The next members who are ready.
+    /// The next members who are ready. In a split, they go by their current ids.
     pub ready: Vec<u16>,
     /// Those who must be, and are not.
     pub waiting: Vec<AwaitedMember>,
@@ -32,7 +32,7 @@ pub struct OpenProposal {
     pub reason: Option<String>,
     /// The error code of that reason.
     pub code: Option<String>,
-    /// The next policy.
+    /// The next policy, or that of the first half.
     pub policy: String,
     /// The next membership config.
     pub config: String,
@@ -44,7 +44,7 @@ pub struct OpenProposal {
 /// A member for whom a proposal waits.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct AwaitedMember {
-    /// Its id in the next epoch.
+    /// Its id in the next epoch, or in a split its current one.
     pub replica: u16,
     /// Its current gateway, which knows the reason.
     pub gateway: Option<String>,

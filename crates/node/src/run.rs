@@ -8,12 +8,10 @@ mod replica;
 pub use crate::process::{Ended, RunOptions};
 
 use crate::{
-    api::{backend::Node, current::CurrentNode, router},
+    api::{backend::Node, current::CurrentNode},
     counter::CounterProcess,
     error::{RunError, fatal::Fatal},
-    process::{
-        SHUTDOWN_TIMEOUT, Stopping, bind, descriptors, drain, load_certificate, run_until_stopped,
-    },
+    process::{SHUTDOWN_TIMEOUT, Stopping, bind, drain, load_certificate, run_until_stopped},
     storage::{
         full_disk::retry_while_full,
         keys::{erase_keys, load_keys},
@@ -95,11 +93,7 @@ impl Running {
             RunningEpoch::start(config, &lasting, Beginning { service, votes, previous: None })?;
         let (node, current) = watch::channel(epoch.node.clone());
         let limits = config.file().limits.clone();
-        let allowed = descriptors::connection_limits(
-            config.committee().n(),
-            router::connections(config),
-            limits.connections_max,
-        );
+        let allowed = lasting.connections;
         let gateway_config = GatewayConfig {
             aliases: config.file().aliases.clone(),
             cors_origins: config.file().cors_origins.clone(),

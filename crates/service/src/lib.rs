@@ -83,8 +83,9 @@ pub trait Service: Send {
     /// may be repeated, and earlier entries may still follow. Few services need it.
     fn on_epoch(&mut self, _first: Index, _policy: &str) {}
 
-    /// Returns the tenant to which a key of the state belongs. When a group splits, each half deletes
-    /// the keys of the other's tenants, and keeps those without one. The results must never change.
+    /// Returns the tenant to which a key of the state belongs. When a group splits, each half
+    /// deletes the keys of the other's tenants, and keeps those without one. The results must never
+    /// change.
     fn tenant_of(&self, _key: &[u8]) -> Option<Vec<u8>> {
         None
     }

@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Client, Endpoint, Options};
 use quorate_ledger::{TileKind, TilePath};
 use quorate_proof::{
-    Checkpoint, Policy, PolicyChain, PolicyTree, Strict, Witnessed, verify_checkpoint,
+    Checkpoint, GroupId, Policy, PolicyChain, PolicyTree, Strict, Witnessed, verify_checkpoint,
 };
 use quorate_types::{
     ClientSignature, Digest, Exchange, Head, PublicKey, Request, Response, Salt, Signature,
@@ -68,7 +68,22 @@ impl LogSource {
                 let page =
                     fetch_with_retries(&gateway.client, &gateway.endpoint, "policies").await?;
                 let parse = || PolicyTree::parse(&String::from_utf8_lossy(&page.body), &Strict);
-                add_related(&mut policies, (page.status == 200).then(parse).transpose()?)?;
+                let served = (page.status == 200).then(parse).transpose()?;
+                let page = match served
+                    .as_ref()
+                    .is_some_and(|it| it.overlapping(policies.group()).count() > 1)
+                {
+                    true => {
+                        fetch_with_retries(&gateway.client, &gateway.endpoint, "status").await?.body
+                    }
+                    false => Default::default(),
+                };
+                let status: serde_json::Value = serde_json::from_slice(&page).unwrap_or_default();
+                add_related(
+                    &mut policies,
+                    served,
+                    status["group"].as_str().and_then(GroupId::parse),
+                )?;
             }
         }
         Ok(policies)

@@ -233,7 +233,7 @@ impl<'a> LogWalk<'a> {
             let exchange = exchange
                 .as_ref()
                 .ok_or_else(|| Finding::at(index, "audit-exchange", "its exchange is missing"))?;
-            check_exchange(self.policies.first(), &digest, exchange)
+            check_exchange(self.policies.covering(index + 1), &digest, exchange)
                 .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
             self.summary.exchanges += 1;
             self.acceptances.read(Index(index), exchange);

@@ -7,7 +7,6 @@ use crate::{
 };
 use quorate_config::joint::change::{Accepted, id_of};
 use quorate_gateway::proposals::OpenProposal;
-use quorate_proof::{EpochKind, NextEpoch, Successor};
 use quorate_system::clock::wall_clock;
 use serde_json::json;
 use std::{
@@ -61,18 +60,17 @@ impl Accept {
 
     async fn attempt(&self, own: &OwnReplica, console: &Console) -> Result<Exit, Failure> {
         let found = own.proposals().await?.proposals.into_iter().find(|it| it.proposal == self.id);
-        let OpenProposal { policy, config, reason, .. } = found.ok_or_else(|| {
+        let OpenProposal { approvals, reason, .. } = found.ok_or_else(|| {
             Failure::failed("proposal-unknown", "your replica knows no open proposal with this ID")
                 .hint(
                     "it may be mistyped, withdrawn, expired or overtaken; see `quorate proposals`",
                 )
         })?;
-        let next =
-            NextEpoch { kind: EpochKind::Next, successors: vec![Successor { policy, config }] };
+        let next = crate::members::decode(&approvals).map(|it| it.next);
         // The replica serves no texts of a proposal that it refuses.
-        if id_of(&next) != self.id {
+        let Some(next) = next.filter(|it| id_of(it) == self.id) else {
             return Err(Failure::usage("proposal-invalid", printable(&reason.unwrap_or_default())));
-        }
+        };
         own.accept(&next, console).await
     }
 }

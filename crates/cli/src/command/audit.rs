@@ -195,7 +195,7 @@ impl Audit {
         })?;
         let chain = crate::policies::read(&file)?;
         let origin = (chain.chains().len() > 1).then(|| self.origin_of_files()).flatten();
-        self.group.select_chain(chain, origin.as_deref())
+        self.group.select_for_files(chain, Path::new(&self.source), origin)
     }
 
     /// Returns the origin that a backup names, or a configuration that is given or near the folder.
@@ -230,12 +230,14 @@ impl Audit {
         files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
         let trusted = self.policy.find(&endpoint).await?;
-        let origin = match trusted.policy.parts().len() > 1 {
+        let origin = match trusted.policy.parts().len() > 1 || self.group.group.is_some() {
             true => Some(status::fetch(&self.policy.authorities(), &endpoint).await?.origin),
             false => None,
         };
         let policy = self.group.select(&trusted.policy, origin.as_deref()).map_err(|failure| {
-            let is_sibling = origin.is_some_and(|it| trusted.policy.for_origin(&it).is_some());
+            let is_sibling = origin.is_some_and(|it| {
+                crate::groups::group_of(&Vec::from_iter(trusted.policy.parts()), &it).is_some()
+            });
             if is_sibling && failure.code == "origin-differs" {
                 self.other_group()
             } else {

@@ -8,13 +8,10 @@ use crate::{
     setup::{ProgramArguments, failure, print_tls_advice},
     trust::PolicyArgument,
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Endpoint;
 use quorate_config::{InitError, joint::late::LateMember};
 use quorate_host::program::Preamble;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
-use quorate_replica::epochs::approval::{Approvals, REQUEST_BYTES_MAX};
-use quorate_types::Wire;
 use serde_json::json;
 use std::{
     path::PathBuf,
@@ -143,9 +140,7 @@ impl Join {
         let authorities = self.policy.authorities();
         policies::follow(chain, endpoint, &authorities).await?;
         let open = crate::members::fetch(&authorities, endpoint).await?.proposals;
-        let mut signed = open.iter().filter_map(|it| {
-            Approvals::from_wire(&STANDARD.decode(&it.approvals).ok()?, REQUEST_BYTES_MAX).ok()
-        });
+        let mut signed = open.iter().filter_map(|it| crate::members::decode(&it.approvals));
         let current = chain.chains().iter().map(PolicyChain::newest);
         let accepted = signed.find(|it| {
             current

@@ -3,7 +3,7 @@
 use crate::{Console, Exit, Failure, members::OwnReplica, runtime::block_on, setup::failure};
 use quorate_config::{
     Config,
-    joint::change::{Change, propose},
+    joint::change::{Change, Split, propose},
 };
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
@@ -114,6 +114,19 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
+    /// Divide the members and the tenants into two groups. This cannot be undone
+    #[command(
+        hide = true,
+        after_help = "Examples:\n  quorate propose split --config \
+ replica/quorate.toml"
+    )]
+    Split {
+        /// The members of the second half. By default, each organisation's go to both in turn
+        #[arg(long, value_name = "REPLICAS", value_delimiter = ',', value_parser = parse_replica)]
+        second: Vec<ReplicaId>,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
@@ -167,6 +180,9 @@ impl Propose {
                 (Change::Sequencer { leaves: Some(sequencer), member: Some(member) }, common)
             }
             Self::Layer2Version { highest, common } => (Change::LayerVersion(highest), common),
+            Self::Split { second, common } => {
+                (Change::Split(Split { second: second.into_iter().collect() }), common)
+            }
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)

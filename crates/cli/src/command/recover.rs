@@ -59,6 +59,7 @@ impl Recover {
         let old = files::load_config(&self.config)?;
         files::check_exists(&self.from)?;
         let manifest = Manifest::read_and_check(&self.from)?;
+        let old = policies::with_backup(old, &self.from)?;
         check_origin(&manifest.origin, old.policy())?;
         let service = Some(old.file().service.as_str());
         block_on(audit::audit_folder(

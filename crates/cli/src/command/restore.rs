@@ -52,7 +52,10 @@ impl Restore {
         }
         self.check_backup_exists()?;
         let manifest = Manifest::read_and_check(&self.backup)?;
-        check_origin(&manifest.origin, config.policy())?;
+        let config = crate::policies::with_backup(config, &self.backup)?;
+        // A half continues the log of its ancestors.
+        let ancestor = config.policies().policies().find(|it| it.origin_text() == manifest.origin);
+        check_origin(&manifest.origin, ancestor.unwrap_or(config.policy()))?;
         let (services, service) = (program.services(), Some(config.file().service.as_str()));
         let (configured, saved) = (&config.file().service, &manifest.service);
         let changed = (configured != saved).then(|| {

@@ -99,7 +99,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     line("service", status.service.clone());
     line("ready", ready_text(status));
     if let Some(group) = &status.group {
-        line("group", groups::share_text(group));
+        line("group", groups::share_text(group, status.group_since));
         line("groups", groups::summary_text(groups));
     }
     line("view", sites::view_text(status.view, status.primary, &status.sites));

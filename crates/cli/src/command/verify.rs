@@ -93,7 +93,7 @@ impl Verify {
         console: &Console,
     ) -> Result<AnyReport, Failure> {
         let mut chain = self.policy.read_chain()?;
-        if !self.group.is_open(chain.root()) {
+        if self.group.group.is_some() {
             chain = self.group.select_chain(chain, None)?.into();
         }
         let (saved_request, saved_response) =

@@ -1,6 +1,7 @@
 //! Changes of members, with real processes.
 
 mod modes;
+mod split;
 
 use crate::{
     binary::{Run, User},

@@ -1,6 +1,8 @@
 //! The configuration of later epochs. A membership config overrides the members in `quorate.toml`.
 
-use super::{Config, ConfigError, ConfigFile, Layer2Membership, public_urls, read_text};
+use super::{
+    Config, ConfigError, ConfigFile, Layer2Membership, halves::Half, public_urls, read_text,
+};
 use crate::member::{Member, MemberFile, parse_members};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
@@ -30,6 +32,8 @@ pub struct MembershipConfig {
     pub previous: Vec<MemberFile>,
     /// The sequencers, if the chain has layer 2.
     pub layer2: Option<Layer2Membership>,
+    /// The group, from its first split on.
+    pub group: Option<Half>,
 }
 
 impl MembershipConfig {
@@ -42,7 +46,7 @@ impl MembershipConfig {
 
     /// Reads the configs of a chain, from epoch 1 on.
     pub fn all(chain: &PolicyChain) -> Result<Vec<Self>, ConfigError> {
-        chain.proofs().flat_map(|it| &it.next.successors).map(Self::of).collect()
+        chain.successors().map(Self::of).collect()
     }
 }
 
@@ -146,20 +150,24 @@ impl Config {
         &self,
         membership: MembershipConfig,
     ) -> Result<Self, ConfigError> {
-        let MembershipConfig { members, public_urls, layer2, .. } = &membership;
-        let config = self.with_members(members, public_urls, layer2.as_ref())?;
+        let config = self.with_members(&membership.members, Some(&membership))?;
         Ok(Self { membership: Some(membership.into()), ..config })
     }
 
     pub(super) fn with_members(
         &self,
         members: &[MemberFile],
-        urls: &[String],
-        layer2: Option<&Layer2Membership>,
+        membership: Option<&MembershipConfig>,
     ) -> Result<Self, ConfigError> {
         let local = self.local_file().clone();
         let mut file = ConfigFile { members: members.to_vec(), ..local.clone() };
-        layer2.into_iter().for_each(|it| it.apply(&mut file));
+        if let Some(MembershipConfig { public_urls, layer2, group, .. }) = membership {
+            layer2.iter().for_each(|it| it.apply(&mut file));
+            group.iter().for_each(|it| it.apply(&mut file));
+            if file.public_urls.is_empty() {
+                file.public_urls.clone_from(public_urls);
+            }
+        }
         for member in &mut file.members {
             // Operators may reach each other through tunnels or private networks.
             let is_same = |it: &&MemberFile| {
@@ -176,9 +184,7 @@ impl Config {
         file.counter_identities =
             members.iter().filter_map(|it| it.counter_identity.clone()).collect();
         file.wan_peers.retain(|it| usize::from(*it) < members.len());
-        if file.public_urls.is_empty() {
-            file.public_urls = urls.to_vec();
-        }
+
         Ok(Self { local: Some(local.into()), ..Self::check_either(file, self.folder.clone())? })
     }
 
@@ -235,23 +241,21 @@ impl Config {
         tree: PolicyTree,
         joining: Option<NextEpoch>,
     ) -> Result<Self, ConfigError> {
-        let Some(chain) =
-            tree.for_group(self.policy.group()).filter(|it| it.at(Epoch(0)).is_some()).cloned()
+        let Some(chain) = self
+            .own_branch(&tree, joining.as_ref())
+            .filter(|it| it.at(Epoch(0)).is_some())
+            .cloned()
         else {
             let message = "a replica's policy file must begin at epoch 0 of its group; \
                            write it with `quorate policy chain`"
                 .to_owned();
             return Err(ConfigError::Referenced { code: "config-policy-differs", message });
         };
-        let Some(successor) = chain.proofs().next_back().and_then(|it| it.next.successors.first())
-        else {
+        let Some(successor) = chain.successors().next_back() else {
             if let Some(next) = &joining {
                 // A new member's own file lists the next members.
-                self = self.with_members(
-                    &MembershipConfig::of(&next.successors[0])?.previous,
-                    &[],
-                    None,
-                )?;
+                self =
+                    self.with_members(&MembershipConfig::of(&next.successors[0])?.previous, None)?;
             }
             let path = self.folder.join(self.file.policy.clone().unwrap_or_default());
             self.check_policy_text(tree.root().text().to_owned(), path)?;

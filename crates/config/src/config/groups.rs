@@ -1,7 +1,10 @@
 //! Defines and checks `[groups]`, which makes a cluster one of a chain's groups.
 
 use super::{Config, ConfigError, ConfigFile, MembershipConfig, invalid};
-use crate::member::{MemberFile, parse_url};
+use crate::{
+    init::groups::organisation,
+    member::{MemberFile, parse_url},
+};
 use quorate_groups::{RingLine, Rounds};
 use quorate_proof::{ChainRules, GroupId, Policy, PolicyChain, PolicyTree, TenantRule, Tolerance};
 use quorate_protocol::{EngineKind, ring::rules::RingSettings};
@@ -40,7 +43,7 @@ pub struct GroupsTable {
     /// each other group. Fixed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rings: Vec<String>,
-    /// The URLs of each group's gateways, the preferred one first.
+    /// The URLs of each group's gateways, the preferred one first. Those of a half are optional.
     pub gateways: BTreeMap<String, Vec<String>>,
 }
 
@@ -147,9 +150,17 @@ impl Config {
         };
         let names: Vec<_> =
             bundle.parts().iter().filter_map(|it| Some(it.group()?.to_string())).collect();
-        if !gateways.keys().eq(&names) || gateways.values().any(Vec::is_empty) {
+        let is_known = |name: &String| {
+            GroupId::parse(name).is_some_and(|group| {
+                bundle.parts().iter().any(|it| group.is_within(it.group_or_root()))
+            })
+        };
+        if !names.iter().all(|it| gateways.contains_key(it))
+            || !gateways.keys().all(is_known)
+            || gateways.values().any(Vec::is_empty)
+        {
             return refuse(format!(
-                "`groups.gateways` must list URLs for exactly {}",
+                "`groups.gateways` must list URLs for exactly {}, and may list their halves",
                 names.join(", ")
             ));
         }
@@ -180,10 +191,11 @@ impl Config {
         urls.retain(|url| {
             lists(&newest.members, url) || !configs.iter().any(|it| lists(&it.previous, url))
         });
-        let published =
-            newest.members.iter().take(chain.newest().witnesses().len()).map(|it| &it.gateway);
+        let members = newest.members.iter().take(chain.newest().witnesses().len());
+        let name = self.members.get(self.me().position()).map_or("", |it| &it.name);
+        let published = preferred(members.collect(), self.me().position(), name);
         urls.extend(Vec::from_iter(
-            published.filter(|it| !urls.contains(it) && parse_url(it).is_some()).cloned(),
+            published.filter(|it| !urls.contains(it) && parse_url(it).is_some()),
         ));
         urls
     }
@@ -228,4 +240,16 @@ impl Config {
             _ => Ok(()),
         }
     }
+}
+
+/// Orders a group's gateways for another group's member: first those of its organisation.
+pub(crate) fn preferred(
+    mut members: Vec<&MemberFile>,
+    id: usize,
+    name: &str,
+) -> impl Iterator<Item = String> {
+    let turn = id.checked_rem(members.len()).unwrap_or(0);
+    members.rotate_left(turn);
+    members.sort_by_key(|it| organisation(&it.name) != organisation(name));
+    members.into_iter().map(|it| it.gateway.clone())
 }

@@ -26,16 +26,27 @@ pub enum Participation {
 pub(crate) struct ProposalFile {
     policy: String,
     config: String,
+    /// In a split, the policy and the config of the second half.
+    second: Option<[String; 2]>,
 }
 
 impl ProposalFile {
     pub(crate) fn of(next: &NextEpoch) -> Self {
         let Successor { policy, config } = next.successors[0].clone();
-        Self { policy, config }
+        Self {
+            policy,
+            config,
+            second: next.successors.get(1).cloned().map(|it| [it.policy, it.config]),
+        }
     }
 
-    pub(crate) fn into_proposal(self, kind: EpochKind) -> NextEpoch {
-        NextEpoch { kind, successors: vec![Successor { policy: self.policy, config: self.config }] }
+    pub(crate) fn into_proposal(self) -> NextEpoch {
+        let kind = if self.second.is_some() { EpochKind::Split } else { EpochKind::Next };
+        let texts = [[self.policy, self.config]].into_iter().chain(self.second);
+        NextEpoch {
+            kind,
+            successors: texts.map(|[policy, config]| Successor { policy, config }).collect(),
+        }
     }
 }
 
@@ -105,7 +116,7 @@ impl Config {
         };
         let file: ProposalFile = toml::from_str(&read_text(&path)?)
             .map_err(|error| unreadable(&path, &error.message()))?;
-        Ok(Some(file.into_proposal(EpochKind::Next)))
+        Ok(Some(file.into_proposal()))
     }
 
     pub(super) fn with_participation(
@@ -130,20 +141,26 @@ impl Config {
         Ok(Self { participation, ..self })
     }
 
-    fn own_key(&self) -> Result<Option<PublicKey>, ConfigError> {
+    /// The cosigner key that the file gives to this folder's member.
+    pub(super) fn first_key(&self) -> Option<PublicKey> {
         let local = self.local_file();
-        let mut key = local
+        parse_key(&local.members.iter().find(|it| Some(it.id) == local.replica)?.cosign)
+    }
+
+    fn own_key(&self) -> Result<Option<PublicKey>, ConfigError> {
+        Ok(MembershipConfig::all(&self.policies)?
+            .iter()
+            .fold(self.first_key(), |key, it| it.renewed(key)))
+    }
+}
+
+impl MembershipConfig {
+    /// The cosigner key that follows this one, which is the same unless its member rotates it.
+    pub(super) fn renewed(&self, key: Option<PublicKey>) -> Option<PublicKey> {
+        let renewed = self
             .members
             .iter()
-            .find(|it| Some(it.id) == local.replica)
-            .and_then(|it| parse_key(&it.cosign));
-        for config in MembershipConfig::all(&self.policies)? {
-            let renewed = config
-                .members
-                .iter()
-                .find(|it| it.renews.as_deref().is_some_and(|old| parse_key(old) == key));
-            key = renewed.map_or(key, |it| parse_key(&it.cosign));
-        }
-        Ok(key)
+            .find(|it| it.renews.as_deref().is_some_and(|old| parse_key(old) == key));
+        renewed.map_or(key, |it| parse_key(&it.cosign))
     }
 }

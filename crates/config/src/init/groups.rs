@@ -6,7 +6,10 @@
 use crate::{
     config::{
         Config, ConfigError, ConfigFile, GroupsTable, OrderingTable, PROGRAM_SERVICE,
-        groups::KV_TENANTS, is_external, public_urls::all_urls, window_max,
+        groups::{KV_TENANTS, preferred},
+        is_external,
+        public_urls::all_urls,
+        window_max,
     },
     member::{MemberFile, parse_members},
 };
@@ -152,11 +155,8 @@ impl<'a> Division<'a> {
         };
         let offset = self.offset(own);
         let gateways = |group: GroupId| {
-            let mut members: Vec<_> = self.members(whole, group).collect();
-            let turn = usize::from(me.id - offset).checked_rem(members.len());
-            members.rotate_left(turn.unwrap_or(0));
-            members.sort_by_key(|it| organisation(&it.name) != organisation(&me.name));
-            (group.to_string(), members.iter().map(|it| it.gateway.clone()).collect())
+            let members = self.members(whole, group).collect();
+            (group.to_string(), preferred(members, (me.id - offset).into(), &me.name).collect())
         };
         let mut table = GroupsTable {
             own: own.to_string(),

@@ -7,10 +7,12 @@ mod members;
 pub mod recovery;
 mod sequencers;
 pub(super) mod settings;
+mod split;
 
 pub use accepted::Accepted;
 pub use check::check_next;
 pub use describe::{concentrations, describe};
+pub use split::Split;
 
 use crate::{
     config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},
@@ -51,6 +53,8 @@ pub enum Change {
     },
     /// Leaders may raise layer 2 to this version.
     LayerVersion(u32),
+    /// The group becomes two.
+    Split(Split),
     /// The proposer gets new keys.
     Rotate,
     /// A new member takes over an id.
@@ -83,7 +87,7 @@ pub fn propose(
             refused(format!("{id} is no member of the next epoch, so it cannot be exempt"))
         })
     };
-    let without = &without.iter().map(next_id).collect::<Result<_, _>>()?;
+    let without: &BTreeSet<_> = &without.iter().map(next_id).collect::<Result<_, _>>()?;
     let secret = match change {
         Change::Renew { has_new_secret: true } => Some(draw_secret(config)?),
         _ => secret_hash(config)?,
@@ -96,8 +100,12 @@ pub fn propose(
         members,
         previous,
         layer2: sequencers::apply(config, change)?,
+        group: config.membership().and_then(|it| it.group.clone()),
     };
-    let next = assemble(config, membership, without)?;
+    let next = match change {
+        Change::Split(split) => split.assemble(config, &membership, without)?,
+        _ => assemble(config, EpochKind::Next, [(membership, without.clone())])?,
+    };
     check_next(config, &next)?;
     Ok(next)
 }
@@ -127,11 +135,24 @@ fn draw_secret(config: &Config) -> Result<String, InitError> {
     Ok(hash)
 }
 
+/// Each config comes with its exempt members.
 fn assemble(
     config: &Config,
+    kind: EpochKind,
+    parts: impl IntoIterator<Item = (MembershipConfig, BTreeSet<ReplicaId>)>,
+) -> Result<NextEpoch, ConfigError> {
+    let successors = parts
+        .into_iter()
+        .map(|(membership, without)| successor(config, kind, membership, &without));
+    Ok(NextEpoch { kind, successors: successors.collect::<Result<_, _>>()? })
+}
+
+fn successor(
+    config: &Config,
+    kind: EpochKind,
     membership: MembershipConfig,
     without: &BTreeSet<ReplicaId>,
-) -> Result<NextEpoch, ConfigError> {
+) -> Result<Successor, ConfigError> {
     let lacks_identity = membership.members.iter().find(|it| it.counter_identity.is_none());
     if let Some(member) =
         lacks_identity.filter(|_| membership.members.iter().any(|it| it.counter_identity.is_some()))
@@ -144,14 +165,14 @@ fn assemble(
     let text = toml::to_string(&membership).map_err(refused)?;
     let line = MembershipLine {
         epoch: config.policies().epoch().next(),
-        kind: membership.recovers.as_ref().map_or(EpochKind::Next, |_| EpochKind::Recover),
+        kind,
         previous: config.policy().digest(),
         config: sha256(text.as_bytes()),
         exempt: without.iter().copied().collect(),
     };
     let policy =
         line.text() + config.with_membership(membership).map_err(check::explain)?.policy().text();
-    Ok(NextEpoch { kind: line.kind, successors: vec![Successor { policy, config: text }] })
+    Ok(Successor { policy, config: text })
 }
 
 /// The name under which operators compare and accept a proposal.

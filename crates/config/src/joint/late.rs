@@ -66,9 +66,9 @@ impl LateMember {
         let own_id = |config: &MembershipConfig| {
             Some(config.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&cosign))?.id)
         };
-        let newest =
-            tree.chains().iter().filter_map(|it| it.proofs().next_back()?.next.successors.first());
-        let mut configs = newest.filter_map(|it| MembershipConfig::of(it).ok()).chain(proposed);
+        let newest = tree.chains().iter().filter_map(|it| it.successors().next_back());
+        let mut configs =
+            proposed.into_iter().chain(newest.filter_map(|it| MembershipConfig::of(it).ok()));
         let Some((id, membership)) = configs.find_map(|it| Some((own_id(&it)?, it))) else {
             return Ok(None);
         };

@@ -236,6 +236,7 @@ pub(crate) fn status() -> Status {
         sites: Vec::new(),
         group: None,
         groups: Vec::new(),
+        group_since: None,
         lanes: Vec::new(),
         layer2: None,
         log: None,

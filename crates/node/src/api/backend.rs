@@ -28,7 +28,7 @@ use quorate_gateway::{
     proposals::Proposals, wait_for_response,
 };
 use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
-use quorate_proof::{GroupId, ReadKind};
+use quorate_proof::{GroupId, ReadKind, idempotency};
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{
     ReplicaStatus, Reply, Ticket,
@@ -342,6 +342,7 @@ impl Node {
             sites: self.sites(&latest),
             group: config.policy().group().map(|it| it.to_string()),
             groups: self.groups(),
+            group_since: config.policies().split_index().map(|it| it.0),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
@@ -468,8 +469,9 @@ impl Node {
         let _guard = TicketGuard { node: self, ticket };
         // This check follows the registration, so an outage that begins later finds the ticket.
         let outage = self.status.reachability.outage().or_else(|| self.order_outage());
-        let is_queued = outage.is_none();
-        let submit = Submit { ticket, request, refusal: outage, since };
+        let refusal = self.refusal_after_split(&request, since, outage)?;
+        let is_queued = refusal.is_none();
+        let submit = Submit { ticket, request, refusal, since };
         if self.inbox.submit(submit).is_err() {
             self.replies.cancel(ticket);
             self.status.metrics.refused.inc();
@@ -523,6 +525,30 @@ impl Node {
         let node = self.clone();
         self.read_log(move |log| node.policy_page(resource).map_or_else(|| log.fetch(resource), Ok))
             .await?
+    }
+
+    /// Returns the refusal for a request that must not be ordered, if the replica has to look for
+    /// an earlier answer first. It can prove none for a request that a split has taken away.
+    fn refusal_after_split(
+        &self,
+        request: &Request,
+        since: Option<Index>,
+        outage: Option<Refusal>,
+    ) -> Result<Option<Refusal>, Refusal> {
+        let is_foreign = |router: &Router| router.route(request) != Ok(None);
+        if since.is_none() && outage.is_none() || !self.router.as_ref().is_some_and(is_foreign) {
+            return Ok(outage);
+        }
+        let wrong = codes::GROUP_WRONG.refusal("the group has split");
+        match since {
+            None => Err(outage.unwrap_or(wrong)),
+            Some(_)
+                if request.field(idempotency::HEADER).is_some() && self.route(request).is_ok() =>
+            {
+                Err(wrong)
+            }
+            Some(_) => Ok(Some(wrong)),
+        }
     }
 
     pub(super) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {

@@ -44,10 +44,11 @@ impl Node {
         for approvals in &open {
             let checked = check_next(&self.config, &approvals.next)
                 .map_err(|error| Refusal::new(409, error.code(), error.to_string()));
-            let approvable = checked
-                .as_ref()
-                .map_err(Refusal::clone)
-                .and_then(|after| self.check_releases(after).map(|()| after));
+            let approvable = checked.as_ref().map_err(Refusal::clone).and_then(|all| {
+                all.iter()
+                    .try_for_each(|it| self.check_releases(it))
+                    .map(|()| self.own_successor(all))
+            });
             if approvable.is_ok() && accepted.as_ref() == Some(&approvals.next) {
                 stance.accepts.clone_from(&accepted);
             }
@@ -70,7 +71,11 @@ impl Node {
                     (Some(approvals.next.digest()), cosigner.clone());
             }
             let obstacle = fit.err();
-            proposals.push(self.report(approvals, checked.as_ref().ok(), obstacle));
+            proposals.push(self.report(
+                approvals,
+                checked.as_deref().unwrap_or_default(),
+                obstacle,
+            ));
         }
         self.links.set_learners(
             learners
@@ -94,10 +99,17 @@ impl Node {
             Proposals { epoch: self.config.policies().epoch().0, proposals, needs_upgrade };
     }
 
+    fn own_successor<'a>(&self, all: &'a [Config]) -> &'a Config {
+        let own = self.config.members().get(self.config.me().position());
+        all.iter()
+            .find(|half| own.is_some_and(|it| half.member_with(&it.keys.cosign).is_some()))
+            .unwrap_or(&all[0])
+    }
+
     fn report(
         &self,
         approvals: &Approvals,
-        after: Option<&Config>,
+        successors: &[Config],
         obstacle: Option<Refusal>,
     ) -> OpenProposal {
         let is_fetching = self.config.joining().is_some()
@@ -110,21 +122,32 @@ impl Node {
             proposal: id_of(&approvals.next),
             accepted: approvals.accepted_by().map(|it| it.0).collect(),
             needed: self.config.committee().quorum_min(),
-            ready: approvals.ready(0).map(|it| it.0).collect(),
+
             reason,
             code,
             ..OpenProposal::default()
         };
-        let (Some(after), [successor]) = (after, &approvals.next.successors[..]) else {
+        let Some(successor) = approvals.next.successors.first().filter(|_| !successors.is_empty())
+        else {
             return report;
         };
-        let required = required_members(after.policy());
-        let waiting = after
-            .members()
-            .iter()
-            .filter(|it| required.contains(&it.id) && !report.ready.contains(&it.id.0));
-        report.waiting = waiting.map(|it| self.awaited(it, report.reason.as_deref())).collect();
-        report.changes = describe(&self.config, after);
+        for (position, after) in successors.iter().enumerate() {
+            let (required, ready) =
+                (required_members(after.policy()), Vec::from_iter(approvals.ready(position)));
+            for member in after.members() {
+                let named = self
+                    .config
+                    .predecessor(member)
+                    .filter(|_| successors.len() > 1)
+                    .unwrap_or(member);
+                if ready.contains(&member.id) {
+                    report.ready.push(named.id.0);
+                } else if required.contains(&member.id) {
+                    report.waiting.push(self.awaited(named, report.reason.as_deref()));
+                }
+            }
+        }
+        report.changes = describe(&self.config, successors);
         OpenProposal {
             policy: successor.policy.clone(),
             config: successor.config.clone(),

@@ -3,38 +3,26 @@
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
 
-mod followed;
+pub(crate) mod followed;
+mod table;
 
-use crate::{error::RunError, other_groups::client, tasks};
+use crate::{error::RunError, other_groups::client};
 use followed::Followed;
-use quorate_client::{Call, Client, Endpoint, SendError, TransportError};
+use quorate_client::{Call, Endpoint, SendError, TransportError};
 use quorate_config::Config;
 use quorate_gateway::{CLIENT_HOST, Limits, codes};
 use quorate_proof::{
-    GroupId, Policy, PolicyTree, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED,
-    read::READ,
+    GroupId, Policy, PolicyChain, PolicyTree, PublicUrl, ReadKind, Shard, idempotency,
+    public_url::FORWARDED, read::READ,
 };
 use quorate_system::locked;
 use quorate_types::{Proven, Refusal, Request};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, sleep},
-};
-use tracing::{debug, warn};
-
-/// The most requests that wait for one group, so that a dead group cannot fill the gateway.
-const WAITING_MAX: usize = 512;
+use std::{sync::Arc, time::Duration};
+use table::{Attempt, Table, WAITING_MAX};
+use tokio::time::Instant;
 
 /// How much longer than the other gateway this one waits, so that its refusal can arrive.
 const MARGIN: Duration = Duration::from_secs(1);
-
-/// How often a preferred gateway that has failed is asked whether it is ready.
-const PROBE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The refusals that a client can act on. It could mistake another for the service's response.
 const PASSED_ON: [u16; 7] = [401, 409, 410, 429, 431, 503, 504];
@@ -46,19 +34,7 @@ pub(crate) struct Router {
     authority: String,
     public_urls: Vec<PublicUrl>,
     limits: Limits,
-    followed: Arc<Followed>,
-    others: BTreeMap<GroupId, Arc<Gateways>>,
-}
-
-/// The gateways of another group.
-struct Gateways {
-    group: GroupId,
-    /// The order in which they are tried.
-    order: Mutex<Vec<Endpoint>>,
-    waiting: Semaphore,
-    /// Why the last attempt failed, until one succeeds.
-    error: Mutex<Option<String>>,
-    client: Client,
+    table: Arc<Table>,
 }
 
 /// Returns how many connections the router may need.
@@ -73,42 +49,12 @@ fn other_count(config: &Config) -> usize {
 
 impl Router {
     /// Returns `None` unless the chain has several groups.
-    pub(crate) fn start(config: &Config) -> Result<Option<Self>, RunError> {
+    pub(crate) fn start(config: &Config, sockets: usize) -> Result<Option<Self>, RunError> {
         let Some((shard, table)) = config.policy().shard().zip(config.file().groups.as_ref())
         else {
             return Ok(None);
         };
-        let (client, mut others) = (
-            client(config, table, config.pinned_policy())?.allowing_per_mebibyte(MARGIN),
-            BTreeMap::new(),
-        );
-        let followed = Followed::open(config, client);
-        // Each group has its own budget, so that one's gateways cannot block another's responses.
-        let bytes = Limits::forwarded_share(config.file().limits.in_flight_body_bytes_max);
-        let bytes_each = bytes / other_count(config).max(1);
-        for group in config
-            .pinned_policy()
-            .parts()
-            .iter()
-            .filter_map(Policy::group)
-            .filter(|it| ![shard.group, GroupId::ORDER].contains(it))
-        {
-            let order = followed.endpoints(group);
-            let restart = config.program().map(|it| it.switch_timeout()).unwrap_or_default();
-            let gateways = Arc::new(Gateways {
-                group,
-                client: followed
-                    .client
-                    .clone()
-                    .holding_at_most(bytes_each)
-                    .waiting_for_restarts(&order, restart),
-                order: Mutex::new(order),
-                waiting: Semaphore::new(WAITING_MAX),
-                error: Mutex::default(),
-            });
-            tasks::spawn(Arc::clone(&gateways).follow(followed.clone()));
-            others.insert(group, gateways);
-        }
+        let client = client(config, table, config.pinned_policy())?.allowing_per_mebibyte(MARGIN);
         Ok(Some(Self {
             shard: shard.clone(),
             is_program: config.instance().is_some(),
@@ -119,23 +65,25 @@ impl Router {
                 .clone(),
             public_urls: config.public_urls().to_vec(),
             limits: config.file().limits.clone(),
-            followed,
-            others,
+            table: Table::start(Followed::open(config, client), sockets),
         }))
     }
 
     pub(crate) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
         let tenant = self.shard.rule.check(request, self.is_program)?;
-        let owner = self.followed.client.policy().for_tenant(&tenant).and_then(Policy::group);
-        Ok(owner.filter(|it| *it != self.shard.group))
+        Ok(self
+            .policies()
+            .for_tenant(&tenant)
+            .map(PolicyChain::group)
+            .filter(|it| *it != self.shard.group))
     }
 
     pub(crate) fn policies(&self) -> Arc<PolicyTree> {
-        self.followed.policies()
+        self.table.followed.policies()
     }
 
     pub(crate) fn last_error(&self, group: &str) -> Option<String> {
-        locked(&self.others.get(&GroupId::parse(group)?)?.error).clone()
+        locked(&self.table.get(GroupId::parse(group)?)?.error).clone()
     }
 
     pub(crate) async fn forward(
@@ -147,7 +95,10 @@ impl Router {
     ) -> Result<Proven, Refusal> {
         let mut refusal =
             codes::GROUP_DOWN.refusal(format!("no gateway of {group} can be reached"));
-        let Some(gateways) = self.others.get(&group) else { return Err(refusal) };
+        // The group may have split since the request was routed.
+        let gateways =
+            self.table.get(group).or_else(|| self.table.get(self.route(&request).ok()??));
+        let Some(gateways) = gateways.as_deref() else { return Err(refusal) };
         let full = |_| codes::OVERLOADED.refusal(format!("too many requests wait for {group}"));
         let _waiting = gateways.waiting.try_acquire().map_err(full)?;
         let has_key = request.field(idempotency::HEADER).is_some();
@@ -171,7 +122,7 @@ impl Router {
             let error = match result {
                 Ok(proven) => {
                     *locked(&gateways.error) = None;
-                    self.followed.store().await;
+                    self.table.followed.store().await;
                     return Ok(proven);
                 }
                 Err(error) => error,
@@ -243,79 +194,6 @@ fn refusal_for(group: GroupId, error: &SendError) -> Option<Refusal> {
             }
         }
     })
-}
-
-impl Gateways {
-    fn put_last(&self, endpoint: &Endpoint) {
-        locked(&self.order).sort_by_key(|it| it == endpoint);
-    }
-
-    fn note_failure(&self, gateway: &Endpoint, error: &SendError) {
-        self.put_last(gateway);
-        let (group, code) = (self.group, error.code());
-        let reason = match error {
-            // The client has caused these.
-            SendError::Refused(it) if it.status < 500 && PASSED_ON.contains(&it.status) => None,
-            // The status must not repeat another gateway's text.
-            SendError::Refused(it) => Some(format!("status {}", it.status)),
-            _ => Some(code.to_owned()),
-        };
-        if let Some(reason) = reason {
-            *locked(&self.error) = Some(format!("{reason} at {gateway}"));
-        }
-        match error.is_passing() || matches!(error, SendError::Refused(_)) {
-            true => debug!(%group, %gateway, %error, "another group's gateway gave no response"),
-            false => warn!(%group, %gateway, %error, code, "another group's gateway failed"),
-        }
-    }
-
-    /// Follows the group's changes of members, and puts its first gateway in front whenever that is
-    /// ready again.
-    async fn follow(self: Arc<Self>, followed: Arc<Followed>) {
-        let client = &followed.client;
-        for turn in 0_usize.. {
-            sleep(PROBE_PERIOD).await;
-            // The gateways take turns, because one may hide a change.
-            let known = followed.endpoints(self.group);
-            for asked in known.iter().cycle().skip(turn % known.len().max(1)).take(known.len()) {
-                if client.update_policies(asked, Some(self.group), PROBE_PERIOD / 2).await.is_ok() {
-                    break;
-                }
-            }
-            followed.store().await;
-            let mut current = followed.endpoints(self.group);
-            let Some(preferred) = current.first().cloned() else { continue };
-            {
-                let mut order = locked(&self.order);
-                current
-                    .sort_by_key(|new| order.iter().position(|it| it == new).unwrap_or(usize::MAX));
-                *order = current;
-            }
-            let is_first = locked(&self.order).first() == Some(&preferred);
-            if !is_first
-                && client.fetch(&preferred, "readyz").await.is_ok_and(|it| it.status == 200)
-            {
-                locked(&self.order).sort_by_key(|it| *it != preferred);
-            }
-        }
-    }
-}
-
-/// Puts a gateway last if the client gives up waiting for it. Otherwise a gateway that hangs would
-/// stay first for as long as all clients are less patient than the router.
-struct Attempt<'a> {
-    gateways: &'a Gateways,
-    endpoint: &'a Endpoint,
-    /// `None` once the attempt has ended.
-    started: Option<Instant>,
-}
-
-impl Drop for Attempt<'_> {
-    fn drop(&mut self) {
-        if self.started.is_some_and(|it| it.elapsed() >= MARGIN / 2) {
-            self.gateways.put_last(self.endpoint);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -16,7 +16,8 @@ use crate::{
     status::NodeStatus,
 };
 use quorate_crypto::{Domain, Inbound, ProvenRecord, Verifier, verify_batch, verify_one};
-use quorate_gateway::codes::CERTIFY_TIMEOUT;
+use quorate_gateway::codes::{CERTIFY_TIMEOUT, GROUP_WRONG};
+use quorate_proof::MembershipLine;
 use quorate_protocol::{
     Engine, Protocol, To,
     orderer::{Block, FromOrderer},
@@ -240,8 +241,10 @@ impl Driver {
         let mut submissions = Vec::with_capacity(tickets.len());
         for ((ticket, refusal, since), verified) in tickets.into_iter().zip(verified) {
             match (verified, refusal) {
-                (Ok(delivery), _)
-                    if since.is_some_and(|it| self.is_forgotten(delivery.message.get(), it)) =>
+                (Ok(delivery), refusal)
+                    if since.is_some_and(|it| {
+                        self.is_uncertain(delivery.message.get(), it, refusal.as_ref())
+                    }) =>
                 {
                     let detail = "the request may have taken effect before the members changed";
                     let reply = Reply::Refused(CERTIFY_TIMEOUT.refusal(detail));
@@ -265,10 +268,21 @@ impl Driver {
     }
 
     /// Whether the replay table may have forgotten an earlier attempt (rule
-    /// `bounded-deduplication`).
-    fn is_forgotten(&self, request: &Arc<Request>, since: Index) -> bool {
-        let asked = Asked { request: request.clone(), since };
-        self.parts.replica.execution().is_none_or(|it| it.is_expired(&asked))
+    /// `bounded-deduplication`). The other half of a split gets only a request that is certainly
+    /// missing at the end slot (rule `resend-with-key`).
+    fn is_uncertain(
+        &self,
+        request: &Arc<Request>,
+        since: Index,
+        refusal: Option<&Refusal>,
+    ) -> bool {
+        let Some(execution) = self.parts.replica.execution() else { return true };
+        let is_missing = || {
+            MembershipLine::epoch_of(self.parts.verifier.policy()) == Ok(execution.record().epoch)
+                && execution.find_answer(request).is_none()
+        };
+        execution.is_expired(&Asked { request: request.clone(), since })
+            || refusal.is_some_and(|it| it.code == GROUP_WRONG.name && !is_missing())
     }
 
     /// Answers a request that cannot be ordered now, with its earlier response or else the refusal.

@@ -17,6 +17,8 @@ const PER_PEER: usize = 4;
 pub(crate) struct ConnectionLimits {
     pub(crate) gateway: usize,
     pub(crate) operations: usize,
+    /// What is left for connections to other groups.
+    pub(crate) outgoing: usize,
 }
 
 /// Raises the soft limit to the hard limit.
@@ -36,7 +38,11 @@ pub(crate) fn connection_limits(
     connections_max: usize,
 ) -> ConnectionLimits {
     let Some(limit) = getrlimit(Resource::Nofile).current else {
-        return ConnectionLimits { gateway: connections_max, operations: connections_max };
+        return ConnectionLimits {
+            gateway: connections_max,
+            operations: connections_max,
+            outgoing: usize::MAX,
+        };
     };
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let allowed = split_limit(limit - outgoing.min(limit / 2), n, connections_max);
@@ -49,7 +55,7 @@ pub(crate) fn connection_limits(
             "fewer clients than configured: the limit of open files is too low"
         );
     }
-    allowed
+    ConnectionLimits { outgoing: allowed.outgoing + outgoing.min(limit / 2), ..allowed }
 }
 
 fn split_limit(limit: usize, n: usize, connections_max: usize) -> ConnectionLimits {
@@ -57,9 +63,12 @@ fn split_limit(limit: usize, n: usize, connections_max: usize) -> ConnectionLimi
     // Clients get at least a quarter, because a replica that serves nobody is useless.
     let available = limit.saturating_sub(reserved).max(limit / 4);
     let operations = (available / 8).max(1);
+    let gateway = connections_max.min((available - operations.min(available)).max(1));
+    let operations = connections_max.min(operations);
     ConnectionLimits {
-        gateway: connections_max.min((available - operations.min(available)).max(1)),
-        operations: connections_max.min(operations),
+        gateway,
+        operations,
+        outgoing: available.saturating_sub(gateway + operations),
     }
 }
 

@@ -129,7 +129,7 @@ impl RunningEpoch {
             counters: OnceLock::new(),
             proposals: Default::default(),
             disk_use: DiskUse::of(config.data()),
-            router: Router::start(config)?,
+            router: Router::start(config, lasting.connections.outgoing)?,
             rounds: crate::other_groups::rounds(config)?,
         }));
         let sequencers = server.as_ref().map(|(feed, _)| feed.clone());

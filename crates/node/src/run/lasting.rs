@@ -3,9 +3,13 @@
 
 use super::{epoch::Votes, replica::replica_config};
 use crate::{
+    api::router,
     error::{RunError, fatal::Fatal},
     inbox::{Inbox, Notice},
-    process::check_confinement,
+    process::{
+        check_confinement,
+        descriptors::{ConnectionLimits, connection_limits},
+    },
     status::BarrierMetrics,
     storage::{
         keys::load_keys,
@@ -32,6 +36,7 @@ use tokio::{net::TcpListener, sync::watch};
 pub(super) struct Lasting {
     pub(super) keys: ReplicaKeys,
     pub(super) coverage: Coverage,
+    pub(super) connections: ConnectionLimits,
     pub(super) fatal: Fatal,
     pub(super) log: Arc<LogWriter>,
     pub(super) reader: LogReader<FileDisk>,
@@ -75,6 +80,11 @@ impl Lasting {
             keys,
             coverage,
             fatal: fatal.clone(),
+            connections: connection_limits(
+                config.committee().n(),
+                router::connections(config),
+                config.file().limits.connections_max,
+            ),
             log,
             reader,
             saver: saver.map_err(RunError::no_thread)?,

@@ -22,7 +22,7 @@ use quorate_host::program::versions::ProgramVersions;
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
-use quorate_proof::{Entry, PolicyChain, Strict, state_digest, verify_stable};
+use quorate_proof::{Entry, PolicyChain, PolicyTree, Strict, state_digest, verify_stable};
 use quorate_replica::{Signatures, Snapshot, entries::lacks_exchange, signatures::record_of};
 use quorate_system::files::Staging;
 use quorate_types::{Index, LogItem, Opening, Slot, StableCertificate, UnixMillis};
@@ -157,7 +157,10 @@ pub fn copy<S: Disk, T: Disk>(
 fn with_stored(known: &PolicyChain, log: &impl Disk) -> Result<PolicyChain, BackupError> {
     let mut policies = known.clone();
     if let Some(text) = quorate_ledger::policies::read(log)? {
-        let merged = PolicyChain::parse(&text, &Strict).and_then(|it| policies.merge(&it));
+        let group = quorate_ledger::policies::group(log)?.unwrap_or(known.group());
+        let merged = PolicyTree::parse(&text, &Strict).and_then(|tree| {
+            policies.merge(tree.overlapping(group).next().unwrap_or(&tree.chains()[0]))
+        });
         merged.map_err(|error| BackupError::NotCertified(error.to_string()))?;
     }
     Ok(policies)

@@ -73,8 +73,8 @@ impl PolicyTree {
         self.chains.iter().find(|it| it.newest().group() == group)
     }
 
-    /// The chain of the group that may answer a request. If none may, it is one whose policies refuse
-    /// the request, except those from before the first split.
+    /// The chain of the group that may answer a request. If none may, it is one whose policies
+    /// refuse the request, except those from before the first split.
     #[must_use]
     pub fn for_request(&self, request: &SentRequest) -> &PolicyChain {
         let first = &self.chains[0];
@@ -90,7 +90,8 @@ impl PolicyTree {
         self.chains.iter().find(|it| it.group().owns_hash(hash))
     }
 
-    /// The chain in which a cosigner key goes on from a group: at each split, the half that lists it, or else the first.
+    /// The chain in which a cosigner key goes on from a group: at each split, the half that lists
+    /// it, or else the first.
     #[must_use]
     pub fn for_member(&self, mut group: GroupId, key: &PublicKey) -> Option<&PolicyChain> {
         loop {

@@ -33,7 +33,8 @@ impl Plan {
                 members.extend(&adds);
                 self.push_change(Change { adds, ..Change::default() }, &mut rng);
             }
-            // The halves share the faulty members. A correct first member stays in this one, for those who were offline.
+            // The halves share the faulty members. A correct first member stays in this one, for
+            // those who were offline.
             members.sort_by_cached_key(|it| {
                 (!self.roles.faulty.contains(it), it.0 >= self.n, rng.draw())
             });

@@ -275,6 +275,11 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          old quorate.toml with its policy.txt, and the same member files, with keys that the \
          chain has never had. The second run needs the recovery.txt of each of them. A program \
          also needs its common secrets, which no backup holds.";
+    "split-too-small":
+        "A group splits into two that each tolerate a fault, so it needs eight members, or six \
+         under ring. Add members with `quorate propose add`. Halves of different sizes are \
+         refused if the smaller one might have no correct member with the state. Nothing has \
+         changed.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

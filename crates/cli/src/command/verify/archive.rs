@@ -19,7 +19,7 @@ pub(super) fn run(
     path: &Path,
     entry: Option<u64>,
 ) -> Result<Exit, Failure> {
-    let mut chain = group.select_chain(policy.read_chain()?, None)?;
+    let mut chain = group.select_for_files(policy.read_chain()?, path, None)?;
     crate::files::check_exists(path).map_err(|it| Failure::usage("audit-folder", it.message))?;
     let result = ArchiveFiles::find(path).and_then(|files| {
         let files = files.ok_or_else(|| {
@@ -44,7 +44,7 @@ pub(super) fn run(
         }
         (None, _) if console.is_json() => console.json(&json!({
             "verified": true,
-            "origin": chain.first().origin_text(),
+            "origin": chain.covering(last.end).origin_text(),
             "first": first.first,
             "end": last.end,
             "files": files.parts.len(),
@@ -85,7 +85,7 @@ fn verify(
                 continue;
             }
             summary.entries += 1;
-            summary.exchanges += u64::from(check(chain.first(), index, &item)?);
+            summary.exchanges += u64::from(check(chain.covering(index + 1), index, &item)?);
             if entry.is_some() {
                 summary.shown = Some(item.exchange);
             }

@@ -99,6 +99,7 @@ pub(super) fn run(
         policies::add_related(
             &mut chain,
             config.as_ref().map(|it| it.pinned_chain().as_ref().clone()),
+            config.as_ref().and_then(|it| it.policy().group()),
         )?;
         check_all(&bytes, &chain, config.as_ref())
     })();

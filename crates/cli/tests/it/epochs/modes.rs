@@ -5,7 +5,7 @@ use crate::{cometbft, running::many_free_ports};
 use std::{sync::atomic::AtomicU32, time::Duration};
 
 /// Runs `change` while a client with the first policy counts. No count may be lost or doubled.
-fn while_counting(
+pub(super) fn while_counting(
     members: &mut Consortium<'_>,
     urls: &[String],
     change: impl FnOnce(&mut Consortium<'_>),
@@ -95,10 +95,7 @@ fn members_are_replaced_under_counters_slow() {
 fn a_member_of_one_group_is_replaced_slow() {
     let (user, port) = (User::new(), free_ports());
     init_program(&user, port, "--groups 2 --by header:Tenant");
-    for folder in 0..8 {
-        let named = format!("cluster/g{}-r{}", folder / 4, folder % 4);
-        fs::rename(user.path(&named), user.path(&format!("cluster/r{folder}"))).unwrap();
-    }
+    split::number_folders(&user, &[("g0", 4), ("g1", 4)]);
     let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
     let siblings = Consortium::start(&user, port, &[4, 5, 6, 7]);
     while_counting(&mut members, &[siblings.url(4)], |members| {

@@ -1,7 +1,7 @@
 //! The file in which an operator tells the replica which proposal to accept.
 
 use crate::config::{Config, participation::ProposalFile, read_text};
-use quorate_proof::{EpochKind, NextEpoch};
+use quorate_proof::NextEpoch;
 use quorate_system::files;
 use quorate_types::UnixMillis;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ impl Accepted {
     #[must_use]
     pub fn read(config: &Config, now: UnixMillis) -> Option<NextEpoch> {
         let file: Self = toml::from_str(&read_text(&Self::path(config)).ok()?).ok()?;
-        let next = file.proposal.into_proposal(EpochKind::Next);
+        let next = file.proposal.into_proposal();
         (now.0 < file.until_ms && next.check(config.policy()).is_ok()).then_some(next)
     }
 

@@ -5,10 +5,13 @@ use crate::{
     config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},
     member::{Member, named_keys, parse_members},
 };
-use quorate_proof::{EpochKind, NextEpoch, epochs::CHAIN_BYTES_MAX};
-use quorate_replica::{
-    epochs::approval::{REQUEST_BYTES_MAX, is_quorum, required_members},
-    epochs::departure::enough_stay,
+use quorate_proof::{
+    EpochKind, NextEpoch,
+    epochs::{CHAIN_BYTES_MAX, Successor},
+};
+use quorate_replica::epochs::{
+    approval::{REQUEST_BYTES_MAX, is_quorum, required_members},
+    departure::enough_stay,
 };
 use quorate_types::{Tally, Wire};
 use std::collections::BTreeSet;
@@ -18,13 +21,37 @@ const BYTES_PER_MEMBER: usize = 512;
 /// More than the rest of a certificate takes.
 const CERTIFICATE_BYTES: usize = 4_096;
 
-/// Checks a proposal against this member's files. Returns the configuration that it leads to.
-pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigError> {
+/// Checks a proposal against this member's files. Returns each successor's configuration.
+pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Vec<Config>, ConfigError> {
     config.check_changeable()?;
     next.check(config.policy()).map_err(refused)?;
-    let successor = &next.successors[0];
+    let all: Vec<_> = next
+        .successors
+        .iter()
+        .map(|it| check_successor(config, next.kind, it))
+        .collect::<Result<_, _>>()?;
+    if next.kind == EpochKind::Split {
+        super::split::check(config, &all)?;
+    }
+    for after in &all {
+        check_members(config, after)?;
+        super::sequencers::check(config, after)?;
+    }
+    check_size(config, all.iter().map(|it| it.members().len()).sum(), next).map(|()| all)
+}
+
+fn check_successor(
+    config: &Config,
+    kind: EpochKind,
+    successor: &Successor,
+) -> Result<Config, ConfigError> {
     let membership = MembershipConfig::of(successor)?;
-    if next.kind != EpochKind::Next || membership.recovers.is_some() {
+    if kind == EpochKind::Next
+        && membership.group.as_ref() != config.membership().and_then(|it| it.group.as_ref())
+    {
+        return Err(refused("only a split changes the group"));
+    }
+    if kind == EpochKind::Recover || membership.recovers.is_some() {
         return Err(refused("a running cluster needs no recovery"));
     }
     if let Some(difference) = settings::difference(config.local_file(), &membership.settings) {
@@ -61,9 +88,7 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Config, ConfigErr
     if !after.public_urls().starts_with(config.public_urls()) {
         return Err(refused("it drops or reorders this replica's public URLs"));
     }
-    check_members(config, &after)?;
-    super::sequencers::check(config, &after)?;
-    check_size(config, &after, next).map(|()| after)
+    Ok(after)
 }
 
 pub(super) fn check_new_secret(config: &Config) -> Result<(), ConfigError> {
@@ -153,8 +178,8 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn check_size(config: &Config, after: &Config, next: &NextEpoch) -> Result<(), ConfigError> {
-    let bytes = next.to_wire().len() + BYTES_PER_MEMBER * after.members().len();
+fn check_size(config: &Config, members: usize, next: &NextEpoch) -> Result<(), ConfigError> {
+    let bytes = next.to_wire().len() + BYTES_PER_MEMBER * members;
     let bytes_max = config.file().limits.body_bytes_max.min(REQUEST_BYTES_MAX);
     if bytes > bytes_max {
         return Err(refused(format!("its request needs {bytes} bytes, but may have {bytes_max}")));

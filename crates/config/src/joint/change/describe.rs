@@ -11,9 +11,31 @@ use std::collections::BTreeMap;
 
 /// Lists the differences between the current epoch and a checked next one, one in each line.
 #[must_use]
-pub fn describe(config: &Config, after: &Config) -> Vec<String> {
-    let mut lines = Vec::new();
-    for Member { id, name, .. } in config.members() {
+pub fn describe(config: &Config, successors: &[Config]) -> Vec<String> {
+    if let [only] = successors {
+        return differences(config, only);
+    }
+    let mut lines = vec!["split the group in two; this cannot be undone".to_owned()];
+    if let Some(table) = successors.first().and_then(|it| it.file().groups.as_ref()) {
+        lines.extend(table.by.iter().map(|it| format!("find the tenant by {it}")));
+        lines.extend(table.shared.iter().map(|it| format!("serve {it} without a tenant")));
+    }
+    for half in successors {
+        let ids =
+            half.members().iter().filter_map(|it| Some(config.predecessor(it)?.id.to_string()));
+        lines.push(format!(
+            "{} gets {}",
+            half.policy().group_or_root(),
+            Vec::from_iter(ids).join(", ")
+        ));
+        lines.extend(differences(config, half).iter().map(|it| format!("  {it}")));
+    }
+    lines
+}
+
+fn differences(config: &Config, after: &Config) -> Vec<String> {
+    let (mut lines, is_whole) = (Vec::new(), config.policy().group() == after.policy().group());
+    for Member { id, name, .. } in config.members().iter().filter(|_| is_whole) {
         if !after.members().iter().any(|it| config.predecessor(it).is_some_and(|old| old.id == *id))
         {
             lines.push(format!("remove {id} {name}"));
@@ -38,7 +60,7 @@ pub fn describe(config: &Config, after: &Config) -> Vec<String> {
         }
     }
     lines.extend(super::sequencers::describe(config, after));
-    if lines.is_empty() {
+    if lines.is_empty() && is_whole {
         lines.push("keep all members".to_owned());
     }
     let [old, new] = [config, after].map(Config::committee);

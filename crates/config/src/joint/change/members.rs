@@ -26,7 +26,10 @@ pub(super) fn apply(
             .ok_or_else(|| refused(format!("there is no member {id}")))
     };
     match change {
-        Change::Renew { .. } | Change::Sequencer { .. } | Change::LayerVersion(_) => {}
+        Change::Renew { .. }
+        | Change::Split(_)
+        | Change::Sequencer { .. }
+        | Change::LayerVersion(_) => {}
         Change::Replace { replica, member } => {
             let (place, new) = (&mut members[position(replica)?], new_entry(config, member)?);
             *place = MemberFile { site: new.site.or(place.site.take()), ..new };
@@ -72,8 +75,10 @@ pub(super) fn apply(
 
 pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, InitError> {
     let public = Roster::read_replica(path)?;
-    if let Some(group) =
-        public.group.as_ref().filter(|it| GroupId::parse(it) != config.policy().group())
+    if let Some(group) = public
+        .group
+        .as_ref()
+        .filter(|it| GroupId::parse(it).is_none_or(|it| !config.policies().group().is_within(it)))
     {
         return Err(refused(format!("{} was made for the group {group}", public.name)).into());
     }

@@ -11,7 +11,7 @@ use crate::{
 use quorate_crypto::{CommonSecret, ReplicaKeys};
 use quorate_proof::{
     EpochProof, NextEpoch, PolicyChain, PolicyTree, SignatureCheck as _, Strict,
-    cosignature_message, head_text,
+    cosignature_message, epochs::EpochKind, head_text,
 };
 use quorate_replica::epochs::forced::end_after;
 use quorate_types::{Cosignature, Signature, StableCertificate};
@@ -62,6 +62,13 @@ impl Recovery {
             )
             .into());
         }
+        if chain.group() != old.policies().group() {
+            return Err(invalid(
+                "the backup ends before the split, so its successor would own both \
+ halves",
+            )
+            .into());
+        }
         let tree = PolicyTree::clone(&old.pinned_chain()).replacing(chain.clone());
         let old = old.with_tree(tree.clone(), first_change)?;
         old.check_changeable()?;
@@ -79,8 +86,9 @@ impl Recovery {
             members,
             previous: listed(&old),
             layer2: Layer2Membership::of(&old),
+            group: old.membership().and_then(|it| it.group.clone()),
         };
-        let next = assemble(&old, membership, &BTreeSet::new())?;
+        let next = assemble(&old, EpochKind::Recover, [(membership, BTreeSet::new())])?;
         let after = old.with_successor(&next.successors[0])?;
         let mut used: BTreeSet<_> = named_keys(old.members()).map(|it| it.1).collect();
         for members in configs.iter().flat_map(|it| [&it.previous, &it.members]) {

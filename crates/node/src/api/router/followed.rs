@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use tracing::warn;
 
 pub(super) struct Followed {
-    config: Config,
+    pub(super) config: Config,
     pub(super) client: Client,
     stored: Mutex<Arc<PolicyTree>>,
 }
@@ -21,9 +21,13 @@ impl Followed {
         let text = std::fs::read_to_string(config.group_policies_path()).unwrap_or_default();
         // A damaged file is fetched again, and the policy file wins over it.
         for chain in PolicyTree::parse(&text, &Strict).iter().flat_map(PolicyTree::chains) {
-            if chain.newest().group() != config.policy().group() {
+            if !chain.group().overlaps(config.policies().group()) {
                 let _ = tree.merge(&chain.clone().into());
             }
+        }
+        // A captured half has early keys of its parent. They must not stop the router with a fork.
+        for chain in tree.clone().chains() {
+            tree = tree.replacing(chain.up_to(u64::MAX));
         }
         let tree = Arc::new(tree);
         Arc::new(Self {

@@ -34,6 +34,7 @@ fn status(id: u16) -> Status {
         sites: Vec::new(),
         group: None,
         groups: Vec::new(),
+        group_since: None,
         lanes: Vec::new(),
         layer2: None,
         log: None,

@@ -1,0 +1,107 @@
+//! Splits a group under load. Of the tenants, `a` belongs to g1 and `b` to g0.
+
+use super::*;
+
+/// Gives the folders of `init` the numbers of their ports.
+pub(super) fn number_folders(user: &User, groups: &[(&str, u16)]) {
+    let names = groups
+        .iter()
+        .flat_map(|(group, n)| (0..*n).map(move |id| format!("cluster/{group}-r{id}")));
+    for (folder, name) in names.enumerate() {
+        fs::rename(user.path(&name), user.path(&format!("cluster/r{folder}"))).unwrap();
+    }
+}
+
+/// Creates one key after another, without retries. A doubled write would get 204.
+fn create_keys(url: &str, name: &str, has_key: bool, stop: &AtomicBool) -> Vec<String> {
+    let mut created = Vec::new();
+    for number in (0..).take_while(|_| !stop.load(Relaxed)) {
+        let (path, key) =
+            (format!("/kv/{name}-{number}"), format!("Idempotency-Key: \"{name}-{number:032}\""));
+        let mut curl = Command::new("curl");
+        curl.args(["-sXPUT", "-dx", "-w%{http_code}", &format!("{url}{path}")]);
+        let output = curl.args(["-H", &key].iter().filter(|_| has_key)).output().unwrap();
+        match String::from_utf8(output.stdout).unwrap() {
+            status if status == "201" => created.push(path),
+            refusal => assert!(!has_key && refusal.ends_with("504"), "{path}: {refusal}"),
+        }
+    }
+    created
+}
+
+#[test]
+fn a_group_splits_while_requests_wait_with_and_without_keys() {
+    let (user, port) = (User::new(), free_ports());
+    user.line(&format!("init --dir cluster --groups 1 --replicas 8 --engine dqpbft --port {port}"))
+        .exits(0);
+    number_folders(&user, &[("g", 8)]);
+    let mut members = Consortium::start(&user, port, &Vec::from_iter(0..8));
+    let urls = [0, 4].map(|it| members.url(it));
+    let put = |url: &str, option: &str| {
+        let key = format!("-H Idempotency-Key:\"{:032}\"", 1);
+        user.line(&format!("curl -i --policy {POLICY} {option}{key} -X PUT {url}/kv/a"))
+            .exits(0)
+            .stdout
+    };
+    put(&urls[0], "--save saved ");
+    members.operate(1, "snapshot parent").exits(0);
+    members.operate(0, "propose split --second r5,r6,r7").fails(2, "split-too-small");
+
+    members.kill(7);
+    let stop = &AtomicBool::new(false);
+    let created: Vec<String> = std::thread::scope(|scope| {
+        let write = |at: usize| {
+            let url = &urls[at % 2];
+            scope.spawn(move || create_keys(url, &format!("w{at}"), at < 2, stop))
+        };
+        let (writers, stopping) = (Vec::from_iter((0..4).map(write)), StopOnDrop(stop));
+        members.agree("split --second r4,r5,r6,r7 --without r7");
+        members.wait_for_epoch(1);
+        drop(stopping);
+        writers.into_iter().flat_map(|it| it.join().unwrap()).collect()
+    });
+    let values = Command::new("curl")
+        .arg("-s")
+        .args(created.iter().map(|it| format!("{}{it}", urls[0])))
+        .output();
+    assert_eq!(String::from_utf8(values.unwrap().stdout).unwrap(), "x".repeat(created.len()));
+    let retried = put(&urls[0], "");
+    assert!(retried.contains(" 201") && retried.contains("quorate-group: g1"), "{retried}");
+    members.launch(7);
+    members.wait_until_ready(7, 1);
+    assert_eq!(members.status(7)["group"], "g1");
+    check_copies_of_a_half(&mut members);
+}
+
+fn check_copies_of_a_half(members: &mut Consortium<'_>) {
+    let (user, url) = (members.user, members.url(4));
+    let chain = user.line(&format!("policy chain {url} --policy {POLICY}")).exits(0).stdout;
+    user.write("chain.txt", &chain);
+    user.write("bundle.txt", user.line(&format!("policy show --raw {url}")).exits(0).stdout);
+    assert_eq!(
+        user.line(&format!("policy chain {url} --policy bundle.txt")).exits(0).stdout,
+        chain
+    );
+    user.line(
+        "verify --policy chain.txt --request saved/request.http --response saved/response.http",
+    )
+    .exits(0);
+    members.operate(5, "snapshot half").exits(0);
+    members.operate(5, "archive --out archive").exits(0);
+    for policy in [POLICY, "chain.txt", "bundle.txt"] {
+        for source in [&url, "half", "archive", "cluster/r1/data"] {
+            let report = user.line(&format!("audit --output json --policy {policy} {source}"));
+            assert_eq!(report.exits(0).json()["re_executed"], true, "{source}");
+        }
+    }
+    for folder in [2, 6] {
+        members.kill(folder);
+        fs::remove_dir_all(user.path(&format!("cluster/r{folder}/data"))).unwrap();
+    }
+    members.operate(2, "restore half").fails(2, "backup-other-cluster");
+    for (folder, backup) in [(2, "parent"), (6, "half")] {
+        members.operate(folder, &format!("restore {backup}")).exits(0);
+        members.launch(folder);
+    }
+    members.wait_for_epoch(1);
+}
