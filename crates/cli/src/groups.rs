@@ -18,6 +18,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+pub(crate) mod traffic;
+
 /// How long a group's gateways may take to send their status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -43,19 +45,8 @@ impl GroupArguments {
         GroupPlan { count: self.groups, by: self.by.clone(), shared: self.shared.clone() }
     }
 
-    /// Warns of shared routes that look like patterns or lists. They can never be corrected.
-    pub(crate) fn warn_of_patterns(&self, console: &crate::Console) {
-        for route in self
-            .shared
-            .iter()
-            .filter(|it| it.contains(['{', '<', '[', '(', '|', ',']) || it.contains("/:"))
-        {
-            let message = format!(
-                "--shared {route} is taken literally, and cannot change later; only a final * is a \
-                 pattern, and each route needs its own --shared"
-            );
-            console.warning("config-groups", &message);
-        }
+    pub(crate) fn warn_of_patterns(&self, console: &Console) {
+        warn_of_patterns(&self.shared, console);
     }
 
     pub(crate) fn is_given(&self) -> bool {
@@ -71,6 +62,19 @@ impl GroupArguments {
             usize::from(it) != parts.filter(|it| it.group() != Some(GroupId::ORDER)).count()
         }) || self.by.is_some() && rule(&self.by) != rule(&table.by)
             || !self.shared.is_empty() && self.shared != table.shared
+    }
+}
+
+/// Warns of shared routes that look like patterns or lists. They can never be corrected.
+pub(crate) fn warn_of_patterns(shared: &[String], console: &Console) {
+    for route in
+        shared.iter().filter(|it| it.contains(['{', '<', '[', '(', '|', ',']) || it.contains("/:"))
+    {
+        let message = format!(
+            "--shared {route} is taken literally, and cannot change later; only a final * is a \
+             pattern, and each route needs its own --shared"
+        );
+        console.warning("config-groups", &message);
     }
 }
 

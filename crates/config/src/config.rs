@@ -198,6 +198,11 @@ pub struct ConfigFile {
     pub thresholds: Option<Thresholds>,
     /// The groups of the chain.
     pub groups: Option<GroupsTable>,
+    /// Like `groups.cacert`, for a cluster that was created without groups and splits later.
+    pub groups_cacert: Option<PathBuf>,
+    /// Likewise for `groups.incidental`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups_incidental: Vec<String>,
     /// Link addresses by member name, such as `"org-e.example/r2" = "10.0.0.5:7600"`. They override
     /// those that the members have published.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -444,6 +444,8 @@ pub(crate) fn config_file(
         policy: Some(POLICY_FILE.into()),
         public_urls: Vec::new(),
         addresses: Default::default(),
+        groups_cacert: None,
+        groups_incidental: Vec::new(),
         keys: "keys".into(),
         data: "data".into(),
         listen: listen_table(port, host),

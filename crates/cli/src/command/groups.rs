@@ -1,6 +1,7 @@
-//! `quorate groups`: the order of all groups' blocks, and the size of randomly drawn groups.
+//! `quorate groups`: plans groups, and shows the order of their blocks.
 
 mod order;
+mod plan;
 mod size;
 
 use crate::{Console, Exit, Failure, runtime::block_on};
@@ -9,6 +10,8 @@ use crate::{Console, Exit, Failure, runtime::block_on};
 pub(crate) enum GroupsCommand {
     /// Show the last rounds of a chain with the engine ring, verified
     Order(order::Order),
+    /// Show how a split would divide the recent requests, and which it would refuse
+    Plan(plan::Plan),
     /// Compute how large randomly drawn groups must be, or the risk of a size
     Size(size::Size),
 }
@@ -17,6 +20,7 @@ impl GroupsCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self {
             Self::Order(order) => block_on(order.run(console))?,
+            Self::Plan(plan) => plan.run(console),
             Self::Size(size) => size.run(console),
         }
     }

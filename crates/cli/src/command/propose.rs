@@ -1,6 +1,15 @@
 //! `quorate propose`: proposes a change of members, and accepts it.
 
-use crate::{Console, Exit, Failure, members::OwnReplica, runtime::block_on, setup::failure};
+use crate::{
+    Console, Exit, Failure,
+    groups::{
+        self,
+        traffic::{TenantArguments, Traffic},
+    },
+    members::OwnReplica,
+    runtime::block_on,
+    setup::failure,
+};
 use quorate_config::{
     Config,
     joint::change::{Change, Split, propose},
@@ -115,12 +124,14 @@ pub(crate) enum Propose {
         common: Common,
     },
     /// Divide the members and the tenants into two groups. This cannot be undone
-    #[command(
-        hide = true,
-        after_help = "Examples:\n  quorate propose split --config \
- replica/quorate.toml"
-    )]
+    #[command(after_help = "Examples:\n  \
+        quorate propose split --by 'path:/shops/{tenant}' --config replica/quorate.toml")]
     Split {
+        #[command(flatten)]
+        tenants: TenantArguments,
+        /// Split although the groups will refuse routes that are in use; see `quorate groups plan`
+        #[arg(long)]
+        refuse_others: bool,
         /// The members of the second half. By default, each organisation's go to both in turn
         #[arg(long, value_name = "REPLICAS", value_delimiter = ',', value_parser = parse_replica)]
         second: Vec<ReplicaId>,
@@ -153,6 +164,7 @@ pub(crate) struct Common {
 
 impl Propose {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let may_refuse = matches!(self, Self::Split { refuse_others: true, .. });
         let (change, common) = match self {
             Self::Replace { replica, member, common } => {
                 (Change::Replace { replica, member }, common)
@@ -180,9 +192,10 @@ impl Propose {
                 (Change::Sequencer { leaves: Some(sequencer), member: Some(member) }, common)
             }
             Self::Layer2Version { highest, common } => (Change::LayerVersion(highest), common),
-            Self::Split { second, common } => {
-                (Change::Split(Split { second: second.into_iter().collect() }), common)
-            }
+            Self::Split { tenants, second, common, .. } => (
+                Change::Split(Split { second: second.into_iter().collect(), ..tenants.into() }),
+                common,
+            ),
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)
@@ -196,8 +209,27 @@ impl Propose {
             .collect::<Result<Vec<_>, _>>()?;
         let next = propose(&own.config, &change, &without.into_iter().flatten().collect())
             .map_err(|error| failure(&error))?;
+        if let (Change::Split(split), None) = (&change, own.config.policy().shard()) {
+            review_first_split(&own.config, split, may_refuse, console)?;
+        }
         block_on(own.accept(&next, console))?
     }
+}
+
+fn review_first_split(
+    config: &Config,
+    split: &Split,
+    may_refuse: bool,
+    console: &Console,
+) -> Result<(), Failure> {
+    let (_, rule) = split.shards(config).map_err(|it| Failure::usage(it.code(), it))?;
+    groups::warn_of_patterns(&split.shared, console);
+    if !may_refuse && let Some(text) = Traffic::read(config, &rule)?.refused_text() {
+        return Err(Failure::usage("split-refuses-requests", text)
+            .hint("name them with --shared, or give them up with --refuse-others"));
+    }
+    groups::print_conditions(console);
+    Ok(())
 }
 
 fn members_named(name: &str, config: &Config) -> Result<Vec<ReplicaId>, Failure> {

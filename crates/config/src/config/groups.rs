@@ -87,7 +87,7 @@ impl GroupsTable {
             (!file.layer2.is_empty(), "a chain with groups has no layer 2"),
             (file.rules == ChainRules::V1.number(), "groups need `rules` of 2"),
             (
-                file.policy.is_none(),
+                file.policy.is_none() && !self.gateways.is_empty(),
                 "groups need `policy`, the file with the policies of all groups",
             ),
             (
@@ -232,7 +232,7 @@ impl Config {
 
     /// Checks that proofs cover a header that names the tenant. Otherwise a retry with another
     /// tenant would get the first one's response.
-    pub(super) fn check_tenant_is_covered(&self, covered: &[String]) -> Result<(), ConfigError> {
+    pub fn check_tenant_is_covered(&self, covered: &[String]) -> Result<(), ConfigError> {
         match self.policy.shard().and_then(|it| it.rule.header()) {
             Some(name) if !covered.iter().any(|it| it == name) => {
                 refuse(format!("the service must cover the header {name}, which names the tenant"))

@@ -15,7 +15,7 @@ pub struct Half {
 }
 
 impl Half {
-    pub(super) fn apply(&self, file: &mut ConfigFile) {
+    pub(crate) fn apply(&self, file: &mut ConfigFile) {
         let Self { own, by, shared } = self.clone();
         file.groups = Some(match file.groups.take() {
             Some(table) => GroupsTable { own, by, shared, ..table },
@@ -24,8 +24,8 @@ impl Half {
                 by,
                 shared,
                 offset: 0,
-                cacert: None,
-                incidental: Vec::new(),
+                cacert: file.groups_cacert.clone(),
+                incidental: file.groups_incidental.clone(),
                 rings: Vec::new(),
                 gateways: BTreeMap::new(),
             },

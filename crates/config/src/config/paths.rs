@@ -31,6 +31,7 @@ pub(super) fn check_all(file: &ConfigFile, folder: &Path) -> Result<(), ConfigEr
         ("tls.key", file.tls.as_ref().map(|it| &it.key)),
         ("log.archive", file.log.archive.as_ref()),
         ("copy.files", file.instance.files.as_ref()),
+        ("groups_cacert", file.groups_cacert.as_ref()),
         ("groups.cacert", file.groups.as_ref().and_then(|it| it.cacert.as_ref())),
     ];
     let open = file.instance.open.iter().map(|it| ("copy.open", it));

@@ -189,8 +189,11 @@ fn extended_urls(config: &Config, members: &[MemberFile]) -> Result<Vec<String>,
         members: members.to_vec(),
         ..config.local_file().clone()
     })?;
-    // A sequencer executes a request before it knows the epoch of its batch.
-    new.retain(|it| !old.contains(it) && config.layer2().is_empty());
+    // A sequencer executes a request before it knows the epoch of its batch, and all groups must
+    // accept the same hosts.
+    new.retain(|it| {
+        !old.contains(it) && config.layer2().is_empty() && config.policy().group().is_none()
+    });
     Ok(old.iter().chain(&new).map(url_text).collect())
 }
 

@@ -77,6 +77,8 @@ pub(crate) struct NodeParts {
     pub(crate) disk_use: DiskUse,
     pub(crate) proposals: Mutex<Proposals>,
     pub(crate) router: Option<Router>,
+    /// The extra request headers that proofs cover.
+    pub(crate) covered: Vec<String>,
     /// In the ordering group, this checks requests before they are ordered.
     pub(crate) rounds: Option<quorate_groups::Rounds>,
     pub(crate) ordering_group: Option<Arc<OrderingGroup>>,

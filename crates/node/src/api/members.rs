@@ -43,6 +43,7 @@ impl Node {
         let (mut stance, mut proposals, mut learners) = (Stance::default(), Vec::new(), Vec::new());
         for approvals in &open {
             let checked = check_next(&self.config, &approvals.next)
+                .and_then(|all| all[0].check_tenant_is_covered(&self.covered).map(|()| all))
                 .map_err(|error| Refusal::new(409, error.code(), error.to_string()));
             let approvable = checked.as_ref().map_err(Refusal::clone).and_then(|all| {
                 all.iter()
@@ -62,6 +63,9 @@ impl Node {
                 self.check_fit(after, earlier_size)?;
                 if is_accepted {
                     self.check_secret(after)?;
+                    let mut others =
+                        checked.iter().flatten().filter(|it| it.policy() != after.policy());
+                    others.try_for_each(fitness::check_gateways)?;
                     stance.next_counter = self.next_counter()?;
                 }
                 self.next_cosigner(after)

@@ -129,6 +129,7 @@ impl RunningEpoch {
             counters: OnceLock::new(),
             proposals: Default::default(),
             disk_use: DiskUse::of(config.data()),
+            covered: coverage.request.clone(),
             router: Router::start(config, lasting.connections.outgoing)?,
             rounds: crate::other_groups::rounds(config)?,
         }));

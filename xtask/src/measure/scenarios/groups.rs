@@ -19,13 +19,17 @@ pub(super) const SCENARIO: Scenario = Scenario {
     flags: &[
         Flag::new("waits", Kind::Text, "5,20", "the milliseconds that the program takes"),
         Flag::new("agree", Kind::Text, "trace,namespaces", "the program's mechanisms, or `none`"),
+        Flag::new("parts", Kind::Text, "groups,split", "the tables to measure"),
         rounds("1"),
         seconds("10"),
     ],
     run,
 };
 
+mod split;
+
 const CONNECTIONS_PER_GROUP: u64 = 50;
+const BY: &str = "path:/shops/{tenant}";
 const TENANTS: u64 = 1_000;
 
 /// Each row's name, groups, replicas per group and tenants. The first row is the baseline.
@@ -50,18 +54,27 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     let columns =
         [THROUGHPUT, P50, Column::Ratio("this / 1 group"), Column::Median("CPU busy, %", 0)];
     let mut table = Table::new(&["service", "cluster"], &columns);
+    let (mut splits, parts) = (split::table(), runner.options.list("parts").join(","));
     let agree = runner.options.list("agree").join(",");
     for _ in runner.rounds() {
         for wait in runner.options.list("waits") {
             let wait: u16 = wait.parse().map_err(|_| "--waits needs numbers")?;
             let (files, line) = (files.to_string_lossy(), format!("./shop {wait}ms"));
-            let tenant = "path:/shops/{tenant}";
-            let options = ["--files", &files, "--run", &line, "--by", tenant, "--agree", &agree];
-            measure(runner, &mut table, &format!("waits {wait} ms"), &options, &ROWS)?;
+            let program = ["--files", &files, "--run", &line, "--agree", &agree];
+            let options = [&program[..], &["--by", BY]].concat();
+            let service = format!("waits {wait} ms");
+            if parts.contains("groups") {
+                measure(runner, &mut table, &service, &options, &ROWS)?;
+            }
+            if parts.contains("split") {
+                split::measure(runner, &mut splits, &service, &program)?;
+            }
         }
-        measure(runner, &mut table, "`kv`", &[], &KV_ROWS)?;
+        if parts.contains("groups") {
+            measure(runner, &mut table, "`kv`", &[], &KV_ROWS)?;
+        }
     }
-    Ok(Report::new([table]))
+    Ok(Report::new([table, splits]))
 }
 
 fn measure(

@@ -280,6 +280,11 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          under ring. Add members with `quorate propose add`. Halves of different sizes are \
          refused if the smaller one might have no correct member with the state. Nothing has \
          changed.";
+    "split-refuses-requests":
+        "After its first split, a service refuses every request that names no clear tenant and \
+         is no shared route, for ever. The recent log has such requests, so nothing has changed. \
+         `quorate groups plan` lists them. Add --shared routes, change the program, or pass \
+         --refuse-others.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

@@ -1,6 +1,7 @@
 //! Splits a group under load. Of the tenants, `a` belongs to g1 and `b` to g0.
 
 use super::*;
+use crate::running::many_free_ports;
 
 /// Gives the folders of `init` the numbers of their ports.
 pub(super) fn number_folders(user: &User, groups: &[(&str, u16)]) {
@@ -104,4 +105,62 @@ fn check_copies_of_a_half(members: &mut Consortium<'_>) {
         members.launch(folder);
     }
     members.wait_for_epoch(1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_plain_program_grows_and_splits_slow() {
+    let (user, port) = (User::new(), many_free_ports());
+    let mut members = start_program(
+        &user,
+        port,
+        "--request-field tenant --read-route /count --checkpoint-entries 200",
+    );
+    let (urls, split) =
+        ([0, 1].map(|it| members.url(it)), "split --by header:Tenant --second r4,r5,r6,r7");
+    user.line(&format!("curl --policy {POLICY} -X POST {}/login", urls[0])).exits(0);
+    members.operate(0, "propose split --by header:Tenant").fails(2, "split-too-small");
+    members.operate(0, "groups plan --by header:Other").fails(2, "proposal-invalid");
+    modes::while_counting(&mut members, &urls, |members| {
+        grow(members, 4..8, &PROGRAM);
+        members.wait_for_epoch(1);
+        let plan =
+            members.operate(0, "groups plan --by header:Tenant --output json").exits(0).json();
+        assert_eq!(plan["refused"][0]["route"], "POST /login");
+        members.operate(0, &format!("propose {split}")).fails(2, "split-refuses-requests");
+        members.agree(&format!("{split} --shared /login"));
+        members.wait_for_epoch(2);
+        for folder in [2, 6] {
+            members.kill(folder);
+            fs::remove_dir_all(user.path(&format!("cluster/r{folder}/data"))).unwrap();
+            members.launch(folder);
+        }
+        members.wait_for_epoch(2);
+    });
+    let mut second = Consortium { user: &user, port, running: members.running.split_off(&4) };
+    second.kill(4);
+    second.replace(0, 8, &PROGRAM);
+    second.wait_for_epoch(3);
+    user.write("app/version", "2");
+    for folder in [0, 1, 2, 3, 5, 6, 7, 8] {
+        members.run_with(&format!("deploy --config {}", config(folder)), &PROGRAM).exits(0);
+    }
+    for (tenant, folder) in [("a", 2), ("b", 8)] {
+        let curl = format!("curl --policy {POLICY} -H Tenant:{tenant} {}", members.url(folder));
+        let session = user.line(&format!("{curl}/login -X POST")).exits(0).stdout;
+        assert_eq!(
+            user.line(&format!("{curl}/count --read current -H Cookie:{session}")).exits(0).stdout,
+            "0"
+        );
+        members
+            .operate(folder, &format!("audit --policy {POLICY} cluster/r{folder}/data"))
+            .exits(0);
+    }
+}
+
+pub(super) fn grow(members: &mut Consortium<'_>, folders: std::ops::Range<u16>, program: &[&str]) {
+    folders.clone().for_each(|it| members.new_member(it));
+    let files: String = folders.clone().map(|it| format!(" cluster/r{it}/member.toml")).collect();
+    members.agree(&format!("add --member{files}"));
+    folders.for_each(|it| members.join(it, program));
 }

@@ -85,6 +85,9 @@ fn check_successor(
     if config.membership().is_none() && public_urls::resolve(&first)? != config.public_urls() {
         return Err(refused("it lists other gateways for the current members"));
     }
+    if after.policy().group().is_some() && after.public_urls() != config.public_urls() {
+        return Err(refused("groups must keep their public URLs"));
+    }
     if !after.public_urls().starts_with(config.public_urls()) {
         return Err(refused("it drops or reorders this replica's public URLs"));
     }

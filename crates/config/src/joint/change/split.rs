@@ -2,11 +2,13 @@
 
 use super::assemble;
 use crate::{
-    config::{Config, ConfigError, MembershipConfig, epochs::refused, halves::Half},
+    config::{
+        Config, ConfigError, MembershipConfig, epochs::refused, groups::KV_TENANTS, halves::Half,
+    },
     init::groups::organisation,
     member::MemberFile,
 };
-use quorate_proof::{GroupId, NextEpoch, epochs::EpochKind};
+use quorate_proof::{GroupId, NextEpoch, TenantRule, epochs::EpochKind};
 use quorate_replica::epochs::departure::enough_stay;
 use quorate_types::{FaultModel, ReplicaId};
 use std::collections::BTreeSet;
@@ -16,23 +18,53 @@ use std::collections::BTreeSet;
 pub struct Split {
     /// The members of the second half. By default each organisation's go to both in turn.
     pub second: BTreeSet<ReplicaId>,
+    /// At the first split: where a request names its tenant.
+    pub by: Option<String>,
+    /// At the first split: the paths that need no tenant.
+    pub shared: Vec<String>,
 }
 
 impl Split {
+    /// The halves, and how they would find a request's tenant. This refuses what more members
+    /// cannot cure.
+    pub fn shards(&self, config: &Config) -> Result<([GroupId; 2], TenantRule), ConfigError> {
+        let (groups, (by, shared)) = (children(config)?, self.tenants(config)?);
+        let rule = TenantRule::parse(&by, &shared)
+            .map_err(|error| ConfigError::Groups(error.to_string()))?;
+        let mut file = config.file().clone();
+        Half { own: groups[0].to_string(), by: Some(by), shared }.apply(&mut file);
+        check_covered(&Config::check_either(file, config.folder().to_owned())?)?;
+        Ok((groups, rule))
+    }
+
+    fn tenants(&self, config: &Config) -> Result<(String, Vec<String>), ConfigError> {
+        let (file, refuse) = (config.file(), |reason: &str| ConfigError::Groups(reason.to_owned()));
+        let (by, shared) = file.groups.clone().map(|it| (it.by, it.shared)).unwrap_or_default();
+        let by = self.by.clone().or(by).or((file.service == "kv").then(|| KV_TENANTS.to_owned()));
+        let by = by.ok_or_else(|| {
+            refuse("say where a request names its tenant, as in --by 'path:/shops/{tenant}'")
+        })?;
+        let shared = if self.shared.is_empty() { shared } else { self.shared.clone() };
+        match config.policy().shard() {
+            Some(shard) if TenantRule::parse(&by, &shared).as_ref() != Ok(&shard.rule) => {
+                Err(refuse("--by and --shared never change once there are two groups; omit them"))
+            }
+            _ => Ok((by, shared)),
+        }
+    }
+
     pub(super) fn assemble(
         &self,
         config: &Config,
         whole: &MembershipConfig,
         without: &BTreeSet<ReplicaId>,
     ) -> Result<NextEpoch, ConfigError> {
-        let groups = children(config)?;
-        let table = config.file().groups.as_ref().ok_or_else(|| {
-            refused(
-                "the chain has no \
-         groups",
-            )
-        })?;
-        let (by, shared) = (table.by.clone(), table.shared.clone());
+        let (groups, _) = self.shards(config)?;
+        let (by, shared) = self.tenants(config)?;
+        let named = |group: GroupId| {
+            Some(Half { own: group.to_string(), by: Some(by.clone()), shared: shared.clone() })
+        };
+
         let halves = self.divide(&whole.members)?;
         check_sizes(config, halves.each_ref().map(Vec::len))?;
         let half = |(group, mut members): (GroupId, Vec<MemberFile>)| {
@@ -41,8 +73,7 @@ impl Split {
                 exempt.extend(without.contains(&ReplicaId(member.id)).then_some(ReplicaId(id)));
                 member.id = id;
             }
-            let group =
-                Some(Half { own: group.to_string(), by: by.clone(), shared: shared.clone() });
+            let group = named(group);
             (MembershipConfig { members, group, ..whole.clone() }, exempt)
         };
         assemble(config, EpochKind::Split, groups.into_iter().zip(halves).map(half))
@@ -93,6 +124,14 @@ fn check_sizes(config: &Config, sizes: [usize; 2]) -> Result<(), ConfigError> {
     }
 }
 
+/// A split cannot add a header to the proofs, because old entries would replay differently.
+fn check_covered(half: &Config) -> Result<(), ConfigError> {
+    let covered = half
+        .instance()
+        .map_or(Ok(()), |it| half.check_tenant_is_covered(&it.answers.request_fields));
+    covered.map_err(|error| refused(format!("{error}; only `init --request-field` can add one")))
+}
+
 fn too_small(message: String) -> ConfigError {
     ConfigError::Referenced { code: "split-too-small", message }
 }
@@ -105,9 +144,7 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     if keys(halves) != keys(std::slice::from_ref(config)) {
         return Err(refused("a split must keep all members, and add none"));
     }
-    if halves.iter().any(|it| it.public_urls() != config.public_urls()) {
-        return Err(refused("a split must keep the public URLs"));
-    }
+    halves.iter().try_for_each(check_covered)?;
     match halves.iter().find(|it| !enough_stay(config.policy(), it.policy())) {
         Some(half) => Err(too_small(format!(
             "{} of {} members are too few to be sure that a \

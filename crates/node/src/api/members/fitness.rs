@@ -1,12 +1,17 @@
 //! Decides whether this node could begin the next epoch now (rule `all-are-ready`).
 
-use crate::{api::backend::Node, counter::CounterProcess};
+use crate::{api::backend::Node, counter::CounterProcess, other_groups};
+use quorate_client::Url;
 use quorate_config::{Config, Member};
 use quorate_crypto::{Cosigner, ReplicaKeys, counter::CounterBackend as _};
 use quorate_gateway::codes;
 use quorate_host::InstanceState;
 use quorate_replica::epochs::approval::{is_quorum, required_members};
 use quorate_types::{PublicKey, Refusal, ReplicaId, Signature, Tally};
+use std::time::Duration;
+use tokio::{runtime::Handle, time::timeout};
+
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Node {
     /// Why a learner or a removed member serves no client.
@@ -132,4 +137,28 @@ impl Node {
             None => self.links.linked_learners().iter().any(|it| it.key == next.keys.tls),
         }
     }
+}
+
+/// After a split, this gateway must reach one of the other half's. This blocks.
+pub(super) fn check_gateways(half: &Config) -> Result<(), Refusal> {
+    let Some(table) = &half.file().groups else { return Ok(()) };
+    let group = half.policy().group_or_root();
+    let unfit = |reason: String| {
+        codes::NOT_READY.refusal(format!("it reaches no gateway of {group}: {reason}"))
+    };
+    let client =
+        other_groups::client(half, table, half.policy()).map_err(|it| unfit(it.to_string()))?;
+    let configured = table.gateways.get(&group.to_string()).into_iter().flatten();
+    let mut reason = String::new();
+    for url in configured.chain(half.file().members.iter().map(|it| &it.gateway)) {
+        let Ok(Url { endpoint, .. }) = Url::parse(url) else { continue };
+        let asked = async { timeout(GATEWAY_TIMEOUT, client.fetch(&endpoint, "readyz")).await };
+        reason = match Handle::current().block_on(asked) {
+            Ok(Ok(page)) if page.status == 200 => return Ok(()),
+            Ok(Ok(page)) => format!("{url} answers with {}", page.status),
+            Ok(Err(error)) => format!("{url}: {error}"),
+            Err(_) => format!("{url} does not answer"),
+        };
+    }
+    Err(unfit(reason))
 }
