@@ -5,7 +5,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::{
     Config, ConfigError, Participation,
-    joint::change::{Accepted, check_next, concentrations, describe, id_of},
+    joint::change::{Accepted, check_next, concentrations, describe, draw, id_of},
 };
 use quorate_gateway::{Status, proposals::Proposals};
 use quorate_proof::NextEpoch;
@@ -61,6 +61,19 @@ impl OwnReplica {
             [only] => warnings(config, only, &status),
             halves => split_warnings(config, halves),
         };
+        if draw::is_omitted(config, &after) {
+            warnings.push(
+                "this group has placed members by a draw before, but this proposal has none"
+                    .to_owned(),
+            );
+        }
+        if draw::seed_of(&after).is_some() {
+            warnings.push(
+                "check that the seed appeared after the keys. A draw is final: if a \
+             member does not become ready, keep the seed and use --without"
+                    .to_owned(),
+            );
+        }
         for id in self.proposals().await?.needs_upgrade {
             warnings.push(format!(
                 "r{id} runs an earlier release: upgrade it, or stop it if it leaves"

@@ -6,8 +6,10 @@
 //! | `history` | keeps its last rounds, and derives the leader seed |
 //! | `http` | writes and reads the members' requests to it |
 //! | `line` | writes and reads the policy lines that name its groups |
+//! | [`draw`] | assigns nodes to groups and to halves by a public seed |
 //! | [`size`] | computes how large a randomly drawn group must be |
 
+pub mod draw;
 mod history;
 mod http;
 mod line;

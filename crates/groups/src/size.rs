@@ -81,6 +81,16 @@ impl Population {
         (tail * self.groups(group, draw) as f64).min(1.0)
     }
 
+    /// The risk that a half is captured if these nodes are one group, and split by a draw. Returns
+    /// `None` if they are too few.
+    #[must_use]
+    pub fn split_risk(&self, model: FaultModel) -> Option<f64> {
+        let risk =
+            |size: u32| Some(self.risk(self.committee(size.try_into().ok()?, model)?, Draw::One));
+        // Both halves can be captured only if one is for certain.
+        Some((risk(self.nodes / 2)? + risk(self.nodes.div_ceil(2))?).min(1.0))
+    }
+
     /// Returns the smallest group within a risk. A larger one can be riskier, so this tries each.
     #[must_use]
     pub fn smallest(&self, model: FaultModel, draw: Draw, risk: f64) -> Option<Committee> {

@@ -1,5 +1,6 @@
 //! `quorate groups`: plans groups, and shows the order of their blocks.
 
+mod assign;
 mod order;
 mod plan;
 mod size;
@@ -8,6 +9,8 @@ use crate::{Console, Exit, Failure, runtime::block_on};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum GroupsCommand {
+    /// Assign new nodes to groups by a public draw
+    Assign(assign::Assign),
     /// Show the last rounds of a chain with the engine ring, verified
     Order(order::Order),
     /// Show how a split would divide the recent requests, and which it would refuse
@@ -19,6 +22,7 @@ pub(crate) enum GroupsCommand {
 impl GroupsCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self {
+            Self::Assign(assign) => block_on(assign.run(console))?,
             Self::Order(order) => block_on(order.run(console))?,
             Self::Plan(plan) => plan.run(console),
             Self::Size(size) => size.run(console),

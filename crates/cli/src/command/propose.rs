@@ -14,6 +14,7 @@ use quorate_config::{
     Config,
     joint::change::{Change, Split, propose},
 };
+use quorate_groups::draw::Seed;
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
 
@@ -30,6 +31,8 @@ pub(crate) enum Propose {
         #[arg(long, value_name = "FILE")]
         member: PathBuf,
         #[command(flatten)]
+        draw: DrawArgument,
+        #[command(flatten)]
         common: Common,
     },
     /// Add members. Each runs `quorate join` and `quorate start` before the change takes effect
@@ -39,6 +42,8 @@ pub(crate) enum Propose {
         /// The new members' files, from `quorate member new`
         #[arg(long, value_name = "FILE", required = true, num_args = 1..)]
         member: Vec<PathBuf>,
+        #[command(flatten)]
+        draw: DrawArgument,
         #[command(flatten)]
         common: Common,
     },
@@ -134,7 +139,10 @@ pub(crate) enum Propose {
         refuse_others: bool,
         /// The members of the second half. By default, each organisation's go to both in turn
         #[arg(long, value_name = "REPLICAS", value_delimiter = ',', value_parser = parse_replica)]
+        #[arg(conflicts_with = "draw")]
         second: Vec<ReplicaId>,
+        #[command(flatten)]
+        draw: DrawArgument,
         #[command(flatten)]
         common: Common,
     },
@@ -162,14 +170,27 @@ pub(crate) struct Common {
     config: PathBuf,
 }
 
+#[derive(clap::Args)]
+pub(crate) struct DrawArgument {
+    /// The public random value, in hex, that places the members. Every replica repeats the draw
+    #[arg(long, value_name = "SEED")]
+    draw: Option<Seed>,
+}
+
 impl Propose {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        let seed = match &self {
+            Self::Replace { draw, .. } | Self::Add { draw, .. } | Self::Split { draw, .. } => {
+                draw.draw.clone()
+            }
+            _ => None,
+        };
         let may_refuse = matches!(self, Self::Split { refuse_others: true, .. });
         let (change, common) = match self {
-            Self::Replace { replica, member, common } => {
+            Self::Replace { replica, member, common, .. } => {
                 (Change::Replace { replica, member }, common)
             }
-            Self::Add { member, common } => (Change::Add(member), common),
+            Self::Add { member, common, .. } => (Change::Add(member), common),
             Self::Remove { replicas, common } => {
                 (Change::Remove(replicas.into_iter().collect()), common)
             }
@@ -207,7 +228,7 @@ impl Propose {
             .iter()
             .map(|it| members_named(it, &own.config))
             .collect::<Result<Vec<_>, _>>()?;
-        let next = propose(&own.config, &change, &without.into_iter().flatten().collect())
+        let next = propose(&own.config, &change, &without.into_iter().flatten().collect(), seed)
             .map_err(|error| failure(&error))?;
         if let (Change::Split(split), None) = (&change, own.config.policy().shard()) {
             review_first_split(&own.config, split, may_refuse, console)?;

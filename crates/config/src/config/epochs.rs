@@ -4,6 +4,7 @@ use super::{
     Config, ConfigError, ConfigFile, Layer2Membership, halves::Half, public_urls, read_text,
 };
 use crate::member::{Member, MemberFile, parse_members};
+use quorate_groups::draw::Seed;
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
     MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree, PublicUrl,
@@ -24,6 +25,8 @@ pub struct MembershipConfig {
     pub secret: Option<String>,
     /// In a recovery: the size and the root of the last head that survives.
     pub recovers: Option<String>,
+    /// The seed that has assigned the new members, or drawn the halves.
+    pub draw: Option<Seed>,
     /// What a new member needs for its own file. This overrides nothing.
     pub settings: BTreeMap<String, toml::Value>,
     /// The epoch's members.

@@ -3,6 +3,7 @@
 mod accepted;
 mod check;
 mod describe;
+pub mod draw;
 mod members;
 pub mod recovery;
 mod sequencers;
@@ -21,6 +22,7 @@ use crate::{
     secrets::save_common_secret,
 };
 use quorate_crypto::{CommonSecret, SecretShare};
+use quorate_groups::draw::Seed;
 use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PublicUrl, Successor, sha256};
 use quorate_types::ReplicaId;
 use std::{collections::BTreeSet, path::PathBuf};
@@ -72,6 +74,7 @@ pub fn propose(
     config: &Config,
     change: &Change,
     without: &BTreeSet<ReplicaId>,
+    draw: Option<Seed>,
 ) -> Result<NextEpoch, InitError> {
     config.check_changeable()?;
     let previous = listed(config);
@@ -96,6 +99,7 @@ pub fn propose(
         public_urls: extended_urls(config, &members)?,
         secret,
         recovers: None,
+        draw,
         settings: settings::of(config.local_file()),
         members,
         previous,

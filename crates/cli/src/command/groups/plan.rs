@@ -8,6 +8,8 @@ use crate::{
     },
 };
 use quorate_config::joint::change::Split;
+use quorate_groups::size::Population;
+use quorate_types::Committee;
 use serde_json::json;
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -18,6 +20,9 @@ use std::{collections::BTreeMap, path::PathBuf};
 pub(crate) struct Plan {
     #[command(flatten)]
     tenants: TenantArguments,
+    /// Also print the risk that a drawn half is captured, if this many members are faulty
+    #[arg(long, value_name = "N")]
+    faulty: Option<u32>,
     /// Your replica's quorate.toml
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -28,6 +33,7 @@ impl Plan {
         let (config, split) = (files::load_config(&self.config)?, Split::from(self.tenants));
         let (groups, rule) = split.shards(&config).map_err(|it| Failure::usage(it.code(), it))?;
         warn_of_patterns(&split.shared, console);
+        let risk = self.faulty.map(|it| risk_of_draw(config.committee(), it)).transpose()?;
         let traffic = Traffic::read(&config, &rule)?;
         let share = |count: u64| format!("{count} ({} %)", count * 100 / traffic.total.max(1));
         let halves = BTreeMap::from(groups.map(|it| (it.to_string(), traffic.of_group(it))));
@@ -40,7 +46,11 @@ impl Plan {
             _ => format!("the busiest tenant is {tenant:?}, with {}", share(count)),
         }));
         lines.push(traffic.refused_text().unwrap_or("none would be refused".to_owned()));
+        lines.extend(risk.map(|it| {
+            format!("the risk that a drawn half is captured: {}", super::size::risk_text(it))
+        }));
         let json = json!({
+            "risk": risk,
             "requests": traffic.total,
             "halves": halves,
             "busiest": traffic.busiest().map(|it| json!({ "tenant": it.0, "requests": it.1 })),
@@ -49,4 +59,12 @@ impl Plan {
         console.result(&json, lines.join("\n"));
         Ok(Exit::Done)
     }
+}
+
+fn risk_of_draw(group: Committee, faulty: u32) -> Result<f64, Failure> {
+    let members = Population::new(group.n().try_into().unwrap_or(u32::MAX), faulty)
+        .map_err(|it| Failure::usage("groups-size", it))?;
+    members.split_risk(group.model()).ok_or_else(|| {
+        Failure::usage("split-too-small", format!("{} members are too few to split", group.n()))
+    })
 }

@@ -94,12 +94,16 @@ fn line(name: &str, row: Option<&Row>) -> String {
     let Some(&Row { size, groups, tolerates, risk, captured_by_choice }) = row else {
         return format!("{name:<5}  none\n");
     };
-    let risk = match risk {
-        0.0 => "0".to_owned(),
-        0.01.. => format!("{:.0} %", risk * 100.0),
-        _ => format!("{risk:.1e}"),
-    };
+    let risk = risk_text(risk);
     format!(
         "{name:<5}  {size:>4}  {groups:>6}  {tolerates:>9}  {risk:>8}  {captured_by_choice:>8}\n"
     )
+}
+
+pub(super) fn risk_text(risk: f64) -> String {
+    match risk {
+        0.0 => "0".to_owned(),
+        0.01.. => format!("{:.0} %", risk * 100.0),
+        _ => format!("{risk:.1e}"),
+    }
 }

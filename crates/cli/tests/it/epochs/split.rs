@@ -48,6 +48,13 @@ fn a_group_splits_while_requests_wait_with_and_without_keys() {
     members.operate(1, "snapshot parent").exits(0);
     members.operate(0, "propose split --second r5,r6,r7").fails(2, "split-too-small");
 
+    let draw = format!("--draw {:032}", 7);
+    let drawn = [0, 1].map(|it| {
+        members.operate(it, &format!("propose split {draw} --output json")).exits(0).json()
+    });
+    assert_eq!(drawn[0]["changes"], drawn[1]["changes"]);
+    assert!(members.operate(0, "groups plan --faulty 2").exits(0).stdout.contains("43 %"));
+
     members.kill(7);
     let stop = &AtomicBool::new(false);
     let created: Vec<String> = std::thread::scope(|scope| {
@@ -72,6 +79,15 @@ fn a_group_splits_while_requests_wait_with_and_without_keys() {
     members.wait_until_ready(7, 1);
     assert_eq!(members.status(7)["group"], "g1");
     check_copies_of_a_half(&mut members);
+
+    members.new_member(8);
+    let candidate = format!("{draw} --member cluster/r8/member.toml");
+    let assigned = user.line(&format!("groups assign {} {candidate}", urls[0])).exits(0).stdout;
+    for (folder, group) in [(0, "g0"), (4, "g1")] {
+        members
+            .operate(folder, &format!("propose add {candidate}"))
+            .exits(if assigned.starts_with(group) { 0 } else { 2 });
+    }
 }
 
 fn check_copies_of_a_half(members: &mut Consortium<'_>) {

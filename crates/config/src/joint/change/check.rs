@@ -33,6 +33,7 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Vec<Config>, Conf
     if next.kind == EpochKind::Split {
         super::split::check(config, &all)?;
     }
+    super::draw::check(config, &all)?;
     for after in &all {
         check_members(config, after)?;
         super::sequencers::check(config, after)?;

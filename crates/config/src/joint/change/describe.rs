@@ -12,9 +12,17 @@ use std::collections::BTreeMap;
 /// Lists the differences between the current epoch and a checked next one, one in each line.
 #[must_use]
 pub fn describe(config: &Config, successors: &[Config]) -> Vec<String> {
-    if let [only] = successors {
-        return differences(config, only);
-    }
+    let mut lines = match successors {
+        [only] => differences(config, only),
+        halves => split(config, halves),
+    };
+    lines.extend(
+        super::draw::seed_of(successors).map(|it| format!("follow the draw with the seed {it}")),
+    );
+    lines
+}
+
+fn split(config: &Config, successors: &[Config]) -> Vec<String> {
     let mut lines = vec!["split the group in two; this cannot be undone".to_owned()];
     if let Some(table) = successors.first().and_then(|it| it.file().groups.as_ref()) {
         lines.extend(table.by.iter().map(|it| format!("find the tenant by {it}")));

@@ -85,6 +85,7 @@ impl Recovery {
             settings: settings::of(old.local_file()),
             members,
             previous: listed(&old),
+            draw: None,
             layer2: Layer2Membership::of(&old),
             group: old.membership().and_then(|it| it.group.clone()),
         };

@@ -65,7 +65,12 @@ impl Split {
             Some(Half { own: group.to_string(), by: Some(by.clone()), shared: shared.clone() })
         };
 
-        let halves = self.divide(&whole.members)?;
+        let halves = match &whole.draw {
+            Some(seed) => seed.halves(whole.members.clone(), |it| {
+                config.members()[usize::from(it.id)].keys.cosign
+            }),
+            None => self.divide(&whole.members)?,
+        };
         check_sizes(config, halves.each_ref().map(Vec::len))?;
         let half = |(group, mut members): (GroupId, Vec<MemberFile>)| {
             let mut exempt = BTreeSet::new();
