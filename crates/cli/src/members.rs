@@ -8,6 +8,7 @@ use quorate_config::{
     joint::change::{Accepted, check_next, concentrations, describe, draw, id_of},
 };
 use quorate_gateway::{Status, proposals::Proposals};
+use quorate_node::Followed;
 use quorate_proof::NextEpoch;
 use quorate_replica::epochs::{
     Approvals,
@@ -15,7 +16,7 @@ use quorate_replica::epochs::{
     staying,
 };
 use quorate_system::clock::wall_clock;
-use quorate_types::Wire;
+use quorate_types::{FaultModel, Wire};
 use serde_json::json;
 use std::path::Path;
 
@@ -71,6 +72,20 @@ impl OwnReplica {
             warnings.push(
                 "check that the seed appeared after the keys. A draw is final: if a \
              member does not become ready, keep the seed and use --without"
+                    .to_owned(),
+            );
+        }
+        if config.ordering_policy().is_some()
+            && let Some(followed) =
+                Followed::open(config).map_err(|it| Failure::usage(it.code, it))?
+        {
+            followed
+                .check_order_follows()
+                .await
+                .map_err(|it| Failure::usage(it.code, it.detail))?;
+            warnings.push(
+                "take a backup afterwards: a lost group can be replaced only from one \
+             of its last epoch"
                     .to_owned(),
             );
         }
@@ -135,7 +150,7 @@ fn warnings(config: &Config, after: &Config, status: &Status) -> Vec<String> {
             ));
         }
     }
-    if config.engine().has_counters() && staying_count < config.members().len() {
+    if config.committee().model() == FaultModel::Hybrid && staying_count < config.members().len() {
         all.push(
             "keep the leaving member's data until it has retired: if the next epoch stalls, \
          `quorate restore --keep-votes` needs its backup"
@@ -164,6 +179,13 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
  with an older one, a half that has its keys can forge the other's responses"
             .to_owned(),
     );
+    if config.committee().model() == FaultModel::Hybrid {
+        all.push(
+            "a half's only holder of the last writes may be faulty; if it stalls, give \
+         `quorate restore --keep-votes` a backup of the other half"
+                .to_owned(),
+        );
+    }
     if config.program().is_some() {
         all.push(
             "both halves know the programs' secret; afterwards, run `propose renew \

@@ -4,7 +4,7 @@ use crate::{Claim, CounterKeys};
 use borsh::BorshSerialize;
 use quorate_proof::{MembershipLine, Policy};
 use quorate_types::{
-    PublicKey, ReplicaId, Signature,
+    Digest, PublicKey, ReplicaId, Signature,
     bug::{Bug, seeded},
 };
 use std::sync::Arc;
@@ -40,11 +40,22 @@ impl Domain {
     /// The domain of an epoch's votes. They count in no other epoch.
     #[must_use]
     pub fn of(policy: &Policy) -> Self {
-        let mut domain = Self::new(policy.origin_text());
-        if MembershipLine::of(policy) != Ok(None) && !seeded(Bug::VotesOmitEpoch) {
-            domain.scope = format!("{} {}", domain.origin, policy.digest());
+        match MembershipLine::of(policy) != Ok(None) && !seeded(Bug::VotesOmitEpoch) {
+            true => Self::of_later_epoch(policy.origin_text(), &policy.digest()),
+            false => Self::new(policy.origin_text()),
         }
-        domain
+    }
+
+    /// Like [`Self::of`], from the digest of a policy that is not the first.
+    #[must_use]
+    pub fn of_later_epoch(origin: &str, policy: &Digest) -> Self {
+        Self { scope: format!("{origin} {policy}"), ..Self::new(origin) }
+    }
+
+    /// The origin, and after the first epoch the policy's digest.
+    #[must_use]
+    pub fn scope(&self) -> &str {
+        &self.scope
     }
 
     /// Adds the table in which an engine keeps the keys of the trusted counters that sign votes.

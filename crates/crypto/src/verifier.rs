@@ -3,11 +3,13 @@
 use crate::{
     Claim, MacKeyring, VoteKeys,
     batch::{BATCH_SIZE_MIN, SignedBytes, verify_all, verify_each, verify_parsed, verify_single},
+    ordered::ProvenRecord,
     recent::{Fingerprint, RecentSet},
 };
 use ed25519_zebra::VerificationKey;
 use quorate_proof::{
-    Policy, PolicyChain, SignatureCheck, SoundKey, Strict, VerifyError, is_sound_key, verify_stable,
+    MembershipLine, Policy, PolicyChain, SignatureCheck, SoundKey, Strict, VerifyError,
+    is_sound_key, verify_stable,
 };
 use quorate_types::{
     Committee, PublicKey, ReplicaId, Signature, StableCertificate, Wire as _,
@@ -182,6 +184,19 @@ impl Verifier {
     /// Accepts the answers of the ordering group with this policy.
     pub(crate) fn with_ordering(self, ordering: Option<Policy>) -> Self {
         Self { ordering, ..self }
+    }
+
+    /// From now on, accepts only the answers of the ordering group under this policy.
+    pub fn set_ordering(&mut self, policy: Policy) {
+        self.ordering = Some(policy);
+    }
+
+    /// Whether a record names another epoch of the ordering group. It is no forgery then.
+    #[must_use]
+    pub fn is_of_other_epoch(&self, record: &ProvenRecord) -> bool {
+        self.ordering
+            .as_ref()
+            .is_some_and(|it| MembershipLine::epoch_of(it) != Ok(record.answer.facts.epoch))
     }
 
     pub(crate) fn with_policies(self, policies: Arc<PolicyChain>) -> Self {

@@ -29,6 +29,21 @@ pub struct Round {
     pub root: String,
     /// Its blocks, in order.
     pub blocks: Vec<Block>,
+    /// The epochs that began in it. Heights can repeat there.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub epochs: Vec<EpochStart>,
+}
+
+/// The beginning of a group's epoch. Its leaf in a round is that of a block, with `+` after the
+/// group.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct EpochStart {
+    /// The group.
+    pub group: String,
+    /// The last block before it. The ended epoch's later blocks are dropped.
+    pub height: u64,
+    /// The digest of its policy, in hex.
+    pub policy: String,
 }
 
 /// An ordered block.
@@ -78,12 +93,23 @@ impl StoredRound {
     }
 
     pub(crate) fn add(
-        mut self,
+        &mut self,
         state: &mut State,
         group: GroupId,
         blocks: impl Iterator<Item = (Slot, Digest)>,
     ) {
         self.blocks.extend(blocks.map(|(height, digest)| (group.to_string(), height, digest)));
+        state.put(OPEN_KEY, self.to_wire());
+    }
+
+    pub(crate) fn add_epoch(
+        &mut self,
+        state: &mut State,
+        group: GroupId,
+        height: Slot,
+        policy: Digest,
+    ) {
+        self.blocks.insert((format!("{group}+"), height, policy));
         state.put(OPEN_KEY, self.to_wire());
     }
 
@@ -112,11 +138,15 @@ impl StoredRound {
 
     fn into_listed(self) -> Round {
         let (seed, root) = (self.seed.to_string(), self.root().to_string());
-        let blocks = self.blocks.into_iter().map(|(group, Slot(height), digest)| Block {
-            group,
-            height,
-            digest: digest.to_string(),
-        });
-        Round { number: self.number, time: self.time.0, seed, root, blocks: blocks.collect() }
+        let (mut blocks, mut epochs) = (Vec::new(), Vec::new());
+        for (group, Slot(height), digest) in self.blocks {
+            match group.strip_suffix('+').map(str::to_owned) {
+                Some(group) => {
+                    epochs.push(EpochStart { group, height, policy: digest.to_string() })
+                }
+                None => blocks.push(Block { group, height, digest: digest.to_string() }),
+            }
+        }
+        Round { number: self.number, time: self.time.0, seed, root, blocks, epochs }
     }
 }

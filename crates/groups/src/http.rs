@@ -1,11 +1,14 @@
 //! The members' requests to the ordering group, as HTTP.
 
-use quorate_proof::GroupId;
+use quorate_proof::{GroupId, PolicyChain};
 use quorate_protocol::wire::RingRequest;
-use quorate_types::{Request, Salt, Wire};
+use quorate_types::{Epoch, Request, Salt, Wire};
 
 /// The path that lists the last rounds.
 pub const ROUNDS_PATH: &str = "/rounds";
+
+const STEP_BYTES_MAX: usize = 5 << 20;
+const STEP_LINES_MAX: usize = 8;
 
 /// Encodes a request of a group's member. The gateway replaces the salt.
 #[must_use]
@@ -24,6 +27,28 @@ pub fn request(group: GroupId, request: &RingRequest) -> Request {
         salt: Salt([0; 16]),
         signature: None,
     }
+}
+
+/// Encodes the proof that the newest epoch of a chain has begun, unless that is the first.
+#[must_use]
+pub fn epoch_request(chain: &PolicyChain) -> Option<Request> {
+    let step = chain.since(Epoch(chain.epoch().0.checked_sub(1)?))?;
+    let read = request(step.first().group()?, &RingRequest::Read);
+    Some(Request {
+        method: "POST".to_owned(),
+        path: format!("{}/epochs", read.path),
+        body: step.text().into(),
+        ..read
+    })
+}
+
+/// Returns the group that has ended an epoch, and a text that has room for only one proof.
+pub(crate) fn parse_epoch_request(request: &Request) -> Option<(GroupId, &str)> {
+    let group = request.path.strip_prefix("/groups/")?.strip_suffix("/epochs")?;
+    let text = str::from_utf8(&request.body)
+        .ok()
+        .filter(|it| it.len() <= STEP_BYTES_MAX && it.lines().count() <= STEP_LINES_MAX);
+    GroupId::parse(group).zip(text).filter(|_| request.method == "POST")
 }
 
 /// Reads what [`request`] writes.

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `rounds` | implements [`Rounds`], the service of the ordering group |
+//! | `roster` | knows the current members of each group, and takes their epoch proofs |
 //! | `history` | keeps its last rounds, and derives the leader seed |
 //! | `http` | writes and reads the members' requests to it |
 //! | `line` | writes and reads the policy lines that name its groups |
@@ -13,12 +14,14 @@ pub mod draw;
 mod history;
 mod http;
 mod line;
+mod roster;
 mod rounds;
 pub mod size;
 #[cfg(test)]
 mod tests;
 
-pub use history::{Block, Round};
-pub use http::{ROUNDS_PATH, parse_request, request};
-pub use line::{RingError, RingLine};
-pub use rounds::{RingGroup, Rounds};
+pub use history::{Block, EpochStart, Round};
+pub use http::{ROUNDS_PATH, epoch_request, parse_request, request};
+pub use line::{RingError, RingLine, votes_line};
+pub use roster::RingGroup;
+pub use rounds::Rounds;

@@ -1,10 +1,13 @@
-//! The lines in the ordering group's policy that name the groups which it serves.
+//! The lines in the ordering group's policy that name the groups which it serves, and the
+//! line with a group's vote keys.
 
 use quorate_crypto::{VerifierError, VoteKeys};
 use quorate_proof::{GroupId, Policy};
 use quorate_protocol::ring::rules::RingSettings;
 use quorate_types::{Committee, Digest, FaultModel, PublicKey};
 use std::fmt;
+
+const VOTES_PREFIX: &str = "# quorate-votes/1 ";
 
 /// `GROUP POLICY-DIGEST WINDOW TERM-BLOCKS VOTE-KEY..`
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -63,10 +66,15 @@ impl RingLine {
     }
 
     pub(crate) fn into_group(self) -> Result<crate::RingGroup, RingError> {
-        let Self { group, window, term_blocks, vote_keys, .. } = self;
+        let Self { group, policy, window, term_blocks, vote_keys } = self;
         let n = u16::try_from(vote_keys.len()).unwrap_or(u16::MAX);
         let committee = Committee::new(n, FaultModel::Hybrid).map_err(|_| RingError::Line)?;
-        Ok((group, VoteKeys::Ed25519(vote_keys), RingSettings { committee, window, term_blocks }))
+        Ok(crate::RingGroup {
+            id: group,
+            policy,
+            keys: VoteKeys::Ed25519(vote_keys),
+            settings: RingSettings { committee, window, term_blocks },
+        })
     }
 }
 
@@ -75,6 +83,19 @@ impl fmt::Display for RingLine {
         write!(f, "{} {} {} {}", self.group, self.policy, self.window, self.term_blocks)?;
         self.vote_keys.iter().try_for_each(|key| write!(f, " {key}"))
     }
+}
+
+/// The line that a `ring` group's policy has from epoch 1 on. The ordering group reads no config.
+pub fn votes_line(keys: impl IntoIterator<Item = PublicKey>) -> String {
+    format!(
+        "{VOTES_PREFIX}{}\n",
+        Vec::from_iter(keys.into_iter().map(|it| it.to_string())).join(" ")
+    )
+}
+
+pub(crate) fn vote_keys(policy: &Policy) -> Option<Vec<PublicKey>> {
+    let keys = policy.text().lines().find_map(|it| it.strip_prefix(VOTES_PREFIX))?;
+    keys.split(' ').map(|it| hex(it).map(PublicKey)).collect()
 }
 
 fn hex(text: &str) -> Option<[u8; 32]> {

@@ -3,38 +3,40 @@
 use crate::{
     RingError, RingLine,
     history::{StoredRound, load},
-    http::{ROUNDS_PATH, parse_request},
+    http::{ROUNDS_PATH, parse_epoch_request, parse_request},
+    roster::{Group, RingGroup, Roster, Succession},
 };
-use quorate_crypto::{Claims as _, Domain, Verifier, VoteKeys};
-use quorate_proof::{GroupId, GroupOrigin, Origin, Policy};
+use quorate_proof::{GroupId, Policy};
 use quorate_protocol::{
-    ring::rules::{self, RingSettings},
+    ring::rules,
     wire::{GroupRecord, RingRequest},
 };
 use quorate_service::{Context, Service, State};
-use quorate_types::{Refusal, Request, Response, Wire as _};
-use std::collections::BTreeMap;
+use quorate_types::{
+    Index, Refusal, Request, Response, Slot, Wire as _,
+    bug::{Bug, seeded},
+};
+use std::{collections::BTreeSet, sync::Arc};
 
 const FOREIGN: &str = "this gateway only orders blocks; send requests to one of another group";
+const OUTDATED: &str = "this proof does not end the group's current epoch";
 const UNSIGNED: &str = "a vote is not signed by a member of the group";
-
-/// What the ordering group knows of one group.
-pub type RingGroup = (GroupId, VoteKeys, RingSettings);
 
 /// Orders the blocks of `ring` groups, and picks their leaders. Anybody may call it, because only
 /// the members' signatures count.
 #[derive(Debug)]
 pub struct Rounds {
-    groups: BTreeMap<GroupId, Group>,
+    roster: Roster,
+    /// Where the ordering group's own later epochs begin. In its first, some of its replicas may
+    /// run a release that knows no epoch proofs.
+    epochs: BTreeSet<Index>,
 }
 
-#[derive(Debug)]
-struct Group {
-    id: GroupId,
-    domain: Domain,
-    /// This judges votes exactly as the members do, so it never refuses one that they accepted.
-    verifier: Verifier,
-    settings: RingSettings,
+/// A request that the service understands.
+enum Task {
+    /// From a member, whose signatures are not checked yet.
+    Ring(Arc<Group>, RingRequest),
+    Epoch(Succession),
 }
 
 impl Rounds {
@@ -46,13 +48,7 @@ impl Rounds {
     /// # Errors
     /// [`RingError::Keys`] if a group's keys are unusable.
     pub fn new(policy: &Policy, groups: &[RingGroup]) -> Result<Self, RingError> {
-        let group = |&(id, ref keys, settings): &RingGroup| {
-            let base = Origin { model: settings.committee.model(), ..policy.origin().clone() };
-            let domain = Domain::new(&GroupOrigin { base, group: id }.to_string());
-            let verifier = Verifier::for_votes(settings.committee, keys, policy.clone())?;
-            Ok((id, Group { id, domain, verifier, settings }))
-        };
-        Ok(Self { groups: groups.iter().map(group).collect::<Result<_, RingError>>()? })
+        Ok(Self { roster: Roster::new(policy, groups)?, epochs: BTreeSet::new() })
     }
 
     /// Creates the service for the groups that the ordering group's policy names.
@@ -67,60 +63,98 @@ impl Rounds {
     /// Checks a request before a gateway orders it, because the log keeps even a refused one.
     ///
     /// # Errors
-    /// A [`Refusal`] unless it is a read without a body, or has only votes of a group's members.
-    pub fn admit(&self, request: &Request) -> Result<(), Refusal> {
+    /// A [`Refusal`] unless it is a read without a body, or has only votes of a group's current
+    /// members, or ends its epoch.
+    pub fn admit(&mut self, state: &State, request: &Request) -> Result<(), Refusal> {
         if request.method == "GET" && request.path == ROUNDS_PATH && request.body.is_empty() {
             return Ok(());
         }
         let refused = |detail| Refusal::new(400, "order-request", detail);
-        let (group, request) = self.parse(request).ok_or_else(|| refused(FOREIGN))?;
-        if group.has_signed(&request) { Ok(()) } else { Err(refused(UNSIGNED)) }
+        match self.parse(state, Index(u64::MAX), request).map_err(refused)? {
+            Task::Ring(group, request) if !group.has_signed(&request) => Err(refused(UNSIGNED)),
+            _ => Ok(()),
+        }
     }
 
-    fn parse(&self, request: &Request) -> Option<(&Group, RingRequest)> {
-        let (group, request) = parse_request(request)?;
-        Some((self.groups.get(&group).filter(|it| it.settings.allows(&request))?, request))
+    fn parse(
+        &mut self,
+        state: &State,
+        index: Index,
+        request: &Request,
+    ) -> Result<Task, &'static str> {
+        if let Some((group, text)) = parse_epoch_request(request)
+            && self.epochs.range(..=index).next().is_some()
+        {
+            let succession =
+                self.roster.succession(state, group, text).filter(|it| !it.is_recovery);
+            return succession.map(Task::Epoch).ok_or(OUTDATED);
+        }
+        let (id, request) = parse_request(request).ok_or(FOREIGN)?;
+        let group = self.roster.current(state, id).filter(|it| it.of.settings.allows(&request));
+        Ok(Task::Ring(group.ok_or(FOREIGN)?, request))
+    }
+
+    fn order(
+        &self,
+        state: &mut State,
+        mut round: StoredRound,
+        group: &Group,
+        request: &RingRequest,
+    ) -> Response {
+        let RingGroup { id, settings, .. } = group.of;
+        let before: GroupRecord = load(state, &key_of(id))
+            .unwrap_or_else(|| settings.first_record(group.domain.scope(), Slot(0)));
+        let mut record = before.clone();
+        rules::apply(&mut record, request, &settings, round.seed());
+        // Repeated posts are common, and need no signature check.
+        if record != before {
+            let ended = self.roster.first(id).filter(|_| seeded(Bug::EndedEpochPolls));
+            if !group.has_signed(request) && !ended.is_some_and(|it| it.has_signed(request)) {
+                return refusal(UNSIGNED);
+            }
+            state.put(key_of(id), record.to_wire());
+            round.add(state, id, record.blocks().take_while(|it| it.0 > before.height));
+        }
+        record.response()
     }
 }
 
 impl Service for Rounds {
     fn handle(&mut self, cx: &mut Context<'_>, request: &Request) -> Response {
-        let (now, state) = (cx.now(), cx.state());
+        let (now, index, state) = (cx.now(), cx.index(), cx.state());
         let round = StoredRound::open(state, now);
         if request.method == "GET" && request.path == ROUNDS_PATH {
             let list = serde_json::to_vec(&round.finished(state)).unwrap_or_default();
             return Response::new(200).with_body("application/json", list);
         }
-        match self.parse(request) {
-            Some((group, request)) => group.handle(state, round, &request),
-            None => refusal(FOREIGN),
+        match self.parse(state, index, request) {
+            Ok(Task::Ring(group, request)) => self.order(state, round, &group, &request),
+            Ok(Task::Epoch(succession)) => begin_epoch(state, round, &succession),
+            Err(detail) => refusal(detail),
         }
+    }
+
+    fn on_epoch(&mut self, first: Index, _: &str) {
+        self.epochs.insert(first);
     }
 }
 
-impl Group {
-    fn has_signed(&self, request: &RingRequest) -> bool {
-        let mut claims = Vec::new();
-        request.claims(&self.domain, &mut claims);
-        self.verifier.check(&claims)
+/// Each successor's record begins at the end slot, so the blocks after that are dropped.
+fn begin_epoch(state: &mut State, mut round: StoredRound, succession: &Succession) -> Response {
+    succession.store(state);
+    state.delete(key_of(succession.ended));
+    for (Group { of, domain, .. }, _) in &succession.successors {
+        state.put(
+            key_of(of.id),
+            of.settings.first_record(domain.scope(), succession.end_slot).to_wire(),
+        );
+        round.add_epoch(state, of.id, succession.end_slot, of.policy);
     }
+    Response::new(204)
+}
 
-    fn handle(&self, state: &mut State, round: StoredRound, request: &RingRequest) -> Response {
-        let key = format!("groups/{}", self.id);
-        let before: GroupRecord =
-            load(state, &key).unwrap_or_else(|| self.settings.first_record(self.domain.origin()));
-        let mut record = before.clone();
-        rules::apply(&mut record, request, &self.settings, round.seed());
-        // Repeated posts are common, and need no signature check.
-        if record != before {
-            if !self.has_signed(request) {
-                return refusal(UNSIGNED);
-            }
-            state.put(key, record.to_wire());
-            round.add(state, self.id, record.blocks().take_while(|it| it.0 > before.height));
-        }
-        record.response()
-    }
+fn key_of(group: GroupId) -> String {
+    format!("groups/{group}")
 }
 
 fn refusal(detail: &str) -> Response {

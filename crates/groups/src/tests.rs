@@ -23,8 +23,12 @@ fn service() -> Rounds {
     let (keys, committee) = (MacKeyring::new(1), Committee::new(3, FaultModel::Hybrid).unwrap());
     let origin = Origin::parse("shop.example/quorate/0123456789abcdef/hybrid").unwrap();
     let settings = RingSettings { committee, window: 4, term_blocks: 1_000 };
-    let groups =
-        ["g0", "g1"].map(|it| (GroupId::parse(it).unwrap(), VoteKeys::Mac(keys), settings));
+    let groups = ["g0", "g1"].map(|it| crate::RingGroup {
+        id: GroupId::parse(it).unwrap(),
+        policy: Digest::ZERO,
+        keys: VoteKeys::Mac(keys),
+        settings,
+    });
     Rounds::new(&keys.policy(&origin, committee).unwrap(), &groups).unwrap()
 }
 
@@ -110,7 +114,7 @@ proptest! {
 fn a_gateway_orders_only_empty_reads_and_the_votes_of_members() {
     let (post, read) = (poll("g0", 1), request(GroupId::parse("g0").unwrap(), &RingRequest::Read));
     let admits = |like: &Request, path: &str| {
-        service().admit(&Request { path: path.into(), ..like.clone() }).is_ok()
+        service().admit(&State::new(), &Request { path: path.into(), ..like.clone() }).is_ok()
     };
     assert!(admits(&post, &post.path) && admits(&read, &read.path) && admits(&read, ROUNDS_PATH));
     assert!(!admits(&post, "/anything") && !admits(&post, "/groups/g1/polls"));

@@ -59,6 +59,8 @@ pub(crate) enum Notice {
     CometBft(CometBftNotice),
     /// An answer of the ordering group.
     GroupRecord(Arc<quorate_crypto::ProvenRecord>),
+    /// The ordering group has a later policy.
+    Ordering(Box<quorate_proof::Policy>),
     /// A sequencer needs the certified state.
     TakeSnapshot,
     /// What to approve, and the peers that can read approvals.

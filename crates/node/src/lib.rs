@@ -56,6 +56,7 @@ pub use api::{
     published::exchange_json,
 };
 pub use error::RunError;
+pub use other_groups::followed::Followed;
 pub use run::{Ended, RunOptions, run};
 pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};

@@ -4,18 +4,18 @@
 //! an idempotency key first. Executing a request twice is harmless.
 
 use crate::{
-    error::RunError,
     inbox::{Inbox, Notice},
-    other_groups, tasks,
+    other_groups::followed::Followed,
+    tasks,
 };
 use quorate_client::{Call, Client, Endpoint};
-use quorate_config::Config;
-use quorate_crypto::ProvenRecord;
+use quorate_crypto::{Domain, ProvenRecord};
 use quorate_gateway::codes;
-use quorate_proof::GroupId;
-use quorate_protocol::wire::RingRequest;
+use quorate_groups::epoch_request;
+use quorate_proof::{GroupId, PolicyTree};
+use quorate_protocol::wire::{GroupRecord, RingRequest};
 use quorate_system::locked;
-use quorate_types::Refusal;
+use quorate_types::{Refusal, Request};
 use std::{
     collections::VecDeque,
     mem::discriminant,
@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tracing::{debug, info, warn};
 
@@ -36,6 +36,9 @@ const ATTEMPT_TIMEOUTS_MAX: u32 = 8;
 /// The pause after all gateways have failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// How often an idle member asks for the ordering group's policies.
+const IDLE_PERIOD: Duration = Duration::from_secs(10);
+
 /// This member's connection to the ordering group.
 #[derive(Default)]
 pub(crate) struct OrderingGroup {
@@ -46,26 +49,25 @@ pub(crate) struct OrderingGroup {
 }
 
 impl OrderingGroup {
-    /// Returns `None` unless the engine is `ring`.
-    pub(crate) fn start(
-        config: &Config,
-        inbox: &Arc<Inbox>,
-    ) -> Result<Option<Arc<Self>>, RunError> {
-        let Some((policy, table)) = config.ordering_policy().zip(config.file().groups.as_ref())
+    pub(crate) fn start(self: &Arc<Self>, followed: &Arc<Followed>, inbox: &Arc<Inbox>) {
+        let (Some(client), config) = (followed.client.for_ordering_group(), &followed.config)
         else {
-            return Ok(None);
+            return;
         };
         let poster = Poster {
-            shared: Arc::default(),
-            client: other_groups::client(config, table, policy)?,
-            gateways: other_groups::endpoints(table, GroupId::ORDER)?.into(),
-            group: config.policy().group().unwrap_or(GroupId::ROOT),
+            shared: self.clone(),
+            client,
+            followed: followed.clone(),
+            inbox: inbox.clone(),
+            known: None,
+            gateways: VecDeque::new(),
+            epoch_proof: epoch_request(config.policies()),
+            domain: Domain::of(config.policy()),
+            group: config.policies().group(),
             authority: config.file().name.clone(),
             view_timeout: config.file().ordering.view_timeout(),
         };
-        let shared = Arc::clone(&poster.shared);
-        tasks::spawn(poster.run(Arc::clone(inbox)));
-        Ok(Some(shared))
+        tasks::spawn(poster.run());
     }
 
     pub(crate) fn send(&self, request: RingRequest) {
@@ -100,6 +102,13 @@ impl OrderingGroup {
 struct Poster {
     shared: Arc<OrderingGroup>,
     client: Client,
+    followed: Arc<Followed>,
+    inbox: Arc<Inbox>,
+    /// The policies that the driver and `gateways` follow.
+    known: Option<Arc<PolicyTree>>,
+    /// This goes before each request, until a record names this epoch.
+    epoch_proof: Option<Request>,
+    domain: Domain,
     /// The order in which they are tried.
     gateways: VecDeque<Endpoint>,
     group: GroupId,
@@ -108,15 +117,59 @@ struct Poster {
 }
 
 impl Poster {
-    async fn run(mut self, inbox: Arc<Inbox>) {
+    async fn run(mut self) {
         let mut limit = self.view_timeout / 4;
-        loop {
-            let request = self.shared.next().await;
+        for turn in 0_usize.. {
+            self.follow().await;
+            // An idle member must not trust removed keys for long.
+            let Ok(request) = timeout(IDLE_PERIOD, self.shared.next()).await else {
+                let _ =
+                    timeout(self.view_timeout, self.followed.update(GroupId::ORDER, turn)).await;
+                continue;
+            };
             let record = self.post(&request, &mut limit).await;
-            inbox.notify(Notice::GroupRecord(Arc::new(record)));
+            self.follow().await;
+            self.inbox.notify(Notice::GroupRecord(Arc::new(record)));
             if self.shared.outage.send_if_modified(|it| it.take().is_some()) {
                 info!("the ordering group answers again");
             }
+        }
+    }
+
+    /// Takes on the ordering group's newest policy, and stores it before any record counts under
+    /// it.
+    async fn follow(&mut self) {
+        let tree = self.followed.policies();
+        if self.known.replace(tree.clone()).is_some_and(|it| Arc::ptr_eq(&it, &tree)) {
+            return;
+        }
+        self.followed.store().await;
+        self.gateways = self.followed.endpoints(GroupId::ORDER).into();
+        if let Some(chain) = tree.for_group(Some(GroupId::ORDER)) {
+            self.inbox.notify(Notice::Ordering(chain.newest().clone().into()));
+        }
+    }
+
+    async fn attempt(&self, request: &Request, limit: Duration) -> Result<ProvenRecord, String> {
+        let gateway = self.gateways.front().ok_or("it has no valid gateway")?;
+        let send = |request: &Request| {
+            self.client.forward(
+                gateway,
+                Call::from_request(request.clone(), &self.authority),
+                1,
+                limit,
+            )
+        };
+        if let Some(proof) = &self.epoch_proof {
+            // This is refused if another member was first.
+            let _ = send(proof).await;
+        }
+        let answer = send(request).await.map_err(|error| format!("{gateway}: {error}"))?;
+        let proven = ProvenRecord { request: request.clone(), answer };
+        match (GroupRecord::of(&proven, self.domain.scope()), proven.answer.response.status) {
+            (Some(_), _) => Ok(proven),
+            (None, 200) => Err("it knows this group with another policy".to_owned()),
+            (None, status) => Err(format!("{gateway}: status {status}")),
         }
     }
 
@@ -127,29 +180,35 @@ impl Poster {
         let (began, mut failures) = (Instant::now(), 0_usize);
         let (least, most) = (self.view_timeout / 4, self.view_timeout * ATTEMPT_TIMEOUTS_MAX);
         loop {
-            let (gateway, started) = (&self.gateways[0], Instant::now());
-            let call = Call::from_request(request.clone(), &self.authority);
-            let reason = match self.client.forward(gateway, call, 1, *limit).await {
-                Ok(answer) if answer.response.status == 200 => {
+            let started = Instant::now();
+            let reason = match self.attempt(&request, *limit).await {
+                Ok(record) => {
+                    self.epoch_proof = None;
                     *limit = (started.elapsed() * 2).clamp(least, most);
                     // Otherwise one gateway could slow this group down by answering just in time.
                     self.gateways.rotate_left(usize::from(started.elapsed() > least));
-                    return ProvenRecord { request, answer };
+                    return record;
                 }
-                Ok(answer) => format!("{gateway}: status {}", answer.response.status),
-                Err(error) => format!("{gateway}: {error}"),
+                Err(reason) => reason,
             };
             debug!(reason, "a gateway of the ordering group failed");
             *limit = (started.elapsed() * 2).clamp(*limit, most);
-            self.gateways.rotate_left(1);
+            self.gateways.rotate_left(self.gateways.len().min(1));
             failures += 1;
             if failures >= self.gateways.len()
                 && began.elapsed() >= self.view_timeout * OUTAGE_TIMEOUTS
             {
                 self.report_outage(&reason);
             }
-            if failures.is_multiple_of(self.gateways.len()) {
-                sleep(PAUSE).await;
+            if failures.is_multiple_of(self.gateways.len().max(1)) {
+                // The ordering group logs each read, also while it waits for another policy.
+                sleep(if began.elapsed() < IDLE_PERIOD { PAUSE } else { PAUSE * 10 }).await;
+                let _ = timeout(
+                    self.view_timeout,
+                    self.followed.update(GroupId::ORDER, failures / self.gateways.len().max(1)),
+                )
+                .await;
+                self.follow().await;
             }
         }
     }

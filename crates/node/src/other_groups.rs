@@ -1,11 +1,15 @@
 //! Reaches the gateways of a chain's other groups.
 
 use crate::error::RunError;
-use quorate_client::{Authorities, Client, Endpoint, Options, Url};
+use quorate_client::{Authorities, Client, Options};
 use quorate_config::{Config, GroupsTable};
 use quorate_groups::Rounds;
-use quorate_proof::{GroupId, Policy, Tolerance};
-use std::sync::Arc;
+use quorate_proof::{Policy, Tolerance};
+use quorate_service::Service;
+use std::sync::{Arc, Mutex};
+
+pub(crate) mod followed;
+pub(crate) mod sibling;
 
 /// Returns a client for other groups' gateways.
 pub(crate) fn client(
@@ -30,20 +34,11 @@ pub(crate) fn client(
     Ok(client.tolerating(tolerance))
 }
 
-/// Returns a group's gateways, the preferred one first.
-pub(crate) fn endpoints(table: &GroupsTable, group: GroupId) -> Result<Vec<Endpoint>, RunError> {
-    let urls = table.gateways.get(&group.to_string()).into_iter().flatten();
-    urls.map(|url| {
-        Url::parse(url).map(|it| it.endpoint).map_err(|error| {
-            RunError::new("config-value", format!("groups.gateways: {url}: {error}"))
-        })
-    })
-    .collect()
-}
-
 /// Returns the rules for other groups' requests, if this replica belongs to the ordering group.
-pub(crate) fn rounds(config: &Config) -> Result<Option<Rounds>, RunError> {
-    let rounds =
-        (config.policy().group() == Some(GroupId::ORDER)).then(|| Rounds::of(config.policy()));
-    rounds.transpose().map_err(|error| RunError::new("config-groups", error.to_string()))
+pub(crate) fn rounds(config: &Config) -> Result<Option<Mutex<Rounds>>, RunError> {
+    let Some(policy) = config.policy().ordering_part() else { return Ok(None) };
+    let mut rounds =
+        Rounds::of(policy).map_err(|error| RunError::new("config-groups", error.to_string()))?;
+    config.policies().later().for_each(|(first, policy)| rounds.on_epoch(first, policy.text()));
+    Ok(Some(rounds.into()))
 }

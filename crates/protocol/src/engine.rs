@@ -164,12 +164,6 @@ impl EngineKind {
         matches!(self, Self::Pbft | Self::DqPbft | Self::Ring)
     }
 
-    /// Whether a chain with this engine can change its members.
-    #[must_use]
-    pub fn changes_members(self) -> bool {
-        self != Self::Ring
-    }
-
     /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a
     /// client no extra step, and pays off once there are more replicas than a slot has batches.
     #[must_use]

@@ -264,10 +264,7 @@ impl World {
             Cluster::new(plan.size(), plan.engine, plan.signatures, plan.seed, plan.tuning);
         let violation = Check::Running.broken(format!("no committee has {} replicas", plan.n));
         let mut cluster = cluster.ok_or(Failure { at: Time::default(), violation })?;
-        if !plan.changes.is_empty() && !plan.engine.changes_members() {
-            let reason = format!("the engine {} cannot change members", plan.engine.name());
-            return Err(Failure { at: Time::default(), violation: Check::Running.broken(reason) });
-        }
+
         if plan.splits() {
             let violation =
                 Check::Running.broken(format!("the engine {} has no groups", plan.engine.name()));

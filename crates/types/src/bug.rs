@@ -247,6 +247,8 @@ ParentOutlivesSplit = "parent-outlives-split",
 HalfStartsEarlier = "half-starts-earlier",
 /// The halves of a group start with an empty replay table.
 HalfForgetsRequests = "half-forgets-requests",
+/// The ordering group takes the polls of an epoch that has ended.
+EndedEpochPolls = "ended-epoch-polls",
 /// A replica cosigns the end slot, and leaves the epoch, without syncing its log.
     EndNotSynced = "end-not-synced",
     /// A replica stops its engine as soon as it has executed the end slot.

@@ -55,13 +55,18 @@ impl Restore {
         let config = crate::policies::with_backup(config, &self.backup)?;
         // A half continues the log of its ancestors.
         let ancestor = config.policies().policies().find(|it| it.origin_text() == manifest.origin);
-        check_origin(&manifest.origin, ancestor.unwrap_or(config.policy()))?;
+        let group = crate::groups::group_of(&[config.policy()], &manifest.origin);
+        let split = backup::split_from(config.policies(), group).filter(|_| self.keep_votes);
+        if split.is_none() {
+            check_origin(&manifest.origin, ancestor.unwrap_or(config.policy()))?;
+        }
+        let shared = config.policies().up_to(split.map_or(u64::MAX, |it| it.head.size - 1));
         let (services, service) = (program.services(), Some(config.file().service.as_str()));
         let (configured, saved) = (&config.file().service, &manifest.service);
         let changed = (configured != saved).then(|| {
             format!("`service` is {configured:?} in the configuration, and {saved:?} in the backup")
         });
-        block_on(audit::audit_folder(&self.backup, config.policies(), services, service, console))?
+        block_on(audit::audit_folder(&self.backup, &shared, services, service, console))?
             .map_err(|failure| failure.blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = audit::open_read_only(&self.backup, owner)

@@ -1,6 +1,7 @@
 //! Changes of members, with real processes.
 
 mod modes;
+mod ring;
 mod split;
 
 use crate::{

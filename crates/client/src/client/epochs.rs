@@ -165,7 +165,7 @@ impl Client {
         limit: Duration,
     ) -> Result<(), TransportError> {
         let (started, owner) =
-            (Instant::now(), || self.policies()?.for_request(request).newest().group());
+            (Instant::now(), || self.owner(&*self.policies()?, request).newest().group());
         // Another gateway may prove a split meanwhile, and know less about its halves.
         loop {
             let group = owner();
@@ -174,6 +174,19 @@ impl Client {
                 return Ok(());
             }
         }
+    }
+
+    /// A client for the ordering group, which no request selects. It shares this one's policies.
+    #[must_use]
+    pub fn for_ordering_group(&self) -> Option<Self> {
+        Some(Self { policy: self.policy.ordering_part()?.clone().into(), ..self.clone() })
+    }
+
+    fn owner<'a>(&self, tree: &'a PolicyTree, request: &SentRequest) -> &'a PolicyChain {
+        let ordering = self.policy.group().filter(|it| *it == GroupId::ORDER);
+        ordering
+            .and_then(|it| tree.for_group(Some(it)))
+            .unwrap_or_else(|| tree.for_request(request))
     }
 
     pub(super) fn begin<'a>(
@@ -200,7 +213,7 @@ impl Client {
     ) -> Result<T, SendError> {
         let unverified = |reason| not_verified(reason, sent, response);
         let updated;
-        let Some(mut chain) = attempt.chain.as_ref().map(|it| it.for_request(sent)) else {
+        let Some(mut chain) = attempt.chain.as_ref().map(|it| self.owner(it, sent)) else {
             return verify(&self.policy).map(|it| it.0).map_err(unverified);
         };
         let named = header(response, "quorate-epoch")
@@ -211,7 +224,7 @@ impl Client {
             let fetched =
                 self.update_policies_for(attempt.endpoint, sent, attempt.time_left(response)).await;
             updated = self.policies();
-            chain = updated.as_ref().map_or(chain, |it| it.for_request(sent));
+            chain = updated.as_ref().map_or(chain, |it| self.owner(it, sent));
             if named > chain.epoch() {
                 fetched?;
             }

@@ -4,12 +4,13 @@ use super::{
     Config, ConfigError, ConfigFile, Layer2Membership, halves::Half, public_urls, read_text,
 };
 use crate::member::{Member, MemberFile, parse_members};
-use quorate_groups::draw::Seed;
+use quorate_groups::{draw::Seed, votes_line};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
     MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree, PublicUrl,
     Strict, Successor,
 };
+use quorate_protocol::EngineKind;
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Epoch, Index, PublicKey};
 use serde::{Deserialize, Serialize};
@@ -64,15 +65,11 @@ pub(crate) fn refused(reason: impl std::fmt::Display) -> ConfigError {
 impl Config {
     /// Refuses a mode whose members cannot change.
     pub fn check_changeable(&self) -> Result<(), ConfigError> {
-        let file = &self.file;
-        let obstacles = [
-            (!self.engine.changes_members(), &*format!("the engine {}", file.engine)),
-            // Each epoch needs another counter.
-            (file.counter_socket.is_some(), "`counter_socket`"),
-            (self.pinned_policy().ordering_part().is_some(), "the engine ring"),
-        ];
-        let Some((_, mode)) = obstacles.into_iter().find(|it| it.0) else { return Ok(()) };
-        let message = format!("members cannot change in a cluster with {mode}");
+        // Each epoch needs another counter.
+        if self.file.counter_socket.is_none() {
+            return Ok(());
+        }
+        let message = "members cannot change in a cluster with `counter_socket`".to_owned();
         Err(ConfigError::Referenced { code: "members-unsupported", message })
     }
 
@@ -154,7 +151,11 @@ impl Config {
         membership: MembershipConfig,
     ) -> Result<Self, ConfigError> {
         let config = self.with_members(&membership.members, Some(&membership))?;
-        Ok(Self { membership: Some(membership.into()), ..config })
+        let votes = (self.engine == EngineKind::Ring)
+            .then(|| votes_line(config.members.iter().map(|it| it.keys.vote)));
+        let policy = Policy::parse(&(votes.unwrap_or_default() + config.policy.text()))
+            .map_err(PolicyChainError::from)?;
+        Ok(Self { membership: Some(membership.into()), policy, ..config })
     }
 
     pub(super) fn with_members(
@@ -266,7 +267,9 @@ impl Config {
         };
         let current = self.with_successor(successor)?;
         current.later_epochs.set(self.list_epochs(&chain)?.into());
-        Self { policies: Arc::new(chain), ..current }.with_groups(tree).with_participation(joining)
+        let current = Self { policies: Arc::new(chain), ..current }.with_groups(tree);
+        current.check_ring()?;
+        current.with_participation(joining)
     }
 
     fn with_groups(self, tree: PolicyTree) -> Self {

@@ -221,10 +221,15 @@ impl Config {
     pub(super) fn check_ring(&self) -> Result<(), ConfigError> {
         let Some(policy) = self.ordering_policy() else { return Ok(()) };
         let own = self.ring_line();
-        match RingLine::all(policy).or_else(refuse)?.into_iter().find(|it| it.group == own.group) {
+        match RingLine::all(policy)
+            .or_else(refuse)?
+            .into_iter()
+            .find(|it| own.group.is_within(it.group))
+        {
             Some(RingLine { window, .. }) if window != own.window => refuse(format!(
                 "under the engine ring, the policy fixes ordering.window at {window}"
             )),
+            Some(_) if self.membership.is_some() => Ok(()),
             Some(it) if it.policy == own.policy && it.vote_keys == own.vote_keys => Ok(()),
             _ => refuse("the ordering group knows this group with another policy or other keys"),
         }

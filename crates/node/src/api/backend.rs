@@ -15,6 +15,7 @@ use crate::{
     inbox::{Inbox, Notice, Submit},
     link::{LinkState, Links},
     ordering_group::OrderingGroup,
+    other_groups::followed::Followed,
     peers::{carrier::BodyCarrier, faults::Faults, secret_copies::SecretCopies},
     status::{LatestStatus, NodeStatus, disk_use::DiskUse, reachability::names},
     storage::pruning::PruningStatus,
@@ -80,7 +81,8 @@ pub(crate) struct NodeParts {
     /// The extra request headers that proofs cover.
     pub(crate) covered: Vec<String>,
     /// In the ordering group, this checks requests before they are ordered.
-    pub(crate) rounds: Option<quorate_groups::Rounds>,
+    pub(crate) rounds: Option<Mutex<quorate_groups::Rounds>>,
+    pub(crate) followed: Option<Arc<Followed>>,
     pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
 }
 
@@ -554,7 +556,10 @@ impl Node {
     }
 
     pub(super) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
-        self.rounds.iter().try_for_each(|it| it.admit(request))?;
+        if let Some(rounds) = &self.rounds {
+            let state = locked(&self.status.epoch.rounds).clone();
+            locked(rounds).admit(&state, request)?;
+        }
         self.router.as_ref().map_or(Ok(None), |it| it.route(request))
     }
 

@@ -63,9 +63,7 @@ impl Node {
                 self.check_fit(after, earlier_size)?;
                 if is_accepted {
                     self.check_secret(after)?;
-                    let mut others =
-                        checked.iter().flatten().filter(|it| it.policy() != after.policy());
-                    others.try_for_each(fitness::check_gateways)?;
+                    self.check_other_groups(after, checked.as_deref().unwrap_or_default())?;
                     stance.next_counter = self.next_counter()?;
                 }
                 self.next_cosigner(after)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 impl Node {
     fn policy_tree(&self) -> Arc<PolicyTree> {
-        self.router.as_ref().map_or_else(|| self.config.pinned_chain(), |it| it.policies())
+        self.followed.as_ref().map_or_else(|| self.config.pinned_chain(), |it| it.policies())
     }
 
     /// Returns `None` for any other resource.

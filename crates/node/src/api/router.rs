@@ -3,17 +3,15 @@
 //! A request goes to a second gateway only if it has an idempotency key, or certainly did not reach
 //! the first. Otherwise it could be executed twice (rule `resend-with-key`).
 
-pub(crate) mod followed;
 mod table;
 
-use crate::{error::RunError, other_groups::client};
-use followed::Followed;
+use crate::other_groups::followed::Followed;
 use quorate_client::{Call, Endpoint, SendError, TransportError};
 use quorate_config::Config;
 use quorate_gateway::{CLIENT_HOST, Limits, codes};
 use quorate_proof::{
-    GroupId, Policy, PolicyChain, PolicyTree, PublicUrl, ReadKind, Shard, idempotency,
-    public_url::FORWARDED, read::READ,
+    GroupId, Policy, PolicyChain, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED,
+    read::READ,
 };
 use quorate_system::locked;
 use quorate_types::{Proven, Refusal, Request};
@@ -49,13 +47,9 @@ fn other_count(config: &Config) -> usize {
 
 impl Router {
     /// Returns `None` unless the chain has several groups.
-    pub(crate) fn start(config: &Config, sockets: usize) -> Result<Option<Self>, RunError> {
-        let Some((shard, table)) = config.policy().shard().zip(config.file().groups.as_ref())
-        else {
-            return Ok(None);
-        };
-        let client = client(config, table, config.pinned_policy())?.allowing_per_mebibyte(MARGIN);
-        Ok(Some(Self {
+    pub(crate) fn start(followed: &Arc<Followed>, sockets: usize) -> Option<Self> {
+        let (config, shard) = (&followed.config, followed.config.policy().shard()?);
+        Some(Self {
             shard: shard.clone(),
             is_program: config.instance().is_some(),
             authority: config
@@ -65,21 +59,19 @@ impl Router {
                 .clone(),
             public_urls: config.public_urls().to_vec(),
             limits: config.file().limits.clone(),
-            table: Table::start(Followed::open(config, client), sockets),
-        }))
+            table: Table::start(followed.clone(), sockets),
+        })
     }
 
     pub(crate) fn route(&self, request: &Request) -> Result<Option<GroupId>, Refusal> {
         let tenant = self.shard.rule.check(request, self.is_program)?;
         Ok(self
+            .table
+            .followed
             .policies()
             .for_tenant(&tenant)
             .map(PolicyChain::group)
             .filter(|it| *it != self.shard.group))
-    }
-
-    pub(crate) fn policies(&self) -> Arc<PolicyTree> {
-        self.table.followed.policies()
     }
 
     pub(crate) fn last_error(&self, group: &str) -> Option<String> {

@@ -21,12 +21,13 @@ use quorate_proof::MembershipLine;
 use quorate_protocol::{
     Engine, Protocol, To,
     orderer::{Block, FromOrderer},
+    wire::Body,
 };
 use quorate_replica::{
     Effect, Input, Recovered, Replica, Reply, Submission, Timer, reads::ReadInput,
 };
 use quorate_rollup::base::server::ServerInput;
-use quorate_system::clock::wall_clock;
+use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Asked, Index, Refusal, ReplicaId, Request, Time, View, Wire};
 use std::{
     collections::BTreeMap,
@@ -98,6 +99,11 @@ impl Driver {
         loop {
             let DriverParts { replica, status, .. } = &self.parts;
             status.update(replica.status(), replica.engine().lanes());
+            if self.parts.verifier.policy().ordering_part().is_some()
+                && let Some(execution) = replica.execution()
+            {
+                *locked(&status.epoch.rounds) = execution.state().clone();
+            }
             status.reachability.counters_restarted(replica.engine().restarted_counters());
             let deadline = self.timers.values().min().map(|due| self.instant(*due));
             self.parts.inbox.take(deadline, &mut round);
@@ -123,6 +129,7 @@ impl Driver {
                         self.feed(Input::Read(ReadInput::Answered { id, answers }))
                     }
                     Notice::CometBft(notice) => self.handle_cometbft(notice),
+                    Notice::Ordering(policy) => self.parts.verifier.set_ordering(*policy),
                     Notice::GroupRecord(record) => self.handle_record(record),
                     Notice::Answered { slot, answers } => {
                         self.feed(Input::Answered { slot, answers });
@@ -161,7 +168,7 @@ impl Driver {
     fn deliver(&mut self, arrived: impl Iterator<Item = PeerInput<PeerMessage>>) {
         let (mut inbound, mut permits) = (Vec::new(), Vec::new());
         for PeerInput { from, message, permit } in arrived {
-            if self.parts.replica.wants(from, &message) {
+            if self.parts.replica.wants(from, &message) && !self.is_other_record(&message) {
                 inbound.push(Inbound { via: from, message });
                 // The bytes stay counted until the message was handled.
                 permits.push(permit);
@@ -183,6 +190,12 @@ impl Driver {
                 }
             }
         }
+    }
+
+    /// A member asks for its own record if a peer knows the ordering group under another policy.
+    fn is_other_record(&self, message: &PeerMessage) -> bool {
+        let PeerMessage::Engine(message) = message else { return false };
+        matches!(&message.body, Body::GroupRecord(it) if self.parts.verifier.is_of_other_epoch(it))
     }
 
     /// Verifies an answer of the ordering group as the peers will when it is relayed.

@@ -24,7 +24,7 @@ use crate::{
     },
     error::RunError,
     inbox::{Inbox, Notice},
-    ordering_group::OrderingGroup,
+    other_groups::{followed::Followed, sibling},
     peers::{carrier::BodyCarrier, pages::PageSender},
     status::{NodeStatus, disk_use::DiskUse, evidence::Evidence, reachability::Reachability},
     storage::{
@@ -74,6 +74,13 @@ impl RunningEpoch {
             tasks::spawn(epoch.node.clone().log_first_start());
             tasks::spawn(epoch.node.clone().follow_proposals());
             tasks::spawn(order_ticks(epoch.node.clone()));
+            let Node(parts) = &epoch.node;
+            if let Some((group, followed)) =
+                parts.ordering_group.as_ref().zip(parts.followed.as_ref())
+            {
+                group.start(followed, &parts.inbox);
+                tasks::spawn(sibling::release_log(followed.clone(), parts.pruning.clone()));
+            }
             Ok(epoch)
         })
     }
@@ -93,7 +100,9 @@ impl RunningEpoch {
     ) -> Result<Self, RunError> {
         let Beginning { service, votes: (wal, recovered), previous } = beginning;
         let Lasting { keys, coverage, fatal, log, .. } = lasting;
-        let (membership, trust) = (membership(config), VoteTrust::of(config)?);
+        let (followed, trust) = (Followed::open(config)?, VoteTrust::of(config)?);
+        let mut membership = membership(config);
+        membership.ordering = followed.as_ref().and_then(|it| it.ordering_policy());
         let mut replica = replica(config, &membership, keys, service, coverage.clone(), &trust)?;
         let mut status = node_status(config, lasting);
         if let Some((handover, previous)) = previous {
@@ -102,18 +111,14 @@ impl RunningEpoch {
         }
         status.recovered(recovered.certificate.as_deref());
         let status = Arc::new(status);
-        let inbox = Arc::new(Inbox::new(
-            config.committee().ids_with_learners(),
-            config.file().ordering.waiting_max,
-        ));
-        lasting.enter(config, &inbox);
+        let inbox = lasting.enter(config);
         let PeerServices { links, faults, carrier, pages, secret, server } =
             start_links(config, lasting, &inbox, &status)?;
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, log)?.unzip();
         let node = Node(Arc::new(NodeParts {
             config: config.clone(),
             policy: Arc::new(config.policy().clone()),
-            ordering_group: OrderingGroup::start(config, &inbox)?,
+            ordering_group: config.ordering_policy().map(|_| Arc::default()),
             inbox,
             carrier,
             replies: Arc::default(),
@@ -130,7 +135,10 @@ impl RunningEpoch {
             proposals: Default::default(),
             disk_use: DiskUse::of(config.data()),
             covered: coverage.request.clone(),
-            router: Router::start(config, lasting.connections.outgoing)?,
+            router: followed
+                .as_ref()
+                .and_then(|it| Router::start(it, lasting.connections.outgoing)),
+            followed,
             rounds: crate::other_groups::rounds(config)?,
         }));
         let sequencers = server.as_ref().map(|(feed, _)| feed.clone());

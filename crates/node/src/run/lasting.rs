@@ -111,12 +111,17 @@ impl Lasting {
         Ok(())
     }
 
-    /// Lets the instances and the pruner work for an epoch's replica.
-    pub(super) fn enter(&self, config: &Config, inbox: &Arc<Inbox>) {
+    /// Lets the instances and the pruner work for an epoch's replica. Returns its inbox.
+    pub(super) fn enter(&self, config: &Config) -> Arc<Inbox> {
+        let inbox = Arc::new(Inbox::new(
+            config.committee().ids_with_learners(),
+            config.file().ordering.waiting_max,
+        ));
         let base = config.policies().end().map(StableCertificate::slot).unwrap_or_default();
-        self.answers_to.send_replace(Some((base, Arc::clone(inbox))));
+        self.answers_to.send_replace(Some((base, Arc::clone(&inbox))));
         self.epochs.set(config.later_epochs().get());
         self.pruned_epoch.send_replace(PrunedEpoch::of(config));
+        inbox
     }
 
     /// The port stays open between epochs, so peers wait instead of backing off.

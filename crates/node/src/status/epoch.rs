@@ -2,14 +2,17 @@
 
 use quorate_proof::PolicyChain;
 use quorate_replica::epochs::departure::PeersAhead;
+use quorate_service::State;
 use quorate_types::{ReplicaId, Slot};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::{SetOnce, watch};
 
 #[derive(Default)]
 pub(crate) struct EpochProgress {
     /// Set once this epoch has a certificate, under which earlier responses can be proven.
     pub(crate) begun: SetOnce<()>,
+    /// In the ordering group: the service's state, which has the other groups' current keys.
+    pub(crate) rounds: Mutex<State>,
     /// The longest chain that proves its end, and the peers that are known to be past it.
     end: watch::Sender<(Option<Arc<PolicyChain>>, PeersAhead)>,
 }

@@ -22,7 +22,7 @@ use quorate_host::program::versions::ProgramVersions;
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
-use quorate_proof::{Entry, PolicyChain, PolicyTree, Strict, state_digest, verify_stable};
+use quorate_proof::{Entry, GroupId, PolicyChain, PolicyTree, Strict, state_digest, verify_stable};
 use quorate_replica::{Signatures, Snapshot, entries::lacks_exchange, signatures::record_of};
 use quorate_system::files::Staging;
 use quorate_types::{Index, LogItem, Opening, Slot, StableCertificate, UnixMillis};
@@ -327,7 +327,10 @@ pub fn extend<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Bac
     let (_, _lock) = load_keys(config)?;
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
     let policies = with_stored(config.policies(), &from.log)?;
-    let certificate = newest_certificate(&reader, &policies)?;
+    let certificate = match split_from(&policies, quorate_ledger::policies::group(&from.log)?) {
+        Some(end) if reader.root(end.head.size)? == Some(end.head.root) => end.clone(),
+        _ => newest_certificate(&reader, &policies)?,
+    };
     let (disk, _) = DataFolder::open_without_wal(&config.data())?;
     let mut log = Log::open(disk.clone(), config.owner())?.log;
     let size = log.size();
@@ -346,6 +349,15 @@ pub fn extend<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Bac
     }
     log.sync()?;
     Ok(Copied { certificate, snapshot: None })
+}
+
+/// The end of the log that a chain shares with another group, if a split has parted them.
+#[must_use]
+pub fn split_from(chain: &PolicyChain, other: Option<GroupId>) -> Option<&StableCertificate> {
+    let other = other.filter(|it| !it.overlaps(chain.group()))?;
+    let shared =
+        chain.policies().zip(chain.proofs()).filter(|it| other.is_within(it.0.group_or_root()));
+    shared.last().map(|it| &it.1.certificate)
 }
 
 /// Appends the end slot of a recovery that began from this very backup. Nobody else may have it

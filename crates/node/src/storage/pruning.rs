@@ -21,7 +21,7 @@ use quorate_ledger::{
 use quorate_proof::{Entry, PolicyChain};
 use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
 use quorate_system::{clock::since_epoch, locked};
-use quorate_types::{Index, UnixMillis};
+use quorate_types::{FaultModel, Index, UnixMillis};
 use std::{
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -47,16 +47,24 @@ pub(crate) struct Obstacle {
 
 /// The current obstacle, for `status` and metrics.
 #[derive(Debug, Default)]
-pub(crate) struct PruningStatus(Mutex<Option<Obstacle>>);
+pub(crate) struct PruningStatus {
+    obstacle: Mutex<Option<Obstacle>>,
+    /// The first index after the last split whose other half is known to run.
+    released: Mutex<Index>,
+}
 
 impl PruningStatus {
+    pub(crate) fn release(&self, split: Index) {
+        *locked(&self.released) = split;
+    }
+
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        locked(&self.0).clone()
+        locked(&self.obstacle).clone()
     }
 
     /// Sets or clears the obstacle, and logs a change.
     fn set(&self, obstacle: Option<Obstacle>) {
-        let mut current = locked(&self.0);
+        let mut current = locked(&self.obstacle);
         if *current == obstacle {
             return;
         }
@@ -188,6 +196,17 @@ impl Pruner {
         let wanted = self.wanted()?;
         if wanted <= pruned {
             self.report_overdue_checkpoint();
+            return Ok(false);
+        }
+        let policies = self.epoch.borrow().policies.clone();
+        let split = policies
+            .split_index()
+            .filter(|_| policies.newest().origin().model == FaultModel::Hybrid);
+        if split.is_some_and(|it| it.0 > pruned && it > *locked(&self.status.released)) {
+            let reason =
+                "the other half of the split has certified nothing yet, and may need this log"
+                    .to_owned();
+            self.status.set(Some(Obstacle { code: "log-needed", reason }));
             return Ok(false);
         }
         let (archived, wrote) = self.archive(pruned, wanted)?;

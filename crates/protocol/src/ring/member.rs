@@ -90,7 +90,7 @@ impl<C: Command> Member<C> {
     }
 
     pub(super) fn record_in(&self, proof: &ProvenRecord) -> Option<GroupRecord> {
-        GroupRecord::of(proof, self.config.domain.origin())
+        GroupRecord::of(proof, self.config.domain.scope())
     }
 
     /// Persists and keeps a record (rule `persist-order`).

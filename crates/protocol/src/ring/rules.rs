@@ -24,16 +24,16 @@ impl RingSettings {
     /// The default length of a term.
     pub const TERM_BLOCKS: u64 = 64;
 
-    /// Returns a group's record before its first block.
+    /// Returns a group's record before the first block of an epoch that follows `height`.
     #[must_use]
-    pub fn first_record(&self, origin: &str) -> GroupRecord {
+    pub fn first_record(&self, origin: &str, height: Slot) -> GroupRecord {
         GroupRecord {
             origin: origin.to_owned(),
             term: View(0),
             leader: ReplicaId(0),
             led: [ReplicaId(0)].into(),
-            term_end: Slot(self.term_blocks),
-            height: Slot(0),
+            term_end: Slot(height.0.saturating_add(self.term_blocks)),
+            height,
             digests: Vec::new(),
             complaints: [].into(),
         }

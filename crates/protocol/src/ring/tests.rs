@@ -33,7 +33,7 @@ fn group(n: u16, term_blocks: u64) -> Group {
     cluster.committee = Committee::new(n, FaultModel::Hybrid).unwrap();
     let OrderingConfig { committee, window, domain, .. } = cluster.config(ReplicaId(0));
     let settings = RingSettings { committee, window, term_blocks };
-    let record = settings.first_record(domain.origin());
+    let record = settings.first_record(domain.origin(), Slot(0));
     Group { cluster, settings, record, proven: vec![], unheard: vec![], unanswered: vec![] }
 }
 

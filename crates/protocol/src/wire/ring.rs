@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// What the ordering group has decided about one group.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 pub struct GroupRecord {
-    /// The origin of the group's log.
+    /// The origin of the group's log, and after its first epoch the digest of its policy.
     pub origin: String,
     /// The current term.
     pub term: View,

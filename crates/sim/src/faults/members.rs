@@ -11,7 +11,7 @@ use crate::{
         rng::Rng,
     },
 };
-use quorate_types::{Committee, ReplicaId, Time};
+use quorate_types::{Committee, FaultModel, ReplicaId, Time};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -146,7 +146,7 @@ impl Plan {
         let anchor = (0..self.n).rev().map(ReplicaId).find(|it| !is_faulty(it));
         let mut others: Vec<_> =
             members.iter().copied().filter(|it| Some(*it) != anchor && !self.loses(*it)).collect();
-        if self.engine.has_counters() && !self.roles.faulty.is_empty() {
+        if self.engine.fault_model() == FaultModel::Hybrid && !self.roles.faulty.is_empty() {
             // A correct member that leaves could be the only holder of the end state.
             others.retain(is_faulty);
         }
@@ -184,7 +184,9 @@ impl Plan {
             return Change::default();
         };
         // Otherwise the operators refuse it.
-        if self.engine.has_counters() || old.quorum() > removed + old.f().min(new.f()) {
+        if self.engine.fault_model() == FaultModel::Hybrid
+            || old.quorum() > removed + old.f().min(new.f())
+        {
             *members = next;
         }
         Change { adds, removes, ambush, ..Change::default() }

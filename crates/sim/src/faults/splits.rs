@@ -5,6 +5,7 @@ use super::{
     plan::Plan,
 };
 use crate::world::rng::Rng;
+use quorate_protocol::EngineKind;
 use quorate_types::{ReplicaId, Time};
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,8 +27,9 @@ impl Plan {
     pub(crate) fn with_splits(mut self) -> Self {
         let mut rng = Rng::new(self.seed ^ SPLITS_STREAM);
         let mut members = Vec::from_iter((0..self.n).map(ReplicaId));
+        let is_ring = self.engine == EngineKind::Ring;
         for _ in 0..1 + u8::from(rng.permille(150)) {
-            if members.len() < 8 {
+            if members.len() < if is_ring { 6 } else { 8 } {
                 let adds: BTreeSet<_> =
                     (self.layout().members()..).map(ReplicaId).take(members.len()).collect();
                 members.extend(&adds);
@@ -38,7 +40,9 @@ impl Plan {
             members.sort_by_cached_key(|it| {
                 (!self.roles.faulty.contains(it), it.0 >= self.n, rng.draw())
             });
-            let sibling: BTreeSet<_> = members.iter().copied().skip(1).step_by(2).collect();
+            // Under `ring`, a faulty member could be this half's only holder of the end state.
+            let sibling: BTreeSet<_> =
+                members.iter().copied().skip((!is_ring).into()).step_by(2).collect();
             members.retain(|it| !sibling.contains(it));
             self.push_change(Change { sibling, ..Change::default() }, &mut rng);
         }

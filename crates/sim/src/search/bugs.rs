@@ -65,11 +65,13 @@ pub enum PlanSource {
     Members,
     /// Plans in which a group splits.
     Splits,
+    /// The same, with the engine `ring`.
+    RingSplits,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -85,6 +87,7 @@ impl PlanSource {
         Self::Reads,
         Self::Members,
         Self::Splits,
+        Self::RingSplits,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -106,6 +109,7 @@ impl PlanSource {
             Self::Reads => "reads",
             Self::Members => "members",
             Self::Splits => "splits",
+            Self::RingSplits => "ring-splits",
         }
     }
 
@@ -147,8 +151,9 @@ impl PlanSource {
                 ..Options::new(seed, 1)
             }
             .plan(seed),
-            Self::Ring => {
-                Options { engine: EngineKind::Ring, real_one_in: 0, ..Options::new(seed, 1) }
+            Self::Ring | Self::RingSplits => {
+                let mix = if self == Self::Ring { Mix::Swarm } else { Mix::Splits };
+                Options { mix, engine: EngineKind::Ring, real_one_in: 0, ..Options::new(seed, 1) }
                     .plan(seed)
             }
             Self::CrashPoints => return crash_points::run_random_crash(seed),

@@ -60,11 +60,7 @@ impl CrashScenario {
 
     /// The scenarios that an engine can run.
     pub fn of(engine: EngineKind) -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(move |it| match it {
-            Self::Epoch => engine.changes_members(),
-            Self::Split => engine.changes_members() && engine.has_groups(),
-            _ => true,
-        })
+        Self::ALL.into_iter().filter(move |it| *it != Self::Split || engine.has_groups())
     }
 
     /// Returns the value for `--course`.

@@ -219,7 +219,12 @@ impl Cluster {
                 (tuning.window, tuning.term_blocks.unwrap_or(RingSettings::TERM_BLOCKS));
             for (id, group) in ids.into_iter().zip(&groups) {
                 let settings = RingSettings { committee: group.committee, window, term_blocks };
-                order.rings.push((id, group.membership().vote_keys, settings));
+                order.rings.push(RingGroup {
+                    id,
+                    policy: group.policy.digest(),
+                    keys: group.membership().vote_keys,
+                    settings,
+                });
             }
             order.service =
                 |it| Box::new(Rounds::new(&it.policy, &it.rings).expect("the keys were checked"));

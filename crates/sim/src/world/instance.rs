@@ -14,7 +14,7 @@ use quorate_proof::{ChainRules, Entry};
 use quorate_replica::{execute, was_called};
 use quorate_service::{Context, Kv, Service, State};
 use quorate_types::{
-    Call, Digest, Index, LogItem, ReplicaId, Request, Response, Slot, Time, UnixMillis,
+    Call, Digest, FaultModel, Index, LogItem, ReplicaId, Request, Response, Slot, Time, UnixMillis,
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -151,7 +151,7 @@ impl InstanceHealth {
         let site_size = n / plan.sites.map_or(1, |sites| sites.count.max(1));
         // A change of members may shrink such a committee.
         let has_small_quorum = usize::from(plan.n) <= 3 * plan.faults_max()
-            || plan.engine.has_counters() && !plan.changes.is_empty();
+            || plan.engine.fault_model() == FaultModel::Hybrid && !plan.changes.is_empty();
         Self {
             n,
             site_size,

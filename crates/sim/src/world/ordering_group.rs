@@ -10,9 +10,9 @@ use crate::{
     },
 };
 use quorate_crypto::ProvenRecord;
+use quorate_groups::epoch_request;
 use quorate_proof::{
-    Coverage, Frontier, GroupId, checkpoint_text, cosignature_message, head_text, proof_text,
-    with_defaults,
+    Coverage, Frontier, checkpoint_text, cosignature_message, head_text, proof_text, with_defaults,
 };
 use quorate_protocol::{
     EngineKind,
@@ -21,7 +21,8 @@ use quorate_protocol::{
 use quorate_replica::Message;
 use quorate_service::{Context, Service, State};
 use quorate_types::{
-    Cosignature, Digest, EntryFacts, Epoch, Head, Index, Proven, ReplicaId, Slot, Time,
+    Cosignature, Digest, EntryFacts, Epoch, Head, Index, Proven, ReplicaId, Request, Slot, Time,
+    View,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -31,6 +32,8 @@ const STREAM: u64 = 0x7269_6e67;
 pub(crate) struct OrderingGroup {
     cluster: Arc<Cluster>,
     service: Box<dyn Service>,
+    /// The epoch of the followed group that its record names.
+    group: Arc<Cluster>,
     state: State,
     log: Frontier,
     rng: Rng,
@@ -61,13 +64,16 @@ impl Plan {
 }
 
 impl OrderingGroup {
-    pub(crate) fn of(group: &Cluster, seed: u64) -> Option<Self> {
+    pub(crate) fn of(group: &Arc<Cluster>, seed: u64) -> Option<Self> {
         let cluster = group.ordering.clone()?;
-        let record = cluster.rings.first()?.2.first_record(group.domain.origin());
+        let record = cluster.rings.first()?.settings.first_record(group.domain.scope(), Slot(0));
+        let mut service = (cluster.service)(&cluster);
+        service.on_epoch(Index(0), cluster.policy.text());
         let mut log = Frontier::new();
         log.push(Digest::ZERO);
         Some(Self {
-            service: (cluster.service)(&cluster),
+            service,
+            group: group.clone(),
             cluster,
             state: State::new(),
             log,
@@ -93,9 +99,36 @@ impl OrderingGroup {
         copies.map(|it| after(now.max(self.paused_until), it.1)).collect()
     }
 
-    fn execute(&mut self, now: Time, request: &RingRequest) -> Option<ProvenRecord> {
+    /// Posts an epoch's proof, as a node does before its request. The ended epoch's keys then try a
+    /// poll.
+    fn begin_epoch(&mut self, now: Time, next: Arc<Cluster>) -> Option<()> {
+        self.execute(now, epoch_request(&next.policies)?)?;
+        let (id, end) = (next.policies.group(), next.policies.end()?.slot());
+        let (ended, header) = (
+            std::mem::replace(&mut self.group, next),
+            Header { view: View(0), slot: end.next(), digest: Digest([0xee; 32]) },
+        );
+        let prepares = ended
+            .committee
+            .replicas()
+            .take(self.group.committee.n())
+            .skip(1)
+            .map(|it| ballot(&ended, it, header, Phase::Prepare))
+            .collect();
+        let poll = Prepared {
+            header,
+            proposal: ballot(&ended, ReplicaId(0), header, Phase::PrePrepare),
+            prepares,
+        };
+        self.execute(now, quorate_groups::request(id, &RingRequest::Polls(vec![poll])))?;
+        (self.leaders, self.record.term) = (vec![ReplicaId(0)], View(0));
+        (self.executed, self.certified) = (vec![end; self.group.committee.n()], end);
+        Some(())
+    }
+
+    fn execute(&mut self, now: Time, request: Request) -> Option<ProvenRecord> {
         let Cluster { policy, keys, committee, domain, .. } = &*self.cluster;
-        let request = quorate_groups::request(GroupId::ROOT, request);
+
         let (index, time) = (Index(self.log.size()), Cluster::clock(now, 0));
         let mut cx = Context::new(time, index, Digest::ZERO, domain.authority(), &mut self.state);
         let response = with_defaults(self.service.handle(&mut cx, &request), &Coverage::default());
@@ -118,12 +151,12 @@ impl OrderingGroup {
     }
 
     /// Checks what the rule `leader-cycle` promises.
-    fn check(&mut self, record: GroupRecord, group: &Cluster) -> Result<(), Violation> {
+    fn check(&mut self, record: GroupRecord) -> Result<(), Violation> {
         if record.term > self.record.term {
             self.leaders.push(record.leader);
         }
         self.record = record;
-        let f = group.committee.f();
+        let f = self.group.committee.f();
         let last = self.leaders.rchunks_exact(2 * f + 1).next();
         if let Some(last) = last.filter(|it| BTreeSet::from_iter(*it).len() <= f) {
             let reason = format!("{f} members have led {} terms in a row", last.len());
@@ -155,10 +188,7 @@ impl OrderingGroup {
     fn abuse(&self, behaviour: Behaviour, me: ReplicaId, group: &Cluster) -> Option<RingRequest> {
         let (GroupRecord { term, height, .. }, key) = (&self.record, group.keys.vote_signer(me));
         let header = Header { view: *term, slot: height.next(), digest: Digest([0xee; 32]) };
-        let ballot = |phase| Ballot {
-            signer: me,
-            signature: Vote::sign(header, phase, me, &key, &group.domain, 0).signature,
-        };
+        let ballot = |phase| ballot(group, me, header, phase);
         match behaviour {
             Behaviour::Usurp => {
                 Some(RingRequest::Complaint(Complaint::sign(*term, me, &key, &group.domain)))
@@ -174,6 +204,14 @@ impl OrderingGroup {
             Behaviour::Replay => self.stale.clone(),
             _ => None,
         }
+    }
+}
+
+fn ballot(group: &Cluster, signer: ReplicaId, header: Header, phase: Phase) -> Ballot {
+    let key = group.keys.vote_signer(signer);
+    Ballot {
+        signer,
+        signature: Vote::sign(header, phase, signer, &key, &group.domain, 0).signature,
     }
 }
 
@@ -203,18 +241,30 @@ impl World {
 
     /// Executes a request that has reached the ordering group, and answers it.
     pub(crate) fn order(&mut self, id: MachineId, incarnation: u64, request: &RingRequest) {
+        let (sender, newest, is_in_sibling) =
+            (self.cluster_of(id).clone(), self.newest_cluster(), self.is_in_sibling(id));
         let Some(group) = &mut self.ordering_group else { return };
-        let proven = group.execute(self.now, request).map(Arc::new);
-        let record =
-            proven.as_ref().and_then(|it| GroupRecord::of(it, self.cluster.domain.origin()));
+        if sender.epoch() > group.group.epoch() {
+            group.begin_epoch(self.now, newest);
+        }
+        if is_in_sibling {
+            return;
+        }
+        let proven = group
+            .execute(self.now, quorate_groups::request(sender.policies.group(), request))
+            .map(Arc::new);
+        let record = proven.as_ref().and_then(|it| GroupRecord::of(it, group.group.domain.scope()));
         let Some((proven, record)) = proven.zip(record) else {
+            if group.group.epoch() > Epoch(0) {
+                return self.outcome.count_checked("ended-posts-refused");
+            }
             return self
                 .fail(Check::Running.broken(format!("the ordering group refuses {request:?}")));
         };
         if record == group.record && matches!(request, RingRequest::Polls(_)) {
             group.stale = Some(request.clone());
         }
-        if let Err(violation) = group.check(record, &self.cluster) {
+        if let Err(violation) = group.check(record) {
             return self.fail(violation);
         }
         let arrivals = group.arrivals(self.now, &self.plan);
@@ -231,15 +281,19 @@ impl World {
 
     /// Notes a member's progress. Its periodic message also prompts a Byzantine member to post.
     pub(crate) fn observe_for_order(&mut self, id: MachineId, message: &PeerMessage) {
-        let (sender, is_correct) = (self.replica_of(id).position(), self.is_correct(id));
+        let Some(cluster) = self.ordering_group.as_ref().map(|it| it.group.clone()) else { return };
+        let (me, is_correct) = (self.id_of(id), self.is_correct(id));
+        if cluster.period() != self.cluster_of(id).period() || !cluster.committee.contains(me) {
+            return;
+        }
+        let sender = me.position();
         match (&mut self.ordering_group, message) {
             (Some(group), Message::Cosign(it)) => {
                 group.executed[sender] = group.executed[sender].max(it.slot)
             }
             (Some(group), Message::Engine(it)) if is_correct => {
                 if let Body::PrePrepare(block) = &it.body
-                    && let Err(violation) =
-                        group.check_proposal(block.vote.header.slot, &self.cluster)
+                    && let Err(violation) = group.check_proposal(block.vote.header.slot, &cluster)
                 {
                     self.fail(violation);
                 }
@@ -247,8 +301,7 @@ impl World {
             (Some(_), Message::Progress(_)) => {
                 for behaviour in self.misbehaviours(id) {
                     let group = self.ordering_group.as_ref();
-                    let request = group
-                        .and_then(|it| it.abuse(behaviour, self.replica_of(id), &self.cluster));
+                    let request = group.and_then(|it| it.abuse(behaviour, me, &cluster));
                     request.into_iter().for_each(|it| self.post(id, it));
                 }
             }

@@ -5,13 +5,14 @@
 
 use super::cluster::{Cluster, policy_of};
 use crate::faults::members::Change;
-use quorate_crypto::{Cosigner, Domain};
+use quorate_crypto::{Cosigner, Domain, VoteSigner};
+use quorate_groups::votes_line;
 use quorate_proof::{
     ChainRules, EpochKind, GroupId, MembershipLine, NextEpoch, Policy, PolicyChain, PolicyTree,
     Successor, sha256,
 };
 use quorate_replica::epochs::committee_of;
-use quorate_types::{Committee, Epoch, ReplicaId};
+use quorate_types::{Committee, Epoch, PublicKey, ReplicaId};
 use std::sync::Arc;
 
 /// Keys that are made for epoch `e` have numbers from `e` times this on.
@@ -187,6 +188,17 @@ impl Cluster {
         Some(NextEpoch { kind: EpochKind::Split, successors })
     }
 
+    fn votes_line(&self, committee: Committee) -> String {
+        let key = |id| match self.keys.vote_signer(id) {
+            VoteSigner::Ed25519(key) => key.public(),
+            VoteSigner::Mac { .. } => PublicKey([0; 32]),
+        };
+        self.ordering
+            .as_ref()
+            .map(|_| votes_line(committee.replicas().map(key)))
+            .unwrap_or_default()
+    }
+
     fn successor(
         &self,
         change: &Change,
@@ -217,7 +229,10 @@ impl Cluster {
         let signers = policy_of(&next.keys, self.policy.origin(), committee, group)?;
         let rules = ChainRules::of_policy(self.policy.text()).ok().filter(|_| group.is_none());
         Some(Successor {
-            policy: line.text() + rules.map_or("", ChainRules::policy_line) + signers.text(),
+            policy: line.text()
+                + &next.votes_line(committee)
+                + rules.map_or("", ChainRules::policy_line)
+                + signers.text(),
             config,
         })
     }

@@ -247,7 +247,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "Replicas submitted approvals that had expired, or whose epoch had just ended. Several \
          replicas submit each change of members, so this is normal. Nothing needs to be done.";
     "members-unsupported":
-        "Members cannot change under the engine ring, or with `counter_socket`. \
+        "Members cannot change with `counter_socket`. \
          docs/operate/members.md has the conditions.";
     "members-needs-upgrade":
         "A replica runs a release that cannot change members. Upgrade it. If the proposal \

@@ -65,7 +65,10 @@ impl Order {
 }
 
 fn line(round: &Round) -> String {
-    let blocks: Vec<_> =
+    let mut blocks: Vec<_> =
         round.blocks.iter().map(|it| format!("{}:{}", it.group, it.height)).collect();
+    blocks.extend(
+        round.epochs.iter().map(|it| format!("[{}: new epoch after {}]", it.group, it.height)),
+    );
     format!("{:>8}  {:.12}  {}\n", round.number, round.seed, blocks.join(" "))
 }

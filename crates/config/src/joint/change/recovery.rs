@@ -10,7 +10,7 @@ use crate::{
 };
 use quorate_crypto::{CommonSecret, ReplicaKeys};
 use quorate_proof::{
-    EpochProof, NextEpoch, PolicyChain, PolicyTree, SignatureCheck as _, Strict,
+    EpochProof, GroupId, NextEpoch, PolicyChain, PolicyTree, SignatureCheck as _, Strict,
     cosignature_message, epochs::EpochKind, head_text,
 };
 use quorate_replica::epochs::forced::end_after;
@@ -72,6 +72,12 @@ impl Recovery {
         let tree = PolicyTree::clone(&old.pinned_chain()).replacing(chain.clone());
         let old = old.with_tree(tree.clone(), first_change)?;
         old.check_changeable()?;
+        if chain.group() == GroupId::ORDER {
+            return Err(invalid(
+                "the ordering group must never go back, because groups have executed its order",
+            )
+            .into());
+        }
         let mut members =
             members.iter().map(|it| new_entry(&old, it)).collect::<Result<Vec<_>, _>>()?;
         members.sort_by(|a, b| (&a.site, &a.name).cmp(&(&b.site, &b.name)));

@@ -79,6 +79,18 @@ impl Node {
         }
     }
 
+    /// Checks the ordering group and the other half of a split. This blocks.
+    pub(super) fn check_other_groups(
+        &self,
+        own: &Config,
+        successors: &[Config],
+    ) -> Result<(), Refusal> {
+        self.followed
+            .iter()
+            .try_for_each(|it| Handle::current().block_on(it.check_order_follows()))?;
+        successors.iter().filter(|it| it.policy() != own.policy()).try_for_each(check_gateways)
+    }
+
     /// The key with which this member is ready, if the proposal rotates its keys.
     pub(super) fn next_cosigner(&self, after: &Config) -> Result<Option<Cosigner>, Refusal> {
         let own = self.config.own_member().map(|it| it.keys.cosign);
@@ -139,8 +151,8 @@ impl Node {
     }
 }
 
-/// After a split, this gateway must reach one of the other half's. This blocks.
-pub(super) fn check_gateways(half: &Config) -> Result<(), Refusal> {
+/// After a split, this gateway must reach one of the other half's.
+fn check_gateways(half: &Config) -> Result<(), Refusal> {
     let Some(table) = &half.file().groups else { return Ok(()) };
     let group = half.policy().group_or_root();
     let unfit = |reason: String| {

@@ -1,6 +1,7 @@
 //! The gateways of each other group, and the order in which they are tried. It follows splits.
 
-use super::{MARGIN, PASSED_ON, followed::Followed};
+use super::{MARGIN, PASSED_ON};
+use crate::other_groups::followed::Followed;
 use quorate_client::{Client, Endpoint, SendError};
 use quorate_gateway::Limits;
 use quorate_proof::{GroupId, PolicyChain};
@@ -80,8 +81,11 @@ impl Table {
         let restart = config.program().map(|it| it.switch_timeout()).unwrap_or_default();
         let gateways = |group| {
             let order = self.followed.endpoints(group);
-            let client =
-                client.clone().holding_at_most(bytes).waiting_for_restarts(&order, restart);
+            let client = client
+                .clone()
+                .allowing_per_mebibyte(MARGIN)
+                .holding_at_most(bytes)
+                .waiting_for_restarts(&order, restart);
             Gateways {
                 group,
                 client,
@@ -140,13 +144,7 @@ impl Gateways {
     /// ready again.
     async fn probe(&self, followed: &Followed, turn: usize) {
         let client = &followed.client;
-        // The gateways take turns, because one may hide a change.
-        let known = followed.endpoints(self.group);
-        for asked in known.iter().cycle().skip(turn % known.len().max(1)).take(known.len()) {
-            if client.update_policies(asked, Some(self.group), PROBE_PERIOD / 2).await.is_ok() {
-                break;
-            }
-        }
+        followed.update(self.group, turn).await;
         followed.store().await;
         let mut current = followed.endpoints(self.group);
         let Some(preferred) = current.first().cloned() else { return };
