@@ -8,7 +8,6 @@ use quorate_config::{
     joint::change::{Accepted, check_next, concentrations, describe, draw, id_of},
 };
 use quorate_gateway::{Status, proposals::Proposals};
-use quorate_node::Followed;
 use quorate_proof::NextEpoch;
 use quorate_replica::epochs::{
     Approvals,
@@ -19,6 +18,8 @@ use quorate_system::clock::wall_clock;
 use quorate_types::{FaultModel, Wire};
 use serde_json::json;
 use std::path::Path;
+
+mod ring;
 
 /// The replica of the operator who runs the command.
 pub(crate) struct OwnReplica {
@@ -53,6 +54,7 @@ impl OwnReplica {
     pub(crate) async fn accept(
         &self,
         next: &NextEpoch,
+        lose_blocks: u64,
         console: &Console,
     ) -> Result<Exit, Failure> {
         let config = &self.config;
@@ -75,20 +77,7 @@ impl OwnReplica {
                     .to_owned(),
             );
         }
-        if config.ordering_policy().is_some()
-            && let Some(followed) =
-                Followed::open(config).map_err(|it| Failure::usage(it.code, it))?
-        {
-            followed
-                .check_order_follows()
-                .await
-                .map_err(|it| Failure::usage(it.code, it.detail))?;
-            warnings.push(
-                "take a backup afterwards: a lost group can be replaced only from one \
-             of its last epoch"
-                    .to_owned(),
-            );
-        }
+        warnings.extend(ring::review(config, &after[0], lose_blocks).await?);
         for id in self.proposals().await?.needs_upgrade {
             warnings.push(format!(
                 "r{id} runs an earlier release: upgrade it, or stop it if it leaves"

@@ -72,7 +72,8 @@ pub(crate) async fn follow(
     let mut merged = tree.clone();
     merged.merge(&served)?;
     let (mut confirmed, mut shared) = (tree.clone(), BTreeMap::<_, PolicyTree>::new());
-    for chain in merged.chains() {
+    // The ordering group goes first, because it vouches for replacements.
+    for chain in merged.chains().iter().rev() {
         let next =
             served.for_origin(chain.newest().origin_text()).and_then(|it| it.end_of(chain.epoch()));
         if next.is_some_and(|it| it.is_recovery()) {

@@ -53,7 +53,8 @@ enum Stored {
 pub(crate) struct Succession {
     pub(crate) ended: GroupId,
     pub(crate) end_slot: Slot,
-    pub(crate) is_recovery: bool,
+    /// If it is a recovery, the digest of its policy.
+    pub(crate) recovery: Option<Digest>,
     pub(crate) successors: Vec<(Group, Vec<PublicKey>)>,
 }
 
@@ -126,7 +127,7 @@ impl Roster {
         Some(Succession {
             ended,
             end_slot: proof.certificate.slot(),
-            is_recovery: proof.is_recovery(),
+            recovery: proof.is_recovery().then(|| proof.next.digest()),
             successors,
         })
     }

@@ -6,20 +6,21 @@ use crate::{
     http::{ROUNDS_PATH, parse_epoch_request, parse_request},
     roster::{Group, RingGroup, Roster, Succession},
 };
-use quorate_proof::{GroupId, Policy};
+use quorate_proof::{GroupId, Policy, epochs::LostGroups};
 use quorate_protocol::{
     ring::rules,
     wire::{GroupRecord, RingRequest},
 };
 use quorate_service::{Context, Service, State};
 use quorate_types::{
-    Index, Refusal, Request, Response, Slot, Wire as _,
+    Digest, Index, Refusal, Request, Response, Slot, Wire as _,
     bug::{Bug, seeded},
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 const FOREIGN: &str = "this gateway only orders blocks; send requests to one of another group";
 const OUTDATED: &str = "this proof does not end the group's current epoch";
+const CLOSED: &str = "the operators of the ordering group have closed this group";
 const UNSIGNED: &str = "a vote is not signed by a member of the group";
 
 /// Orders the blocks of `ring` groups, and picks their leaders. Anybody may call it, because only
@@ -27,9 +28,9 @@ const UNSIGNED: &str = "a vote is not signed by a member of the group";
 #[derive(Debug)]
 pub struct Rounds {
     roster: Roster,
-    /// Where the ordering group's own later epochs begin. In its first, some of its replicas may
-    /// run a release that knows no epoch proofs.
-    epochs: BTreeSet<Index>,
+    /// The ordering group's own later epochs, by their first index. In its first, some of its
+    /// replicas may run a release that knows no epoch proofs.
+    epochs: BTreeMap<Index, LostGroups>,
 }
 
 /// A request that the service understands.
@@ -48,7 +49,7 @@ impl Rounds {
     /// # Errors
     /// [`RingError::Keys`] if a group's keys are unusable.
     pub fn new(policy: &Policy, groups: &[RingGroup]) -> Result<Self, RingError> {
-        Ok(Self { roster: Roster::new(policy, groups)?, epochs: BTreeSet::new() })
+        Ok(Self { roster: Roster::new(policy, groups)?, epochs: BTreeMap::new() })
     }
 
     /// Creates the service for the groups that the ordering group's policy names.
@@ -82,14 +83,25 @@ impl Rounds {
         index: Index,
         request: &Request,
     ) -> Result<Task, &'static str> {
-        if let Some((group, text)) = parse_epoch_request(request)
-            && self.epochs.range(..=index).next().is_some()
-        {
-            let succession =
-                self.roster.succession(state, group, text).filter(|it| !it.is_recovery);
+        let lost = self.epochs.range(..=index).next_back().map(|it| it.1);
+        // A replaced group stays closed until its recovery has come.
+        let awaited =
+            |group| lost?.replacement(group).filter(|it| state.get(recovery_key(it)).is_none());
+        let is_closed = |group| lost.is_some_and(|it| it.is_closed(group));
+        if let Some((group, text)) = parse_epoch_request(request).filter(|_| lost.is_some()) {
+            if is_closed(group) && !seeded(Bug::ClosedGroupSplits) {
+                return Err(CLOSED);
+            }
+            let succession = self
+                .roster
+                .succession(state, group, text)
+                .filter(|it| it.recovery == awaited(group));
             return succession.map(Task::Epoch).ok_or(OUTDATED);
         }
         let (id, request) = parse_request(request).ok_or(FOREIGN)?;
+        if request != RingRequest::Read && (is_closed(id) || awaited(id).is_some()) {
+            return Err(CLOSED);
+        }
         let group = self.roster.current(state, id).filter(|it| it.of.settings.allows(&request));
         Ok(Task::Ring(group.ok_or(FOREIGN)?, request))
     }
@@ -134,14 +146,17 @@ impl Service for Rounds {
         }
     }
 
-    fn on_epoch(&mut self, first: Index, _: &str) {
-        self.epochs.insert(first);
+    fn on_epoch(&mut self, first: Index, policy: &str) {
+        self.epochs.insert(first, LostGroups::of(policy));
     }
 }
 
 /// Each successor's record begins at the end slot, so the blocks after that are dropped.
 fn begin_epoch(state: &mut State, mut round: StoredRound, succession: &Succession) -> Response {
     succession.store(state);
+    if let Some(policy) = &succession.recovery {
+        state.put(recovery_key(policy), "taken");
+    }
     state.delete(key_of(succession.ended));
     for (Group { of, domain, .. }, _) in &succession.successors {
         state.put(
@@ -151,6 +166,10 @@ fn begin_epoch(state: &mut State, mut round: StoredRound, succession: &Successio
         round.add_epoch(state, of.id, succession.end_slot, of.policy);
     }
     Response::new(204)
+}
+
+fn recovery_key(policy: &Digest) -> String {
+    format!("recovered/{policy}")
 }
 
 fn key_of(group: GroupId) -> String {

@@ -4,6 +4,7 @@
 //! an idempotency key first. Executing a request twice is harmless.
 
 use crate::{
+    driver::replies::Replies,
     inbox::{Inbox, Notice},
     other_groups::followed::Followed,
     tasks,
@@ -49,7 +50,12 @@ pub(crate) struct OrderingGroup {
 }
 
 impl OrderingGroup {
-    pub(crate) fn start(self: &Arc<Self>, followed: &Arc<Followed>, inbox: &Arc<Inbox>) {
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        followed: &Arc<Followed>,
+        inbox: &Arc<Inbox>,
+        replies: &Arc<Replies>,
+    ) {
         let (Some(client), config) = (followed.client.for_ordering_group(), &followed.config)
         else {
             return;
@@ -59,6 +65,7 @@ impl OrderingGroup {
             client,
             followed: followed.clone(),
             inbox: inbox.clone(),
+            replies: replies.clone(),
             known: None,
             gateways: VecDeque::new(),
             epoch_proof: epoch_request(config.policies()),
@@ -104,6 +111,7 @@ struct Poster {
     client: Client,
     followed: Arc<Followed>,
     inbox: Arc<Inbox>,
+    replies: Arc<Replies>,
     /// The policies that the driver and `gateways` follow.
     known: Option<Arc<PolicyTree>>,
     /// This goes before each request, until a record names this epoch.
@@ -144,6 +152,13 @@ impl Poster {
             return;
         }
         self.followed.store().await;
+        if self.followed.is_replaced() {
+            let refusal =
+                codes::RETIRED.refusal("the ordering group has given this group to other members");
+            warn!(code = refusal.code, "{}", refusal.detail);
+            self.replies.end(&refusal);
+            return std::future::pending().await;
+        }
         self.gateways = self.followed.endpoints(GroupId::ORDER).into();
         if let Some(chain) = tree.for_group(Some(GroupId::ORDER)) {
             self.inbox.notify(Notice::Ordering(chain.newest().clone().into()));
@@ -214,6 +229,8 @@ impl Poster {
     }
 
     fn report_outage(&self, reason: &str) {
+        let is_closed = self.followed.policies().lost_groups().is_closed(self.group);
+        let reason = if is_closed { "its operators have closed this group" } else { reason };
         let refusal = codes::ORDER_DOWN
             .refusal(format!("the ordering group does not answer ({reason:.200})"));
         if self.shared.outage.send_replace(Some(refusal)).is_none() {

@@ -6,6 +6,7 @@
 mod chain;
 mod error;
 mod line;
+mod lost;
 mod split;
 mod text;
 mod tree;
@@ -13,6 +14,7 @@ mod tree;
 pub use chain::PolicyChain;
 pub use error::PolicyChainError;
 pub use line::MembershipLine;
+pub use lost::LostGroups;
 pub use text::CHAIN_BYTES_MAX;
 pub use tree::PolicyTree;
 
@@ -27,7 +29,8 @@ pub enum EpochKind {
     /// A quorum of the previous members has decided on it.
     Next,
     /// Too many members were lost, and new ones continue from a backup. They certify the end
-    /// themselves, so this counts only in a chain that the user gives.
+    /// themselves, so this counts only in a chain that the user gives, or if [`LostGroups`] names
+    /// it.
     Recover,
     /// A quorum has decided that two groups continue the log, each with half of the tenants.
     Split,

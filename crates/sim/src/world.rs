@@ -2,6 +2,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `lost_group` | what happens if a group that was thought lost returns with a split |
 //! | `ordering_group` | the ordering group of the engine `ring`, with its faults and checks |
 //! | [`rng`] | the seeded random number generator |
 //! | [`machine_id`] | machines, and which replica runs on each |
@@ -31,6 +32,7 @@ pub(crate) mod halt;
 pub mod instance;
 pub(crate) mod instance_calls;
 pub mod keys;
+mod lost_group;
 pub(crate) mod machine;
 pub mod machine_id;
 pub mod network;

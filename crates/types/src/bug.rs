@@ -249,6 +249,10 @@ HalfStartsEarlier = "half-starts-earlier",
 HalfForgetsRequests = "half-forgets-requests",
 /// The ordering group takes the polls of an epoch that has ended.
 EndedEpochPolls = "ended-epoch-polls",
+/// The ordering group takes the epoch proof of a group that it has closed.
+ClosedGroupSplits = "closed-group-splits",
+/// A client keeps a lost group's last epochs, although the ordering group has replaced it.
+RivalOutlivesReplacement = "rival-outlives-replacement",
 /// A replica cosigns the end slot, and leaves the epoch, without syncing its log.
     EndNotSynced = "end-not-synced",
     /// A replica stops its engine as soon as it has executed the end slot.

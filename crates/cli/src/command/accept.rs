@@ -25,6 +25,9 @@ pub(crate) struct Accept {
     /// The proposal's ID
     #[arg(value_parser = parse_id)]
     id: String,
+    /// How many ordered blocks of a replaced group you give up
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    lose_blocks: u64,
     /// Your replica's quorate.toml. The replica must be running
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -71,7 +74,7 @@ impl Accept {
         let Some(next) = next.filter(|it| id_of(it) == self.id) else {
             return Err(Failure::usage("proposal-invalid", printable(&reason.unwrap_or_default())));
         };
-        own.accept(&next, console).await
+        own.accept(&next, self.lose_blocks, console).await
     }
 }
 

@@ -229,7 +229,17 @@ impl Audit {
         }
         files::check_is_url(&self.source)?;
         let endpoint = parse_url(&self.source)?.endpoint;
-        let trusted = self.policy.find(&endpoint).await?;
+        let mut trusted = self.policy.find(&endpoint).await?;
+        if trusted.policy.parts().len() > 1 && trusted.policy.ordering_part().is_some() {
+            // Only the ordering group's chain leads to a lost group's replacement.
+            let mut tree = crate::policies::trusted(&trusted)?;
+            let _ = crate::policies::follow(&mut tree, &endpoint, &self.policy.authorities()).await;
+            if !tree.lost_groups().replaced.is_empty()
+                && let Ok(current) = tree.current()
+            {
+                trusted.policy = current;
+            }
+        }
         let origin = match trusted.policy.parts().len() > 1 || self.group.group.is_some() {
             true => Some(status::fetch(&self.policy.authorities(), &endpoint).await?.origin),
             false => None,

@@ -12,9 +12,10 @@ use crate::{
 };
 use quorate_config::{
     Config,
-    joint::change::{Change, Split, propose},
+    joint::change::{Change, Split, lost::Step, propose},
 };
 use quorate_groups::draw::Seed;
+use quorate_proof::GroupId;
 use quorate_types::ReplicaId;
 use std::path::PathBuf;
 
@@ -146,6 +147,42 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
+    /// In the ordering group: order nothing more for a lost group
+    #[command(after_help = "Examples:\n  \
+        quorate propose close-group g10 --config order/quorate.toml")]
+    CloseGroup {
+        /// The group, such as g10
+        #[arg(value_parser = parse_group)]
+        group: GroupId,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// In the ordering group: let a closed group go on
+    #[command(after_help = "Examples:\n  \
+        quorate propose open-group g10 --config order/quorate.toml")]
+    OpenGroup {
+        /// The group, such as g10
+        #[arg(value_parser = parse_group)]
+        group: GroupId,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// In the ordering group: give a closed group to the members who have recovered it
+    #[command(after_help = "Examples:\n  \
+        quorate propose replace-group g10 --signed policy.txt --config order/quorate.toml")]
+    ReplaceGroup {
+        /// The group, such as g10
+        #[arg(value_parser = parse_group)]
+        group: GroupId,
+        /// The policy.txt that `quorate recover --signed` has written for a new member
+        #[arg(long, value_name = "FILE")]
+        signed: PathBuf,
+        /// How many ordered blocks of a replaced group you give up
+        #[arg(long, value_name = "N", default_value_t = 0)]
+        lose_blocks: u64,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
@@ -185,8 +222,26 @@ impl Propose {
             }
             _ => None,
         };
+        let lose_blocks =
+            if let Self::ReplaceGroup { lose_blocks, .. } = self { lose_blocks } else { 0 };
         let may_refuse = matches!(self, Self::Split { refuse_others: true, .. });
-        let (change, common) = match self {
+        let (change, common) = self.into_change();
+        let own = OwnReplica::load(&common.config)?;
+        let without = common
+            .without
+            .iter()
+            .map(|it| members_named(it, &own.config))
+            .collect::<Result<Vec<_>, _>>()?;
+        let next = propose(&own.config, &change, &without.into_iter().flatten().collect(), seed)
+            .map_err(|error| failure(&error))?;
+        if let (Change::Split(split), None) = (&change, own.config.policy().shard()) {
+            review_first_split(&own.config, split, may_refuse, console)?;
+        }
+        block_on(own.accept(&next, lose_blocks, console))?
+    }
+
+    fn into_change(self) -> (Change, Common) {
+        match self {
             Self::Replace { replica, member, common, .. } => {
                 (Change::Replace { replica, member }, common)
             }
@@ -217,23 +272,16 @@ impl Propose {
                 Change::Split(Split { second: second.into_iter().collect(), ..tenants.into() }),
                 common,
             ),
+            Self::CloseGroup { group, common } => (Change::Lost(group, Step::Close), common),
+            Self::OpenGroup { group, common } => (Change::Lost(group, Step::Open), common),
+            Self::ReplaceGroup { group, signed, common, .. } => {
+                (Change::Lost(group, Step::Replace(signed)), common)
+            }
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)
             }
-        };
-        let own = OwnReplica::load(&common.config)?;
-        let without = common
-            .without
-            .iter()
-            .map(|it| members_named(it, &own.config))
-            .collect::<Result<Vec<_>, _>>()?;
-        let next = propose(&own.config, &change, &without.into_iter().flatten().collect(), seed)
-            .map_err(|error| failure(&error))?;
-        if let (Change::Split(split), None) = (&change, own.config.policy().shard()) {
-            review_first_split(&own.config, split, may_refuse, console)?;
         }
-        block_on(own.accept(&next, console))?
     }
 }
 
@@ -271,4 +319,10 @@ fn members_named(name: &str, config: &Config) -> Result<Vec<ReplicaId>, Failure>
 fn parse_replica(text: &str) -> Result<ReplicaId, &'static str> {
     let number = text.strip_prefix(['r', 'R']).unwrap_or(text);
     number.parse().map(ReplicaId).map_err(|_| "expected a replica's id, such as r2")
+}
+
+fn parse_group(text: &str) -> Result<GroupId, &'static str> {
+    GroupId::parse(&text.to_ascii_lowercase())
+        .filter(|it| *it != GroupId::ORDER)
+        .ok_or("expected a group that owns tenants, such as g10")
 }

@@ -100,8 +100,13 @@ impl Recover {
             return Ok(report(&recovery, &last, None, &next, console));
         }
         let config = self.write_folder(&recovery, &from)?;
+        let whom = match (config.ordering_policy(), config.policy().shard()) {
+            (Some(_), _) => "for `propose replace-group`, give the ordering group's operators",
+            (None, Some(_)) => "give every client and the other groups' operators",
+            (None, None) => "give every client",
+        };
         let next = format!(
-            "all members must now run\n  {} start --config {}\ngive every client {}",
+            "all members must now run\n  {} start --config {}\n{whom} {}",
             program.name(),
             self.dir.join("quorate.toml").display(),
             self.dir.join("policy.txt").display()

@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_proof::{
     GroupId, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse, SentRequest,
-    VerifyError, epochs::CHAIN_BYTES_MAX,
+    SignatureCheck, VerifyError, epochs::CHAIN_BYTES_MAX,
 };
 use quorate_types::Epoch;
 use std::{
@@ -45,22 +45,27 @@ impl KnownPolicies {
     }
 
     /// The tree stays the same `Arc` unless it grows.
-    fn merge(&self, asked: &PolicyChain, served: &PolicyTree) {
+    fn merge(&self, verified: &PolicyTree) {
         let mut known = self.chain.write().unwrap_or_else(PoisonError::into_inner);
         let Some(tree) = known.as_mut() else { return };
         let mut merged = PolicyTree::clone(tree);
-        match merged.merge(served) {
-            Ok(()) if merged != **tree => *tree = merged.into(),
-            // If the group has split meanwhile, the next fetch tells which half is meant.
-            Err(fork @ PolicyChainError::Fork(epoch)) => {
-                if let Some(forked) =
-                    tree.for_group(asked.newest().group()).and_then(|it| it.at(epoch))
-                {
-                    self.forks().insert(forked.group_or_root(), fork);
-                }
-            }
-            _ => {}
+        // If another fetch has brought a rival meanwhile, the next one reports the fork.
+        if merged.merge(verified).is_ok() && merged != **tree {
+            *tree = merged.into();
         }
+    }
+
+    fn follow(
+        &self,
+        mut tree: PolicyTree,
+        asked: &PolicyChain,
+        text: &str,
+        check: &impl SignatureCheck,
+    ) {
+        if let Err(fork @ PolicyChainError::Fork(epoch)) = tree.follow(asked.group(), text, check) {
+            self.forks().insert(asked.at(epoch).unwrap_or(asked.newest()).group_or_root(), fork);
+        }
+        self.merge(&tree);
     }
 
     fn forks(&self) -> MutexGuard<'_, BTreeMap<GroupId, PolicyChainError>> {
@@ -106,6 +111,15 @@ impl Client {
         self.known.chain.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Adds the epochs that the text of a chain proves for one group.
+    pub fn follow_policies(&self, group: GroupId, text: &str) {
+        if let Some(tree) = self.policies()
+            && let Some(known) = tree.overlapping(group).next()
+        {
+            self.known.follow(PolicyTree::clone(&tree), known, text, &*self.signatures);
+        }
+    }
+
     /// Adds the epochs that a gateway can prove for one group, if there are groups, to
     /// [`Self::policies`]. Requests do this when they need to. Concurrent callers share a fetch.
     ///
@@ -143,10 +157,13 @@ impl Client {
             .await?;
             if let Some(tree) = self.policies()
                 && let Some(known) = tree.for_group(group)
-                && let Ok(served) =
-                    known.parse_sequel(&String::from_utf8_lossy(&page.body), &*self.signatures)
             {
-                self.known.merge(known, &served);
+                self.known.follow(
+                    PolicyTree::clone(&tree),
+                    known,
+                    &String::from_utf8_lossy(&page.body),
+                    &*self.signatures,
+                );
             }
             *last = Some(began);
             Ok(())

@@ -8,7 +8,7 @@ use quorate_groups::{draw::Seed, votes_line};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
     MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree, PublicUrl,
-    Strict, Successor,
+    Strict, Successor, epochs::LostGroups,
 };
 use quorate_protocol::EngineKind;
 use quorate_replica::epochs::committee_of;
@@ -28,6 +28,11 @@ pub struct MembershipConfig {
     pub recovers: Option<String>,
     /// The seed that has assigned the new members, or drawn the halves.
     pub draw: Option<Seed>,
+    /// In the ordering group: its policy's lines about lost groups.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub lost: String,
+    /// If this epoch replaces a lost group: that group's chain, which ends in the recovery.
+    pub replacement: Option<String>,
     /// What a new member needs for its own file. This overrides nothing.
     pub settings: BTreeMap<String, toml::Value>,
     /// The epoch's members.
@@ -153,8 +158,12 @@ impl Config {
         let config = self.with_members(&membership.members, Some(&membership))?;
         let votes = (self.engine == EngineKind::Ring)
             .then(|| votes_line(config.members.iter().map(|it| it.keys.vote)));
-        let policy = Policy::parse(&(votes.unwrap_or_default() + config.policy.text()))
-            .map_err(PolicyChainError::from)?;
+        let policy = Policy::parse(
+            &(votes.unwrap_or_default()
+                + &LostGroups::of(&membership.lost).policy_lines()
+                + config.policy.text()),
+        )
+        .map_err(PolicyChainError::from)?;
         Ok(Self { membership: Some(membership.into()), policy, ..config })
     }
 

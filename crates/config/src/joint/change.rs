@@ -4,6 +4,7 @@ mod accepted;
 mod check;
 mod describe;
 pub mod draw;
+pub mod lost;
 mod members;
 pub mod recovery;
 mod sequencers;
@@ -23,7 +24,7 @@ use crate::{
 };
 use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_groups::draw::Seed;
-use quorate_proof::{EpochKind, MembershipLine, NextEpoch, PublicUrl, Successor, sha256};
+use quorate_proof::{EpochKind, GroupId, MembershipLine, NextEpoch, PublicUrl, Successor, sha256};
 use quorate_types::ReplicaId;
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -55,6 +56,8 @@ pub enum Change {
     },
     /// Leaders may raise layer 2 to this version.
     LayerVersion(u32),
+    /// The ordering group closes, opens or replaces another group.
+    Lost(GroupId, lost::Step),
     /// The group becomes two.
     Split(Split),
     /// The proposer gets new keys.
@@ -95,7 +98,10 @@ pub fn propose(
         Change::Renew { has_new_secret: true } => Some(draw_secret(config)?),
         _ => secret_hash(config)?,
     };
+    let (lost, replacement) = lost::apply(config, change)?;
     let membership = MembershipConfig {
+        lost,
+        replacement,
         public_urls: extended_urls(config, &members)?,
         secret,
         recovers: None,

@@ -1,11 +1,13 @@
 //! Keeps what a member learns about other groups' members, so that removed keys stay void.
 
 use crate::{api::backend::blocking, error::RunError};
-use quorate_client::{Client, Endpoint, Url};
-use quorate_config::Config;
-use quorate_proof::{GroupId, Policy, PolicyTree, Strict};
+use quorate_client::{Call, Client, Endpoint, Url};
+use quorate_config::{Config, MembershipConfig};
+use quorate_gateway::codes::ORDER_DOWN;
+use quorate_proof::{GroupId, Policy, PolicyTree, Strict, epochs::LostGroups};
+use quorate_protocol::wire::{GroupRecord, RingRequest};
 use quorate_system::files;
-use quorate_types::Refusal;
+use quorate_types::{Proven, Refusal, Wire};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Mutex;
 use tracing::warn;
@@ -26,8 +28,9 @@ impl Followed {
         let client = super::client(config, table, config.pinned_policy())?;
         let mut tree = PolicyTree::clone(&config.pinned_chain());
         let text = std::fs::read_to_string(config.group_policies_path()).unwrap_or_default();
-        // A damaged file is fetched again, and the policy file wins over it.
-        for chain in PolicyTree::parse(&text, &Strict).iter().flat_map(PolicyTree::chains) {
+        // A damaged file is fetched again, and the policy file wins over it. The ordering group
+        // goes first, because it vouches for replacements.
+        for chain in PolicyTree::parse(&text, &Strict).iter().flat_map(PolicyTree::chains).rev() {
             if !chain.group().overlaps(config.policies().group()) {
                 let _ = tree.merge(&chain.clone().into());
             }
@@ -37,11 +40,72 @@ impl Followed {
             tree = tree.replacing(chain.up_to(u64::MAX));
         }
         let tree = Arc::new(tree);
-        Ok(Some(Arc::new(Self {
+        let followed = Self {
             config: config.clone(),
             client: client.with_policies(tree.clone()),
             stored: tree.into(),
-        })))
+        };
+        followed.take_replacements();
+        Ok(Some(followed.into()))
+    }
+
+    /// A lost group's gateways cannot tell of its replacement, so the ordering group's configs do.
+    fn take_replacements(&self) {
+        let tree = self.policies();
+        for successor in tree.for_group(Some(GroupId::ORDER)).iter().flat_map(|it| it.successors())
+        {
+            if let Some((group, _)) = LostGroups::of(&successor.policy).replaced.pop()
+                && let Ok(MembershipConfig { replacement: Some(text), .. }) =
+                    MembershipConfig::of(successor)
+            {
+                self.client.follow_policies(group, &text);
+            }
+        }
+    }
+
+    /// Whether the ordering group has given this member's group to others.
+    pub(crate) fn is_replaced(&self) -> bool {
+        let (own, lost) = (self.config.policies(), self.policies().lost_groups());
+        let is_named = |digest| lost.replaced.iter().any(|it| it.1 == digest);
+        let waits = own
+            .proofs()
+            .next_back()
+            .is_some_and(|it| it.is_recovery() && !is_named(it.next.digest()));
+        !waits
+            && lost
+                .replacement(own.group())
+                .is_some_and(|digest| own.policies().all(|it| it.digest() != digest))
+    }
+
+    /// Reads a group's proven record.
+    pub async fn record(&self, group: GroupId) -> Result<GroupRecord, Refusal> {
+        let (client, mut refusal) =
+            (self.client.for_ordering_group(), ORDER_DOWN.refusal("there is no ordering group"));
+        let call = Call::from_request(
+            quorate_groups::request(group, &RingRequest::Read),
+            &self.config.file().name,
+        );
+        for (gateway, client) in self.endpoints(GroupId::ORDER).iter().zip(client.iter().cycle()) {
+            match client.forward(gateway, call.clone(), 1, FETCH_TIMEOUT).await {
+                Ok(Proven { response, .. }) if response.status == 200 => {
+                    return GroupRecord::from_wire(&response.body, response.body.len())
+                        .map_err(|it| ORDER_DOWN.refusal(it.to_string()));
+                }
+                Err(error) if error.code() != "order-request" => {
+                    if refusal.status != 400 {
+                        refusal.detail = format!("{gateway}: {error}")
+                    }
+                }
+                _ => {
+                    refusal = Refusal::new(
+                        400,
+                        "proposal-invalid",
+                        format!("the ordering group knows no group {group}, or that has split"),
+                    )
+                }
+            }
+        }
+        Err(refusal)
     }
 
     /// What is known so far.
@@ -90,10 +154,11 @@ impl Followed {
     /// Writes the file if the client has learned of a change.
     pub(crate) async fn store(&self) {
         let mut stored = self.stored.lock().await;
-        let (tree, config) = (self.policies(), &self.config);
-        if Arc::ptr_eq(&tree, &stored) {
+        if Arc::ptr_eq(&self.policies(), &stored) {
             return;
         }
+        self.take_replacements();
+        let (tree, config) = (self.policies(), &self.config);
         let (path, text) = (config.group_policies_path(), tree.text());
         if let Ok(Err(error)) = blocking(move || files::write(&path, text)).await {
             warn!(%error, code = "file", "the other groups' policies were not stored");

@@ -78,7 +78,7 @@ impl RunningEpoch {
             if let Some((group, followed)) =
                 parts.ordering_group.as_ref().zip(parts.followed.as_ref())
             {
-                group.start(followed, &parts.inbox);
+                group.start(followed, &parts.inbox, &parts.replies);
                 tasks::spawn(sibling::release_log(followed.clone(), parts.pruning.clone()));
             }
             Ok(epoch)

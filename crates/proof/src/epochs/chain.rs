@@ -127,6 +127,23 @@ impl PolicyChain {
         Self { given: chain.epoch(), ..chain }
     }
 
+    /// The part up to an epoch, which earlier keys then cannot contradict.
+    pub(super) fn through(&self, epoch: Epoch) -> Self {
+        let mut chain = self.clone();
+        chain.links.truncate(self.position(epoch).unwrap_or(0));
+        Self { given: chain.epoch(), ..chain }
+    }
+
+    /// Appends the next epoch of a chain that has this one's newest policy.
+    pub(super) fn followed_by(mut self, other: &Self) -> Option<Self> {
+        let link = other
+            .links
+            .get(other.position(self.epoch())?)
+            .filter(|_| other.at(self.epoch()) == Some(self.newest()))?;
+        self.links.push(link.clone());
+        Some(self)
+    }
+
     /// The epoch proofs, oldest first.
     pub fn proofs(&self) -> impl DoubleEndedIterator<Item = &EpochProof> {
         self.links.iter().map(|link| &*link.proof)

@@ -114,6 +114,41 @@ impl PolicyTree {
         Ok(tree)
     }
 
+    /// Adds what an untrusted text proves about one group, and about the ordering group.
+    ///
+    /// # Errors
+    /// As for [`PolicyChain::parse_sequel`] and [`Self::merge`], for that one group.
+    pub fn follow(
+        &mut self,
+        group: GroupId,
+        text: &str,
+        check: &impl SignatureCheck,
+    ) -> Result<(), PolicyChainError> {
+        let extend = |tree: &mut Self, group| {
+            let sequel = tree.overlapping(group).next().map(|it| it.parse_sequel(text, check));
+            sequel.map_or(Ok(()), |it| tree.merge(&it?))
+        };
+        let is_order_sound = group != GroupId::ORDER && extend(self, GroupId::ORDER).is_ok();
+        let mut result = extend(self, group);
+        let mut named = self.lost_groups().replaced;
+        named.retain(|it| is_order_sound && it.0.overlaps(group));
+        let (mut lines, _) = Lines::begin(text)?;
+        while !named.is_empty()
+            && let Ok(((), proof)) = lines.proof(|_| Some(()))
+        {
+            let digest = proof.next.digest();
+            let Some(position) = named.iter().position(|it| proof.is_recovery() && it.1 == digest)
+            else {
+                continue;
+            };
+            let (replaced, _) = named.remove(position);
+            if self.adopt(&proof, |it| it.branches(proof.clone(), check).ok()?.pop()) {
+                result = extend(self, replaced);
+            }
+        }
+        result
+    }
+
     fn position_of(&self, origin: &str) -> Option<usize> {
         self.chains.iter().position(|it| it.newest().origin_text() == origin)
     }

@@ -120,10 +120,25 @@ impl PolicyTree {
     }
 
     /// Merges each of the other's chains into that of its group, as [`PolicyChain::merge`] does.
+    /// It also takes the recoveries that the ordering group names.
     ///
     /// # Errors
     /// As there, and nothing changes then. A chain that shares no policy is ignored, unless all do.
     pub fn merge(&mut self, other: &Self) -> Result<(), PolicyChainError> {
+        let mut merged = self.clone();
+        merged.merge_up_to_recoveries(other)?;
+        for chain in &other.chains {
+            for recovery in chain.proofs().filter(|it| it.is_recovery()) {
+                if merged.adopt(recovery, |it| it.followed_by(chain)) {
+                    merged.merge_up_to_recoveries(other)?;
+                }
+            }
+        }
+        *self = merged;
+        Ok(())
+    }
+
+    fn merge_up_to_recoveries(&mut self, other: &Self) -> Result<(), PolicyChainError> {
         let (mut chains, mut is_related) = (Vec::new(), false);
         for own in &self.chains {
             let mut branches = Vec::new();

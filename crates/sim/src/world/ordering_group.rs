@@ -1,6 +1,7 @@
 //! The ordering group of the engine `ring`, as one object with the production service and real
 //! proofs. Until the plan heals, it pauses, and loses, delays and repeats requests and answers.
 
+use super::lost_group;
 use crate::{
     checks::violation::{Check, Violation},
     faults::{adversary::Behaviour, plan::Plan},
@@ -245,6 +246,14 @@ impl World {
             (self.cluster_of(id).clone(), self.newest_cluster(), self.is_in_sibling(id));
         let Some(group) = &mut self.ordering_group else { return };
         if sender.epoch() > group.group.epoch() {
+            if newest.policies.group() != group.group.policies.group() {
+                if let Err(violation) =
+                    lost_group::check(&group.cluster, &group.state, &group.group, &newest)
+                {
+                    return self.fail(violation);
+                }
+                self.outcome.count_checked("lost-groups");
+            }
             group.begin_epoch(self.now, newest);
         }
         if is_in_sibling {

@@ -199,7 +199,7 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    fn successor(
+    pub(super) fn successor(
         &self,
         change: &Change,
         seats: Vec<Seat>,

@@ -285,6 +285,11 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          is no shared route, for ever. The recent log has such requests, so nothing has changed. \
          `quorate groups plan` lists them. Add --shared routes, change the program, or pass \
          --refuse-others.";
+    "replacement-loses-blocks":
+        "The ordering group has ordered blocks of the lost group that its replacement's backup \
+         lacks. They may hold writes that clients were told about. Take a newer backup from a \
+         survivor with `quorate snapshot`, or state the exact number with --lose-blocks. Every \
+         operator who accepts must state it.";
     "policy-needed":
         "The command needs a policy to check proofs against. Pass it with --policy or \
          $QUORATE_POLICY.";

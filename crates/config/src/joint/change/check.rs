@@ -37,6 +37,7 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Vec<Config>, Conf
     for after in &all {
         check_members(config, after)?;
         super::sequencers::check(config, after)?;
+        super::lost::check(config, after)?;
     }
     check_size(config, all.iter().map(|it| it.members().len()).sum(), next).map(|()| all)
 }

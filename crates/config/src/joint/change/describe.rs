@@ -68,6 +68,7 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
         }
     }
     lines.extend(super::sequencers::describe(config, after));
+    lines.extend(super::lost::describe(config, after));
     if lines.is_empty() && is_whole {
         lines.push("keep all members".to_owned());
     }

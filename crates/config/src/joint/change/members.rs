@@ -28,6 +28,7 @@ pub(super) fn apply(
     match change {
         Change::Renew { .. }
         | Change::Split(_)
+        | Change::Lost(..)
         | Change::Sequencer { .. }
         | Change::LayerVersion(_) => {}
         Change::Replace { replica, member } => {

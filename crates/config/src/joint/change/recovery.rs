@@ -92,6 +92,8 @@ impl Recovery {
             members,
             previous: listed(&old),
             draw: None,
+            lost: String::new(),
+            replacement: None,
             layer2: Layer2Membership::of(&old),
             group: old.membership().and_then(|it| it.group.clone()),
         };

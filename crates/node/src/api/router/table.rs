@@ -59,9 +59,9 @@ impl Table {
 
     /// Divides the sockets and the memory again if a group has split.
     fn updated(&self) -> Groups {
+        let tree = self.followed.policies();
         let (mut groups, Followed { config, client, .. }) = (locked(&self.groups), &*self.followed);
-        let mut others =
-            Vec::from_iter(self.followed.policies().chains().iter().map(PolicyChain::group));
+        let mut others = Vec::from_iter(tree.chains().iter().map(PolicyChain::group));
         others.retain(|it| ![config.policies().group(), GroupId::ORDER].contains(it));
         if groups.keys().eq(&others) {
             return groups.clone();

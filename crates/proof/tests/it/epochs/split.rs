@@ -1,6 +1,8 @@
 //! Splits. Twelve keys become g0 and g1, g1 becomes g10 and g11, and g0 and g11 renew.
 
 use super::*;
+use quorate_proof::{Origin, epochs::LostGroups};
+use quorate_types::FaultModel;
 use std::ops::Range;
 
 const RULES: &str = "# quorate-rules/2\n";
@@ -122,7 +124,7 @@ pub(super) fn vectors() -> Vec<(String, String)> {
         ("invalid-split-sibling", end_by(&once, "g0", EpochKind::Next, &[part("g0")], 4..8)),
         ("invalid-split-unsorted", renew(&renew(&once, "g1"), "g0")),
     ];
-    files.map(|(name, text)| (name.to_owned(), text)).into()
+    files.into_iter().chain(lost_group()).map(|(name, text)| (name.to_owned(), text)).collect()
 }
 
 #[test]
@@ -162,4 +164,49 @@ fn a_member_goes_on_in_the_half_that_lists_it() {
         assert_eq!(tree.for_member(GroupId::ROOT, &key).unwrap().group(), group(name));
     }
     assert_eq!((GroupId::ORDER.children(), group("g0000000000").children()), (None, None));
+}
+
+/// The group g under `ring`: its last split; a recovery and its renewal; and those once the
+/// ordering group names them.
+fn lost_group() -> [(&'static str, String); 3] {
+    let ring = |name: &str, keys| {
+        let quorum = quorum(keys);
+        let model = if name == "order" { FaultModel::Bft } else { FaultModel::Hybrid };
+        let origin =
+            GroupOrigin { base: Origin { model, ..quorum.origin.clone() }, group: group(name) };
+        format!(
+            "{RULES}# quorate-tenant/1 path /kv/{{tenant}}\n{}",
+            group_policy(&origin, &quorum.members(), quorum.logs.len() / 2 + 1)
+        )
+    };
+    let first = parse(&format!(
+        "quorate-groups/1\npolicy g\n{}policy order\n{}",
+        ring("g", 0..6),
+        ring("order", 12..16)
+    ))
+    .text();
+    let rival = end_by(&first, "g", EpochKind::Split, &[ring("g0", 0..3), ring("g1", 3..6)], 0..6);
+    let recovered = end_by(&first, "g", EpochKind::Recover, &[ring("g", 6..9)], 6..9);
+    let replaced = vec![(GroupId::ROOT, parse(&recovered).chains()[0].newest().digest())];
+    let lines = LostGroups { closed: Vec::new(), replaced }.policy_lines();
+    let renewed = end_by(&recovered, "g", EpochKind::Next, &[ring("g", 6..9)], 6..9);
+    let named =
+        end_by(&renewed, "order", EpochKind::Next, &[lines + &ring("order", 12..16)], 12..16);
+    [("lost-rival", rival), ("lost-unnamed", renewed), ("lost-replaced", named)]
+}
+
+#[test]
+fn the_ordering_group_replaces_a_lost_group_and_its_split() {
+    let [rival, unnamed, named] = lost_group().map(|it| it.1);
+    for start in [parse(&rival), parse(parse(&rival).root().text())] {
+        let (mut followed, mut merged) = (start.clone(), start);
+        let split = "g0 1, g1 1, order 0";
+        for (text, expected) in
+            [(&rival, split), (&unnamed, split), (&named, "g 2, order 1"), (&rival, "g 2, order 1")]
+        {
+            let _ = followed.follow(group("g1"), text, &Strict);
+            merged.merge(&parse(text)).unwrap();
+            assert_eq!([&followed, &merged].map(epochs), [expected; 2]);
+        }
+    }
 }

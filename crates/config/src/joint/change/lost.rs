@@ -1,0 +1,117 @@
+//! The ordering group's proposals to close and to replace a lost group.
+
+use super::{Change, id_of};
+use crate::config::{
+    Config, ConfigError, MembershipConfig,
+    epochs::{read_chain, refused},
+};
+use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict, epochs::LostGroups};
+use std::path::PathBuf;
+
+/// What happens to a group.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Its order and its policy become final.
+    Close,
+    /// It may go on after all.
+    Open,
+    /// It goes to the members of the recovery in this policy file.
+    Replace(PathBuf),
+}
+
+fn lost_groups(config: &Config) -> LostGroups {
+    LostGroups::of(config.policy().text())
+}
+
+/// Returns the next config's `lost` and `replacement`.
+pub(super) fn apply(
+    config: &Config,
+    change: &Change,
+) -> Result<(String, Option<String>), ConfigError> {
+    let (mut lost, mut replacement) = (lost_groups(config), None);
+    let Change::Lost(group, step) = change else { return Ok((lost.policy_lines(), None)) };
+    check_is_ordering(config)?;
+    let was_closed = lost.closed.contains(group);
+    lost.closed.retain(|it| it != group);
+    match (step, was_closed) {
+        (Step::Close, false) => lost.closed.push(*group),
+        (Step::Close, true) => return Err(refused(format!("{group} is closed already"))),
+        (_, false) => {
+            return Err(refused(format!("{group} is not closed; see `propose close-group`")));
+        }
+        (Step::Open, true) => {}
+        (Step::Replace(path), true) => {
+            let chain = recovered(&read_chain(path)?, *group)?;
+            lost.replaced.push((*group, chain.newest().digest()));
+            replacement = Some(chain.text());
+        }
+    }
+    Ok((lost.policy_lines(), replacement))
+}
+
+fn check_is_ordering(config: &Config) -> Result<(), ConfigError> {
+    config.policy().ordering_part().map(drop).ok_or_else(|| {
+        refused("only the ordering group of the engine ring closes or replaces groups")
+    })
+}
+
+fn recovered(tree: &PolicyTree, group: GroupId) -> Result<PolicyChain, ConfigError> {
+    let chain = tree
+        .for_group(Some(group))
+        .filter(|it| it.proofs().next_back().is_some_and(|it| it.is_recovery()));
+    chain
+        .cloned()
+        .ok_or_else(|| refused(format!("the chain does not end in a recovery of {group}")))
+}
+
+/// The chain of the group that a proposal replaces, if it replaces one.
+pub fn replacement(after: &Config) -> Result<Option<PolicyChain>, ConfigError> {
+    let Some(text) = after.membership().and_then(|it| it.replacement.as_ref()) else {
+        return Ok(None);
+    };
+    let (group, _) = lost_groups(after)
+        .replaced
+        .pop()
+        .ok_or_else(|| refused("its policy names no replacement"))?;
+    recovered(&PolicyTree::parse(text, &Strict)?, group).map(Some)
+}
+
+pub(super) fn check(config: &Config, after: &Config) -> Result<(), ConfigError> {
+    let (mut expected, next) = (lost_groups(config), lost_groups(after));
+    if let Some(chain) = replacement(after)? {
+        if !expected.closed.contains(&chain.group())
+            || !config.pinned_chain().root().parts().contains(chain.first())
+        {
+            return Err(refused("it replaces a group that is not closed, or one of another chain"));
+        }
+        MembershipConfig::all(&chain)?;
+        expected.replaced.push((chain.group(), chain.newest().digest()));
+    }
+    if next.replaced != expected.replaced {
+        return Err(refused("it changes the list of replaced groups"));
+    }
+    if next == LostGroups::default() { Ok(()) } else { check_is_ordering(config) }
+}
+
+pub(super) fn describe(config: &Config, after: &Config) -> Vec<String> {
+    let [old, new] = [config, after].map(|it| lost_groups(it).closed);
+    let (chain, mut lines) = (replacement(after).ok().flatten(), Vec::new());
+    let is_opened = |group: &&GroupId| {
+        !new.contains(group) && chain.as_ref().is_none_or(|it| it.group() != **group)
+    };
+    lines.extend(
+        new.iter()
+            .filter(|it| !old.contains(it))
+            .map(|it| format!("close {it}: it orders nothing more")),
+    );
+    lines.extend(old.iter().filter(is_opened).map(|it| format!("open {it} again")));
+    if let Some(chain) = chain
+        && let Some(recovery) = chain.proofs().next_back()
+    {
+        lines.push(format!("give {} to the recovery {}", chain.group(), id_of(&recovery.next)));
+        lines.extend(
+            chain.newest().witnesses().iter().map(|it| format!("  member     {}", it.name)),
+        );
+    }
+    lines
+}
