@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs shop.mjs in two groups: first with `quorate dev`, and then as four organisations, which each
-# have one replica in each group. Each "machine" is a folder, and all ports are on this host:
+# Runs shop.mjs in two groups: first by splitting a plain `quorate dev` cluster, and then as four
+# organisations, which each have one replica in each group. Each "machine" is a folder, and all
+# ports are on this host:
 #
 #   examples/groups/check.sh QUORATE_BINARY
 #
@@ -33,7 +34,9 @@ retry() {
 
 # Gateways 0 to 3 belong to g0, and 4 to 7 belong to g1.
 gateway() { echo "http://127.0.0.1:$((port + $1))"; }
-is_ready() { curl --fail --silent --max-time 10 "$(gateway "$1")/.well-known/quorate/readyz"; }
+page() { curl --fail --silent --max-time 10 "$(gateway "$1")/.well-known/quorate/$2"; }
+is_ready() { page "$1" readyz; }
+is_in_group() { page "$1" status | grep "\"group\":\"$2\""; }
 customer() { node "$here/customer.mjs" "$@" || fail "the customer failed: $*"; }
 
 by='path:/shops/{tenant}' run='node shop.mjs'
@@ -41,15 +44,30 @@ mkdir v1 v2
 cp "$here/shop.mjs" v1
 sed 's/^const VERSION = 1;/const VERSION = 2;/' v1/shop.mjs >v2/shop.mjs
 
-heading "a development cluster starts with two groups"
-"$quorate" dev --groups 2 --by "$by" --shared '/*' --run "$run" --files v1 \
+heading "a development cluster starts with eight replicas, and without groups"
+"$quorate" dev --replicas 8 --run "$run" --files v1 \
     --dir cluster --port "$port" --output json >dev.log 2>&1 &
 pids=$!
 retry grep -q '"gateways"' dev.log
 
-heading "a user logs in once, and uses a shop in each group through one gateway"
+heading "a user logs in once, and opens two shops"
 customer cluster/policy.txt "$(gateway 0)" open
-customer cluster/policy.txt "$(gateway 0)" read 1
+
+heading "an operator plans a split and proposes it, and five more accept"
+"$quorate" groups plan --by "$by" --shared '/*' --config cluster/r0/quorate.toml
+"$quorate" propose split --by "$by" --shared '/*' --second r4,r5,r6,r7 \
+    --config cluster/r0/quorate.toml --output json >split.log || fail "the proposal failed"
+id=$(sed -n 's/.*"proposal":"\([^"]*\)".*/\1/p' split.log)
+for i in 1 2 3 4 5; do
+    "$quorate" accept "$id" --config "cluster/r$i/quorate.toml" >accept.log 2>&1 ||
+        fail "r$i did not accept"
+done
+for i in 0 1 2 3 4 5 6 7; do retry is_in_group "$i" "g$((i / 4))"; retry is_ready "$i"; done
+
+heading "with the new policy, the user finds a shop in each group through one gateway"
+"$quorate" policy chain "$(gateway 0)" "$(gateway 4)" --policy cluster/policy.txt >chain.txt
+"$quorate" policy show --raw --policy chain.txt >bundle.txt
+customer bundle.txt "$(gateway 0)" read 1
 
 heading "a path is refused if the program might read another tenant in it than the gateway does"
 for path in /shops/coffee/../tea '/static/..;/shops/tea' /Shops/tea /shops/tea.json; do
@@ -66,7 +84,7 @@ heading "one command deploys the next version to both groups, which keep their s
 for group in g0 g1; do
     grep "\"group\":\"$group\"" deploy.log || fail "the deployment did not report $group"
 done
-customer cluster/policy.txt "$(gateway 4)" read 2
+customer bundle.txt "$(gateway 4)" read 2
 stop_all
 
 heading "four organisations each create keys for both groups, and publish two files"

@@ -8,9 +8,12 @@ import { readFileSync } from "node:fs";
 import { createFetch, sentence } from "../../clients/javascript/src/index.mjs";
 
 const [policyFile, gateway, command, version] = process.argv.slice(2);
-const fetch = createFetch({ policy: readFileSync(policyFile), gateways: [gateway], maxTime: 120 });
+const policy = readFileSync(policyFile);
+const hasGroups = policy.includes("quorate-groups/1");
+const fetch = createFetch({ policy, gateways: [gateway], maxTime: 120 });
 
 // The first bit of a tenant's SHA-256 selects its group. The home group owns the empty tenant.
+// Before its first split, a cluster is the group g.
 const SHOPS = { g0: "/shops/coffee", g1: "/shops/tea" };
 const HOME = "g1";
 
@@ -18,9 +21,9 @@ const HOME = "g1";
 async function expect(status, group, method, path, { cookie, body } = {}) {
   const headers = cookie ? { cookie } : {};
   const response = await fetch(path, { method, headers, body: JSON.stringify(body) });
-  const owner = response.verdict.origin.split("/").at(-1);
+  const owner = /\/(g[01]+)$/.exec(response.verdict.origin)?.[1] ?? "g";
   console.log(`${method} ${path}: ${response.status} from ${owner}, ${sentence(response.verdict)}`);
-  assert.deepEqual([response.status, owner], [status, group]);
+  assert.deepEqual([response.status, owner], [status, hasGroups ? group : "g"]);
   return response;
 }
 
