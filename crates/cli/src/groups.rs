@@ -55,9 +55,10 @@ impl GroupArguments {
 
     /// Whether an option differs from those with which a chain was created.
     pub(crate) fn differ(&self, config: &Config) -> bool {
-        let Some(table) = &config.file().groups else { return self.is_given() };
+        let Some(table) = &config.local_file().groups else { return self.is_given() };
         let rule = |by: &Option<String>| by.as_ref().map(|by| TenantRule::parse(by, &[]));
-        let parts = config.pinned_policy().parts().iter();
+        let tree = config.pinned_chain();
+        let parts = tree.root().parts().iter();
         self.groups.is_some_and(|it| {
             usize::from(it) != parts.filter(|it| it.group() != Some(GroupId::ORDER)).count()
         }) || self.by.is_some() && rule(&self.by) != rule(&table.by)

@@ -16,7 +16,7 @@ use quorate_proof::{
     read::has_read_proof,
     receipt::{LayerSeats, SoftReceipt, final_receipt},
 };
-use quorate_types::Epoch;
+use quorate_types::{Epoch, Head};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,6 +72,20 @@ pub(crate) async fn follow(
     let mut merged = tree.clone();
     merged.merge(&served)?;
     let (mut confirmed, mut shared) = (tree.clone(), BTreeMap::<_, PolicyTree>::new());
+    // Any half confirms the past that it shares, so a sibling that is down is no obstacle.
+    let mut heads = Vec::new();
+    for chain in merged.chains().iter().filter(|it| it.split_index().is_some()) {
+        if let Some(known) = tree.overlapping(chain.group()).next() {
+            let _ = confirm_before(
+                MembershipLine::epoch_of(known.first())?,
+                chain,
+                endpoint,
+                authorities,
+                &mut heads,
+            )
+            .await;
+        }
+    }
     // The ordering group goes first, because it vouches for replacements.
     for chain in merged.chains().iter().rev() {
         let next =
@@ -88,7 +102,8 @@ pub(crate) async fn follow(
         }
         let Some(known) = tree.overlapping(chain.group()).next() else { continue };
         let first_trusted = MembershipLine::epoch_of(known.first())?;
-        let mut result = confirm_before(first_trusted, chain, endpoint, authorities).await;
+        let mut result =
+            confirm_before(first_trusted, chain, endpoint, authorities, &mut heads).await;
         // A gateway can prove only its own group's entries, but halves share their past.
         let shares_past = chain.first().group() != known.first().group();
         let newest = chain.successors().next_back().filter(|_| shares_past);
@@ -98,7 +113,9 @@ pub(crate) async fn follow(
             if result.is_err()
                 && let Ok(url) = Url::parse(&member.gateway)
             {
-                result = confirm_before(first_trusted, chain, &url.endpoint, authorities).await;
+                result =
+                    confirm_before(first_trusted, chain, &url.endpoint, authorities, &mut heads)
+                        .await;
             }
         }
         match result {
@@ -126,14 +143,19 @@ async fn confirm_before(
     chain: &PolicyChain,
     endpoint: &Endpoint,
     authorities: &Authorities,
+    confirmed: &mut Vec<Head>,
 ) -> Result<(), Failure> {
     for proof in chain.proofs().take_while(|it| it.certificate.record.epoch < first_trusted) {
+        if confirmed.contains(&proof.certificate.head) {
+            continue;
+        }
         let text = fetch_proof(endpoint, authorities, proof.certificate.head.size - 1).await?;
         if !proof.is_confirmed(&text, chain.newest(), &Strict) {
             let (epoch, reason) =
                 (proof.certificate.record.epoch, "the current members do not confirm it");
             return Err(PolicyChainError::Link { epoch, reason }.into());
         }
+        confirmed.push(proof.certificate.head);
     }
     Ok(())
 }
@@ -251,6 +273,31 @@ pub(crate) fn advance_pins(tree: &PolicyTree, endpoints: &[Endpoint], console: &
             && let Err(error) = pins.replace(endpoint, &current)
         {
             console.warning(error.code(), &error.to_string());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proof::{parse_request, parse_response, verify};
+
+    /// The Python and JavaScript clients check the same exchanges.
+    #[test]
+    fn only_the_owner_at_its_heads_size_answers_for_a_tenant() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../proof/testdata/epochs");
+        let read = |name: &str| std::fs::read_to_string(format!("{folder}/{name}")).unwrap();
+        let cases: Vec<serde_json::Value> =
+            serde_json::from_str(&read("split-exchanges.json")).unwrap();
+        assert!(cases.len() > 10);
+        for case in cases {
+            let text = |member: &str| case[member].as_str().unwrap();
+            let tree = PolicyTree::parse(&read(text("chain")), &Strict).unwrap();
+            let sent = parse_request(text("request").as_bytes()).unwrap();
+            let received = parse_response(text("response").as_bytes(), &sent.method).unwrap();
+            let policy = for_response(tree.for_request(&sent), &received);
+            let error = verify(policy, &Strict, &sent, &received).err();
+            assert_eq!(error.map(|it| it.code()), case["error"].as_str(), "{}", text("name"));
         }
     }
 }

@@ -198,6 +198,8 @@ pub struct ConfigFile {
     pub thresholds: Option<Thresholds>,
     /// The groups of the chain.
     pub groups: Option<GroupsTable>,
+    /// Written by `join`: the group that this member has joined, if that comes from a split.
+    pub joined_group: Option<String>,
     /// Like `groups.cacert`, for a cluster that was created without groups and splits later.
     pub groups_cacert: Option<PathBuf>,
     /// Likewise for `groups.incidental`.

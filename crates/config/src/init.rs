@@ -445,6 +445,7 @@ pub(crate) fn config_file(
         public_urls: Vec::new(),
         addresses: Default::default(),
         groups_cacert: None,
+        joined_group: None,
         groups_incidental: Vec::new(),
         keys: "keys".into(),
         data: "data".into(),

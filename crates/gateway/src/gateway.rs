@@ -165,7 +165,16 @@ impl Errand {
                 }
             },
         };
-        let proven = Box::pin(relay(backend, group, request, hops, read)).await?;
+        let proven =
+            Box::pin(relay(backend, group, request, hops, read)).await.map_err(
+                |it| match other {
+                    Some(_) => it,
+                    None => codes::GROUP_SILENT.refusal(format!(
+                        "{}; the request may have been executed before the split",
+                        it.detail
+                    )),
+                },
+            )?;
         Ok(Answer { proven, timing: None, other: Some(group) })
     }
 }

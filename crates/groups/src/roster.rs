@@ -106,30 +106,29 @@ impl Roster {
         self.cache.get(&id).cloned()
     }
 
-    /// Verifies a chain of one proof.
+    /// Verifies a chain of one proof, which must be the `recovery` if one is awaited.
     pub(crate) fn succession(
         &mut self,
         state: &State,
         ended: GroupId,
         text: &str,
+        recovery: Option<Digest>,
     ) -> Option<Succession> {
         let current = self.current(state, ended)?;
-        let tree = PolicyTree::parse(text, &current.verifier)
-            .ok()
-            .filter(|it| it.root().digest() == current.of.policy)?;
-        let proof = tree.chains().first()?.proofs().next()?;
+        // Anybody can make a chain with many valid signatures, so this comes first.
+        let (root, proof) = PolicyTree::peek(text)?;
+        if root != current.of.policy || proof.is_recovery().then(|| proof.next.digest()) != recovery
+        {
+            return None;
+        }
+        let tree = PolicyTree::parse(text, &current.verifier).ok()?;
         let successor = |chain: &PolicyChain| {
             let keys = vote_keys(chain.newest())
                 .filter(|it| it.len() == chain.newest().witnesses().len())?;
             Some((self.later(chain.group(), chain.newest().digest(), keys.clone())?, keys))
         };
         let successors = tree.chains().iter().map(successor).collect::<Option<_>>()?;
-        Some(Succession {
-            ended,
-            end_slot: proof.certificate.slot(),
-            recovery: proof.is_recovery().then(|| proof.next.digest()),
-            successors,
-        })
+        Some(Succession { ended, end_slot: proof.certificate.slot(), recovery, successors })
     }
 
     fn later(&self, id: GroupId, policy: Digest, keys: Vec<PublicKey>) -> Option<Group> {

@@ -92,10 +92,7 @@ impl Rounds {
             if is_closed(group) && !seeded(Bug::ClosedGroupSplits) {
                 return Err(CLOSED);
             }
-            let succession = self
-                .roster
-                .succession(state, group, text)
-                .filter(|it| it.recovery == awaited(group));
+            let succession = self.roster.succession(state, group, text, awaited(group));
             return succession.map(Task::Epoch).ok_or(OUTDATED);
         }
         let (id, request) = parse_request(request).ok_or(FOREIGN)?;

@@ -49,8 +49,10 @@ impl AuditReport {
         mut notes: Vec<String>,
         elapsed: Duration,
     ) -> Self {
-        let (policy, epoch_ended) =
-            (policies.first(), certified.head.size <= policies.first_index().0);
+        let (policy, epoch_ended) = (
+            policies.covering(certified.head.size),
+            certified.head.size <= policies.first_index().0,
+        );
         if epoch_ended {
             notes.push(
                 "the newest head's epoch has ended, so the log is only as safe as its old keys"

@@ -270,7 +270,12 @@ impl Dev {
         for prefix in prefixes.chain(groups.is_empty().then(String::new)) {
             let Replica { path, config } = load(&prefix, 0)?;
             config.service(program.services()).map_err(|error| Failure::config(&path, &error))?;
-            for id in 0..config.committee().n() {
+            // After a split, the halves keep their folders.
+            for id in (0..).take_while(|it| {
+                *it < config.committee().n()
+                    || config.policies().split_index().is_some()
+                        && dir.join(format!("{prefix}r{it}")).exists()
+            }) {
                 all.push(load(&prefix, id)?);
             }
         }
@@ -308,7 +313,10 @@ impl Dev {
         let differs = [
             (
                 "--replicas",
-                self.replicas.is_some_and(|it| usize::from(it) != config.committee().n()),
+                self.replicas.is_some_and(|it| {
+                    ![config.committee().n(), config.local_file().members.len()]
+                        .contains(&it.into())
+                }),
             ),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
             ("--sites or --wan-delay", self.sites.differ(all)),

@@ -70,6 +70,7 @@ impl MemberCommand {
         if member.group.is_some() {
             console.note("with --by and the files of all groups, once for each of their folders");
         }
+        console.note("for a cluster that exists, the next step is `join` or `recover` instead");
         Ok(Exit::Done)
     }
 }

@@ -60,15 +60,19 @@ impl Recover {
         files::check_exists(&self.from)?;
         let manifest = Manifest::read_and_check(&self.from)?;
         let old = policies::with_backup(old, &self.from)?;
-        check_origin(&manifest.origin, old.policy())?;
-        let service = Some(old.file().service.as_str());
-        block_on(audit::audit_folder(
-            &self.from,
+        let split = backup::split_from(
             old.policies(),
-            program.services(),
-            service,
-            console,
-        ))??;
+            crate::groups::group_of(&[old.policy()], &manifest.origin),
+        );
+        match split {
+            Some(_) => console.note(
+                "warning: this is the other half's backup, so all writes since the split are lost",
+            ),
+            None => check_origin(&manifest.origin, old.policy())?,
+        }
+        let shared = old.policies().up_to(split.map_or(u64::MAX, |it| it.head.size - 1));
+        let service = Some(old.file().service.as_str());
+        block_on(audit::audit_folder(&self.from, &shared, program.services(), service, console))??;
         let unreadable = |error: BackupError| backup_failure(&error);
         let mut chain = old.policies().as_ref().clone();
         policies::add_stored(
@@ -78,7 +82,7 @@ impl Recover {
         let owner = Owner { chain: old.chain(), replica: ReplicaId(manifest.replica) };
         let from = audit::open_read_only(&self.from, owner).map_err(|it| unreadable(it.into()))?;
         let log = Log::open(from.log.clone(), owner).map_err(|it| unreadable(it.into()))?.log;
-        let last = backup::newest_certificate(&log.reader(), &chain).map_err(unreadable)?;
+        let last = backup::last_usable(&log.reader(), &chain, &from.log).map_err(unreadable)?;
         if chain.first_index().0 > last.head.size {
             console.note(format_args!(
                 "warning: the log had at least {} entries; look for a newer backup",

@@ -59,6 +59,15 @@ impl Traffic {
                 traffic.add(&exchange, rule, config.instance().is_some());
             }
         }
+        // The log lacks the reads that were not ordered.
+        for route in config.file().instance.read_routes.iter().filter(|_| rule.header().is_none()) {
+            let covers_tenants = route
+                .strip_suffix('*')
+                .is_some_and(|it| rule.place().starts_with(&format!("path {it}")));
+            if !covers_tenants && rule.tenant(route, &[]).is_none() {
+                traffic.refused.entry((format!("GET {route}"), "tenant-missing")).or_default();
+            }
+        }
         Ok(traffic)
     }
 

@@ -29,18 +29,20 @@ pub(super) struct KnownPolicies {
     /// A fork stops only its group, and the halves of that.
     forks: Mutex<BTreeMap<GroupId, PolicyChainError>>,
     fetches: Mutex<BTreeMap<(String, Option<GroupId>), LastFetch>>,
+    settles: bool,
 }
 
 impl KnownPolicies {
     pub(super) fn new(policy: &Policy) -> Arc<Self> {
-        Self::of(PolicyTree::of(policy.clone()).ok().map(Arc::new))
+        Self::of(PolicyTree::of(policy.clone()).ok().map(Arc::new), false)
     }
 
-    fn of(tree: Option<Arc<PolicyTree>>) -> Arc<Self> {
+    fn of(tree: Option<Arc<PolicyTree>>, settles: bool) -> Arc<Self> {
         Arc::new(Self {
             chain: RwLock::new(tree),
             forks: Mutex::default(),
             fetches: Mutex::default(),
+            settles,
         })
     }
 
@@ -51,7 +53,7 @@ impl KnownPolicies {
         let mut merged = PolicyTree::clone(tree);
         // If another fetch has brought a rival meanwhile, the next one reports the fork.
         if merged.merge(verified).is_ok() && merged != **tree {
-            *tree = merged.into();
+            *tree = if self.settles { merged.settled() } else { merged }.into();
         }
     }
 
@@ -99,7 +101,14 @@ impl Client {
     /// Trusts these chains instead of the policy that it was given. Earlier clones do not.
     #[must_use]
     pub fn with_policies(self, policies: Arc<PolicyTree>) -> Self {
-        Self { known: KnownPolicies::of(Some(policies)), ..self }
+        Self { known: KnownPolicies::of(Some(policies), false), ..self }
+    }
+
+    /// Like [`Self::with_policies`], but each policy that it learns counts as given. Removed keys
+    /// then cannot stop it with a fork, and it notices none.
+    #[must_use]
+    pub fn with_settled_policies(self, policies: PolicyTree) -> Self {
+        Self { known: KnownPolicies::of(Some(policies.settled().into()), true), ..self }
     }
 
     /// The policies that this client has verified so far, from the one that it was given. Save
@@ -215,7 +224,13 @@ impl Client {
     }
 
     pub(super) fn check_fork(&self, chain: &PolicyChain) -> Result<(), SendError> {
-        match self.known.forks().iter().find(|it| chain.group().is_within(*it.0)) {
+        let recovered =
+            || chain.proofs().rfind(|it| it.is_recovery()).map(|it| it.certificate.record.epoch);
+        let is_open = |fork: &_| match *fork {
+            PolicyChainError::Fork(epoch) => Some(epoch) > recovered(),
+            _ => true,
+        };
+        match self.known.forks().iter().find(|it| chain.group().is_within(*it.0) && is_open(it.1)) {
             Some((_, fork)) => Err(refused(502, fork.code(), fork)),
             None => Ok(()),
         }

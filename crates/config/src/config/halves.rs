@@ -1,7 +1,7 @@
 //! What a split changes in a member's configuration. Its file stays as it is.
 
 use super::{Config, ConfigFile, GroupsTable, MembershipConfig};
-use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
+use quorate_proof::{GroupId, NextEpoch, PolicyChain, PolicyTree};
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -40,7 +40,10 @@ impl Config {
         tree: &'a PolicyTree,
         joining: Option<&NextEpoch>,
     ) -> Option<&'a PolicyChain> {
-        tree.overlapping(self.policy.group_or_root()).min_by_key(|chain| {
+        // Otherwise a captured half could list a new member's key first, and then retire it.
+        let joined = self.file.joined_group.as_deref().and_then(GroupId::parse);
+        let own = self.policy.group_or_root();
+        tree.overlapping(joined.filter(|it| it.is_within(own)).unwrap_or(own)).min_by_key(|chain| {
             let listed = self.epochs_as_member(chain);
             let since = listed.iter().position(|it| *it).unwrap_or(usize::MAX);
             let stay = listed.iter().skip(since).take_while(|it| **it).count();

@@ -66,7 +66,12 @@ impl LateMember {
         let own_id = |config: &MembershipConfig| {
             Some(config.members.iter().find(|it| it.cosign.eq_ignore_ascii_case(&cosign))?.id)
         };
-        let newest = tree.chains().iter().filter_map(|it| it.successors().next_back());
+        let meant = own.group()?;
+        let newest = tree
+            .chains()
+            .iter()
+            .filter(|chain| meant.is_none_or(|it| chain.group().is_within(it)))
+            .filter_map(|it| it.successors().next_back());
         let mut configs =
             proposed.into_iter().chain(newest.filter_map(|it| MembershipConfig::of(it).ok()));
         let Some((id, membership)) = configs.find_map(|it| Some((own_id(&it)?, it))) else {
@@ -140,7 +145,7 @@ impl LateMember {
         number: u16,
         own: &Contact,
     ) -> Result<(ClusterPlan, ConfigFile), ConfigError> {
-        let MembershipConfig { settings, members, layer2, .. } = membership;
+        let MembershipConfig { settings, members, layer2, group, .. } = membership;
         let origin = tree.root().origin();
         let plan = self.plan(&origin.name, &settings)?;
         let aliases = contact::aliases([own].into_iter(), &plan.name);
@@ -148,6 +153,7 @@ impl LateMember {
             NewCluster { chain: origin.chain, genesis_ms: 0, aliases, members, bootstrap: false };
         let mut file = config_file(&plan, &cluster, number, own.port, &own.host());
         layer2.into_iter().for_each(|it| it.apply(&mut file));
+        file.joined_group = group.map(|it| it.own);
         Ok((plan, with_settings(file, &settings)?))
     }
 

@@ -10,7 +10,7 @@ use quorate_client::{Call, Endpoint, SendError, TransportError};
 use quorate_config::Config;
 use quorate_gateway::{CLIENT_HOST, Limits, codes};
 use quorate_proof::{
-    GroupId, Policy, PolicyChain, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED,
+    GroupId, PolicyChain, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED,
     read::READ,
 };
 use quorate_system::locked;
@@ -37,12 +37,8 @@ pub(crate) struct Router {
 
 /// Returns how many connections the router may need.
 pub(crate) fn connections(config: &Config) -> usize {
-    WAITING_MAX * other_count(config)
-}
-
-fn other_count(config: &Config) -> usize {
-    let shards = config.pinned_policy().parts().iter().filter_map(Policy::shard);
-    config.policy().shard().map_or(0, |_| shards.count() - 1)
+    let shards = config.pinned_chain().chains().iter().filter_map(|it| it.newest().shard()).count();
+    WAITING_MAX * config.policy().shard().map_or(0, |_| shards - 1)
 }
 
 impl Router {

@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::Mutex;
 use tracing::warn;
 
+const FOLLOW_PERIOD: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The policies and the gateways of all groups.
@@ -36,15 +37,9 @@ impl Followed {
             }
         }
         // A captured half has early keys of its parent. They must not stop the router with a fork.
-        for chain in tree.clone().chains() {
-            tree = tree.replacing(chain.up_to(u64::MAX));
-        }
-        let tree = Arc::new(tree);
-        let followed = Self {
-            config: config.clone(),
-            client: client.with_policies(tree.clone()),
-            stored: tree.into(),
-        };
+        let client = client.with_settled_policies(tree);
+        let stored = client.policies().unwrap_or_else(|| config.pinned_chain()).into();
+        let followed = Self { config: config.clone(), client, stored };
         followed.take_replacements();
         Ok(Some(followed.into()))
     }
@@ -131,6 +126,17 @@ impl Followed {
             if self.client.update_policies(asked, Some(group), FETCH_TIMEOUT).await.is_ok() {
                 break;
             }
+        }
+    }
+
+    /// Keeps the pages of the ordering group current. It has no router that would.
+    pub(crate) async fn follow_all(self: Arc<Self>) {
+        for turn in 0_usize.. {
+            tokio::time::sleep(FOLLOW_PERIOD).await;
+            for chain in self.policies().chains().iter().filter(|it| it.group() != GroupId::ORDER) {
+                self.update(chain.group(), turn).await;
+            }
+            self.store().await;
         }
     }
 

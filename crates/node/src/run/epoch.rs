@@ -75,6 +75,9 @@ impl RunningEpoch {
             tasks::spawn(epoch.node.clone().follow_proposals());
             tasks::spawn(order_ticks(epoch.node.clone()));
             let Node(parts) = &epoch.node;
+            if let Some(followed) = parts.followed.clone().filter(|_| parts.rounds.is_some()) {
+                tasks::spawn(followed.follow_all());
+            }
             if let Some((group, followed)) =
                 parts.ordering_group.as_ref().zip(parts.followed.as_ref())
             {

@@ -140,7 +140,7 @@ pub fn copy<S: Disk, T: Disk>(
     };
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
     let policies = with_stored(policies, &from.log)?;
-    let certificate = newest_certificate(&reader, &policies)?;
+    let certificate = last_usable(&reader, &policies, &from.log)?;
     copy_log(&reader, &certificate, to)?;
     quorate_ledger::policies::update(&to.log, &policies)?;
     let within = |snapshot: &Snapshot| snapshot.frontier.size() <= certificate.head.size;
@@ -327,10 +327,7 @@ pub fn extend<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Bac
     let (_, _lock) = load_keys(config)?;
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
     let policies = with_stored(config.policies(), &from.log)?;
-    let certificate = match split_from(&policies, quorate_ledger::policies::group(&from.log)?) {
-        Some(end) if reader.root(end.head.size)? == Some(end.head.root) => end.clone(),
-        _ => newest_certificate(&reader, &policies)?,
-    };
+    let certificate = last_usable(&reader, &policies, &from.log)?;
     let (disk, _) = DataFolder::open_without_wal(&config.data())?;
     let mut log = Log::open(disk.clone(), config.owner())?.log;
     let size = log.size();
@@ -349,6 +346,18 @@ pub fn extend<S: Disk>(config: &Config, from: &Folders<S>) -> Result<Copied, Bac
     }
     log.sync()?;
     Ok(Copied { certificate, snapshot: None })
+}
+
+/// Like [`newest_certificate`], but the other half's log counts only up to the split.
+pub fn last_usable<D: Disk>(
+    reader: &LogReader<D>,
+    policies: &PolicyChain,
+    folder: &D,
+) -> Result<StableCertificate, BackupError> {
+    match split_from(policies, quorate_ledger::policies::group(folder)?) {
+        Some(end) if reader.root(end.head.size)? == Some(end.head.root) => Ok(end.clone()),
+        _ => newest_certificate(reader, policies),
+    }
 }
 
 /// The end of the log that a chain shares with another group, if a split has parted them.

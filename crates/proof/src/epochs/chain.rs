@@ -134,14 +134,31 @@ impl PolicyChain {
         Self { given: chain.epoch(), ..chain }
     }
 
-    /// Appends the next epoch of a chain that has this one's newest policy.
-    pub(super) fn followed_by(mut self, other: &Self) -> Option<Self> {
-        let link = other
-            .links
-            .get(other.position(self.epoch())?)
-            .filter(|_| other.at(self.epoch()) == Some(self.newest()))?;
-        self.links.push(link.clone());
-        Some(self)
+    /// A group's first known epoch, or that of its last recovery.
+    pub(super) fn beginning_of(&self, group: GroupId) -> Option<Epoch> {
+        let own = || {
+            (self.first_epoch.0..=self.epoch().0)
+                .map(Epoch)
+                .filter(|it| self.at(*it).and_then(Policy::group) == Some(group))
+        };
+        own()
+            .rfind(|it| self.end_of(*it).is_some_and(EpochProof::is_recovery))
+            .map(Epoch::next)
+            .or(own().next())
+    }
+
+    /// Goes the other chain's way past an epoch, from the last policy of its group that both have.
+    pub(super) fn turned_to(&self, other: &Self, ended: Epoch) -> Option<Self> {
+        let group = other.at(ended)?.group();
+        let is_shared = |epoch: &Epoch| {
+            self.at(*epoch).is_some_and(|it| it.group() == group && Some(it) == other.at(*epoch))
+        };
+        let mut chain = self
+            .through((self.first_epoch.0..=ended.min(self.epoch()).0).map(Epoch).rfind(is_shared)?);
+        chain.links.extend_from_slice(
+            other.links.get(other.position(chain.epoch())?..=other.position(ended)?)?,
+        );
+        Some(chain)
     }
 
     /// The epoch proofs, oldest first.

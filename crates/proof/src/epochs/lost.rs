@@ -7,7 +7,7 @@
 
 use super::{EpochProof, PolicyChain, PolicyTree};
 use crate::{
-    GroupId, Policy,
+    GroupId,
     text::{base64, base64_array},
 };
 use quorate_types::{
@@ -77,11 +77,11 @@ impl PolicyTree {
     }
 
     /// Takes a recovery that the ordering group names, unless this tree has it or a later one. That
-    /// drops any rival. `extend` appends it to the chain up to its epoch, if it is valid there.
+    /// drops any rival. `extend` leads from the known chain to the recovery, if that is valid.
     pub(super) fn adopt(
         &mut self,
         recovery: &EpochProof,
-        extend: impl Fn(PolicyChain) -> Option<PolicyChain>,
+        extend: impl Fn(&PolicyChain) -> Option<PolicyChain>,
     ) -> bool {
         let (replaced, epoch) = (self.lost_groups().replaced, recovery.certificate.record.epoch);
         let digest = recovery.next.digest();
@@ -99,10 +99,14 @@ impl PolicyTree {
         let known = self
             .overlapping(group)
             .next()
-            .filter(|it| it.at(epoch).and_then(Policy::group) == Some(group));
-        let known =
-            known.filter(|it| it.epoch() == epoch || !seeded(Bug::RivalOutlivesReplacement));
-        let Some(chain) = known.and_then(|it| extend(it.through(epoch))) else { return false };
+            .filter(|it| it.epoch() == epoch || !seeded(Bug::RivalOutlivesReplacement));
+        let Some(chain) = known
+            .filter(|it| it.group().is_within(group))
+            .and_then(extend)
+            .filter(|it| it.group() == group)
+        else {
+            return false;
+        };
         *self = self.clone().replacing(chain.through(epoch.next()));
         true
     }

@@ -18,7 +18,7 @@ use crate::{
     GroupId, Policy, SignatureCheck,
     text::{base64, base64_bytes},
 };
-use quorate_types::{StableCertificate, Wire};
+use quorate_types::{Digest, StableCertificate, Wire};
 use std::fmt::Write as _;
 
 /// The longest text of a policy chain.
@@ -110,8 +110,7 @@ impl PolicyTree {
             tree.push(position, proof, check)?;
             reached = position;
         }
-        tree.chains.iter_mut().for_each(|it| it.given = it.epoch());
-        Ok(tree)
+        Ok(tree.settled())
     }
 
     /// Adds what an untrusted text proves about one group, and about the ordering group.
@@ -142,11 +141,32 @@ impl PolicyTree {
                 continue;
             };
             let (replaced, _) = named.remove(position);
-            if self.adopt(&proof, |it| it.branches(proof.clone(), check).ok()?.pop()) {
+            let push = |chain: &PolicyChain| {
+                chain
+                    .through(proof.certificate.record.epoch)
+                    .branches(proof.clone(), check)
+                    .ok()?
+                    .pop()
+            };
+            // A rival may have branched off in an earlier epoch.
+            let rebuild = |known: &PolicyChain| {
+                let mut chain = known.through(known.beginning_of(replaced)?);
+                chain.merge(chain.parse_sequel(text, check).ok()?.chains.first()?).ok()?;
+                push(&chain)
+            };
+            if self.adopt(&proof, |known| push(known).or_else(|| rebuild(known))) {
                 result = extend(self, replaced);
             }
         }
         result
+    }
+
+    /// Returns the digest of a text's first policy, and its first proof. This verifies nothing, so
+    /// it is cheap.
+    #[must_use]
+    pub fn peek(text: &str) -> Option<(Digest, EpochProof)> {
+        let (mut lines, root) = Lines::begin(text).ok()?;
+        Some((crate::sha256(root.as_bytes()), lines.proof(|_| Some(())).ok()?.1))
     }
 
     fn position_of(&self, origin: &str) -> Option<usize> {

@@ -126,16 +126,21 @@ impl PolicyTree {
     /// As there, and nothing changes then. A chain that shares no policy is ignored, unless all do.
     pub fn merge(&mut self, other: &Self) -> Result<(), PolicyChainError> {
         let mut merged = self.clone();
-        merged.merge_up_to_recoveries(other)?;
+        if let Some(order) = other.for_group(Some(GroupId::ORDER)) {
+            let _ = merged.merge_up_to_recoveries(&order.clone().into());
+        }
+        // A replacement settles a fork.
+        let mut result = merged.merge_up_to_recoveries(other);
         for chain in &other.chains {
             for recovery in chain.proofs().filter(|it| it.is_recovery()) {
-                if merged.adopt(recovery, |it| it.followed_by(chain)) {
-                    merged.merge_up_to_recoveries(other)?;
+                if merged
+                    .adopt(recovery, |it| it.turned_to(chain, recovery.certificate.record.epoch))
+                {
+                    result = merged.merge_up_to_recoveries(other);
                 }
             }
         }
-        *self = merged;
-        Ok(())
+        result.map(|()| *self = merged)
     }
 
     fn merge_up_to_recoveries(&mut self, other: &Self) -> Result<(), PolicyChainError> {
@@ -172,6 +177,14 @@ impl PolicyTree {
             self.chains.push(chain);
             self.chains = with_siblings(self.chains);
         }
+        self
+    }
+
+    /// Trusts the newest policies as if the user had given them. Earlier keys can then prove no
+    /// fork.
+    #[must_use]
+    pub fn settled(mut self) -> Self {
+        self.chains.iter_mut().for_each(|it| it.given = it.epoch());
         self
     }
 

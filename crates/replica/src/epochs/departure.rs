@@ -22,10 +22,11 @@ pub fn enough_stay(current: &Policy, next: &Policy) -> bool {
     if committee.model() == FaultModel::Hybrid {
         // No replacement could meet the condition. `restore --keep-votes` repairs a stall.
         let required = required_members(next);
-        let is_split = current.origin_text() != next.origin_text();
-        return is_split
-            || staying.values().filter(|it| required.contains(it)).count() + committee.f()
-                >= committee.n();
+        if current.origin_text() != next.origin_text() {
+            return staying.len() + committee.quorum() > committee.n();
+        }
+        return staying.values().filter(|it| required.contains(it)).count() + committee.f()
+            >= committee.n();
     }
     let removed = |site| committee.members_of(site).filter(|it| !staying.contains_key(it)).count();
     let site = committee.site();

@@ -100,25 +100,23 @@ impl OrderingGroup {
         copies.map(|it| after(now.max(self.paused_until), it.1)).collect()
     }
 
-    /// Posts an epoch's proof, as a node does before its request. The ended epoch's keys then try a
+    /// Posts an epoch's proof, as a node does before its request. An ended epoch's keys then try a
     /// poll.
-    fn begin_epoch(&mut self, now: Time, next: Arc<Cluster>) -> Option<()> {
+    fn begin_epoch(&mut self, now: Time, next: Arc<Cluster>, ended: &Cluster) -> Option<()> {
         self.execute(now, epoch_request(&next.policies)?)?;
         let (id, end) = (next.policies.group(), next.policies.end()?.slot());
-        let (ended, header) = (
-            std::mem::replace(&mut self.group, next),
-            Header { view: View(0), slot: end.next(), digest: Digest([0xee; 32]) },
-        );
+        self.group = next;
+        let header = Header { view: View(0), slot: end.next(), digest: Digest([0xee; 32]) };
         let prepares = ended
             .committee
             .replicas()
             .take(self.group.committee.n())
             .skip(1)
-            .map(|it| ballot(&ended, it, header, Phase::Prepare))
+            .map(|it| ballot(ended, it, header, Phase::Prepare))
             .collect();
         let poll = Prepared {
             header,
-            proposal: ballot(&ended, ReplicaId(0), header, Phase::PrePrepare),
+            proposal: ballot(ended, ReplicaId(0), header, Phase::PrePrepare),
             prepares,
         };
         self.execute(now, quorate_groups::request(id, &RingRequest::Polls(vec![poll])))?;
@@ -254,7 +252,7 @@ impl World {
                 }
                 self.outcome.count_checked("lost-groups");
             }
-            group.begin_epoch(self.now, newest);
+            group.begin_epoch(self.now, newest, &self.cluster);
         }
         if is_in_sibling {
             return;

@@ -46,23 +46,12 @@ fn replace_second_half(members: &mut Consortium<'_>, order: &Consortium<'_>) {
     assert_eq!(post(&count).exits(0).stdout, "2");
     (8..11).for_each(|it| members.kill(it));
 
-    (11..14).for_each(|it| members.new_member(it));
-    let files = |name| String::from_iter((11..14).map(|it| format!(" cluster/r{it}/{name}")));
-    let recover = format!(
-        "recover --from backup --config {} --secret cluster/r8/keys/common.key --member{}",
-        config(8),
-        files("member.toml")
+    split::recover(
+        members,
+        8,
+        11..14,
+        &[&PROGRAM[..], &["--secret", "cluster/r8/keys/common.key"]].concat(),
     );
-    for more in [String::new(), format!(" --signed{}", files("recovery.txt"))] {
-        (11..14).for_each(|it| {
-            drop(
-                members
-                    .run_with(&format!("{recover}{more} --dir cluster/r{it}"), &PROGRAM)
-                    .exits(0),
-            )
-        });
-    }
-    (11..14).for_each(|it| members.launch(it));
     let replace = "replace-group g1 --signed cluster/r11/policy.txt --without r1";
     for change in [replace, "close-group g"] {
         order.operate(5, &format!("propose {change}")).fails(2, "proposal-invalid");

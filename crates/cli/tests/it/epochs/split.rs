@@ -180,3 +180,48 @@ pub(super) fn grow(members: &mut Consortium<'_>, folders: std::ops::Range<u16>, 
     members.agree(&format!("add --member{files}"));
     folders.for_each(|it| members.join(it, program));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_lost_half_is_recovered_from_its_siblings_backup_slow() {
+    let (user, port) = (User::new(), many_free_ports());
+    user.line(&format!("init --dir cluster --replicas 8 --port {port}")).exits(0);
+    let mut members = Consortium::start(&user, port, &Vec::from_iter(0..8));
+    let url = members.url(0);
+    user.line(&format!("curl -X PUT -d tea {url}/kv/a")).exits(0);
+    members.agree("split --second r4,r5,r6,r7");
+    members.wait_for_epoch(1);
+    user.line(&format!("curl -X PUT {url}/kv/b")).exits(0);
+    (4..8).for_each(|it| members.kill(it));
+    user.line(&format!("policy chain {url}")).exits(0);
+    members.operate(0, "snapshot backup").exits(0);
+    recover(&mut members, 4, 8..12, &[]);
+    (8..12).for_each(|it| members.wait_until_ready(it, 2));
+    members.kill(0);
+    fs::copy(user.path("cluster/r8/policy.txt"), user.path(POLICY)).unwrap();
+    fs::copy(user.path(POLICY), user.path("cluster/r0/policy.txt")).unwrap();
+    members.launch(0);
+    members.wait_until_ready(0, 1);
+    assert_eq!(user.line(&format!("curl --policy {POLICY} {url}/kv/a")).exits(0).stdout, "tea");
+    user.line(&format!("audit --policy {POLICY} cluster/r9/data")).exits(0);
+}
+
+/// Starts new members of a lost member's group, from the folder `backup`.
+pub(super) fn recover(
+    members: &mut Consortium<'_>,
+    lost: u16,
+    folders: std::ops::Range<u16>,
+    options: &[&str],
+) {
+    folders.clone().for_each(|it| members.new_member(it));
+    let files =
+        |name| String::from_iter(folders.clone().map(|it| format!(" cluster/r{it}/{name}")));
+    let line =
+        format!("recover --from backup --config {} --member{}", config(lost), files("member.toml"));
+    for more in [String::new(), format!(" --signed{}", files("recovery.txt"))] {
+        for folder in folders.clone() {
+            members.run_with(&format!("{line}{more} --dir cluster/r{folder}"), options).exits(0);
+        }
+    }
+    folders.for_each(|it| members.launch(it));
+}

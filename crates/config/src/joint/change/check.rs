@@ -186,7 +186,11 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
 fn check_size(config: &Config, members: usize, next: &NextEpoch) -> Result<(), ConfigError> {
     let bytes = next.to_wire().len() + BYTES_PER_MEMBER * members;
     let bytes_max = config.file().limits.body_bytes_max.min(REQUEST_BYTES_MAX);
-    if bytes > bytes_max {
+    // The ordering group gets the proof in base64, with the ended policy.
+    let posted = config
+        .ordering_policy()
+        .map(|_| (bytes + CERTIFICATE_BYTES + config.policy().text().len()) / 3 * 4);
+    if let Some(bytes) = posted.or(Some(bytes)).filter(|it| *it > bytes_max) {
         return Err(refused(format!("its request needs {bytes} bytes, but may have {bytes_max}")));
     }
     let in_base64 = (bytes + CERTIFICATE_BYTES) / 3 * 4;

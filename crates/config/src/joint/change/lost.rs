@@ -6,7 +6,11 @@ use crate::config::{
     epochs::{read_chain, refused},
 };
 use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict, epochs::LostGroups};
+use quorate_types::Epoch;
 use std::path::PathBuf;
+
+/// How much of a replaced group's chain a proposal carries, unless the recovery alone is longer.
+const CHAIN_BYTES: usize = 256 << 10;
 
 /// What happens to a group.
 #[derive(Clone, Debug)]
@@ -43,7 +47,14 @@ pub(super) fn apply(
         (Step::Replace(path), true) => {
             let chain = recovered(&read_chain(path)?, *group)?;
             lost.replaced.push((*group, chain.newest().digest()));
-            replacement = Some(chain.text());
+            // Routers have followed the older epochs.
+            let tails =
+                (0..chain.epoch().0).rev().filter_map(|it| Some(chain.since(Epoch(it))?.text()));
+            replacement = tails
+                .enumerate()
+                .take_while(|(more, it)| *more == 0 || it.len() <= CHAIN_BYTES)
+                .last()
+                .map(|it| it.1);
         }
     }
     Ok((lost.policy_lines(), replacement))
@@ -79,9 +90,8 @@ pub fn replacement(after: &Config) -> Result<Option<PolicyChain>, ConfigError> {
 pub(super) fn check(config: &Config, after: &Config) -> Result<(), ConfigError> {
     let (mut expected, next) = (lost_groups(config), lost_groups(after));
     if let Some(chain) = replacement(after)? {
-        if !expected.closed.contains(&chain.group())
-            || !config.pinned_chain().root().parts().contains(chain.first())
-        {
+        let is_foreign = |first| !config.pinned_chain().root().parts().contains(first);
+        if !expected.closed.contains(&chain.group()) || chain.at(Epoch(0)).is_some_and(is_foreign) {
             return Err(refused("it replaces a group that is not closed, or one of another chain"));
         }
         MembershipConfig::all(&chain)?;

@@ -153,7 +153,7 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     match halves.iter().find(|it| !enough_stay(config.policy(), it.policy())) {
         Some(half) => Err(too_small(format!(
             "{} of {} members are too few to be sure that a \
-         correct one holds the state; make both halves equal in size",
+         correct one holds the state; make both halves equal in size, with one more member if need be",
             half.committee().n(),
             config.committee().n()
         ))),

@@ -66,11 +66,17 @@ impl Table {
         if groups.keys().eq(&others) {
             return groups.clone();
         }
-        // Each group has its own budget, so that one's gateways cannot block another's responses.
-        let bytes = Limits::forwarded_share(config.file().limits.in_flight_body_bytes_max)
-            / others.len().max(1);
-        let waiting = (self.sockets / others.len().max(1)).clamp(WAITING_MIN, WAITING_MAX);
-        if waiting < WAITING_MAX {
+        // Each group has a budget by its tenants, so that it gains nothing from others by
+        // splitting.
+        let share = |total: usize, group: GroupId| {
+            let others = (1_usize << config.policies().group().bits()) - 1;
+            total.saturating_add(total / others.max(1)) >> group.bits()
+        };
+        let bytes = Limits::forwarded_share(config.file().limits.in_flight_body_bytes_max);
+        let waiting = |group| share(self.sockets, group).clamp(WAITING_MIN, WAITING_MAX);
+        if let Some(waiting) =
+            others.iter().copied().map(waiting).min().filter(|it| *it < WAITING_MAX)
+        {
             warn!(
                 waiting,
                 code = "descriptors-few",
@@ -84,13 +90,13 @@ impl Table {
             let client = client
                 .clone()
                 .allowing_per_mebibyte(MARGIN)
-                .holding_at_most(bytes)
+                .holding_at_most(share(bytes, group))
                 .waiting_for_restarts(&order, restart);
             Gateways {
                 group,
                 client,
                 order: order.into(),
-                waiting: Semaphore::new(waiting),
+                waiting: Semaphore::new(waiting(group)),
                 error: Mutex::default(),
             }
         };

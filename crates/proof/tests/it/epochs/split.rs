@@ -124,7 +124,12 @@ pub(super) fn vectors() -> Vec<(String, String)> {
         ("invalid-split-sibling", end_by(&once, "g0", EpochKind::Next, &[part("g0")], 4..8)),
         ("invalid-split-unsorted", renew(&renew(&once, "g1"), "g0")),
     ];
-    files.into_iter().chain(lost_group()).map(|(name, text)| (name.to_owned(), text)).collect()
+    files
+        .into_iter()
+        .chain(lost_group(false))
+        .chain([("lost-replaced-later", lost_group(true)[2].1.clone())])
+        .map(|(name, text)| (name.to_owned(), text))
+        .collect()
 }
 
 #[test]
@@ -168,7 +173,7 @@ fn a_member_goes_on_in_the_half_that_lists_it() {
 
 /// The group g under `ring`: its last split; a recovery and its renewal; and those once the
 /// ordering group names them.
-fn lost_group() -> [(&'static str, String); 3] {
+fn lost_group(is_rival_earlier: bool) -> [(&'static str, String); 3] {
     let ring = |name: &str, keys| {
         let quorum = quorum(keys);
         let model = if name == "order" { FaultModel::Bft } else { FaultModel::Hybrid };
@@ -186,7 +191,12 @@ fn lost_group() -> [(&'static str, String); 3] {
     ))
     .text();
     let rival = end_by(&first, "g", EpochKind::Split, &[ring("g0", 0..3), ring("g1", 3..6)], 0..6);
-    let recovered = end_by(&first, "g", EpochKind::Recover, &[ring("g", 6..9)], 6..9);
+    let last = if is_rival_earlier {
+        end_by(&first, "g", EpochKind::Next, &[ring("g", 0..6)], 0..6)
+    } else {
+        first
+    };
+    let recovered = end_by(&last, "g", EpochKind::Recover, &[ring("g", 6..9)], 6..9);
     let replaced = vec![(GroupId::ROOT, parse(&recovered).chains()[0].newest().digest())];
     let lines = LostGroups { closed: Vec::new(), replaced }.policy_lines();
     let renewed = end_by(&recovered, "g", EpochKind::Next, &[ring("g", 6..9)], 6..9);
@@ -197,7 +207,12 @@ fn lost_group() -> [(&'static str, String); 3] {
 
 #[test]
 fn the_ordering_group_replaces_a_lost_group_and_its_split() {
-    let [rival, unnamed, named] = lost_group().map(|it| it.1);
+    let [rival, unnamed, named] = lost_group(false).map(|it| it.1);
+    let ([.., (_, later)], mut followed, mut merged) =
+        (lost_group(true), parse(&rival), parse(&rival));
+    followed.follow(group("g0"), &later, &Strict).unwrap();
+    merged.merge(&followed).unwrap();
+    assert_eq!(merged.text(), later);
     for start in [parse(&rival), parse(parse(&rival).root().text())] {
         let (mut followed, mut merged) = (start.clone(), start);
         let split = "g0 1, g1 1, order 0";
