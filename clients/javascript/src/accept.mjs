@@ -69,16 +69,17 @@ export async function accept(sending, attempt, isKeyGenerated) {
   const covered = steps.coverageOf(response).request;
   const sent = withBrowserHeaders(attempt.request, attempt.server, covered);
   // The whole request selects the part, because the response decides which headers are essential.
-  const chain = await steps.ownerOf(pinned, attempt.request);
+  const chain = await steps.chainFor(pinned, attempt.request);
   const check = async (/** @type {Parsed} */ policy) => {
+    await steps.ownerOf(policy, attempt.request);
     const toOwner = { ...sending, policy, since: chain.epoch ?? 0 };
     return { toOwner, ...(await verifyEssential(toOwner, sent, response)) };
   };
   const isReceipt = sending.acceptsReceipts && hasReceipt(response);
   const fetchChain = () => fetchPolicies(sending, { ...attempt, deadline }, chain.group);
   const follow = () => (isReceipt
-    ? sending.known.verifyReceipt(chain, response, check, fetchChain)
-    : sending.known.verifyLive(chain, response, check, fetchChain));
+    ? sending.known.verifyReceipt(chain, attempt.request, response, check, fetchChain)
+    : sending.known.verifyLive(chain, attempt.request, response, check, fetchChain));
   const { toOwner, request, verdict } = await (chain.epoch === undefined ? check(chain) : follow());
   const code = "read" in verdict ? undefined : inconclusiveCode(toOwner, request, response);
   if (code !== undefined && (code !== KEY_REUSED || isKeyGenerated)) {
@@ -240,7 +241,8 @@ async function isOfOtherGroup({ policy }, request, proof) {
   if (owner?.group === undefined) return false;
   const origin = /\n\n(.*)/.exec(steps.utf8(proof) ?? "")?.[1] ?? "";
   const chainOf = (/** @type {string} */ it) => it.split("/").slice(0, -2).join("/");
-  return origin !== owner.origin && chainOf(origin) === chainOf(owner.origin);
+  // The owner may have split, or its parent may have been replaced.
+  return !steps.overlaps(origin, owner.origin) && chainOf(origin) === chainOf(owner.origin);
 }
 
 /** @type {(response: ReceivedResponse, name: string, bytes: Uint8Array) => ReceivedResponse} */

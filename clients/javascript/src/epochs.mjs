@@ -1,20 +1,20 @@
-// Follows changes of members (rules `newest-policy-only` and `receipts-follow-epochs`).
+// Follows members and splits (rules `newest-policy-only` and `receipts-follow-epochs`).
 
 import { batchEpoch, hasRemovedSigner } from "./receipt.mjs";
 import { NoResponse, Refused, ask, resource } from "./transport.mjs";
 import { NotVerified, steps } from "./verify.mjs";
 
-/** @import { ReceivedResponse, Verdict } from "../types/index.mjs" */
+/** @import { ReceivedResponse, SentRequest, Verdict } from "../types/index.mjs" */
 /** @import { Attempt, Parsed, Sending } from "../types/internal.mjs" */
 
 /** After these errors, another policy might accept the response. */
-export const SIGNER_CODES = ["log-signature-missing", "quorum-missing", "receipt-stranger"];
-const FORK = "policy-fork";
+export const SIGNER_CODES =
+  ["log-signature-missing", "origin-differs", "quorum-missing", "receipt-stranger"];
 
 /** What a client knows about the epochs. */
 export class KnownPolicies {
   #given;
-  /** @type {Map<string, string>} A fork stops only the group with that origin. */
+  /** @type {Map<string, { message: string, stops(chain: Parsed): boolean }>} By origin. */
   #forks = new Map();
   #merging = Promise.resolve();
 
@@ -24,27 +24,17 @@ export class KnownPolicies {
     this.chain = given;
   }
 
-  /** @param {Parsed} part */
-  #latest(part) {
-    return this.chain.forOrigin(part.origin) ?? part;
-  }
-
   /**
-   * Ignores an invalid chain, because any gateway can serve one. Merges run one at a time, so that
-   * a slow one neither undoes another nor misses a fork.
+   * Merges run one at a time, so that a slow one neither undoes another nor misses a fork.
    *
-   * @param {Parsed} part Only this group's chain grows.
+   * @param {SentRequest} request It selects the group whose chain grows.
    * @param {string} served
    */
-  #merge(part, served) {
+  #merge(request, served) {
     const merge = async () => {
-      const [known, given] = [this.#latest(part), this.#given.forOrigin(part.origin)];
-      const result = await resultOf(steps.mergeChain(known, served, given));
-      if (!(result instanceof NotVerified)) {
-        this.chain = this.chain.withParts(this.chain.parts.map((it) => it === known ? result : it));
-      } else if (result.code === FORK) {
-        this.#forks.set(part.origin, result.message);
-      }
+      const { policy, fork } = await steps.mergeChain(this.chain, request, served, this.#given);
+      this.chain = policy;
+      if (fork) this.#forks.set(fork.origin, fork);
     };
     this.#merging = this.#merging.then(merge, merge);
     return this.#merging;
@@ -55,14 +45,16 @@ export class KnownPolicies {
    *
    * @template {{ verdict: Verdict }} T
    * @param {Parsed} pinned It was the newest of the request's group when the request was sent.
+   * @param {SentRequest} request
    * @param {ReceivedResponse} response
    * @param {(policy: Parsed) => Promise<T>} check
    * @param {() => Promise<string>} fetchChain
    * @returns {Promise<T>}
    */
-  async verifyLive(pinned, response, check, fetchChain) {
+  async verifyLive(pinned, request, response, check, fetchChain) {
     const named = steps.namedEpoch(response);
-    const [chain, result] = await this.catchUp(pinned, named, (it) => check(it.newest), fetchChain);
+    const [chain, result] =
+      await this.catchUp(pinned, request, named, (it) => check(it.newest), fetchChain);
     if (result instanceof NotVerified) {
       const old = chain.at(named) ?? chain.newest;
       if (old === chain.newest || !hasEnded(chain, await resultOf(check(old)))) throw result;
@@ -79,14 +71,15 @@ export class KnownPolicies {
    *
    * @template T
    * @param {Parsed} pinned
+   * @param {SentRequest} request
    * @param {ReceivedResponse} response
    * @param {(chain: Parsed) => Promise<T>} check It gets the whole chain: a batch can be older.
    * @param {() => Promise<string>} fetchChain
    * @returns {Promise<T>}
    */
-  async verifyReceipt(pinned, response, check, fetchChain) {
+  async verifyReceipt(pinned, request, response, check, fetchChain) {
     const named = batchEpoch(response);
-    const [chain, result] = await this.catchUp(pinned, named, check, fetchChain);
+    const [chain, result] = await this.catchUp(pinned, request, named, check, fetchChain);
     if (result instanceof NotVerified) {
       if (result.code !== "receipt-stranger" || !hasRemovedSigner(chain, response)) throw result;
       throw new Refused(503, "epoch-change", "a removed sequencer signed the receipt");
@@ -100,25 +93,28 @@ export class KnownPolicies {
    *
    * @template T
    * @param {Parsed} chain
+   * @param {SentRequest} request
    * @param {bigint} named The epoch that the response names.
    * @param {(chain: Parsed) => Promise<T>} check
    * @param {() => Promise<string>} fetchChain
    * @returns {Promise<[Parsed, T | NotVerified]>}
    */
-  async catchUp(chain, named, check, fetchChain) {
+  async catchUp(chain, request, named, check, fetchChain) {
     let result = await resultOf(check(chain));
     const lacksSigners = result instanceof NotVerified && SIGNER_CODES.includes(result.code);
     if (chain.epoch !== undefined && (isBehind(chain, named) || lacksSigners)) {
+      const latest = () => steps.chainFor(this.chain, request);
       try {
-        await this.#merge(chain, await fetchChain());
+        await this.#merge(request, await fetchChain());
       } catch (error) {
-        if (!(error instanceof NoResponse) || isBehind(this.#latest(chain), named)) throw error;
+        if (!(error instanceof NoResponse) || isBehind(await latest(), named)) throw error;
       }
-      chain = this.#latest(chain);
+      chain = await latest();
       result = await resultOf(check(chain));
     }
-    const fork = this.#forks.get(chain.origin);
-    if (fork) throw new Refused(502, FORK, fork);
+    for (const fork of this.#forks.values()) {
+      if (fork.stops(chain)) throw new Refused(502, "policy-fork", fork.message);
+    }
     return [chain, result];
   }
 }

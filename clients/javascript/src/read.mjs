@@ -147,8 +147,8 @@ const keysOf = (part) => ("key" in part ? [part.key] : part.members.flatMap(keys
 export async function verifyRead({ policy, request, response }) {
   const sent = request instanceof Uint8Array ? parseRequest(request) : request;
   const received = response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
-  const chain = await steps.ownerOf(policy, sent);
-  const trusted = chain.at(steps.namedEpoch(received)) ?? chain.newest;
+  const chain = await steps.chainFor(await steps.toPolicy(policy), sent);
+  const trusted = await steps.ownerOf(chain.at(steps.namedEpoch(received)) ?? chain.newest, sent);
   const { read, floor } = parseKind(required(sent.fields, READ)) ?? malformed(READ);
   isRead(sent) || malformed(READ);
   const lines = await steps.exchangeLines(trusted, sent, received);

@@ -146,7 +146,7 @@ export function withNewKey(request) {
 export async function sign(request, { privateKey, keyId }, { policy, tolerance }, timeMs) {
   const pinned = await steps.toPolicy(policy);
   // A request without an owner is sent too, because the gateway's refusal says what it lacks.
-  const part = (await steps.findOwner(pinned, request)) ?? pinned.parts[0];
+  const part = await steps.chainFor(pinned, request);
   const digest = await steps.contentDigest(request.body);
   const components = Object.entries({
     "@method": request.method, "@authority": policy.authority, "@path": request.path,

@@ -80,7 +80,7 @@ async function askForReceipt(sending, server, exchange, id) {
   const [{ known }, { request }] = [sending, exchange];
   const pinned = await steps.ownerOf(known.chain, request);
   const since = exchange.policy?.epoch ?? 0;
-  const [chain, result] = await known.catchUp(pinned, batchEpoch(response),
+  const [chain, result] = await known.catchUp(pinned, request, batchEpoch(response),
     (policy) => verifySince(since, { policy, request, response }),
     () => fetchPolicies(sending, attempt, pinned.group));
   if (result instanceof NotVerified) throw result;

@@ -10,6 +10,7 @@ import { PACKAGE, unusedUrl } from "./servers.mjs";
 const { KnownPolicies } = await import(`${PACKAGE}/src/epochs.mjs`);
 const { steps } = await import(`${PACKAGE}/src/verify.mjs`);
 
+const ANY = { path: "/", fields: [] };
 const UNKNOWN = "log-signature-missing";
 const url = unusedUrl();
 const first = await firstMembers();
@@ -92,7 +93,7 @@ test("a fork stops the client", async () => {
   assert.deepEqual([await call(second), await call(rival), await call(second)],
     [200, "policy-fork", "policy-fork"]);
   const [chain, fork] = [await parsePolicy(vector("chain.txt")), vector("fork.txt").toString()];
-  await assert.rejects(steps.mergeChain(chain, fork, chain.first), { code: "policy-fork" });
+  assert.equal((await steps.mergeChain(chain, ANY, fork, chain.first)).fork.code, "policy-fork");
 });
 
 test("neither a recovery nor other cosignatures are a fork", async () => {
@@ -110,7 +111,7 @@ test("the shared recovery counts only if the user gives it", async () => {
   const given = await parsePolicy(text);
   assert.deepEqual([given.epoch, given.chainText], [2, text]);
   for (const [known, epoch] of [[given.first, 1], [await parsePolicy(vector("chain.txt")), 3]]) {
-    assert.equal((await steps.mergeChain(known, text, given.first)).epoch, epoch);
+    assert.equal((await steps.mergeChain(known, ANY, text, given.first)).policy.epoch, epoch);
   }
 });
 
@@ -126,7 +127,8 @@ test("reads follow the chain too", async () => {
   for (const [epoch, expected] of [[0, 0], [2, 2], [1, "epoch-change"], [0, "epoch-change"]]) {
     const saved = recorded(`read-${epoch}`);
     const check = async (policy) => ({ verdict: await verifyRead({ policy, ...saved }) });
-    const live = known.verifyLive(known.chain, parseResponse(saved.response), check, () => served);
+    const response = parseResponse(saved.response);
+    const live = known.verifyLive(known.chain, ANY, response, check, () => served);
     assert.equal(await live.then(({ verdict }) => verdict.epoch, ({ code }) => code), expected);
   }
 });

@@ -164,7 +164,10 @@ export interface Policy {
   readonly chainText?: string;
 }
 
-/** The newest policy of a chain. A plain policy counts as a chain without proofs. */
+/**
+ * The newest policy of a chain, which is a bundle after a split. A plain policy counts as a chain
+ * without proofs.
+ */
 export interface PolicyChain extends Policy {
   /** The whole chain, in the form that `quorate policy chain` prints. */
   readonly chainText: string;

@@ -39,8 +39,9 @@ export interface EpochProof {
   size: bigint;
   root: string;
   previous: Parsed;
+  /** At a split, each half has an `EpochProof` of its own. */
   policy: Parsed;
-  /** Its four lines in a chain. */
+  /** Its lines in a chain. */
   text: string;
 }
 

@@ -6,16 +6,16 @@ from functools import partial
 import pytest
 
 from members import FLAT, Members
-from quorate_client import Policy, Response
+from quorate_client import Policy, Request, Response
 from quorate_client.epochs import KnownPolicies
 from quorate_client.request import with_other_key_form
-from quorum import ORIGIN
 from test_chain import CHAIN, RECORDED, VECTORS, recorded
 from test_service import DOWN, A, World
 
 FIRST = Members(0)
 SECOND, RIVAL, RECOVERED = FIRST.end(1), FIRST.end(7), FIRST.end(8, b"recover")
 THIRD, RENEWED = SECOND.end(2), FIRST.end(0)
+ANY = Request(b"GET", b"/", b"?", [])
 UNKNOWN = "log-signature-missing"
 
 
@@ -60,7 +60,7 @@ def test_an_answer_counts_only_under_the_newest_proven_policy(given, answer, ser
 def test_an_answer_counts_if_its_epoch_ends_meanwhile():
     world = trusting(FIRST.text)
     merge = world.service.known.merge
-    assert call(world, lambda it: merge(ORIGIN, THIRD.chain) or FIRST.prove(it), b"") == 200
+    assert call(world, lambda it: merge(it, THIRD.chain) or FIRST.prove(it), b"") == 200
 
 
 def test_a_failed_fetch_does_not_hide_that_the_request_arrived():
@@ -74,15 +74,15 @@ def test_a_fork_stops_the_client():
     results = [call(world, it.prove, it.chain) for it in (SECOND, RIVAL, SECOND)]
     assert results == [200, "policy-fork", "policy-fork"]
     known = KnownPolicies(Policy(CHAIN).first)
-    known.merge(known.chain.origin, CHAIN)
-    known.merge(known.chain.origin, (VECTORS / "fork.txt").read_bytes())
+    known.merge(ANY, CHAIN)
+    known.merge(ANY, (VECTORS / "fork.txt").read_bytes())
     assert known.forks
 
 
 def test_neither_a_recovery_nor_other_cosignatures_are_a_fork():
     known = KnownPolicies(Policy(FIRST.text))
     for members in SECOND.end(4, b"recover").end(5), RECOVERED, FIRST.end(1, signers=(1, 2, 3)):
-        known.merge(known.chain.origin, members.chain)
+        known.merge(ANY, members.chain)
         assert (known.chain.chain_text, known.forks) == (SECOND.chain, {})
 
 
@@ -92,7 +92,7 @@ def test_the_shared_recovery_counts_only_if_the_user_gives_it():
     assert (given.epoch, given.chain_text) == (2, text)
     known = KnownPolicies(given.first)
     for fetched, epoch in (text, 1), (CHAIN, 3), (text, 3):
-        known.merge(known.chain.origin, fetched)
+        known.merge(ANY, fetched)
         assert (known.chain.epoch, known.forks) == (epoch, {})
 
 

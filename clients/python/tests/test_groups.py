@@ -96,8 +96,9 @@ def test_a_damaged_bundle_is_refused_or_consists_of_its_parts():
 
 
 @pytest.mark.parametrize(("a", "b", "order", "result"), [
-    ([by("g1")], [by("g0")], "ab", 200),
-    ([by("g1")], [by("g1")], "ab", "origin-differs"),
+    # After another origin, the client also fetches the chain.
+    ([by("g1")], [by("g0")], "aab", 200),
+    ([by("g1")], [by("g1")], "aabb", "origin-differs"),
     ([refuse(503, "group-down"), by("g0")], [refuse(502, "group-failed")], "aba", 200),
     ([refuse(421, "group-wrong")], [refuse(504, "group-silent"), by("g0")], "abb", 200),
 ])

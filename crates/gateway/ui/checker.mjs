@@ -46,8 +46,7 @@ export async function checkExchange({ policy, request, response }, servedChain =
     const received =
       response instanceof Uint8Array ? parseResponse(response, sent.method) : response;
     const verifier = hasReceipt(received) ? verifyReceipt : verify;
-    const owner = await steps.ownerOf(policy, sent);
-    const chain = await followChain(owner, await servedChain(owner.group));
+    const chain = await followChain(await steps.toPolicy(policy), sent, servedChain);
     const verdict = await verifier({ policy: chain, request: sent, response: received });
     const details = verdict.verified ? describeProof(verdict, received) : describePromise(verdict);
     if (verdict.ended) details.push(["ended epoch", "the proof is only as safe as its old keys"]);
@@ -59,9 +58,16 @@ export async function checkExchange({ policy, request, response }, servedChain =
   }
 }
 
-/** An invalid chain is the server's fault, and says nothing about the exchange. */
-const followChain = (trusted, served) => steps.mergeChain(trusted, served).catch((error) =>
-  (error instanceof NotVerified ? trusted : Promise.reject(error)));
+/**
+ * Follows the request's group, and after a split the half that owns its tenant. An invalid chain is
+ * the server's fault, and says nothing about the exchange.
+ */
+async function followChain(policy, request, servedChain, asked = []) {
+  const { group } = await steps.chainFor(policy, request);
+  if (asked.includes(group)) return policy;
+  const merged = await steps.mergeChain(policy, request, await servedChain(group));
+  return followChain(merged.policy, request, servedChain, [...asked, group]);
+}
 
 /** A saved request may be incomplete, so these are warnings and not failures. */
 function describeGaps(sent, received) {

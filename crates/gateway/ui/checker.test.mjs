@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { endEpoch, firstMembers } from "../../../clients/javascript/test/members.mjs";
+import { endEpoch, firstMembers, vector } from "../../../clients/javascript/test/members.mjs";
 import { ORIGIN, savedExchange } from "../../../clients/javascript/test/sealed.mjs";
 import { checkExchange, moment, parsePasted, pastedPolicy } from "./checker.mjs";
 
@@ -124,5 +124,18 @@ test("the form follows the chain of the request's group", async () => {
     const served = (group) => (group === "g1" ? next.chain : "");
     const { good } = await checkExchange({ policy, ...(await savedExchange(next)) }, served);
     assert.equal(good, by === g1);
+  }
+});
+
+test("the form follows splits and replacements from the first policy", async () => {
+  const cases = JSON.parse(vector("split-exchanges.json"));
+  for (const { name, chain, request, response, error } of cases) {
+    const whole = text(vector(chain));
+    const policy = atob(/\npolicy (.*)/.exec(whole)[1]);
+    // The page's own chain has the first split, but not the other half's epochs.
+    const served = (group) => (group ? whole : whole.split(/^(?=end )/m, 2).join(""));
+    const pasted = { policy, request: parsePasted(request), response: parsePasted(response) };
+    const { details } = await checkExchange(pasted, served);
+    assert.equal(new Map(details).get("code") ?? null, error, name);
   }
 });

@@ -66,9 +66,10 @@ export async function verify({ policy, request, response }) {
   const pinned = await toPolicy(policy);
   const sent = isBytes(request) ? parseRequest(request) : request;
   const received = isBytes(response) ? parseResponse(response, sent.method) : response;
-  const chain = await ownerOf(pinned, sent);
-  const trusted = hasProofs(chain)
+  const chain = await chainFor(pinned, sent);
+  const signing = hasProofs(chain)
     ? policyOfProof(chain, namedEpoch(received), proofText(received)) : chain;
+  const trusted = await ownerOf(signing, sent);
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
@@ -492,7 +493,8 @@ const EDITS = /** @type {const} */ ([
  * has the policies of a service's groups, and no keys of its own.
  *
  * A policy chain gives its newest policy, with the verified `proofs` that lead there from `first`.
- * In a bundle, each part is a chain of its own.
+ * In a bundle, each part is a chain of its own. A split gives a bundle, in which the chains of both
+ * halves begin with the epochs of their parent.
  */
 class Policy {
   text = "";
@@ -503,24 +505,26 @@ class Policy {
   tenantRule = /** @type {TenantRule | undefined} */ (undefined);
   bundled = /** @type {Policy[]} */ ([]);
   proofs = /** @type {EpochProof[]} */ ([]);
+  /** The policy or bundle at which the chains of a bundle start. */
+  root = /** @type {Policy | undefined} */ (undefined);
   /** A bundle has no epoch, nor has a policy of a later release. */
   epoch = /** @type {number | bigint | undefined} */ (undefined);
 
   /** @returns {Policy} */
   get first() {
-    if (this.bundled.some(hasProofs)) return this.withParts(this.bundled.map((it) => it.first));
-    return this.proofs[0]?.previous ?? this;
+    return this.root ?? this.proofs[0]?.previous ?? this;
   }
 
   /** @returns {Policy} The newest policy alone, without proofs. */
   get newest() {
-    if (this.bundled.some(hasProofs)) return this.withParts(this.bundled.map((it) => it.newest));
+    if (this.bundled.some(hasProofs)) return bundleOf(this.bundled.map((it) => it.newest));
     return this.proofs.at(-1)?.policy ?? this;
   }
 
   /** @returns {string} */
   get chainText() {
-    const proofs = this.parts.flatMap((part) => part.proofs.map(({ text }) => text));
+    // Both halves have the proofs of their parent, which the text has only once.
+    const proofs = [...new Set(this.parts.flatMap((part) => part.proofs.map(({ text }) => text)))];
     return `${CHAIN}policy ${base64(utf8Bytes(this.first.text))}\n${proofs.join("")}`;
   }
 
@@ -539,7 +543,7 @@ class Policy {
    * @returns {Policy} */
   certifying(/** @type {bigint} */ size) {
     const end = this.proofs.find((it) => it.size === size);
-    return end?.text.startsWith("end recover ") ? end.policy : this.covering(size);
+    return end && isRecovery(end) ? end.policy : this.covering(size);
   }
 
   /** @returns {Policy[]} */
@@ -547,17 +551,16 @@ class Policy {
     return this.bundled.length > 0 ? this.bundled : [this];
   }
 
-  /** @returns {Policy | undefined} The part whose log has this origin. */
+  /** @returns {Policy | undefined} The part whose log has or had this origin. */
   forOrigin(/** @type {string} */ origin) {
-    return this.parts.find((it) => it.origin === origin);
+    return this.parts.find((part) => policiesOf(part).some((it) => it.origin === origin));
   }
 
   /** It does not check the bundle again, or one captured group could stop all others.
-   * @returns {Policy} The same service, with other epochs of its parts. */
+   * @returns {Policy} The same service, with the chains that continue its parts. */
   withParts(/** @type {Policy[]} */ parts) {
-    if (this.bundled.length === 0) return parts[0];
-    const text = parts.reduce((front, it) => `${front}policy ${it.group}\n${it.text}`, BUNDLE);
-    return Object.assign(new Policy(), { text, origin: this.origin, bundled: parts });
+    if (this.bundled.length === 0 && parts.length === 1) return parts[0];
+    return Object.assign(bundleOf(parts), { root: this.first });
   }
 
   get group() {
@@ -731,6 +734,20 @@ const SHARED_LINE = /^1 (\/[!"$-)+->@-~]*\*?)$/;
 /** Returns whether the policy is that of a group which owns only some of the tenants. */
 const hasShard = (/** @type {Policy} */ { group = "" }) => /^g[01]/.test(group);
 
+const shardRule = (/** @type {Policy} */ it) => (hasShard(it) ? it.tenantRule : undefined);
+
+/** Returns whether a log is the other one, or descends from it. A split extends the origin.
+ * @type {(origin: string, other: string) => boolean} */
+const isWithin = (origin, other) => origin.startsWith(other);
+
+/** @type {(origin: string, other: string) => boolean} */
+const overlaps = (origin, other) => isWithin(origin, other) || isWithin(other, origin);
+
+/** Selects the owner's chain, or else any: before the first split, no tenant was needed. So
+ * `ownerOf` must still check the policy that is taken from it.
+ * @type {(policy: Policy, request: SentRequest) => Promise<Policy>} */
+const chainFor = async (policy, request) => (await findOwner(policy, request)) ?? policy.parts[0];
+
 /** Selects the part that must prove the response, so that no group can answer for another.
  * @type {(policy: PolicyInput, request: SentRequest) => Promise<Policy>} */
 async function ownerOf(policy, request) {
@@ -789,8 +806,18 @@ async function parseBundle(/** @type {string} */ text) {
     line += source.split("\n").length;
   }
   checkOneService(bundled);
-  const keys = bundled.flatMap((part) => [...part.keys.values()].map(({ key }) => hex(key)));
-  new Set(keys).size === keys.length || fail("key-twice", "two groups have the same key");
+  haveDistinctKeys(bundled) || fail("key-twice", "two groups have the same key");
+  return bundleOf(bundled);
+}
+
+function haveDistinctKeys(/** @type {Policy[]} */ parts) {
+  const keys = parts.flatMap((part) => [...part.keys.values()].map(({ key }) => hex(key)));
+  return new Set(keys).size === keys.length;
+}
+
+/** @type {(bundled: Policy[]) => Policy} */
+function bundleOf(bundled) {
+  const text = bundled.reduce((front, it) => `${front}policy ${it.group}\n${it.text}`, BUNDLE);
   const origin = bundled[0].origin.split("/", 4).join("/");
   return Object.assign(new Policy(), { text, origin, bundled });
 }
@@ -798,8 +825,6 @@ async function parseBundle(/** @type {string} */ text) {
 /** Checks that the parts are all the groups of one chain. */
 function checkOneService(/** @type {Policy[]} */ parts) {
   const refuse = (/** @type {string} */ what) => fail("policy-origin", what);
-  const areEqual = (/** @type {unknown[]} */ values) =>
-    new Set(values.map((value) => JSON.stringify(value))).size === 1;
   const modelOf = (/** @type {Policy} */ { origin }) => origin.split("/")[3];
   const rules = comments(parts[0].text, "rules");
   if (rules.length !== 1 || rules[0] === "1") refuse("groups need rules 2 or later");
@@ -827,61 +852,38 @@ function checkOneService(/** @type {Policy[]} */ parts) {
 const CHAIN = "quorate-policies/1\n";
 const CHAIN_BYTES_MAX = 16 << 20;
 const CHAIN_START = /^quorate-policies\/1\npolicy (.*)\n(?=end |$)/;
-const EPOCH_PROOF = /^end (next|recover) (.*)\ncertificate (.*)\npolicy (.*)\nconfig (.*)\n/;
-const MEMBERSHIP_LINE = /^1 ((\S+) (?:next|recover) (\S+) (\S+))((?: r(?:0|[1-9]\d{0,4}))*)$/;
+const SUCCESSOR = "policy (.*)\nconfig (.*)\n";
+const EPOCH_PROOF =
+  new RegExp(`^end (next|recover|split) (.*)\ncertificate (.*)\n${SUCCESSOR}(?:${SUCCESSOR})?`);
+/** This bounds how many groups a captured one can make a client follow. */
+const SPLITS_MAX = 10;
+const MEMBERSHIP_LINE = /^1 ((\S+) (?:next|recover|split) (\S+) (\S+))((?: r(?:0|[1-9]\d{0,4}))*)$/;
 
 const failChain = () => fail("policy-chain-malformed", "the policy chain is malformed, or from " +
   "a later release; an editor must not wrap, indent or pad its lines");
 
 const hasProofs = (/** @type {Policy} */ { proofs }) => proofs.length > 0;
+const isRecovery = (/** @type {EpochProof} */ { text }) => text.startsWith("end recover ");
+
+/** @type {(chain: Policy) => Policy[]} */
+const policiesOf = ({ first, proofs }) => [first, ...proofs.map(({ policy }) => policy)];
 
 /** Checks only that the chain follows from its own first policy, so the text must be trusted. */
 async function parseChain(/** @type {string | Uint8Array} */ text) {
   const [, encoded] = CHAIN_START.exec(frontOf(text, CHAIN_BYTES_MAX)) ?? failChain();
   const root = await policyInChain(unbase64(encoded) ?? failChain());
-  const { parts } = root;
-  text.length <= CHAIN_BYTES_MAX * parts.length ||
+  const [chains, source] = [[...root.parts], frontOf(text, text.length)];
+  const splits = source.match(/\nend split /g)?.length ?? 0;
+  text.length <= CHAIN_BYTES_MAX * (chains.length + splits) ||
     fail("policy-too-long", "the policy chain has over 16 MiB per group");
-  const proofs = parts.map(() => /** @type {EpochProof[]} */ ([]));
   let at = 0;
-  for (const lines of proofLines(frontOf(text, text.length))) {
+  for (const lines of proofLines(source)) {
     const [, , origin] = lines;
     // The groups come in order, so that a chain has only one text.
-    while ((parts[at] ?? failChain()).origin !== origin) at += 1;
-    proofs[at].push(await checkEpochProof(parts[at], proofs[at].at(-1), lines));
+    while ((chains[at] ?? failChain()).origin !== origin) at += 1;
+    chains.splice(at, 1, ...(await branches(chains[at], lines)));
   }
-  return root.withParts(parts.map((first, position) => withProofs(first, proofs[position])));
-}
-
-/**
- * Adds the later epochs that an untrusted text proves for one group. It checks nothing before the
- * policy that the user gave. Earlier keys could otherwise stop the client with a rival proof or a
- * forged end head, and any gateway could waste its time.
- * @type {(chain: Policy, served: string, given?: Policy) => Promise<Policy>}
- */
-async function mergeChain(chain, served, given = chain) {
-  const proofs = [...chain.proofs];
-  let wanted = BigInt(given.epoch ?? 0);
-  for (const lines of proofLines(served)) {
-    const [text, kind, origin, wire] = lines;
-    if (origin !== chain.origin) continue;
-    const { epoch } = parseEndCertificate(unbase64(wire) ?? failChain());
-    if (epoch < wanted) continue;
-    const at = Number(epoch - BigInt(chain.first.epoch ?? 0));
-    // Anybody can make a recovery, or a proof that follows an unknown policy.
-    if (kind === "recover" || at > proofs.length) break;
-    if (text !== proofs[at]?.text) {
-      const proof = await checkEpochProof(chain.first, proofs[at - 1], lines);
-      proofs[at] ??= proof;
-      // Replicas hold different cosignatures for one head.
-      if (proof.size !== proofs[at].size || proof.root !== proofs[at].root) {
-        fail("policy-fork", `epoch ${proof.previous.epoch} has two different certified ends: ` +
-          "more than f of its keys are compromised");
-      }
-    }
-    wanted = epoch + 1n;
-  }
-  return withProofs(chain.first, proofs);
+  return root.withParts(chains);
 }
 
 /** @type {(first: Policy, proofs: EpochProof[]) => Policy} */
@@ -898,35 +900,63 @@ function* proofLines(/** @type {string} */ chain) {
   const [start] = CHAIN_START.exec(chain) ?? failChain();
   for (let rest = chain.slice(start.length); rest !== ""; ) {
     const lines = EPOCH_PROOF.exec(rest) ?? failChain();
-    yield lines;
+    yield lines.filter((it) => it !== undefined);
     rest = rest.slice(lines[0].length);
   }
 }
 
-/** Checks the proof that follows `last` in the chain that starts at `first`.
- * @type {(first: Policy, last: EpochProof | undefined, lines: string[]) => Promise<EpochProof>} */
-async function checkEpochProof(first, last, [text, kind, origin, ...values]) {
-  const previous = last?.policy ?? first;
-  const [wire, following, config] = values.map((it) => unbase64(it) ?? failChain());
-  if (origin !== previous.origin || utf8(config) === undefined) failChain();
+/** Checks the end of a chain's newest epoch. Returns the longer chain, or two at a split.
+ * @type {(chain: Policy, lines: string[]) => Promise<Policy[]>} */
+async function branches({ first, proofs, newest: previous }, [text, kind, origin, ...encoded]) {
+  const [wire, ...values] = encoded.map((it) => unbase64(it) ?? failChain());
+  const [texts, configs] = [0, 1].map((rest) => values.filter((_, at) => at % 2 === rest));
+  if (origin !== previous.origin || texts.length !== (kind === "split" ? 2 : 1)) failChain();
+  if (configs.some((it) => utf8(it) === undefined)) failChain();
   const [end, epoch] = [parseEndCertificate(wire), BigInt(previous.epoch ?? failChain())];
   const refuse = (/** @type {string} */ reason) =>
     fail("policy-chain-invalid", `the end of epoch ${epoch} is invalid: ${reason}`);
-  const isEnd = end.epoch === epoch && end.size > (last?.size ?? 0n);
-  (isEnd && (await namesPolicy(end, following))) ||
+  const isEnd = end.epoch === epoch && end.size > (proofs.at(-1)?.size ?? 0n);
+  (isEnd && (await namesPolicies(end, texts))) ||
     refuse("the certified entry does not name the next policy");
-  const signing = kind === "recover" ? await policyInChain(following) : previous;
+  const signing = kind === "recover" ? await policyInChain(texts[0]) : previous;
   (await isCertified(end, signing)) || refuse("no quorum has certified it");
-  const policy = await policyInChain(following);
-  const digests = [await sha256(utf8Bytes(previous.text)), await sha256(config)].map(base64);
-  const { stated, exempt = [] } = membershipOf(policy.text) ?? {};
-  stated === [epoch + 1n, kind, ...digests].join(" ") ||
-    refuse("the next policy names another epoch, kind, policy or config");
-  const [log, nextLog] = [previous, policy].map((it) => JSON.stringify([it.origin, it.tenantRule]));
-  const replicas = cosignersOf(policy).length;
-  if (log !== nextLog || replicas === 0) refuse("the next policy has another origin or tenants");
-  ascendBelow(exempt, replicas) || refuse("the next policy exempts an unknown replica");
-  return { size: end.size, root: end.root, previous, policy, text };
+  const policies = [];
+  for (const [at, config] of configs.entries()) {
+    const policy = await policyInChain(texts[at]);
+    const { stated, exempt = [] } = membershipOf(policy.text) ?? {};
+    const digests = [await digestOf(previous), base64(await sha256(config))];
+    stated === [epoch + 1n, kind, ...digests].join(" ") ||
+      refuse("the next policy names another epoch, kind, policy or config");
+    ascendBelow(exempt, cosignersOf(policy).length) ||
+      refuse("the next policy exempts an unknown replica");
+    policies.push(policy);
+  }
+  if (kind === "split") checkHalves(previous, policies, refuse);
+  else isSameLog(previous, policies[0]) || refuse("the next policy has another origin or tenants");
+  return policies.map((policy) =>
+    withProofs(first, [...proofs, { size: end.size, root: end.root, previous, policy, text }]));
+}
+
+const digestOf = async (/** @type {Policy} */ { text }) => base64(await sha256(utf8Bytes(text)));
+
+/** @type {(previous: Policy, next: Policy) => boolean} */
+const isSameLog = (previous, next) =>
+  next.keys.size > 0 && areEqual([previous, next].map((it) => [it.origin, shardRule(it)]));
+
+/** Checks the policies of a split (rule `parent-appoints`). A plain policy is the group `g`.
+ * @type {(parent: Policy, halves: Policy[], refuse: (reason: string) => never) => void} */
+function checkHalves(parent, halves, refuse) {
+  (parent.group ?? "g").slice(1).length < SPLITS_MAX || refuse("this group cannot split");
+  // No valid origin extends that of `order`, or of a plain `hybrid` policy.
+  const stem = parent.group ? parent.origin : `${parent.origin}/g`;
+  halves.every(({ origin }, bit) => origin === `${stem}${bit}`) ||
+    refuse("the next policies are not those of the group's two halves, in order");
+  const all = [parent, ...halves];
+  const rules = all.map(({ text }) => comments(text, "rules"));
+  const keepsRules = rules[0].length === 1 && rules[0][0] !== "1" && areEqual(rules);
+  (keepsRules && areEqual(all.filter(hasShard).map(shardRule))) ||
+    refuse("the halves must keep the group's tenant lines, and its rules of 2 or later");
+  haveDistinctKeys(halves) || refuse("the halves share a key");
 }
 
 /** Reads the wire form of the certificate of an epoch's last slot. */
@@ -947,12 +977,14 @@ function parseEndCertificate(/** @type {Uint8Array} */ wire) {
   return { size, root, cosignatures, entry, path, record, nextIndex, epoch, time };
 }
 
-/** Returns whether the head's last entry names this policy text and the state record.
- * @type {(end: ReturnType<typeof parseEndCertificate>, text: Uint8Array) => Promise<boolean>} */
-async function namesPolicy(end, text) {
+/** Returns whether the head's last entry names these policies and the state record.
+ * @type {(end: ReturnType<typeof parseEndCertificate>, texts: Uint8Array[]) => Promise<boolean>} */
+async function namesPolicies(end, texts) {
+  const digests = await Promise.all(texts.map((it) => sha256(it)));
+  const named = texts.length > 1 ? await sha256(ascii("quorate-split/1"), ...digests) : digests[0];
   const index = end.size - 1n;
   const entry = `quorate-policy/1\nindex ${index}\nepoch ${end.epoch}\ntime ${end.time}\n` +
-    `state ${await contentDigest(end.record)}\npolicy ${await contentDigest(text)}\n`;
+    `state ${await contentDigest(end.record)}\npolicy sha-256=:${base64(named)}:\n`;
   if (entry !== end.entry || end.nextIndex !== end.size || (index | end.time) >> 63n) return false;
   const root = await rootOfPath(await sha256([0], ascii(entry)), { ...end, index });
   return root !== undefined && base64(root) === end.root;
@@ -1012,6 +1044,191 @@ function policyOfProof(chain, named, proof) {
 
 /** @type {(chain: Policy, signing: Policy) => { ended?: true }} */
 const endedMark = (chain, signing) => (signing === chain.newest ? {} : { ended: true });
+
+// ---- Served chains ---------------------------------------------------------------------------
+
+/** Quorums have certified two ends of this `epoch` of the group with this `origin`. */
+class Fork extends NotVerified {
+  constructor(/** @type {Policy} */ { epoch = 0, origin }) {
+    super("policy-fork",
+      `epoch ${epoch} has two different certified ends: more than f of its keys are compromised`);
+    this.origin = origin;
+    this.epoch = epoch;
+  }
+
+  /** A fork stops its group and the halves of that, until a recovery. */
+  stops(/** @type {Policy} */ { origin, proofs }) {
+    const isSettled = proofs.some((it) => isRecovery(it) && (it.policy.epoch ?? 0) > this.epoch);
+    return isWithin(origin, this.origin) && !isSettled;
+  }
+}
+
+/**
+ * Adds what an untrusted text proves about the request's group, and about the ordering group. It
+ * ignores what is invalid, because any gateway can serve that. `given` is the user's policy.
+ * @type {(known: Policy, request: SentRequest, served: string, given?: Policy) =>
+ *   Promise<{ policy: Policy, fork?: Fork }>}
+ */
+async function mergeChain(known, request, served, given = known) {
+  const [sequel, chain] = [new Sequel(known, given, served), await chainFor(known, request)];
+  const ordering = known.parts.find((it) => it.group === "order" && it !== chain);
+  const isOrderValid = ordering !== undefined && (await sequel.extend(ordering));
+  await sequel.extend(chain);
+  if (isOrderValid) await sequel.adoptRecoveries(chain.origin).catch(ignoreInvalid);
+  return { policy: known.withParts(sequel.parts), fork: sequel.fork };
+}
+
+function ignoreInvalid(/** @type {unknown} */ error) {
+  if (!(error instanceof NotVerified)) throw error;
+}
+
+/** The chains of all groups, while one served text is read. */
+class Sequel {
+  fork = /** @type {Fork | undefined} */ (undefined);
+
+  /**
+   * @param {Policy} known
+   * @param {Policy} given
+   * @param {string} served
+   */
+  constructor(known, given, served) {
+    this.parts = known.parts;
+    this.given = new Set(given.parts.map(({ text }) => text));
+    this.served = served;
+  }
+
+  /** Returns whether the text is valid for this part. */
+  async extend(/** @type {Policy} */ chain) {
+    // The user or the ordering group has vouched for each recovery in a known chain.
+    const trusted = chain.proofs.filter((it) => isRecovery(it) || this.given.has(it.policy.text));
+    const { epoch = 0 } = trusted.at(-1)?.policy ?? chain.first;
+    this.fork = undefined;
+    try {
+      this.#replace(chain.origin, await extended(chain, BigInt(epoch), this.served));
+      return true;
+    } catch (error) {
+      if (error instanceof Fork) this.fork = error;
+      ignoreInvalid(error);
+      return false;
+    }
+  }
+
+  /** Takes the recoveries that the ordering group names for a shard (rule `one-successor`). */
+  async adoptRecoveries(/** @type {string} */ origin) {
+    const named = replacements(this.parts[this.parts.length - 1], origin);
+    const untried = new Map(named.map(({ digest }, at) => [digest, at]));
+    for (const lines of proofLines(this.served)) {
+      const [, kind, lost, , policy] = lines;
+      if (untried.size === 0 || kind !== "recover" || !overlaps(lost, origin)) continue;
+      const digest = base64(await sha256(unbase64(policy) ?? []));
+      const at = untried.get(digest);
+      untried.delete(digest);
+      if (at === undefined || named[at].origin !== lost) continue;
+      const thisOrLater = named.slice(at).filter((it) => overlaps(it.origin, lost));
+      const held = await Promise.all(thisOrLater.map((it) => this.#holds(it)));
+      if (!held.includes(true)) await this.#adopt(lost, lines).catch(ignoreInvalid);
+    }
+  }
+
+  /** Drops any rival of the recovery, with its successors. */
+  async #adopt(/** @type {string} */ lost, /** @type {string[]} */ lines) {
+    const chain = await withRecovery(this.#overlapping(lost), lines, this.served);
+    this.#replace(lost, [chain]);
+    await this.extend(chain);
+  }
+
+  async #holds(/** @type {{ origin: string, digest: string }} */ { origin, digest }) {
+    const policies = policiesOf(this.#overlapping(origin));
+    return (await Promise.all(policies.map(digestOf))).includes(digest);
+  }
+
+  #overlapping(/** @type {string} */ origin) {
+    return this.parts.find((it) => overlaps(it.origin, origin)) ?? failChain();
+  }
+
+  #replace(/** @type {string} */ origin, /** @type {Policy[]} */ chains) {
+    this.parts = [...this.parts.filter((it) => !isWithin(it.origin, origin)), ...chains]
+      .sort(({ group: one = "" }, { group: other = "" }) => (one < other ? -1 : 1));
+  }
+}
+
+/** Reads the ordering group's policy, oldest line first. Malformed lines say nothing.
+ * @type {(ordering: Policy, anyOrigin: string) => { origin: string, digest: string }[]} */
+const replacements = ({ text }, anyOrigin) => comments(text, "replaced").flatMap((line) => {
+  const [, group, digest] = /^1 (g[01]{0,32}) (.*)$/.exec(line) ?? [];
+  return group ? [{ origin: [...anyOrigin.split("/", 4), group].join("/"), digest }] : [];
+});
+
+/** Returns the chain that ends with a recovery, instead of any rival in the known one.
+ * @type {(known: Policy, lines: string[], served: string) => Promise<Policy>} */
+async function withRecovery(known, lines, served) {
+  const [[, , origin], epoch] = [lines, endedEpoch(lines)];
+  const direct = await branches(through(known, epoch), lines).catch(ignoreInvalid);
+  if (direct) return direct[0];
+  // A rival may have branched off in an earlier epoch.
+  const beginning = beginningOf(known, origin);
+  const [rebuilt] = await extended(through(known, beginning), beginning, served);
+  const [{ first, proofs }] = await branches(through(rebuilt, epoch), lines);
+  // The recovery vouches for the earlier policies, but only old keys vouch for their end heads.
+  const kept = new Map(known.proofs.map((it) => [it.policy.text, it]));
+  return withProofs(first, proofs.map((it) => kept.get(it.policy.text) ?? it));
+}
+
+/** Returns a group's first known epoch, or that of its last recovery.
+ * @type {(chain: Policy, origin: string) => bigint} */
+function beginningOf(chain, origin) {
+  const recovered = chain.proofs.filter(isRecovery).map(({ policy }) => policy).reverse();
+  const own = [...recovered, ...policiesOf(chain)].find((it) => it.origin === origin);
+  return BigInt(own?.epoch ?? failChain());
+}
+
+/**
+ * Returns the chain with its later epochs, or the chains of the groups that it split into. It
+ * checks nothing before the trusted epoch. Earlier keys could otherwise stop the client with a
+ * rival proof or a forged end head, and any gateway could waste its time.
+ * @type {(chain: Policy, trustedEpoch: bigint, served: string) => Promise<Policy[]>}
+ */
+async function extended(chain, trustedEpoch, served) {
+  const [chains, recovered] = [new Map([[chain.origin, chain]]), new Set()];
+  let wanted = trustedEpoch;
+  for (const lines of proofLines(served)) {
+    const [, kind, origin] = lines;
+    const ending = chains.get(origin);
+    if (!(ending || isWithin(chain.origin, origin)) || recovered.has(origin)) continue;
+    const epoch = endedEpoch(lines);
+    if (epoch < wanted) continue;
+    if (kind === "recover") {
+      // Anybody can make a recovery, and so also the proofs that follow it.
+      recovered.add(origin);
+    } else if (epoch < (chain.epoch ?? 0)) {
+      await checkSameEnd(chain, epoch, lines);
+      wanted = epoch + 1n;
+    } else if (ending) {
+      chains.delete(origin);
+      for (const it of await branches(ending, lines)) chains.set(it.origin, it);
+    }
+  }
+  return [...chains.values()];
+}
+
+/** @type {(chain: Policy, epoch: bigint, lines: string[]) => Done} */
+async function checkSameEnd(chain, epoch, lines) {
+  const at = Number(epoch - BigInt(chain.first.epoch ?? 0));
+  const { text, size, root, previous } = chain.proofs[at];
+  if (lines[0] === text) return;
+  // Replicas hold different cosignatures for one head.
+  const [{ proofs }] = await branches(through(chain, epoch), lines);
+  if (proofs[at].size !== size || proofs[at].root !== root) throw new Fork(previous);
+}
+
+/** Returns the epoch that an unverified proof claims to end. */
+const endedEpoch = (/** @type {string[]} */ [, , , wire]) =>
+  parseEndCertificate(unbase64(wire) ?? failChain()).epoch;
+
+/** Returns the chain without the proofs that lead beyond an epoch.
+ * @type {(chain: Policy, epoch: bigint) => Policy} */
+const through = ({ first, proofs }, epoch) =>
+  withProofs(first, proofs.filter(({ policy }) => (policy.epoch ?? 0) <= epoch));
 
 // ---- Saved files -----------------------------------------------------------------------------
 
@@ -1142,6 +1359,8 @@ const failMalformed = (/** @type {string} */ name) =>
   fail("field-malformed", `the header \`${name}\` is malformed`);
 const failLength = () => fail("file-content-length", "Content-Length does not match the body");
 
+const areEqual = (/** @type {unknown[]} */ values) =>
+  new Set(values.map((value) => JSON.stringify(value))).size === 1;
 const isBytes = (/** @type {unknown} */ value) => value instanceof Uint8Array;
 /** @type {(method: string, status: number) => boolean} */
 const hasBody = (method, status) => method !== "HEAD" && status !== 204 && status !== 304;
@@ -1251,5 +1470,5 @@ export const steps = {
   parsePolicy, passingHeaders, plain, REQUEST_HEADERS, requestLines, required, RESPONSE_HEADERS,
   responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
   uncheckedHeaders, utf8, utf8Bytes, valuesOf,
-  CHAIN_BYTES_MAX, endedMark, mergeChain, namedEpoch, policyOfProof,
+  CHAIN_BYTES_MAX, chainFor, endedMark, mergeChain, namedEpoch, overlaps, policyOfProof,
 };

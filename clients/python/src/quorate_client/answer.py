@@ -29,6 +29,7 @@ from .verifier import (
     every,
     has_content,
     number,
+    overlaps,
     owner_of,
     required,
     sized,
@@ -40,7 +41,7 @@ ENTRY_HEADERS = [b"quorate-" + name for name in b"index epoch time state salt".s
 PROBLEM_BYTES_MAX = 1 << 16
 DEFAULT_TOLERANCE = Tolerance()
 # After these errors, another policy might accept the response.
-SIGNER_CODES = "log-signature-missing", "quorum-missing", "receipt-stranger"
+SIGNER_CODES = "log-signature-missing", "origin-differs", "quorum-missing", "receipt-stranger"
 # A gateway can earn these proven refusals with a copy of a request that was executed.
 INCONCLUSIVE = {
     401: ["signature-wrong", "signature-outside-window"],
@@ -240,7 +241,9 @@ def check_linked_group(policy: Policy, request: Request, proof: bytes) -> None:
     if owner is None or owner.group_name is None:
         return
     origin = proof.partition(b"\n\n")[2].partition(b"\n")[0]
-    if origin != owner.origin and origin.split(b"/")[:-2] == owner.origin.split(b"/")[:-2]:
+    is_of_service = origin.split(b"/")[:-2] == owner.origin.split(b"/")[:-2]
+    # The owner may have split, or its parent may have been replaced.
+    if is_of_service and not overlaps(origin, owner.origin):
         message = "the response's linked proof cannot be fetched: another group's gateway answered"
         raise NotVerified("proof-unavailable", message)
 

@@ -18,6 +18,7 @@ from .verifier import (
     Response,
     Verdict,
     byte_sequence,
+    chain_for,
     check_bound_headers,
     comments,
     every,
@@ -157,8 +158,8 @@ def has_read_proof(response: Response) -> bool:
 
 def verify_read(policy: Policy, request: Request, response: Response) -> ReadVerdict:
     """Checks a read proof of the kind that the request's `Quorate-Read` asks for."""
-    chain = owner_of(policy, request)
-    policy = chain.at(named_epoch(response)) or chain.newest
+    chain = chain_for(policy, request)
+    policy = owner_of(chain.at(named_epoch(response)) or chain.newest, request)
     malformed = "field-malformed", "the header `quorate-read` is malformed"
     kind, floor = present(parse_kind(required(request.fields, READ)), *malformed)
     need(request.method in READS, *malformed)

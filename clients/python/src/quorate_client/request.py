@@ -23,6 +23,7 @@ from .verifier import (
     Response,
     covered,
     every,
+    is_within,
     joined,
     request_lines,
     sha256,
@@ -194,8 +195,8 @@ class Redirect:
         """Adapts the caller's demand to the next request, which the group `origin` answers."""
         if asked.kind is None:
             return asked
-        if origin != self.origin:
-            # Each group counts its own entries, so the floor means nothing there.
+        if not is_within(origin, self.origin):
+            # Only its halves continue a group's entries, so the floor means nothing elsewhere.
             return Freshness(b"current")
         # An ordered request may have written, and an `after` read could miss that.
         return asked if self.allows_after else replace(asked, kind=b"current")

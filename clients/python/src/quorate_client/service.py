@@ -40,6 +40,7 @@ from .verifier import (
     QuorateError,
     Request,
     Response,
+    chain_for,
     named_epoch,
     owner_of,
     wrapped,
@@ -160,17 +161,18 @@ class Service:
         with reporting_key(after.key if after else own_key, is_redirected):
             servers = self.servers_for(url)
             freshness = Freshness.of(request, self.read)
-        origin = (self.policy.for_request(request) or self.policy).origin
         if not (after and after.is_followed_by(request)):
             after = self.redirects.leading_to(request)
         first_key, is_key_generated = own_key, own_key is None
         if after:
+            origin = self.known.latest(request).origin
             request, freshness = after.rekeyed(request), after.freshness(freshness, origin)
             first_key, is_key_generated = after.key, is_key_generated or request.method in READS
         with reporting_key(first_key, is_redirected):
             exchange = yield from self.send(servers, request, is_key_generated, freshness)
         exchange.first_key = first_key or key_of(exchange.request) or b""
         is_after = isinstance(exchange.verdict, ReadVerdict) and exchange.verdict.read == "after"
+        origin = self.known.latest(request).origin  # The response may have revealed a split.
         exchange.redirect = Redirect.after(
             after, exchange.first_key, request, exchange.response, origin, is_after
         )
@@ -208,7 +210,7 @@ class Service:
         if self.signer is None:
             return request
         # A request without an owner is sent too, because the gateway's refusal says what it lacks.
-        part = self.policy.for_request(request) or self.policy.parts[0]
+        part = chain_for(self.policy, request)
         return self.signer.signed(
             request, part.authority, int(now_s), is_complete=part.binds_signer,
             headers=headers_to_sign(part, request, self.tolerance),
@@ -285,7 +287,7 @@ class Service:
         is_key_generated: bool = False,
     ) -> Steps[Exchange]:
         send, started = send_of(step), self.clock.monotonic()
-        chain = self.policy.for_request(send.request)
+        chain = chain_for(self.policy, send.request)
         response = yield from perform(step)
         if len(response.fields) > HEADERS_MAX:
             raise NoResponse("connection-broken", f"the response has over {HEADERS_MAX} headers")
@@ -306,15 +308,15 @@ class Service:
             return Exchange(verdict, sent, kept, [send.server], policy=self.policy)
 
         chosen = self.policy_for(response)
-        is_followed = self.known.follows(chosen.for_request(send.request) or chosen)
-        if chain is None or not is_followed:
+        if not self.known.follows(chain_for(chosen, send.request)):
             return check_under(chosen.newest)
         fetch = self.fetch_policies(send.server, chain.group_name, deadline)
         if allows_receipt and has_receipt(response):
             return (yield from self.known.verify_receipt(
-                chain, response, lambda it: check_under(it, chain.epoch), fetch
+                chain, send.request, response, lambda it: check_under(it, chain.epoch), fetch
             ))
-        return (yield from self.known.verify_live(chain, named_epoch(response), check_under, fetch))
+        named = named_epoch(response)
+        return (yield from self.known.verify_live(chain, send.request, named, check_under, fetch))
 
     def fetch_policies(self, server: str, group: bytes | None, deadline: float) -> Steps[bytes]:
         """Asks for one group's proofs, so that no other group can make the text too long."""
@@ -365,7 +367,8 @@ class Service:
             return self.settled(exchange, receipt)
         since = (exchange.policy.epoch or 0) if exchange.policy else 0
         chain, result = yield from self.known.catch_up(
-            chain, batch_epoch(response), lambda _: self.settled(exchange, receipt, since),
+            chain, exchange.request, batch_epoch(response),
+            lambda _: self.settled(exchange, receipt, since),
             self.fetch_policies(server, chain.group_name, deadline),
         )
         if isinstance(result, QuorateError):

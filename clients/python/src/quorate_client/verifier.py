@@ -65,9 +65,10 @@ SHARED_LINE = re.compile(rb'1 (/[!"$-)+->@-~]*\*?)')
 CHAIN, CHAIN_BYTES_MAX = b"quorate-policies/1\n", 16 << 20
 FILE_BYTES_MAX = 3 * CHAIN_BYTES_MAX  # UTF-16 and CRLF make a saved file longer.
 EPOCH_PROOF = re.compile(
-    rb"end (?P<kind>next|recover) (?P<origin>.*)\ncertificate (?P<wire>.*)\n"
-    rb"policy (.*)\nconfig (.*)\n"
+    rb"end (?P<kind>next|recover|split) (?P<origin>.*)\ncertificate (?P<wire>.*)\n"
+    rb"policy (?P<policy>.*)\nconfig (.*)\n(?:policy (.*)\nconfig (.*)\n)?"
 )
+SPLITS_MAX = 10  # This bounds how many groups a captured one can make a client follow.
 CHAIN_MALFORMED = "policy-chain-malformed", (
     "the policy chain is malformed, or from a later release; an editor must not wrap, indent or "
     "pad its lines"
@@ -165,8 +166,8 @@ class Verdict:
 
 def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     """Checks that a quorum of the policy answered this request with this response."""
-    chain = owner_of(policy, request)
-    policy = policy_of_head(chain, response)
+    chain = chain_for(policy, request)
+    policy = owner_of(policy_of_head(chain, response), request)
     lines = exchange_lines(policy, request, response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     stated = required(response.fields, b"quorate-state")
@@ -207,6 +208,14 @@ def owner_of(policy: "Policy", request: Request) -> "Policy":
     """Selects the part that must prove the response, so that no group can answer for another."""
     unowned = "the request has no tenant that a group of the policy owns"
     return present(policy.for_request(request), "origin-differs", unowned)
+
+
+def chain_for(policy: "Policy", request: Request) -> "Policy":
+    """Selects the owner's chain, or else any: before the first split, no tenant was needed.
+
+    So `owner_of` must still check the policy that is taken from it.
+    """
+    return policy.for_request(request) or policy.parts[0]
 
 
 def is_fresh(request: Request) -> bool:
@@ -558,7 +567,8 @@ class Policy:
     keys or rules of its own, and its `origin` has no group. Any other policy is its own only part.
 
     A policy chain gives its newest policy, with the verified `proofs` that lead there from `first`.
-    In a bundle, each part is a chain of its own.
+    In a bundle, each part is a chain of its own. A split gives a bundle, in which the chains of
+    both halves begin with the epochs of their parent.
     """
 
     def __init__(self, text: bytes) -> None:
@@ -573,6 +583,13 @@ class Policy:
         is_text = text.endswith(b"\n") and not re.search(rb"[\x00-\x08\x0b-\x1f\x7f]", text)
         need(is_text, "policy-malformed", "the policy has a control character or no final newline")
         is_utf8(text, "policy-malformed", "the policy is not UTF-8")
+        self.set_defaults(text)
+        if text.startswith(BUNDLE):
+            self.set_parts(bundle_parts(text))
+        else:
+            self.read_lines(text)
+
+    def set_defaults(self, text: bytes) -> None:
         self.text, self.origin = text, b""
         self.keys: dict[tuple[bytes, bytes], tuple[int, bytes]] = {}  # (name, id) to (type, key)
         self.names: dict[bytes, Union[Witness, Group]] = {}
@@ -585,13 +602,10 @@ class Policy:
         self.first = self.newest = self  # Neither of them has proofs.
         self.proofs: Sequence[EpochProof] = ()
         self.epoch: Optional[int] = None  # A bundle has none, nor has a policy of a later release.
-        if text.startswith(BUNDLE):
-            self.parts = bundle_parts(text)
-            self.origin = self.parts[0].origin.rpartition(b"/")[0]
-            self.tenant_rule = self.parts[0].tenant_rule
-        else:
-            self.read_lines(text)
-            self.epoch = epoch_of(text)
+
+    def set_parts(self, parts: list["Policy"]) -> None:
+        self.parts, self.tenant_rule = parts, parts[0].tenant_rule
+        self.origin = parts[0].origin.rpartition(b"/")[0]
 
     def read_lines(self, text: bytes) -> None:
         for line in text[:-1].split(b"\n"):
@@ -600,6 +614,7 @@ class Policy:
                 self.read(words)
         need(self.origin, "policy-no-log", "the policy names no log")
         need(b"quorum" in self.count, "policy-quorum", "the policy names no quorum")
+        self.epoch = epoch_of(text)
         # Unknown rules may bind headers in another way, so they count as rules 1.
         self.binds_headers = comments(text, b"rules") == [b"2"]
         self.binds_signer = self.binds_headers and b"# quorate-requests/1" in text.split(b"\n")
@@ -617,8 +632,18 @@ class Policy:
     @property
     def chain_text(self) -> bytes:
         """The policy chain, in the form that `quorate policy chain` prints."""
-        proofs = b"".join(it.text for part in self.parts for it in part.proofs)
+        # Both halves have the proofs of their parent, which the text has only once.
+        proofs = b"".join(dict.fromkeys(it.text for part in self.parts for it in part.proofs))
         return CHAIN + b"policy %s\n" % base64.b64encode(self.first.text) + proofs
+
+    @property
+    def policies(self) -> list["Policy"]:
+        """The policies of a chain, oldest first."""
+        return [self.first, *(it.policy for it in self.proofs)]
+
+    def through(self, epoch: int) -> "Policy":
+        """Returns the chain without the proofs that lead beyond an epoch."""
+        return self.first.with_proofs(self.proofs[: max(0, epoch - (self.first.epoch or 0))])
 
     def at(self, epoch: int) -> Optional["Policy"]:
         """Returns the policy of an epoch, if the chain has it."""
@@ -633,7 +658,7 @@ class Policy:
 
     def certifying(self, size: int) -> "Policy":
         """Like `covering`, but the new members sign a recovery, which may replace an old entry."""
-        recoveries = (it.size for it in self.proofs if it.text.startswith(b"end recover "))
+        recoveries = (it.size for it in self.proofs if it.is_recovery)
         return self.covering(size + 1 if size in recoveries else size)
 
     def for_proof(self, epoch: int, size: int) -> "Policy":
@@ -648,16 +673,16 @@ class Policy:
         return chain
 
     def with_parts(self, chains: list["Policy"]) -> "Policy":
-        """Replaces each part with a chain that continues it.
+        """Replaces the parts with the chains that continue them.
 
         It does not check the bundle again, or one captured group could stop all others.
         """
-        if not self.text.startswith(BUNDLE):
+        if len(chains) == 1 and not self.text.startswith(BUNDLE):
             return chains[0]
-        newest = copy.copy(self)
+        newest = Policy.__new__(Policy)
         sections = (b"policy %s\n%s" % (it.group_name or b"", it.text) for it in chains)
-        newest.text, newest.parts = BUNDLE + b"".join(sections), [it.newest for it in chains]
-        newest.first = newest.newest = newest
+        newest.set_defaults(BUNDLE + b"".join(sections))
+        newest.set_parts([it.newest for it in chains])
         bundle = copy.copy(newest)
         bundle.first, bundle.parts = self.first, chains
         return bundle
@@ -677,8 +702,9 @@ class Policy:
         return self.origin.rpartition(b"/")[2] if self.origin.count(b"/") == 4 else None
 
     def for_origin(self, origin: bytes) -> Optional["Policy"]:
-        """Returns the part whose log has this origin, if there is one."""
-        return next((it for it in self.parts if it.origin == origin), None)
+        """Returns the part whose log has or had this origin: after a split, the first half."""
+        found = (part for part in self.parts for it in part.policies if it.origin == origin)
+        return next(found, None)
 
     def for_request(self, request: Request) -> Optional["Policy"]:
         """Returns the part that owns the request's tenant, if there is one."""
@@ -795,14 +821,32 @@ class TenantRule:
         return urllib.parse.unquote_to_bytes(raw) if raw or is_shared else None
 
 
+def shard_rule(policy: Policy) -> Optional[TenantRule]:
+    """Returns the rule of a group that owns only some of the tenants."""
+    return None if policy.group_name in (b"g", ORDER) else policy.tenant_rule
+
+
+def is_within(origin: bytes, other: bytes) -> bool:
+    """Returns whether a log is the other one, or descends from it. A split extends the origin."""
+    return origin.startswith(other)
+
+
+def overlaps(origin: bytes, other: bytes) -> bool:
+    return is_within(origin, other) or is_within(other, origin)
+
+
 def bundle_parts(text: bytes) -> list[Policy]:
     front, *sections = re.split(rb"(?m)^policy ", text)
     need(front == BUNDLE and sections, "policy-malformed", "line 2 must be `policy GROUP`")
     parts = [bundle_part(section) for section in sections]
     check_one_service(parts)
-    keys = [key for part in parts for _, key in part.keys.values()]
-    need(len(set(keys)) == len(keys), "key-twice", "two groups have the same key")
+    need(have_distinct_keys(parts), "key-twice", "two groups have the same key")
     return parts
+
+
+def have_distinct_keys(parts: list[Policy]) -> bool:
+    keys = [key for part in parts for _, key in part.keys.values()]
+    return len(set(keys)) == len(keys)
 
 
 def bundle_part(section: bytes) -> Policy:
@@ -847,8 +891,12 @@ class EpochProof:
 
     size: int
     root: bytes
-    policy: Policy
-    text: bytes  # its four lines in a chain
+    policy: Policy  # At a split, each half has an EpochProof of its own.
+    text: bytes  # its lines in a chain
+
+    @property
+    def is_recovery(self) -> bool:
+        return self.text.startswith(b"end recover ")
 
 
 class EndCertificate:
@@ -872,8 +920,9 @@ class EndCertificate:
         self.next_index, self.epoch, self.time = struct.unpack_from("<3Q", self.record, 8)
         need(stream.tell() == len(wire), *CHAIN_MALFORMED)
 
-    def names(self, following: bytes) -> bool:
-        """Returns whether the head's last entry names this policy text and the state record."""
+    def names(self, texts: list[bytes]) -> bool:
+        """Returns whether the head's last entry names these policies and the state record."""
+        following = b"".join([b"quorate-split/1", *map(sha256, texts)]) if texts[1:] else texts[0]
         entry = b"quorate-policy/1\nindex %d\nepoch %d\ntime %d\nstate %s\npolicy %s\n" % (
             self.size - 1, self.epoch, self.time, digest(self.record), digest(following),
         )
@@ -910,18 +959,15 @@ def parse_chain(text: bytes) -> Policy:
     """Checks only that the chain follows from its own first policy, so the text must be trusted."""
     start = chain_start(text)
     root = single_policy(present(unbase64(start[1]), *CHAIN_MALFORMED))
-    fits = len(text) <= CHAIN_BYTES_MAX * len(root.parts)
+    fits = len(text) <= CHAIN_BYTES_MAX * (len(root.parts) + text.count(b"\nend split "))
     need(fits, "policy-too-long", "the policy chain has more than 16 MiB per group")
-    rest = proof_lines(text)
-    lines, chains = next(rest, None), []
-    # The groups come in order, so that a chain has only one text.
-    for first in root.parts:
-        proofs: list[EpochProof] = []
-        while lines and lines["origin"] == first.origin:
-            proofs.append(check_epoch_proof(first, proofs[-1] if proofs else None, lines))
-            lines = next(rest, None)
-        chains.append(first.with_proofs(proofs))
-    need(lines is None, *CHAIN_MALFORMED)
+    chains, at = [it.with_proofs([]) for it in root.parts], 0
+    for lines in proof_lines(text):
+        # The groups come in order, so that a chain has only one text.
+        while chains[at].origin != lines["origin"]:
+            at += 1
+            need(at < len(chains), *CHAIN_MALFORMED)
+        chains[at : at + 1] = branches(chains[at], lines)
     return root.with_parts(chains)
 
 
@@ -949,37 +995,61 @@ def ended_epoch(lines: re.Match[bytes]) -> int:
     return int(EndCertificate(present(unbase64(lines["wire"]), *CHAIN_MALFORMED)).epoch)
 
 
-def check_epoch_proof(
-    first: Policy, last: Optional[EpochProof], lines: re.Match[bytes]
-) -> EpochProof:
-    """Checks the proof that follows `last` in the chain that starts at `first`."""
-    current, first_index = (last.policy, last.size) if last else (first, 0)
-    kind, origin, *values = lines.groups()
-    wire, following, config = (present(unbase64(it), *CHAIN_MALFORMED) for it in values)
-    need(origin == current.origin, *CHAIN_MALFORMED)
-    is_utf8(config, *CHAIN_MALFORMED)
-    end, epoch = EndCertificate(wire), present(current.epoch, *CHAIN_MALFORMED)
-
-    def check(condition: object, reason: str) -> None:
-        need(condition, CHAIN_INVALID, f"the end of epoch {epoch} is invalid: {reason}")
-
-    is_end = end.names(following) and end.epoch == epoch and end.size > first_index
+def branches(chain: Policy, lines: re.Match[bytes]) -> list[Policy]:
+    """Checks the end of a chain's newest epoch. Returns the longer chain, or two at a split."""
+    kind, origin, *encoded = (it for it in lines.groups() if it is not None)
+    wire, *values = (present(unbase64(it), *CHAIN_MALFORMED) for it in encoded)
+    texts, configs = values[::2], values[1::2]
+    need(origin == chain.origin and len(texts) == (2 if kind == b"split" else 1), *CHAIN_MALFORMED)
+    for config in configs:
+        is_utf8(config, *CHAIN_MALFORMED)
+    end, epoch = EndCertificate(wire), present(chain.epoch, *CHAIN_MALFORMED)
+    check = functools.partial(check_end, chain)
+    first_index = chain.proofs[-1].size if chain.proofs else 0
+    is_end = end.names(texts) and end.epoch == epoch and end.size > first_index
     check(is_end, "the certified entry does not name the next policy")
-    signing = single_policy(following) if kind == b"recover" else current
+    signing = single_policy(texts[0]) if kind == b"recover" else chain
     check(signing.keys and end.is_certified_by(signing), "no quorum has certified it")
-    policy = single_policy(following)
-    stated, exempt = membership_of(following) or (None, [])
-    expected = epoch + 1, kind, sha256(current.text), sha256(config)
-    check(stated == expected, "the next policy names another epoch, kind, policy or config")
-    is_same_log = (policy.origin, policy.tenant_rule) == (origin, current.tenant_rule)
-    check(is_same_log and policy.keys, "the next policy has another origin, or other tenants")
-    check(ascend_below(exempt, len(policy.cosigners)), "the next policy exempts an unknown replica")
-    return EpochProof(end.size, end.root, policy, lines[0])
+    policies = [single_policy(it) for it in texts]
+    for policy, config in zip(policies, configs):
+        stated, exempt = membership_of(policy.text) or (None, [])
+        expected = epoch + 1, kind, sha256(chain.text), sha256(config)
+        check(stated == expected, "the next policy names another epoch, kind, policy or config")
+        are_listed = ascend_below(exempt, len(policy.cosigners))
+        check(are_listed, "the next policy exempts an unknown replica")
+    if kind == b"split":
+        check_halves(chain, policies)
+    else:
+        [only] = policies
+        is_same_log = (only.origin, shard_rule(only)) == (origin, shard_rule(chain))
+        check(is_same_log and only.keys, "the next policy has another origin, or other tenants")
+    ends = (EpochProof(end.size, end.root, it, lines[0]) for it in policies)
+    return [chain.first.with_proofs([*chain.proofs, it]) for it in ends]
+
+
+def check_halves(parent: Policy, halves: list[Policy]) -> None:
+    """Checks the policies of a split (rule `parent-appoints`). A plain policy is the group `g`."""
+    check = functools.partial(check_end, parent)
+    check(len((parent.group_name or b"g")[1:]) < SPLITS_MAX, "this group cannot split")
+    # No valid origin extends that of `order`, or of a plain `hybrid` policy.
+    stem = parent.origin if parent.group_name else parent.origin + b"/g"
+    are_halves = [it.origin for it in halves] == [stem + b"0", stem + b"1"]
+    check(are_halves, "the next policies are not those of the group's two halves, in order")
+    rules, tenants = comments(parent.text, b"rules"), shard_rule(parent) or halves[0].tenant_rule
+    keeps_rules = len(rules) == 1 and rules != [b"1"] and all(
+        (comments(it.text, b"rules"), it.tenant_rule) == (rules, tenants) for it in halves
+    )
+    check(keeps_rules, "the halves must keep the group's tenant lines, and its rules of 2 or later")
+    check(have_distinct_keys(halves), "the halves share a key")
+
+
+def check_end(ended: Policy, condition: object, reason: str) -> None:
+    need(condition, CHAIN_INVALID, f"the end of epoch {ended.epoch} is invalid: {reason}")
 
 
 def membership_of(text: bytes) -> Optional[tuple[tuple[int, bytes, bytes, bytes], list[int]]]:
     """Parses the only `# quorate-membership/1 EPOCH KIND PREVIOUS CONFIG`, and its exempt ids."""
-    form = rb"1 (\S+) (next|recover) (\S+) (\S+)((?: r(?:0|[1-9][0-9]{0,4}))*)"
+    form = rb"1 (\S+) (next|recover|split) (\S+) (\S+)((?: r(?:0|[1-9][0-9]{0,4}))*)"
     line = re.fullmatch(form, b"\n".join(comments(text, b"membership")))
     if line is None:
         return None
