@@ -12,7 +12,7 @@ use quorate_proof::{
     is_sound_key, verify_stable,
 };
 use quorate_types::{
-    Committee, PublicKey, ReplicaId, Signature, StableCertificate, Wire as _,
+    Committee, PublicKey, ReplicaId, Signature, StableCertificate,
     bug::{Bug, seeded},
 };
 use sha2::{Digest as _, Sha256};
@@ -285,7 +285,7 @@ impl Verifier {
 
     fn certificate_fault(&self, claims: &[Claim]) -> Option<MessageFault> {
         let is_invalid = |claim: &Claim| match claim {
-            Claim::Stable(certificate) => !self.is_valid_certificate(certificate),
+            Claim::Stable(certificate) => self.check_certificate(certificate).is_err(),
             Claim::Ordered(record) => {
                 self.ordering.as_ref().is_none_or(|it| !record.is_valid(it, self))
             }
@@ -306,34 +306,29 @@ impl Verifier {
             _ => None,
         })
     }
-
-    /// Returns whether a certificate proves that its slot is stable.
-    fn is_valid_certificate(&self, certificate: &StableCertificate) -> bool {
-        let Scheme::Ed25519 { recent, .. } = &self.scheme else {
-            return self.check_certificate(certificate).is_ok();
-        };
-        let cache_key = fingerprint(b"quorate-mark-certificate/1", &[&certificate.to_wire()]);
-        if lock_recent(recent).contains(&cache_key) {
-            return true;
-        }
-        let valid = self.check_certificate(certificate).is_ok();
-        if valid {
-            lock_recent(recent).insert(cache_key);
-        }
-        valid
-    }
 }
 
 impl SignatureCheck for Verifier {
-    /// Checks a proof's cosignature or log signature strictly.
+    /// Checks a proof's cosignature or log signature strictly. Replicas' certificates for one head
+    /// have different signers, so the cache holds single signatures.
     fn check(&self, key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
-        match &self.scheme {
-            Scheme::Ed25519 { policy_keys, .. } => match policy_keys.get(&key.0) {
-                Some(known) => known.check(message, signature),
-                None => Strict.check(key, message, signature),
-            },
-            Scheme::Mac(keyring) => keyring.mac_by(key, message) == *signature,
+        let (policy_keys, recent) = match &self.scheme {
+            Scheme::Ed25519 { policy_keys, recent, .. } => (policy_keys, recent),
+            Scheme::Mac(keyring) => return keyring.mac_by(key, message) == *signature,
+        };
+        // The kind differs from that of votes, because ZIP-215 accepts more signatures.
+        let cache_key = fingerprint(b"quorate-mark-strict/1", &[&key.0, &signature.0, message]);
+        if lock_recent(recent).contains(&cache_key) {
+            return true;
         }
+        let is_valid = match policy_keys.get(&key.0) {
+            Some(known) => known.check(message, signature),
+            None => Strict.check(key, message, signature),
+        };
+        if is_valid {
+            lock_recent(recent).insert(cache_key);
+        }
+        is_valid
     }
 }
 

@@ -35,6 +35,7 @@
 //! clients' signatures. [`message`] defines what replicas send each other, and `quota` limits what
 //! a peer may request. The driver runs three protocols beside the replica: [`bodies`] transfers
 //! large bodies, [`checkpoints`] a program's files, and [`shares`] the common secret's parts.
+//! It compresses the largest messages by [`packing`].
 //! Rules that comments cite by name are in `docs/internals/rules.md`.
 
 mod assemble;
@@ -44,6 +45,7 @@ pub mod config;
 pub mod epochs;
 pub mod message;
 mod outcomes;
+pub mod packing;
 mod pipeline;
 pub mod port;
 mod quota;

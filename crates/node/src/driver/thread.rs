@@ -12,6 +12,7 @@ use crate::{
         outlet::{Action, Outlet},
     },
     inbox::{CometBftNotice, Inbox, Notice, PeerInput, PeerMessage, Round, Submit},
+    link::Links,
     peers::{carrier::BodyCarrier, sequencers::ServerFeed},
     status::NodeStatus,
 };
@@ -24,7 +25,7 @@ use quorate_protocol::{
     wire::Body,
 };
 use quorate_replica::{
-    Effect, Input, Recovered, Replica, Reply, Submission, Timer, reads::ReadInput,
+    Effect, Input, Recovered, Replica, Reply, Submission, Timer, packing, reads::ReadInput,
 };
 use quorate_rollup::base::server::ServerInput;
 use quorate_system::{clock::wall_clock, locked};
@@ -46,6 +47,7 @@ pub(crate) struct DriverParts {
     pub(crate) replica: Replica<Engine>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) carrier: Arc<BodyCarrier>,
+    pub(crate) links: Links,
     pub(crate) barrier: Barrier<Action, Outlet>,
     pub(crate) verifier: Verifier,
     pub(crate) domain: Domain,
@@ -344,7 +346,10 @@ impl Driver {
         };
         self.parts.filter.outgoing(to, message, &mut self.outgoing);
         for (to, message) in self.outgoing.drain(..) {
-            let bytes = self.parts.carrier.encode(&message);
+            let mut bytes = self.parts.carrier.encode(&message);
+            if packing::is_repetitive(&message) && self.parts.links.all_unpack() {
+                bytes = packing::pack(&bytes).map_or(bytes, Into::into);
+            }
             self.steps.push(Step::Release(Action::Send { to, bytes }));
         }
     }

@@ -244,6 +244,11 @@ impl Links {
         self.outgoing().all(|(_, it)| !it.lacks_reads.load(Relaxed))
     }
 
+    /// Whether all linked peers read packed frames. That came with changes of members.
+    pub(crate) fn all_unpack(&self) -> bool {
+        self.outgoing().all(|(_, it)| !it.up.load(Relaxed) || it.takes_approvals.load(Relaxed))
+    }
+
     /// Returns the peers that ran an earlier release when they were last linked.
     pub(crate) fn earlier_releases(&self) -> impl Iterator<Item = ReplicaId> {
         self.outgoing().filter(|(_, it)| it.needs_quoted_keys.load(Relaxed)).map(|(peer, _)| peer)

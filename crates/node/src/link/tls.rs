@@ -3,9 +3,10 @@
 //! There are no certificates, names or authorities: a replica's TLS key is its identity. The
 //! application protocol (ALPN, RFC 7301) begins with `quorate-replica/VERSION/CHAIN`, so a
 //! handshake between different chains or link versions fails before any message is read. Each side
-//! offers that name with five suffixes, in this order:
+//! offers that name with these suffixes, in this order:
 //!
 //! 1. `/reads/bare-keys/settings` is like the next one, and also announces messages about reads.
+//!    It comes first with `/members` before it, for changes of members and packed frames.
 //! 2. `/bare-keys/settings` is like the next one, and also announces that this replica orders
 //!    requests whose `Idempotency-Key` has no quotes.
 //! 3. With `/settings`, both sides first compare their settings ([`settings`]), including the
@@ -63,7 +64,7 @@ const SETTINGS: &str = "/settings";
 const BARE_KEYS: &str = "/bare-keys/settings";
 const READS: &str = "/reads/bare-keys/settings";
 
-/// The suffix of a release that also changes members.
+/// The suffix of a release that also changes members, and reads packed frames.
 const MEMBERS: &str = "/members/reads/bare-keys/settings";
 
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).

@@ -11,6 +11,7 @@ use crate::{
 };
 use bytes::Bytes;
 use quorate_config::FRAME_BYTES_MAX;
+use quorate_replica::packing::Packed;
 use quorate_types::{ReplicaId, Wire};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -42,6 +43,9 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
         {
             return Ok(());
         }
+        // A damaged frame stays packed, and so fails to decode.
+        let unpacked = Packed::parse(&bytes, FRAME_BYTES_MAX).and_then(Packed::unpack);
+        let bytes = unpacked.map_or(bytes, Bytes::from);
         let message = M::from_wire(&bytes, FRAME_BYTES_MAX).map_err(|error| {
             self.status.metrics.messages_malformed.inc();
             io::Error::new(io::ErrorKind::InvalidData, error.to_string())
@@ -74,7 +78,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_malformed_frame_closes_the_link_and_is_counted() {
-        let inbox = Arc::new(Inbox::<Slot>::new(2, 1));
+        let inbox = Arc::new(Inbox::<Vec<Slot>>::new(2, 1));
         let evidence = Evidence::open(Path::new("/nonexistent"));
         let (me, committee) = (ReplicaId(0), Committee::new(4, FaultModel::Bft).unwrap());
         let reach = Reachability::new(me, committee);
@@ -95,20 +99,28 @@ mod tests {
             secret: None,
             checkpoints: None,
         };
-        let wire = Slot(7).to_wire();
+        let slots: Vec<_> = (0..5_000).map(Slot).collect();
+        let wire = slots.to_wire();
+        let packed = quorate_replica::packing::pack(&wire).unwrap();
         let longer = [&wire[..], &[0]].concat();
-        let malformed =
-            [&wire[..wire.len() - 1], &longer, b"GET / HTTP/1.1\r\n\r\n", b"quorate-body/1 x"];
+        let malformed = [
+            &wire[..wire.len() - 1],
+            &longer,
+            &packed[..99],
+            b"GET / HTTP/1.1\r\n\r\n",
+            b"quorate-body/1 x",
+        ];
         for bytes in malformed {
             let received = peers.receive(ReplicaId(1), Bytes::copy_from_slice(bytes)).await;
             assert!(received.is_err(), "{bytes:?}");
         }
         assert_eq!(status.metrics.messages_malformed.get(), malformed.len() as u64);
         peers.receive(ReplicaId(1), wire.clone().into()).await.unwrap();
+        peers.receive(ReplicaId(1), packed.into()).await.unwrap();
         assert!(peers.receive(ReplicaId(2), wire.into()).await.is_err(), "an unknown peer");
         let mut round = Round::default();
         inbox.take(None, &mut round);
-        let received: Vec<_> = round.messages.iter().map(|arrived| arrived.message).collect();
-        assert_eq!(received, [Slot(7)], "only the message arrived");
+        let received: Vec<_> = round.messages.iter().map(|arrived| &arrived.message).collect();
+        assert_eq!(received, [&slots; 2], "only the messages arrived");
     }
 }

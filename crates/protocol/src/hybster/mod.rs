@@ -86,10 +86,10 @@ mod view_change;
 mod voting;
 
 pub use counter::TrustedCounter;
-pub use voting::{CounterVoting, VoteRoute};
+pub use voting::CounterVoting;
 
 use crate::{
-    ordering::{OrderingConfig, OrderingState, SlotEngine},
+    ordering::{OrderingConfig, OrderingState, SlotEngine, VoteRoute},
     wire::Command,
 };
 use quorate_crypto::VoteSigner;

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Accusation, To,
     ordering::{
-        Counted, Event, OrderingConfig, SlotState, SlotVotes, Step, ViewStart, Voting,
+        Counted, Event, OrderingConfig, SlotState, SlotVotes, Step, ViewStart, VoteRoute, Voting,
         ballots::{Ballots, count_vote, distinct_signers},
         collector,
     },
@@ -18,15 +18,6 @@ use quorate_crypto::counter::{
     CertifyRequest, CounterCertificate, CounterError, CounterOperation, CounterValue,
 };
 use quorate_types::{Committee, Digest, QueueUsage, ReplicaId, Signature, Slot, Tally, View};
-
-/// Where a backup sends its vote.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum VoteRoute {
-    /// To all replicas.
-    All,
-    /// To the primary, which sends a quorum of votes to all replicas. This is linear Hybster.
-    Collector,
-}
 
 /// Hybster's voting, in which a trusted counter certifies each vote.
 #[derive(Clone, Debug)]
@@ -158,6 +149,10 @@ impl Voting for CounterVoting {
 
     fn for_instance(&self, config: &OrderingConfig) -> Self {
         Self::new(config.committee, self.views.trusted, self.route)
+    }
+
+    fn route(&self) -> VoteRoute {
+        self.route
     }
 
     fn proves_decision(config: &OrderingConfig, _: Header, votes: &[Ballot]) -> bool {

@@ -26,6 +26,15 @@ use crate::wire::{Ballot, Collected, Command, Header};
 use quorate_types::ReplicaId;
 use std::time::Duration;
 
+/// Where a backup sends its vote.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum VoteRoute {
+    /// To all replicas.
+    All,
+    /// To the primary, which sends a quorum of votes to all replicas.
+    Collector,
+}
+
 /// 0 for the collector, and k for its k-th deputy.
 fn rank<C: Command, V: Voting>(state: &OrderingState<C, V>, replica: ReplicaId) -> usize {
     let n = state.config.committee.n();

@@ -12,7 +12,7 @@
 //! | `Decided{header, command, commits}` | anyone -> a lagging replica | its votes | on request | command + quorum |
 //! | `Status{view, stable, committed, stages, suspects}` | each -> all | no | every 200 ms while a slot is open, else every 1 s | 100 B |
 //! | `Fetch{slot, digest}`, `Payload` | a replica that lacks a command <-> others | no; the digest identifies it | a digest is known but its command is not | command |
-//! | `Stable(certificate)` | anyone -> a lagging replica | its cosignatures | a `Status` comes from below it | 1 kB |
+//! | `Stable(certificate)` | anyone -> a lagging replica | its cosignatures | a peer is stuck below it | 1 kB |
 //!
 //! # Invariants
 //!
@@ -43,7 +43,7 @@
 //! | `peers` | what peers reported, and their quotas |
 //! | `timeout`, `progress` | how long to wait for a primary; when to suspect it |
 //! | `status` | sending `Status`, and pulling missing decisions |
-//! | `retransmission` | sending a peer what it lacks |
+//! | `retransmission`, `repeats` | sending a peer what it lacks; when to repeat a vote |
 //! | `restart` | reading and rewriting records |
 //! | `bounds`, `invariants` | memory in use, with its bounds; the checks of the invariants above |
 //! | `ballots`, `view_changes` | for a `Voting`: counting votes and view-change messages |
@@ -61,6 +61,7 @@ pub mod evidence;
 mod invariants;
 mod peers;
 mod progress;
+mod repeats;
 mod restart;
 mod retransmission;
 mod signed_views;
@@ -74,6 +75,7 @@ mod voting;
 mod window;
 
 pub use bounds::VIEW_CHANGE_WINDOWS;
+pub use collector::VoteRoute;
 pub use config::OrderingConfig;
 pub use engine::SlotEngine;
 pub use slot::SlotState;

@@ -1,9 +1,12 @@
 //! Tracks what each peer last reported, and limits how much it can make this replica send.
 
-use super::{OrderingConfig, padding};
+use super::{OrderingConfig, padding, repeats::Repeats};
 use crate::wire::{Stage, Status};
 use quorate_types::{ReplicaId, Slot, Time, View};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// After this many view timeouts, replicas follow a peer that waits alone in a higher view.
 const ALONE_TIMEOUTS: u32 = 8;
@@ -27,13 +30,16 @@ pub(crate) struct Peers {
     resend_after: Duration,
     quota: u64,
     peers: BTreeMap<ReplicaId, Peer>,
+    /// These two summarise the last statuses, so that a status costs no scan of all peers.
+    suspecting: BTreeSet<ReplicaId>,
+    peers_by_committed: BTreeMap<Slot, usize>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Peer {
     heard_at: Time,
     view: View,
-    suspects: bool,
+
     /// The view that it waits for, if it has found that view's primary silent.
     skips: Option<View>,
     committed: Slot,
@@ -50,6 +56,7 @@ struct Peer {
     reached: Option<Slot>,
     reached_at: Time,
     view_resend: ViewResend,
+    repeats: Repeats,
     /// How many answers it may still cause in the interval that began at `quota_at`.
     quota: u64,
     quota_at: Option<Time>,
@@ -71,6 +78,8 @@ impl Peers {
             resend_after: config.resend_after(),
             quota: window.saturating_mul(QUOTA_WINDOWS),
             peers: BTreeMap::new(),
+            suspecting: BTreeSet::new(),
+            peers_by_committed: BTreeMap::new(),
         }
     }
 
@@ -82,9 +91,12 @@ impl Peers {
     pub(crate) fn record(&mut self, now: Time, from: ReplicaId, status: &Status, is_alone: bool) {
         let peer = self.peers.entry(from).or_default();
         peer.heard_at = now;
-        peer.suspects = status.suspects && status.active;
+        match status.suspects && status.active {
+            true => self.suspecting.insert(from),
+            false => self.suspecting.remove(&from),
+        };
         peer.skips = (status.suspects && !status.active).then_some(status.view);
-        peer.committed = status.committed;
+        let before = std::mem::replace(&mut peer.committed, status.committed);
         let proposed = status.stages.iter().rposition(|stage| *stage > Stage::Nothing);
         let proposed = proposed.map_or(0, |at| u64::try_from(at).unwrap_or(0).saturating_add(1));
         let reached = Slot(status.committed.0.saturating_add(proposed));
@@ -93,6 +105,29 @@ impl Peers {
         }
         peer.reached = peer.reached.max(Some(reached));
         self.note_view(now, from, status.view, is_alone);
+        if before != status.committed {
+            self.move_count(before, status.committed);
+        }
+    }
+
+    /// Slot 0 is not counted, because every peer begins there.
+    fn move_count(&mut self, from: Slot, to: Slot) {
+        if let Some(count @ 2..) = self.peers_by_committed.remove(&from) {
+            self.peers_by_committed.insert(from, count.saturating_sub(1));
+        }
+        if to > Slot(0) {
+            let count = self.peers_by_committed.entry(to).or_default();
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// The highest slot that any peer's last status reports as committed.
+    pub(super) fn highest_committed(&self) -> Slot {
+        self.peers_by_committed.last_key_value().map_or(Slot(0), |(slot, _)| *slot)
+    }
+
+    pub(super) fn repeats(&mut self, peer: ReplicaId) -> &mut Repeats {
+        &mut self.peers.entry(peer).or_default().repeats
     }
 
     /// The last slot that a peer has reported as committed.
@@ -119,7 +154,8 @@ impl Peers {
         view: View,
         period: Duration,
     ) -> impl Iterator<Item = ReplicaId> {
-        self.matching(move |it| it.suspects && it.view == view && now.since(it.heard_at) <= period)
+        let is_recent = move |it: &Peer| it.view == view && now.since(it.heard_at) <= period;
+        self.suspecting.iter().copied().filter(move |it| self.peers.get(it).is_some_and(is_recent))
     }
 
     /// The peers that want to skip this view.

@@ -1,6 +1,6 @@
 //! Sends a peer what its `Status` or `Fetch` shows it to lack. No other message is ever repeated.
 
-use super::{OrderingState, SlotVotes, Voting, status};
+use super::{OrderingState, SlotVotes, VoteRoute, Voting, repeats::Repeats, status};
 use crate::{
     To,
     wire::{Body, Command, Fetch, Payload, Stage, Status},
@@ -32,13 +32,48 @@ pub(super) fn on_status<C: Command, V: Voting>(
     let stable = state.window.known().slot.min(state.window.committed());
     let is_catching_up =
         is_remote && status.committed.0.saturating_add(REMOTE_PULL_SLOTS) < stable.0;
+    let mut missing = Vec::new();
+    let known = state.window.known();
+    if !is_busy && !is_far(state, status) && status.stable.max(status.committed) < known.slot {
+        missing.extend(known.certificate.clone().map(Body::Stable));
+    }
     if status.active && state.is_current(status.view) && !is_catching_up {
-        for body in missing_votes(state, voting, from, status) {
-            if state.may_answer(from) {
-                answer(state, from, body);
-            }
+        missing.extend(missing_votes(state, voting, from, status));
+    }
+    drop_early_repeats(state, voting.route(), from, status, &mut missing);
+    for body in missing {
+        if state.may_answer(from) {
+            answer(state, from, body);
         }
     }
+}
+
+/// Keeps votes and certificates only for a peer that is stuck (rule `repeat-when-stuck`).
+fn drop_early_repeats<C: Command, V: Voting>(
+    state: &mut OrderingState<C, V>,
+    route: VoteRoute,
+    from: ReplicaId,
+    status: &Status,
+    missing: &mut Vec<Body<C>>,
+) {
+    let must_wait = |body: &Body<C>| match body {
+        // A deputy gets these for the first time.
+        Body::Prepare(_) | Body::Commit(_) => route == VoteRoute::All,
+        Body::Stable(_) => true,
+        _ => false,
+    };
+    let longest = state.config.view_timeout.checked_div(2).unwrap_or_default();
+    let repeats = state.peers.repeats(from);
+    if !missing.iter().any(must_wait) {
+        *repeats = Repeats::default();
+    } else if !repeats.is_due(state.now, status, V::loss_after(&state.config, from), longest) {
+        missing.retain(|body| !must_wait(body));
+    }
+}
+
+/// Whether the peer's window is so far behind that it may soon stop voting.
+fn is_far<C: Command, V: Voting>(state: &OrderingState<C, V>, status: &Status) -> bool {
+    status.stable.0.saturating_add(state.window.size() / 2) < state.window.known().slot.0
 }
 
 /// Answers a request for a payload.
@@ -69,11 +104,7 @@ fn update_lagging_peer<C: Command, V: Voting>(
     status: &Status,
 ) {
     let needs_view = V::needs_view_messages(state, status);
-    // The certificate goes to a peer below its slot, or to one whose window is far behind.
-    let known = state.window.known();
-    let is_below = status.stable < known.slot && status.committed < known.slot;
-    let is_far = status.stable.0.saturating_add(state.window.size() / 2) < known.slot.0;
-    let certificate = known.certificate.clone().filter(|_| is_below || is_far);
+    let certificate = state.window.known().certificate.clone().filter(|_| is_far(state, status));
     let is_ahead = status.committed < state.window.committed() && !status.pull;
     let lags = needs_view || certificate.is_some() || is_ahead;
     if !lags || !state.peers.may_update(state.now, from) {

@@ -133,7 +133,7 @@ pub(super) fn is_state_lost<C: Command, V: Voting>(state: &OrderingState<C, V>) 
 
 fn lags<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
     let committed = state.window.committed();
-    committed < state.window.known().slot || state.peers.ahead_of(committed).next().is_some()
+    committed < state.window.known().slot || committed < state.peers.highest_committed()
 }
 
 /// Whether the votes that peers have decided on should have arrived by now. A lane is idle between

@@ -1,6 +1,6 @@
 //! The interface between a [`SlotEngine`](super::SlotEngine) and the rules by which replicas vote.
 
-use super::{OrderingConfig, OrderingState, SlotState};
+use super::{OrderingConfig, OrderingState, SlotState, VoteRoute};
 use crate::{
     Accusation, Stable, To, Verdict,
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, Vote},
@@ -38,6 +38,11 @@ pub trait Voting: Clone + Debug {
     fn for_instance(&self, config: &OrderingConfig) -> Self;
 
     // Recipients and quorums.
+
+    /// Where a backup sends its votes.
+    fn route(&self) -> VoteRoute {
+        VoteRoute::All
+    }
 
     /// The recipients of a `Status`, and of the evidence against an equivocating primary.
     fn broadcast(_config: &OrderingConfig) -> To {

@@ -342,7 +342,7 @@ impl<'a> Fleet<'a> {
     }
 
     fn send_message(&mut self, from: usize, to: &To, message: &Arc<PeerMessage>) {
-        let (bytes, kind) = (charge::length(message), describe(message).kind);
+        let (bytes, kind) = (charge::packed_length(message), describe(message).kind);
         if let Some(Incident::Withholds(kinds)) = self.machines[from].incident
             && kinds.split(' ').any(|it| it == kind)
         {

@@ -169,3 +169,11 @@ fn a_stalled_ring_group_asks_the_ordering_group_ever_more_rarely() {
     let in_second_minute = [0, 1, 2].map(|it| questions(it, 120) - questions(it, 60));
     assert!(in_second_minute.iter().all(|it| (1..=10).contains(it)), "{in_second_minute:?}");
 }
+
+#[test]
+fn a_large_cluster_repeats_few_votes_on_full_links() {
+    let wan = Wan::even(vec![4, 3, 3, 3, 3], Duration::from_millis(50), 2_500_000);
+    let config = FleetConfig::in_sites(EngineKind::Pbft, wan);
+    let load = FleetConfig { clients: 600, requests: 2_400, ..config }.run().unwrap();
+    assert!(load.requests_per_s() > 180.0, "{}: {:?}", load.requests_per_s(), load.wan_bytes);
+}

@@ -9,10 +9,10 @@ use crate::world::{
 use quorate_crypto::{Claim, Claims, Domain};
 use quorate_protocol::wire::{Body, RingRequest};
 use quorate_replica::{
-    Message,
+    Message, packing,
     reads::{ReadMessage, ReadReply},
 };
-use quorate_types::{ReplicaId, Request};
+use quorate_types::{ReplicaId, Request, Wire};
 
 /// Returns the work to decode a message and, if the replica wants it, to verify its new signatures.
 pub(crate) fn receive(
@@ -129,4 +129,10 @@ pub(crate) fn add_action(me: ReplicaId, add_action: &Action, work: &mut Work) {
 /// Returns a message's length on the wire, in bytes, without encoding it.
 pub(crate) fn length(message: &PeerMessage) -> u64 {
     borsh::object_length(message).map_or(0, |length| length as u64)
+}
+
+/// Returns the length with which a node sends a message.
+pub(crate) fn packed_length(message: &PeerMessage) -> u64 {
+    let packed = packing::is_repetitive(message).then(|| packing::pack(&message.to_wire()));
+    packed.flatten().map_or_else(|| length(message), |it| it.len() as u64)
 }

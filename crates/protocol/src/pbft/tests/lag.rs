@@ -22,9 +22,15 @@ fn votes_are_sent_again_to_a_peer_that_lacks_them_but_not_while_in_transit() {
         "a vote that was just sent is not repeated"
     );
     rig.pass(LATER);
-    assert_eq!(summary(&rig.receive(3, says(&rig, Stage::Proposed))), "Prepare(1) Commit(1)");
-    assert_eq!(summary(&rig.receive(3, says(&rig, Stage::Prepared))), "Commit(1)");
-    assert_eq!(summary(&rig.receive(3, says(&rig, Stage::Decided))), "");
+    for (stage, expected) in [
+        (Stage::Proposed, "Prepare(1) Commit(1)"),
+        (Stage::Prepared, "Commit(1)"),
+        (Stage::Decided, ""),
+    ] {
+        assert_eq!(summary(&rig.receive(3, says(&rig, stage))), "");
+        rig.pass(LATER * 2);
+        assert_eq!(summary(&rig.receive(3, says(&rig, stage))), expected);
+    }
 }
 
 #[test]
@@ -43,7 +49,7 @@ fn a_primary_repeats_its_proposals_and_backups_take_turns() {
         summary(&rig.receive(3, Body::Status(status)))
     });
     let rounds: Vec<String> = rounds.collect();
-    assert_eq!(rounds, ["Prepare(1)", "Prepare(1)", "Prepare(1)", "PrePrepare(1) Prepare(1)"]);
+    assert_eq!(rounds, ["", "", "", "PrePrepare(1)"]);
 }
 
 #[test]
@@ -155,7 +161,10 @@ fn a_peer_below_the_stable_slot_gets_its_proof() {
     }
     rig.handle(Input::Stable(stable(3)));
     let effects = rig.receive(2, Body::Status(status(&rig, 1, &[])));
-    assert_eq!(summary(&effects), "Stable(3) Status");
+    assert_eq!(summary(&effects), "Status");
+    rig.pass(LATER);
+    let effects = rig.receive(2, Body::Status(status(&rig, 1, &[])));
+    assert_eq!(summary(&effects), "Status Stable(3)");
     let level = Status { stable: Slot(3), ..status(&rig, 3, &[]) };
     assert_eq!(summary(&rig.receive(3, Body::Status(level))), "");
 }
@@ -249,4 +258,20 @@ fn nobody_commits_more_than_three_windows_beyond_what_it_knows_to_be_certified()
         rig.receive(2, Body::Decided(rig.decided(0, slot, slot)));
     }
     assert_eq!(rig.engine.committed(), Slot(44));
+}
+
+#[test]
+fn votes_are_repeated_ever_more_rarely_and_only_to_a_peer_that_is_stuck() {
+    let mut rig = Rig::new(4, 1);
+    rig.accept(0, 1, 5);
+    let mut is_repeated = |stage| {
+        rig.pass(Duration::from_millis(100));
+        let status = Status { stages: vec![stage], ..rig.status() };
+        summary(&rig.receive(2, Body::Status(status))).contains("Prepare(1)")
+    };
+    assert!(!is_repeated(Stage::Nothing) && !is_repeated(Stage::Proposed), "the peer moves");
+    let repeats: Vec<_> = (1..=17).filter(|_| is_repeated(Stage::Proposed)).collect();
+    assert_eq!(repeats, [1, 3, 7, 12, 17]);
+    let after_reset = [Stage::Decided, Stage::Proposed, Stage::Proposed].map(is_repeated);
+    assert_eq!(after_reset, [false, false, true]);
 }
