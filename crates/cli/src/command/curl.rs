@@ -167,7 +167,7 @@ impl Curl {
         if failure.code == "policy-fork" {
             failure.exit = Exit::NotVerified;
         }
-        if is_write && was_sent {
+        if is_write && was_sent && failure.code != "key-too-short" {
             let retry = format!("to repeat this write safely, add -H 'Idempotency-Key: {key}'");
             failure.hint = Some(failure.hint.map_or(retry.clone(), |it| format!("{it}; {retry}")));
         }

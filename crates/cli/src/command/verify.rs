@@ -120,7 +120,7 @@ impl Verify {
         let received = parse_response(&saved_response.bytes, &sent.method);
         let mut received = received.map_err(|error| malformed(saved_response, error))?;
         if let Some(url) = &self.refresh {
-            refresh::replace_proof(tree, &mut received, url, &self.cacert.authorities())?;
+            refresh::replace_proof(tree, &sent, &mut received, url, &self.cacert.authorities())?;
         }
         let chain = tree.for_request(&sent);
         let policy = if self.refresh.is_some() {

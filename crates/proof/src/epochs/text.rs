@@ -152,7 +152,7 @@ impl PolicyTree {
             let rebuild = |known: &PolicyChain| {
                 let mut chain = known.through(known.beginning_of(replaced)?);
                 chain.merge(chain.parse_sequel(text, check).ok()?.chains.first()?).ok()?;
-                push(&chain)
+                known.turned_to(&push(&chain)?, proof.certificate.record.epoch)
             };
             if self.adopt(&proof, |known| push(known).or_else(|| rebuild(known))) {
                 result = extend(self, replaced);

@@ -3,11 +3,15 @@
 use crate::{Failure, arguments::parse_url, policies, runtime::block_on};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Authorities;
-use quorate_proof::{PolicyTree, ReceivedResponse, read::has_read_proof, receipt::final_receipt};
+use quorate_proof::{
+    GroupOrigin, PolicyTree, ReceivedResponse, SentRequest, read::has_read_proof,
+    receipt::final_receipt,
+};
 
 /// Extends the chain, and gives the response the gateway's proof, which is not verified yet.
 pub(super) fn replace_proof(
     chain: &mut PolicyTree,
+    request: &SentRequest,
     response: &mut ReceivedResponse,
     url: &str,
     authorities: &Authorities,
@@ -24,6 +28,14 @@ pub(super) fn replace_proof(
         policies::follow(chain, &endpoint, authorities).await?;
         policies::fetch_proof(&endpoint, authorities, index).await
     })??;
+    // Both halves of a split have the old entries, but only the owner's head counts.
+    let owner = chain.for_request(request).group();
+    let signer = proof.lines().find_map(GroupOrigin::parse).map(|it| it.group);
+    if let Some(other) = signer.filter(|it| !it.overlaps(owner)) {
+        let message = format!("{url} serves {other}, but the request's tenant belongs to {owner}");
+        return Err(Failure::usage("arguments", message)
+            .hint(format!("give --refresh a gateway of {owner}")));
+    }
     let (name, text) = match receipt {
         Some(mut receipt) => {
             receipt.batch.proof = proof;
