@@ -477,6 +477,8 @@ stage_engines() {
 dqpbft swarm 200
 dqpbft copies 100
 dqpbft leaders 100
+linear-pbft swarm 100
+linear-dqpbft swarm 100
 hybster swarm 200
 dqhybster swarm 60
 linear-hybster swarm 60

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The help of `--engine`, without the default.
 pub(crate) const ENGINE_HELP: &str = "The ordering engine: pbft; dqpbft, in which every replica \
-    proposes; steward, for sites that are far apart; or cometbft, which runs as a separate program \
+    proposes; linear-pbft or linear-dqpbft, which send fewer votes among many replicas; \
+    steward, for sites that are far apart; or cometbft, which runs as a separate program \
     next to each replica. With trusted counters and 2f+1 replicas: hybster, dqhybster, and for \
     many replicas linear-hybster, destiny. With groups of 2f+1 and one ordering group: ring";
 

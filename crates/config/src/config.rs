@@ -109,7 +109,8 @@ pub struct ConfigFile {
     /// Only in a sequencer's file: whether responses wait until both sequencers have synced their
     /// disks. Otherwise a request can be lost if both lose power.
     pub synced: Option<bool>,
-    /// `pbft`, or `dqpbft`, in which every replica proposes. With [trusted
+    /// `pbft`, or `dqpbft`, in which every replica proposes. `linear-pbft` and `linear-dqpbft` are
+    /// their variants for [large clusters](../operate/large.md). With [trusted
     /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
     /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
     /// beside each replica, 100 ports above `listen.replica`. `steward` divides the replicas into

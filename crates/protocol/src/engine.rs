@@ -25,9 +25,9 @@ pub type DqHybster = Dqbft<CounterVoting>;
 /// The engine of one replica.
 #[derive(Debug)]
 pub enum Engine {
-    /// `pbft`: one replica proposes.
+    /// `pbft` and `linear-pbft`: one replica proposes.
     Pbft(Box<Pbft<Batch>>),
-    /// `dqpbft`: every replica proposes.
+    /// `dqpbft` and `linear-dqpbft`: every replica proposes.
     DqPbft(Box<DqPbft>),
     /// `hybster` and `linear-hybster`: one replica proposes, and trusted counters certify votes.
     Hybster(Box<Hybster<Batch>>),
@@ -81,11 +81,15 @@ pub enum EngineKind {
     Steward,
     /// See [`Engine::Ring`].
     Ring,
+    /// `pbft` with a collector of votes.
+    LinearPbft,
+    /// `dqpbft` with a collector of votes.
+    LinearDqPbft,
 }
 
 impl EngineKind {
     /// All engines.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Pbft,
         Self::DqPbft,
         Self::Hybster,
@@ -95,10 +99,12 @@ impl EngineKind {
         Self::CometBft,
         Self::Steward,
         Self::Ring,
+        Self::LinearPbft,
+        Self::LinearDqPbft,
     ];
 
     /// The engines that need no external program. The simulator runs these.
-    pub const SIMULATED: [Self; 8] = [
+    pub const SIMULATED: [Self; 10] = [
         Self::Pbft,
         Self::DqPbft,
         Self::Hybster,
@@ -107,6 +113,8 @@ impl EngineKind {
         Self::Destiny,
         Self::Steward,
         Self::Ring,
+        Self::LinearPbft,
+        Self::LinearDqPbft,
     ];
 
     /// The engine's name in a configuration.
@@ -122,13 +130,15 @@ impl EngineKind {
             Self::CometBft => "cometbft",
             Self::Steward => "steward",
             Self::Ring => "ring",
+            Self::LinearPbft => "linear-pbft",
+            Self::LinearDqPbft => "linear-dqpbft",
         }
     }
 
     /// Whether every replica proposes, in a lane of its own.
     #[must_use]
     pub fn has_lanes(self) -> bool {
-        matches!(self, Self::DqPbft | Self::DqHybster | Self::Destiny)
+        matches!(self, Self::DqPbft | Self::LinearDqPbft | Self::DqHybster | Self::Destiny)
     }
 
     /// Whether every replica has a trusted counter.
@@ -147,7 +157,7 @@ impl EngineKind {
     #[must_use]
     pub fn is_linear(self) -> bool {
         match self {
-            Self::LinearHybster | Self::Destiny => true,
+            Self::LinearPbft | Self::LinearDqPbft | Self::LinearHybster | Self::Destiny => true,
             Self::Pbft
             | Self::DqPbft
             | Self::Hybster
@@ -175,7 +185,12 @@ impl EngineKind {
     #[must_use]
     pub fn fault_model(self) -> FaultModel {
         match self {
-            Self::Pbft | Self::DqPbft | Self::CometBft | Self::Steward => FaultModel::Bft,
+            Self::Pbft
+            | Self::DqPbft
+            | Self::LinearPbft
+            | Self::LinearDqPbft
+            | Self::CometBft
+            | Self::Steward => FaultModel::Bft,
             Self::Hybster | Self::DqHybster | Self::LinearHybster | Self::Destiny | Self::Ring => {
                 FaultModel::Hybrid
             }
@@ -209,10 +224,14 @@ impl Engine {
         let OrderingConfig { me, committee, window, .. } = order;
         let route = if kind.is_linear() { VoteRoute::Collector } else { VoteRoute::All };
         Some(match kind {
-            EngineKind::Pbft => Self::Pbft(Pbft::new(order, key).into()),
+            EngineKind::Pbft | EngineKind::LinearPbft => {
+                Self::Pbft(Pbft::with_route(order, key, route).into())
+            }
             EngineKind::Steward => Self::Steward(Steward::new(order, key).into()),
             EngineKind::Ring => Self::Ring(Ring::new(order, key).into()),
-            EngineKind::DqPbft => Self::DqPbft(Dqbft::new(lanes, Pbft::new(order, key)).into()),
+            EngineKind::DqPbft | EngineKind::LinearDqPbft => {
+                Self::DqPbft(Dqbft::new(lanes, Pbft::with_route(order, key, route)).into())
+            }
             EngineKind::Hybster | EngineKind::LinearHybster => {
                 Self::Hybster(Hybster::new(order, key, counter?, route).into())
             }

@@ -130,6 +130,10 @@ bugs! {
     StableTooEarly = "stable-too-early",
     /// A replica accepts a collector's proof without verifying it.
     ExecProofUnchecked = "exec-proof-unchecked",
+    /// A replica commits on a collector's prepared certificate that has no quorum.
+    ShortPreparesCount = "short-prepares-count",
+    /// A replica commits on a collector's certificate for a proposal that it has not accepted.
+    CommitsUnacceptedHeader = "commits-unaccepted-header",
     /// A retry is answered with an entry that is not certified yet.
     AnswersUncertified = "answers-uncertified",
     /// A snapshot holds an empty replay table.
@@ -243,16 +247,16 @@ bugs! {
     ExecutesPastEnd = "executes-past-end",
     /// A group goes on executing after the slot that splits it.
 ParentOutlivesSplit = "parent-outlives-split",
-/// The halves of a group start from its first state instead of the certified one.
-HalfStartsEarlier = "half-starts-earlier",
-/// The halves of a group start with an empty replay table.
-HalfForgetsRequests = "half-forgets-requests",
-/// The ordering group takes the polls of an epoch that has ended.
-EndedEpochPolls = "ended-epoch-polls",
-/// The ordering group takes the epoch proof of a group that it has closed.
-ClosedGroupSplits = "closed-group-splits",
-/// A client keeps a lost group's last epochs, although the ordering group has replaced it.
-RivalOutlivesReplacement = "rival-outlives-replacement",
+    /// The halves of a group start from its first state instead of the certified one.
+    HalfStartsEarlier = "half-starts-earlier",
+    /// The halves of a group start with an empty replay table.
+    HalfForgetsRequests = "half-forgets-requests",
+    /// The ordering group takes the polls of an epoch that has ended.
+    EndedEpochPolls = "ended-epoch-polls",
+    /// The ordering group takes the epoch proof of a group that it has closed.
+    ClosedGroupSplits = "closed-group-splits",
+    /// A client keeps a lost group's last epochs, although the ordering group has replaced it.
+    RivalOutlivesReplacement = "rival-outlives-replacement",
 /// A replica cosigns the end slot, and leaves the epoch, without syncing its log.
     EndNotSynced = "end-not-synced",
     /// A replica stops its engine as soon as it has executed the end slot.

@@ -59,8 +59,8 @@ impl SimCommand {
 struct Engine {
     /// The ordering engine: pbft, or dqpbft, in which every replica proposes. With trusted
     /// counters, 2f+1 replicas are enough: hybster or dqhybster, and for large clusters
-    /// linear-hybster or destiny. For sites: steward [default: pbft; dqpbft in scenarios about
-    /// lanes]
+    /// linear-hybster or destiny. Without counters, for large clusters: linear-pbft or
+    /// linear-dqpbft. For sites: steward [default: pbft; dqpbft in scenarios about lanes]
     #[arg(long, value_name = "E")]
     engine: Option<String>,
 }

@@ -53,18 +53,23 @@ pub(crate) fn resend_delay<C: Command, V: Voting>(
     config.loss_after().saturating_add(config.resend_after().saturating_mul(turns)).min(latest)
 }
 
-/// The certificate to send for a new decision, if this replica is the collector or one of its first
-/// f deputies.
+/// Whether this replica is the collector or one of its first f deputies.
+pub(crate) fn collects<C: Command, V: Voting>(state: &OrderingState<C, V>) -> bool {
+    let committee = state.config.committee;
+    // With a quorum of two, the proposal and a backup's own vote already decide.
+    state.leads() || committee.quorum() > 2 && rank(state, state.config.me) <= committee.f()
+}
+
+/// The certificate to send for a new decision, if this replica [`collects`].
 pub(crate) fn certificate<C: Command, V: Voting>(
     state: &OrderingState<C, V>,
     header: Header,
     votes: &[Ballot],
 ) -> Option<Collected> {
     let committee = state.config.committee;
-    // With a quorum of two, the proposal and a backup's own vote already decide.
-    let is_deputy = committee.quorum() > 2 && rank(state, state.config.me) <= committee.f();
+
     let votes = votes.iter().take(committee.quorum()).map(|it| (it.signer, it.signature));
-    (state.leads() || is_deputy).then(|| Collected { header, votes: votes.collect() })
+    collects(state).then(|| Collected { header, votes: votes.collect() })
 }
 
 pub(crate) fn wants<C: Command, V: Voting>(

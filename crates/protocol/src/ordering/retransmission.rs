@@ -59,7 +59,7 @@ fn drop_early_repeats<C: Command, V: Voting>(
     let must_wait = |body: &Body<C>| match body {
         // A deputy gets these for the first time.
         Body::Prepare(_) | Body::Commit(_) => route == VoteRoute::All,
-        Body::Stable(_) => true,
+        Body::Prepares(_) | Body::Stable(_) => true,
         _ => false,
     };
     let longest = state.config.view_timeout.checked_div(2).unwrap_or_default();

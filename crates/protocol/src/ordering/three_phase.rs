@@ -35,7 +35,7 @@ pub(crate) struct ThreePhase {
     /// The signers whose view-change messages start a view.
     pub(crate) view_change_quorum: QuorumTest,
     /// The recipients of this replica's vote in a phase.
-    pub(crate) recipients: fn(&OrderingConfig, Phase) -> To,
+    pub(crate) recipients: fn(&OrderingConfig, View, Phase) -> To,
 }
 
 /// The votes on one slot in one view.
@@ -44,11 +44,17 @@ pub struct PhaseVotes {
     /// The backups' `Prepare` messages, and the primary's `PrePrepare`.
     pub(crate) prepares: Ballots,
     pub(crate) commits: Ballots,
+    /// A collector's valid certificate, while this replica cannot commit on it.
+    pub(crate) collected: Option<Box<Prepared>>,
 }
 
 impl SlotVotes for PhaseVotes {
     fn new(committee: Committee) -> Self {
-        Self { prepares: Ballots::new(committee), commits: Ballots::new(committee) }
+        Self {
+            prepares: Ballots::new(committee),
+            commits: Ballots::new(committee),
+            collected: None,
+        }
     }
 
     fn count_proposal(&mut self, _me: ReplicaId, proposal: &Vote) -> Counted {
@@ -66,10 +72,14 @@ impl SlotVotes for PhaseVotes {
     fn proves_proposal(&self) -> bool {
         self.prepares.find(Tally::has_correct_in_any_site).is_some()
             || self.commits.find(Tally::has_correct_in_any_site).is_some()
+            || self.collected.is_some()
     }
 
     fn vote_count(&self) -> usize {
-        self.prepares.vote_count().saturating_add(self.commits.vote_count())
+        self.prepares
+            .vote_count()
+            .saturating_add(self.commits.vote_count())
+            .max(self.collected.is_some().into())
     }
 }
 
@@ -90,12 +100,15 @@ impl ThreePhase {
         let header = proposal.vote.header;
         state.persist_proposal(proposal.clone());
         if state.leads() {
-            let to = (self.recipients)(&state.config, Phase::PrePrepare);
+            let to = (self.recipients)(&state.config, state.view, Phase::PrePrepare);
             state.send(to, Body::PrePrepare(proposal));
         } else if state.judges(state.config.me) {
             let vote = sign(state, Phase::Prepare, header);
             state.slot(number).votes.prepares.count(&vote);
-            state.send((self.recipients)(&state.config, Phase::Prepare), Body::Prepare(vote));
+            state.send(
+                (self.recipients)(&state.config, state.view, Phase::Prepare),
+                Body::Prepare(vote),
+            );
             for vote in state.slot(number).votes.prepares.against(header) {
                 show_proposal(state, vote);
             }
@@ -141,18 +154,9 @@ impl ThreePhase {
         state: &OrderingState<C, V>,
         number: Slot,
     ) -> Option<Prepared> {
-        if !state.active || !state.window.is_open(number) {
-            return None;
-        }
-        let (view, slot) = (state.view, state.slots.get(&number)?);
-        let Some(Proposal { vote, judgement: Judgement::Accepted }) = slot.proposal else {
-            return None;
-        };
-        let (header, prepares) = (vote.header, &slot.votes.prepares);
-        if slot.is_decided_in(view)
-            || slot.is_prepared_in(view)
-            || !prepares.passes(&header.digest, |it| (self.prepare_quorum)(view, it))
-        {
+        let vote = proposal_to_commit(state, number)?;
+        let (header, prepares) = (vote.header, &state.slots.get(&number)?.votes.prepares);
+        if !prepares.passes(&header.digest, |it| (self.prepare_quorum)(state.view, it)) {
             return None;
         }
         Some(Prepared {
@@ -176,7 +180,10 @@ impl ThreePhase {
         }
         let commit = sign(state, Phase::Commit, header);
         state.slot(number).votes.commits.count(&commit);
-        state.send((self.recipients)(&state.config, Phase::Commit), Body::Commit(commit));
+        state.send(
+            (self.recipients)(&state.config, state.view, Phase::Commit),
+            Body::Commit(commit),
+        );
         self.try_decide(state, number)
     }
 
@@ -216,7 +223,7 @@ impl ThreePhase {
     }
 
     /// Whether a certificate has the primary's proposal and enough votes of distinct backups.
-    fn proves_prepared(&self, committee: Committee, prepared: &Prepared) -> bool {
+    pub(crate) fn proves_prepared(&self, committee: Committee, prepared: &Prepared) -> bool {
         let (view, votes) = (prepared.header.view, [&prepared.proposal].into_iter());
         let signers = distinct_signers(committee, votes.chain(&prepared.prepares));
         prepared.proposal.signer == committee.primary(view)
@@ -257,6 +264,16 @@ impl ThreePhase {
             })
             && (self.view_change_quorum)(message.view, &signers)
     }
+}
+
+/// Returns the slot's accepted proposal, if a commit vote for it lacks only a certificate.
+pub(crate) fn proposal_to_commit<C: Command, V: Voting>(
+    state: &OrderingState<C, V>,
+    number: Slot,
+) -> Option<Vote> {
+    let slot = state.slots.get(&number).filter(|_| state.active && state.window.is_open(number))?;
+    let proposal = slot.proposal.filter(|it| it.judgement == Judgement::Accepted)?;
+    (!slot.is_decided_in(state.view) && !slot.is_prepared_in(state.view)).then_some(proposal.vote)
 }
 
 /// Signs a vote of this replica.

@@ -76,10 +76,12 @@
 //! | file | holds |
 //! |---|---|
 //! | `voting` | [`PbftVoting`]: the quorums, and the steps of the view change |
+//! | `linear` | the same phases through a collector |
 //! | [`evidence`] | what convicts a replica, and how a third party checks it |
 //!
 //! The files `testdata/*.txt` show what replicas do, message by message.
 
+mod linear;
 #[cfg(test)]
 pub(crate) mod tests;
 mod voting;
@@ -90,7 +92,7 @@ pub use voting::PbftVoting;
 
 use crate::{
     adversary::Equivocates,
-    ordering::{OrderingConfig, SlotEngine, three_phase},
+    ordering::{OrderingConfig, SlotEngine, VoteRoute, three_phase},
     wire::{Command, Message},
 };
 use quorate_crypto::VoteSigner;
@@ -102,7 +104,13 @@ impl<C: Command> Pbft<C> {
     /// An engine that waits for [`Input::Start`](crate::Input::Start).
     #[must_use]
     pub fn new(config: OrderingConfig, key: VoteSigner) -> Self {
-        let voting = PbftVoting::new(config.committee);
+        Self::with_route(config, key, VoteRoute::All)
+    }
+
+    /// Likewise, with a choice of where votes go.
+    #[must_use]
+    pub fn with_route(config: OrderingConfig, key: VoteSigner, route: VoteRoute) -> Self {
+        let voting = PbftVoting::new(config.committee, route);
         Self::with_voting(config, key, voting)
     }
 }

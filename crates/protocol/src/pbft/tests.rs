@@ -26,6 +26,7 @@ use std::{
 mod behaviours;
 mod change;
 mod lag;
+mod linear;
 mod model;
 mod normal;
 mod rig;
@@ -62,6 +63,7 @@ pub(crate) struct MacCluster {
     pub(crate) committee: Committee,
     pub(super) instance: u32,
     pub(super) window: u64,
+    route: VoteRoute,
     pub(super) domain: Domain,
     keyring: MacKeyring,
     verifier: Arc<Verifier>,
@@ -75,7 +77,11 @@ impl MacCluster {
         let policy = keyring.policy(&origin, committee).unwrap();
         let verifier = Arc::new(Verifier::mac(committee, keyring, policy));
         let domain = Domain::new(&origin.to_string());
-        Self { committee, instance: 0, window: 8, domain, keyring, verifier }
+        Self { committee, instance: 0, window: 8, route: VoteRoute::All, domain, keyring, verifier }
+    }
+
+    fn linear(self) -> Self {
+        Self { route: VoteRoute::Collector, ..self }
     }
 
     pub(crate) fn key(&self, replica: ReplicaId) -> VoteSigner {
@@ -101,7 +107,7 @@ impl MacCluster {
     }
 
     pub(super) fn pbft(&self, me: ReplicaId) -> Pbft<TestCommand> {
-        Pbft::new(self.config(me), self.key(me))
+        Pbft::with_route(self.config(me), self.key(me), self.route)
     }
 
     pub(super) fn holds(&self, claims: &[Claim]) -> bool {
@@ -169,6 +175,8 @@ impl Subject for MacCluster {
             Body::Fetch(_) => "Fetch",
             Body::Payload(_) => "Payload",
             Body::Stable(_) => "Stable",
+            Body::Prepares(_) => "Prepares",
+            Body::Collected(_) => "Collected",
             _ => "with a counter",
         }
     }

@@ -1,35 +1,51 @@
 //! PBFT's quorums, and the steps of its view change (sections 4.4 and 4.5.2 of the paper).
 
-use super::evidence;
+use super::{
+    evidence,
+    linear::{self, LINEAR_PHASES},
+};
 use crate::{
     Accusation, To,
     ordering::{
-        Event, OrderingConfig, OrderingState, SignedViews, SlotState, Step, ViewStart, Voting,
+        Event, OrderingConfig, OrderingState, SignedViews, SlotState, Step, ViewStart, VoteRoute,
+        Voting, collector,
         three_phase::{self, PhaseVotes, ThreePhase},
     },
     wire::{Ballot, Body, Command, Header, Phase, Record, Stage, Status, ViewChange, Vote},
 };
 use quorate_types::{Committee, QueueUsage, ReplicaId, Slot, Tally, View};
 
-type State<C> = OrderingState<C, PbftVoting>;
+pub(super) type State<C> = OrderingState<C, PbftVoting>;
 
 /// Every step takes a quorum, and every vote goes to all replicas.
 pub(super) const PHASES: ThreePhase = ThreePhase {
     prepare_quorum: |_, signers| signers.is_quorum(),
     commit_quorum: |_, signers| signers.is_quorum(),
     view_change_quorum: |_, signers| signers.is_quorum(),
-    recipients: |_, _| To::All,
+    recipients: |_, _, _| To::All,
 };
 
 /// PBFT's voting. Its state is that of the view change; the votes are in the slots.
 #[derive(Clone, Debug)]
 pub struct PbftVoting {
     pub(super) views: SignedViews,
+    route: VoteRoute,
 }
 
 impl PbftVoting {
-    pub(super) fn new(committee: Committee) -> Self {
-        Self { views: SignedViews::new(committee) }
+    pub(super) fn new(committee: Committee, route: VoteRoute) -> Self {
+        Self { views: SignedViews::new(committee), route }
+    }
+
+    fn is_linear(&self) -> bool {
+        self.route == VoteRoute::Collector
+    }
+
+    fn try_commit<C: Command>(&self, state: &mut State<C>, slot: Slot) -> Option<Step> {
+        match self.route {
+            VoteRoute::All => PHASES.try_commit(state, slot),
+            VoteRoute::Collector => linear::try_commit(state, slot),
+        }
     }
 
     fn on_view_change<C: Command>(
@@ -60,7 +76,11 @@ impl Voting for PbftVoting {
     const SURVIVES_DISK_LOSS: bool = false;
 
     fn for_instance(&self, config: &OrderingConfig) -> Self {
-        Self::new(config.committee)
+        Self::new(config.committee, self.route)
+    }
+
+    fn route(&self) -> VoteRoute {
+        self.route
     }
 
     fn proves_decision(config: &OrderingConfig, header: Header, votes: &[Ballot]) -> bool {
@@ -76,13 +96,16 @@ impl Voting for PbftVoting {
     }
 
     fn vote<C: Command>(&mut self, state: &mut State<C>, slot: Slot) -> Option<Step> {
-        PHASES.vote(state, slot).then(|| PHASES.try_commit(state, slot))?
+        let phases = if self.is_linear() { &LINEAR_PHASES } else { &PHASES };
+        phases.vote(state, slot).then(|| self.try_commit(state, slot))?
     }
 
     fn wants<C: Command>(&self, state: &State<C>, body: &Body<C>) -> bool {
         match body {
             Body::Prepare(vote) => three_phase::wants_prepare(state, vote),
             Body::Commit(vote) => PHASES.wants_commit(state, vote),
+            Body::Prepares(it) => self.is_linear() && linear::wants_prepares(state, it),
+            Body::Collected(it) => self.is_linear() && collector::wants(state, it),
             _ => self.views.wants(&PHASES, state, body),
         }
     }
@@ -90,14 +113,19 @@ impl Voting for PbftVoting {
     fn on_message<C: Command>(
         &mut self,
         state: &mut State<C>,
-        _via: ReplicaId,
+        via: ReplicaId,
         body: Body<C>,
     ) -> Option<Step> {
         match body {
             // Section 4.2.
             Body::Prepare(vote) => three_phase::count_prepare(state, vote)
-                .then(|| PHASES.try_commit(state, vote.header.slot))?,
+                .then(|| self.try_commit(state, vote.header.slot))?,
+            Body::Commit(vote) if self.is_linear() => {
+                PHASES.on_commit(state, vote).inspect(|step| linear::announce(state, step))
+            }
             Body::Commit(vote) => PHASES.on_commit(state, vote),
+            Body::Prepares(it) if self.is_linear() => linear::on_prepares(state, it),
+            Body::Collected(it) if self.is_linear() => collector::on_collected(state, via, &it),
             // Section 4.4.
             Body::ViewChange(message) => self.on_view_change(state, message),
             Body::NewView(message) => self.views.on_new_view(&PHASES, state, message),
@@ -120,10 +148,13 @@ impl Voting for PbftVoting {
         &self,
         state: &State<C>,
         slot: Slot,
-        _peer: ReplicaId,
+        peer: ReplicaId,
         stage: Stage,
     ) -> Vec<Body<C>> {
-        three_phase::own_votes(state, slot, stage)
+        match self.route {
+            VoteRoute::All => three_phase::own_votes(state, slot, stage),
+            VoteRoute::Collector => linear::to_resend(state, slot, peer, stage),
+        }
     }
 
     fn should_leave(&self, view: View, suspecting: Tally) -> bool {

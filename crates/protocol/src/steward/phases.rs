@@ -33,7 +33,7 @@ pub(super) const PHASES: ThreePhase = ThreePhase {
         let site = leading_site(signers.committee(), view);
         signers.is_quorum() || seeded(Bug::OneSiteStartsView) && signers.has_site_quorum(site)
     },
-    recipients: |config, _| To::site_of(config.me, config.committee),
+    recipients: |config, _, _| To::site_of(config.me, config.committee),
 };
 
 fn accepts(signers: &Tally, site: SiteId) -> bool {

@@ -64,6 +64,8 @@ pub enum Body<C: Clone> {
     Poll(Prepared),
     /// Ring: an answer of the ordering group.
     GroupRecord(Arc<ProvenRecord>),
+    /// Linear PBFT: a collector's prepared certificate.
+    Prepares(Prepared),
 }
 
 /// The three votes on a slot.
@@ -382,7 +384,7 @@ impl<C: Command> Claims for Message<C> {
             Body::HybsterNewView(new_view) => Some(new_view.signer),
             Body::Ack(ack) => Some(ack.signer),
             Body::Established(_) | Body::Collected(_) | Body::Steward(_) => None,
-            Body::Poll(_) | Body::GroupRecord(_) => None,
+            Body::Poll(_) | Body::Prepares(_) | Body::GroupRecord(_) => None,
             Body::Decided(_) | Body::Status(_) | Body::Statuses(..) | Body::Fetch(_) => None,
             Body::Payload(_) | Body::Stable(_) | Body::ReinstateVotes(_) => None,
         }
@@ -428,8 +430,8 @@ impl<C: Command> Claims for Message<C> {
                     command.claims(domain, out);
                 }
             }
-            Body::Poll(poll) => {
-                out.extend(poll.votes().map(|(phase, vote)| vote.claim(domain, instance, phase)))
+            Body::Poll(it) | Body::Prepares(it) => {
+                out.extend(it.votes().map(|(phase, vote)| vote.claim(domain, instance, phase)))
             }
             Body::GroupRecord(record) => record.claims(domain, out),
             Body::Steward(message) => message.claims(domain, instance, out),

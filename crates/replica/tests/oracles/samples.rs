@@ -163,6 +163,7 @@ fn engine() -> Vec<Body<Batch>> {
         })),
         Body::Poll(prepared()),
         Body::GroupRecord(group_record()),
+        Body::Prepares(prepared()),
     ]
 }
 

@@ -85,6 +85,12 @@ impl Witness {
         if vote.signer != from {
             return Ok(());
         }
+        let accepted = self.votes.get(&(from, instance, Phase::Prepare, view, slot));
+        if phase == Phase::Commit && accepted.is_some_and(|it| *it != digest) {
+            return Err(Check::Signatures.broken(format!(
+                "{from} commits what it has not accepted (view {view}, slot {slot})"
+            )));
+        }
         match *self.votes.entry((from, instance, phase, view, slot)).or_insert(digest) == digest {
             true => Ok(()),
             false => Err(Check::Signatures

@@ -532,6 +532,10 @@ impl Adversary {
                 Body::HybsterViewChange(self.falsify_view_change(instance, view_change))
             }
             Body::Stable(certificate) => Body::Stable(self.forged_certificate(certificate)),
+            Body::Prepares(mut short) if self.decides_to(Behaviour::InventPrepared, 500) => {
+                short.prepares.pop();
+                Body::Prepares(short)
+            }
             body => self.swap_command(body),
         };
         EngineMessage { instance, body }

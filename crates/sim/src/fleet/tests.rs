@@ -177,3 +177,16 @@ fn a_large_cluster_repeats_few_votes_on_full_links() {
     let load = FleetConfig { clients: 600, requests: 2_400, ..config }.run().unwrap();
     assert!(load.requests_per_s() > 180.0, "{}: {:?}", load.requests_per_s(), load.wan_bytes);
 }
+
+#[test]
+fn linear_pbft_sends_five_messages_per_slot_and_peer_and_deputies_replace_its_collector() {
+    let config = one_by_one(EngineKind::LinearPbft, 13, 10);
+    let messages = config.run().unwrap().messages;
+    let kinds = ["PrePrepare", "Prepare", "Prepares", "Commit", "Collected"];
+    assert_eq!(kinds.map(|it| messages[it]), [10 * 12; 5]);
+    for withheld in ["Prepares", "Collected"] {
+        let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(withheld))];
+        let load = FleetConfig { incidents, ..config.clone() }.run().unwrap();
+        assert_eq!((load.answers.len(), load.messages.get("ViewChange")), (10, None));
+    }
+}

@@ -10,8 +10,8 @@ use crate::{
 use quorate_protocol::{
     dqbft, ordering,
     wire::{
-        Body, GroupRecord, Header, HybsterViewChange, Message as EngineMessage, SiteMessage, Stage,
-        Status, ViewChange,
+        Body, GroupRecord, Header, HybsterViewChange, Message as EngineMessage, Prepared,
+        SiteMessage, Stage, Status, ViewChange,
     },
 };
 use quorate_replica::{
@@ -181,11 +181,7 @@ fn describe_body(body: &Body<Batch>) -> Description {
             description("ReinstateVotes", lane, names(votes.iter().map(|vote| vote.signer)))
         }
         Body::Steward(message) => describe_site_message(message),
-        Body::Poll(it) => description(
-            "Poll",
-            format!("v{} s{}", it.header.view, it.header.slot),
-            names(it.prepares.iter().map(|it| it.signer)),
-        ),
+        Body::Poll(it) => describe_prepared("Poll", it),
         Body::GroupRecord(proof) => describe_record(&proof.answer.response.body),
         Body::Fetch(it) => description("Fetch", format!("s{}", it.slot), short(&it.digest)),
         Body::Payload(payload) => {
@@ -200,6 +196,7 @@ fn describe_body(body: &Body<Batch>) -> Description {
             let each = new_view.view_changes.iter().map(|it| (it.signer, counter_history(it)));
             description("HybsterNewView", format!("v{}", new_view.view), by_signer(each))
         }
+        Body::Prepares(it) => describe_prepared("Prepares", it),
         Body::Collected(it) => {
             let (digest, votes) = (short(&it.header.digest), names(it.votes.signers()));
             description("Collected", position(&it.header), format!("{digest}, votes of {votes}"))
@@ -294,6 +291,14 @@ fn describe_record(bytes: &[u8]) -> Description {
         })
         .unwrap_or_default();
     description("GroupRecord", position, details)
+}
+
+fn describe_prepared(kind: &'static str, prepared: &Prepared) -> Description {
+    description(
+        kind,
+        position(&prepared.header),
+        names(prepared.prepares.iter().map(|it| it.signer)),
+    )
 }
 
 fn describe_site_message(message: &SiteMessage<Batch>) -> Description {

@@ -60,7 +60,7 @@ const GROUPS: [(&str, &str, &[&str]); 11] = [
     ("client", "#111827", &["asks", "answers"]),
     ("forwarded request", "#64748b", &["Forward"]),
     ("proposal", "#2563eb", &["PrePrepare", "SiteProposal", "Payload", "Fetch", "Decided"]),
-    ("prepare", "#0891b2", &["Prepare", "Poll"]),
+    ("prepare", "#0891b2", &["Prepare", "Prepares", "Poll"]),
     ("commit", "#15803d", &["Commit", "Collected", "SiteAccept", "GroupRecord"]),
     ("cosignature", "#b45309", &["Cosign", "ExecProof", "Stable"]),
     ("outcome", "#a3a30a", &["Report", "OutcomeReports", "AskAnswer", "Answer"]),

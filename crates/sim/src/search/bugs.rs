@@ -67,11 +67,13 @@ pub enum PlanSource {
     Splits,
     /// The same, with the engine `ring`.
     RingSplits,
+    /// A collector of `linear-pbft` equivocates, and sends short certificates.
+    Collectors,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -88,6 +90,7 @@ impl PlanSource {
         Self::Members,
         Self::Splits,
         Self::RingSplits,
+        Self::Collectors,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -110,6 +113,7 @@ impl PlanSource {
             Self::Members => "members",
             Self::Splits => "splits",
             Self::RingSplits => "ring-splits",
+            Self::Collectors => "collectors",
         }
     }
 
@@ -140,6 +144,10 @@ impl PlanSource {
                 let behaviours =
                     [Behaviour::Forget, Behaviour::InventPrepared, Behaviour::Withhold];
                 Plan::draw_with(seed, 3, &behaviours, true).with_engine(EngineKind::Hybster)
+            }
+            Self::Collectors => {
+                let behaviours = [Behaviour::Equivocate, Behaviour::InventPrepared];
+                Plan::draw_with(seed, 4, &behaviours, true).with_engine(EngineKind::LinearPbft)
             }
             Self::SiteStories => {
                 stories::ALL[usize::try_from(seed).unwrap_or(0) % stories::ALL.len()](seed)

@@ -6,11 +6,15 @@ use quorate_protocol::EngineKind;
 use std::process::Command;
 
 /// All modes.
-pub(super) static MODES: [Mode; 25] = [
+pub(super) static MODES: [Mode; 29] = [
     ordered("pbft-kv", "pbft", Service::Kv),
     ordered("pbft-program", "pbft", Service::Program),
     ordered("dqpbft-kv", "dqpbft", Service::Kv),
     ordered("dqpbft-program", "dqpbft", Service::Program),
+    ordered("linear-pbft-kv", "linear-pbft", Service::Kv),
+    ordered("linear-pbft-program", "linear-pbft", Service::Program),
+    ordered("linear-dqpbft-kv", "linear-dqpbft", Service::Kv),
+    ordered("linear-dqpbft-program", "linear-dqpbft", Service::Program),
     ordered("hybster-kv", "hybster", Service::Kv),
     ordered("hybster-program", "hybster", Service::Program),
     ordered("dqhybster-kv", "dqhybster", Service::Kv),

@@ -24,7 +24,7 @@ pub(super) const SITUATIONS: [Situation; 12] = [
 ];
 
 /// The cells that every change runs. A new capability adds one, however many modes it has.
-pub(super) const SAMPLE: [(&str, &str); 14] = [
+pub(super) const SAMPLE: [(&str, &str); 15] = [
     ("steward-kv", "lose-site"),
     ("pbft-kv", "fill-disk"),
     ("pbft-program", "restart-all"),
@@ -39,6 +39,7 @@ pub(super) const SAMPLE: [(&str, &str); 14] = [
     ("session", "largest-body"),
     ("groups-kv", "restart-one"),
     ("ring-kv", "kill"),
+    ("linear-dqpbft-kv", "restart-one"),
 ];
 
 /// Something that happens to a running service.

@@ -27,7 +27,7 @@
 //!   from others' messages: two proposals and the no-op, votes for all of them, view-change
 //!   messages that hide or show any certificate, including invalid ones, new-view messages from any
 //!   set of those, and decisions from any set of `Commit` votes. The sets include ones that are too
-//!   small.
+//!   small. With linear phases, it also builds both certificates of a collector.
 //!
 //! Each check fixes the Byzantine replica: the first primary, the second, or a backup in both
 //! views. Replicas 2 and 3 have the same role in two views, so three checks cover all four.
@@ -122,6 +122,14 @@ impl Setting {
         Self { cluster: MacCluster { window: slots, ..self.cluster }, slots, ..self }
     }
 
+    fn linear(self) -> Self {
+        Self { cluster: self.cluster.linear(), ..self }
+    }
+
+    fn is_linear(&self) -> bool {
+        self.cluster.route == VoteRoute::Collector
+    }
+
     fn correct(&self) -> impl Iterator<Item = ReplicaId> {
         self.cluster.committee.replicas().filter(|it| *it != self.byzantine)
     }
@@ -159,7 +167,8 @@ impl Setting {
         ];
         let early = if self.early { ", early votes" } else { "" };
         let bug = self.bug.map_or(String::new(), |bug| format!(", {bug}"));
-        format!("{}{early}{bug}", what.concat())
+        let linear = if self.is_linear() { ", linear" } else { "" };
+        format!("{}{linear}{early}{bug}", what.concat())
     }
 }
 
@@ -253,6 +262,9 @@ impl Model for ClusterModel {
             Property::always("nobody correct commits two things", |model: &Self, at| {
                 model.never(at, Violation::CommitsConflicting)
             }),
+            Property::always("a voter holds the proposal", |model: &Self, at| {
+                model.never(at, Violation::CommitsUnrecorded)
+            }),
             Property::always("nobody correct leaves a gap", |model: &Self, at| {
                 model.never(at, Violation::LeavesAGap)
             }),
@@ -330,7 +342,8 @@ impl Reporter<ClusterModel> for CheckResult {
 }
 
 /// A seeded bug must violate one of these properties.
-const HARMFUL_VIOLATIONS: [&str; 2] = ["agreement", "what is committed was proposed"];
+const HARMFUL_VIOLATIONS: [&str; 3] =
+    ["agreement", "a voter holds the proposal", "what is committed was proposed"];
 
 /// Checks every state, or those within a number of bursts. It stops at the first violation or, with
 /// a seeded bug, at the first harmful one.
@@ -434,6 +447,21 @@ fn a_refused_proposal_is_safe_whichever_replica_is_byzantine() {
 #[ignore = "model: run by cargo xtask model"]
 fn a_restart_is_safe_when_a_backup_is_byzantine() {
     assert_safe_and_covered(Setting { restarts: 1, ..Setting::new(2) });
+}
+
+#[test]
+#[ignore = "model: run by cargo xtask model"]
+fn linear_phases_are_safe_whichever_replica_is_byzantine() {
+    for byzantine in 0..3 {
+        assert_safe_and_covered(Setting::new(byzantine).linear());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn linear_phases_are_safe_with_a_refusal_or_a_restart_slow() {
+    assert_safe_and_covered(Setting { refusals: 1, ..Setting::new(0).linear() });
+    assert_safe_and_covered(Setting { restarts: 1, ..Setting::new(2).linear() });
 }
 
 #[test]

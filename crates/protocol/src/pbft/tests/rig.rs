@@ -271,6 +271,8 @@ pub(super) fn summary(effects: &Effects) -> String {
             Body::Fetch(it) => format!("Fetch({})", it.slot),
             Body::Payload(it) => format!("Payload({})", it.slot),
             Body::Stable(it) => format!("Stable({})", it.slot()),
+            Body::Prepares(it) => format!("Prepares({})", it.header.slot),
+            Body::Collected(it) => format!("Collected({})", it.header.slot),
             _ => "with a counter".to_owned(),
         },
         Effect::Judge { slot, fresh, .. } if *fresh => format!("judge({slot})"),

@@ -166,8 +166,9 @@ fn formula(config: &FleetConfig) -> f64 {
             bytes_per_s / own_batch
         }
         EngineKind::Hybster => bytes_per_s / (others * (payload + VOTE_BYTES)),
-        EngineKind::LinearHybster => bytes_per_s / own_batch,
-        EngineKind::Destiny => {
+        EngineKind::LinearHybster | EngineKind::LinearPbft => bytes_per_s / own_batch,
+        // The paper has no formula for `linear-dqpbft`. This one omits its second phase.
+        EngineKind::Destiny | EngineKind::LinearDqPbft => {
             let votes = 4.0 * others * VOTE_BYTES;
             live * bytes_per_s / (own_batch + (live - 1.0) * (payload + 3.0 * VOTE_BYTES) + votes)
         }

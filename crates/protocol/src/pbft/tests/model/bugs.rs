@@ -35,3 +35,15 @@ fn a_new_view_that_forgets_what_was_prepared_is_found() {
 fn votes_that_count_for_any_digest_are_found() {
     is_found(Bug::VotesOfAnyDigest);
 }
+
+#[test]
+#[ignore = "model: run by cargo xtask model"]
+fn the_bugs_of_linear_phases_are_found() {
+    for (bug, property) in [
+        (Bug::ShortPreparesCount, "agreement"),
+        (Bug::CommitsUnacceptedHeader, "a voter holds the proposal"),
+    ] {
+        let result = check(Setting { bug: Some(bug), ..Setting::new(0).linear() });
+        assert!(result.violations.contains_key(property), "{bug}: {result:?}");
+    }
+}

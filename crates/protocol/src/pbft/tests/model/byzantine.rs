@@ -31,6 +31,9 @@ pub(super) fn deliverable(
     adversary.vote();
     adversary.decide();
     adversary.change();
+    if setting.is_linear() {
+        adversary.collect();
+    }
     let mut numbers: BTreeSet<MessageId> = sent.iter().copied().collect();
     for body in adversary.bodies {
         numbers.insert(table.number(&setting.cluster, setting.byzantine, body));
@@ -103,6 +106,23 @@ impl Adversary<'_> {
                 if commits.len() == quorum || commits.len() + 1 == quorum {
                     let command = command.clone().map(Arc::new);
                     self.bodies.push(Body::Decided(Decided { header: *header, command, commits }));
+                }
+            }
+        }
+    }
+
+    /// Builds both certificates of a collector, and each with one vote too few.
+    fn collect(&mut self) {
+        for size in [self.quorum(), self.quorum() - 1] {
+            for slot in self.setting.slots() {
+                let all = self.certificates(slot, View(self.setting.views), size);
+                self.bodies.extend(all.into_iter().map(Body::Prepares));
+            }
+            for (&(phase, header), ballots) in &self.votes {
+                if phase == Phase::Commit && ballots.len() >= size {
+                    let votes =
+                        ballots[..size].iter().map(|it| (it.signer, it.signature)).collect();
+                    self.bodies.push(Body::Collected(Collected { header, votes }));
                 }
             }
         }

@@ -69,6 +69,7 @@ impl Event {
 pub(super) enum Violation {
     Panics,
     ContradictsItself,
+    CommitsUnrecorded,
     AccusesCorrectReplica,
     CommitsConflicting,
     LeavesAGap,
@@ -335,7 +336,8 @@ impl ReplicaState {
         let proposed =
             state.votes.prepares.vote_of(primary, view, Slot(0)).map(|it| it.header.digest);
         let settled = format!("{prepared:?} {decided:?} {proposal:?} {proposed:?}");
-        format!("{settled} {prepares:?} {commits:?} {plain:?}")
+        let collected = state.votes.collected.as_deref().filter(|_| waits).map(messages::certified);
+        format!("{settled} {collected:?} {prepares:?} {commits:?} {plain:?}")
     }
 }
 
@@ -434,6 +436,13 @@ impl Transition<'_> {
         }
         if let Body::PrePrepare(proposal) = &message.body {
             self.local.proposed.insert(proposal.vote.header.digest);
+        }
+        if let Body::Commit(vote) = &message.body {
+            let is_its =
+                |it: &_| matches!(it, Record::Proposal(it) if it.vote.header == vote.header);
+            if !self.local.records.iter().any(is_its) {
+                self.local.violation = Some(Violation::CommitsUnrecorded);
+            }
         }
         let id = Subject::vote(&self.setting.cluster, me, &message);
         let number = self.table.number(&self.setting.cluster, me, message.body);

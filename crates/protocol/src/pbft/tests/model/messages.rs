@@ -103,6 +103,10 @@ pub(super) fn name(config: &OrderingConfig, body: &Body<TestCommand>) -> String 
             format!("Decided {} by {}", header(it.header), signers.join("+"))
         }
         Body::Payload(it) => format!("Payload s{} {}", it.slot, letter(it.digest)),
+        Body::Prepares(it) => format!("Prepares {}", certified(it)),
+        Body::Collected(it) => {
+            format!("Collected {} by {}", header(it.header), it.votes.signers().len())
+        }
         _ => format!("{body:?}"),
     }
 }
