@@ -72,8 +72,8 @@ use std::{
 /// The longest `limits.certify_timeout_ms`.
 pub(crate) const CERTIFY_TIMEOUT_MS_MAX: u64 = 600_000;
 
-/// The maximum size of a frame on a link between replicas. It limits `ordering.window`.
-pub const FRAME_BYTES_MAX: usize = 24 << 20;
+pub use quorate_protocol::ordering::FRAME_BYTES_MAX;
+pub(crate) use quorate_protocol::ordering::window_max;
 
 /// The maximum of `copy.start_wait_ms`.
 pub const START_WAIT_MS_MAX: u64 = 3_600_000;
@@ -685,19 +685,6 @@ impl Config {
     pub fn data(&self) -> PathBuf {
         self.folder.join(&self.file.data)
     }
-}
-
-/// Returns the largest window whose new-view message fits into one frame, at most 4,096.
-///
-/// A new-view message carries a quorum of view-change messages. Each of them has a quorum
-/// certificate for every slot that it may cover.
-pub(crate) fn window_max(n: u16) -> u64 {
-    use quorate_protocol::ordering::VIEW_CHANGE_WINDOWS;
-    const BALLOT_BYTES: u64 = 66;
-    const SLOT_BYTES: u64 = 128;
-    let quorum = u64::from(n) * 2 / 3 + 1;
-    let slot = quorum * (quorum * BALLOT_BYTES + SLOT_BYTES) * VIEW_CHANGE_WINDOWS;
-    (FRAME_BYTES_MAX as u64 / slot.max(1)).clamp(4, 4096)
 }
 
 /// Returns whether a service's public name is reserved for development.

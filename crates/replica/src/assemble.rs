@@ -91,7 +91,8 @@ pub fn assemble(
     }
     let counter = counter.map(|key| TrustedCounter { key, endorsement });
     let (items, bytes) = (config.limits.batch_items_max, config.limits.batch_bytes_max);
-    let lanes = DqbftConfig { view_timeout, ..DqbftConfig::new(me, committee) };
+    let clock_skew_max = config.limits.clock_skew_max;
+    let lanes = DqbftConfig { view_timeout, clock_skew_max, ..DqbftConfig::new(me, committee) };
     let lanes = lanes.with_batches(items, bytes, config.has_instances);
     let engine = Engine::new(kind, order, lanes, signer.clone(), counter);
     let engine = engine.ok_or(AssembleError::NoCounter)?;

@@ -7,9 +7,11 @@
 //!
 //! This file has the configuration and the report. `machines` has the event loop, and `machine`
 //! one replica's thread. `aggregate` estimates the results for groups too large to run.
+//! [`capacity`] does so for one cluster.
 
 mod aggregate;
 pub mod calibrate;
+pub mod capacity;
 mod groups;
 mod machine;
 mod machines;
@@ -28,10 +30,17 @@ use crate::world::{
 use machines::Fleet;
 use quorate_protocol::EngineKind;
 use quorate_replica::ReplicaStatus;
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, num::NonZero, ops::Range, time::Duration};
 
 /// The first quarter of the answers is not counted, because the queues are still filling.
 const WARM_UP_DIVISOR: usize = 4;
+
+/// The size of a write in a batch, without its body.
+const REQUEST_BYTES: usize = 130;
+
+/// A saturated run has clients for this much work, and counts no answer before this time.
+const BACKLOG: Duration = Duration::from_millis(1_500);
+const SATURATED_WEIGHT: NonZero<u16> = NonZero::new(10).unwrap();
 
 /// The delay between two replicas of one site.
 const SITE_DELAY: Duration = Duration::from_micros(100);
@@ -53,6 +62,11 @@ pub struct FleetConfig {
     pub read_percent: u8,
     /// The largest number of requests in a batch.
     pub batch: usize,
+    /// How many writes one simulated write stands for. It has their bytes and their costs. All
+    /// other fields count real requests.
+    pub weight: NonZero<u16>,
+    /// For a saturated run: the time after which answers count.
+    pub warm_up: Option<Duration>,
     /// The number of clients. They are assigned to the live gateways, from the last one down.
     pub clients: usize,
     /// The number of answers after which the run ends.
@@ -109,6 +123,10 @@ pub struct Answer {
 pub struct LoadReport {
     /// All answers, in order.
     pub answers: Vec<Answer>,
+    /// How many requests each answer stands for.
+    pub weight: NonZero<u16>,
+    /// The period whose answers count, in a saturated run.
+    pub counted_time: Option<Range<Duration>>,
     /// Bytes that each machine sent.
     pub sent_bytes: Vec<u64>,
     /// The number of messages sent, by kind.
@@ -128,18 +146,24 @@ pub struct LoadReport {
 
 impl LoadReport {
     fn counted(&self) -> &[Answer] {
-        &self.answers[self.answers.len() / WARM_UP_DIVISOR..]
+        let first = match &self.counted_time {
+            Some(time) => self.answers.partition_point(|it| it.at < time.start),
+            None => self.answers.len() / WARM_UP_DIVISOR,
+        };
+        &self.answers[first..]
     }
 
     /// Returns the throughput after the warm-up.
     #[must_use]
     pub fn requests_per_s(&self) -> f64 {
-        match self.counted() {
-            [first, between @ .., last] if last.at > first.at => {
-                (between.len() + 1) as f64 / (last.at - first.at).as_secs_f64()
+        let (answers, time) = match (self.counted(), &self.counted_time) {
+            (all, Some(time)) => (all.len(), time.end - time.start),
+            ([first, between @ .., last], None) if last.at > first.at => {
+                (between.len() + 1, last.at - first.at)
             }
-            _ => 0.0,
-        }
+            _ => return 0.0,
+        };
+        (answers * usize::from(self.weight.get())) as f64 / time.as_secs_f64()
     }
 
     /// Returns the median latency at the gateways that `includes` selects.
@@ -165,6 +189,8 @@ impl FleetConfig {
             payload: 512,
             read_percent: 0,
             batch: 200,
+            weight: NonZero::<u16>::MIN,
+            warm_up: None,
             clients: replicas.into(),
             requests: 1_000,
             time_max: Duration::from_secs(600),
@@ -209,6 +235,36 @@ impl FleetConfig {
         }
     }
 
+    /// Keeps the cluster busy for 4.5 s, and counts the last three. All engines with lanes get the
+    /// same number of clients, and so do all others.
+    #[must_use]
+    pub fn saturated(self) -> Self {
+        let engine = if self.engine.has_lanes() { EngineKind::Destiny } else { EngineKind::Pbft };
+        let rate = capacity::rate_max(&self, capacity::Design::Engine(engine));
+        let clients = usize::try_from(BACKLOG.mul_f64(rate).as_secs()).unwrap_or(usize::MAX);
+        Self {
+            clients,
+            weight: SATURATED_WEIGHT,
+            warm_up: Some(BACKLOG),
+            time_max: BACKLOG * 3,
+            requests: usize::MAX,
+            ..self
+        }
+    }
+
+    /// Converts a number of real requests or clients.
+    fn simulated(&self, count: usize) -> usize {
+        count.div_ceil(self.weight.get().into())
+    }
+
+    fn simulated_payload(&self) -> usize {
+        (self.payload + REQUEST_BYTES) * usize::from(self.weight.get()) - REQUEST_BYTES
+    }
+
+    fn region(&self, replica: usize) -> Region {
+        self.regions.get(replica % self.regions.len().max(1)).copied().unwrap_or_default()
+    }
+
     /// Runs the simulation.
     ///
     /// # Errors
@@ -220,8 +276,7 @@ impl FleetConfig {
     /// Returns the smallest one-way delay from the first machine to a replica.
     #[must_use]
     pub fn distance(&self, replica: usize) -> Duration {
-        let region = |at: usize| self.regions.get(at % self.regions.len().max(1)).copied();
-        region(0).unwrap_or_default().one_way(region(replica).unwrap_or_default())
+        self.region(0).one_way(self.region(replica))
     }
 
     fn network(&self) -> Network {

@@ -17,6 +17,24 @@ const PAYLOAD_SLOTS_WINDOWS: u64 = 7;
 /// two windows above that slot, and a power loss can take one and a half windows from its log.
 pub const VIEW_CHANGE_WINDOWS: u64 = 4;
 
+/// The maximum size of a frame on a link between replicas. It limits the window.
+pub const FRAME_BYTES_MAX: usize = 24 << 20;
+
+/// Returns the largest window whose new-view message fits into one frame, at most 4,096.
+///
+/// A new-view message carries a quorum of view-change messages. Each of them has a quorum
+/// certificate for every slot that it may cover.
+#[must_use]
+pub fn window_max(n: u16) -> u64 {
+    const BALLOT_BYTES: u64 = 66;
+    const SLOT_BYTES: u64 = 128;
+    let quorum = (u64::from(n).saturating_mul(2) / 3).saturating_add(1);
+    let certificate = quorum.saturating_mul(BALLOT_BYTES).saturating_add(SLOT_BYTES);
+    let slot = quorum.saturating_mul(certificate).saturating_mul(VIEW_CHANGE_WINDOWS);
+    let frame = u64::try_from(FRAME_BYTES_MAX).unwrap_or(u64::MAX);
+    frame.checked_div(slot).unwrap_or(0).clamp(4, 4096)
+}
+
 /// The slots outside the window that hold nothing but payloads, in ascending order. A lagging
 /// Hybster replica fetches the payloads that a view change names, wherever their slots are.
 pub(super) fn payload_slots<C: Command, V: Voting>(

@@ -8,7 +8,7 @@ use crate::world::{
     rng::Rng,
 };
 use quorate_proof::GroupId;
-use quorate_protocol::{EngineKind, ring::rules::RingSettings, wire::Body};
+use quorate_protocol::{EngineKind, ordering::window_max, ring::rules::RingSettings, wire::Body};
 use quorate_replica::Message;
 use quorate_types::{Slot, Tally, Time};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -42,13 +42,17 @@ impl Groups {
 pub(super) fn clusters(config: &FleetConfig) -> Option<Vec<Arc<Cluster>>> {
     let FleetConfig { engine, replicas, view_timeout, .. } = *config;
     let tuning = Tuning {
-        window: if engine == EngineKind::Ring { RingSettings::WINDOW } else { 128 },
+        window: if engine == EngineKind::Ring {
+            RingSettings::WINDOW
+        } else {
+            window_max(replicas).min(128)
+        },
         replay_window: 600_000,
         replay_signed_max: 1 << 20,
         snapshot_bytes: 1 << 40,
         snapshot_lag: 20_000,
         kept: None,
-        batch_items_max: config.batch,
+        batch_items_max: config.simulated(config.batch),
         view_timeout,
         term_blocks: None,
     };
@@ -68,6 +72,13 @@ pub(super) fn clusters(config: &FleetConfig) -> Option<Vec<Arc<Cluster>>> {
     }
     for cluster in &mut all {
         cluster.instances = config.program.is_some();
+        // Agreeing on the keys takes a view change in every lane, which is slow to simulate.
+        let key = |it: u16| Some(cluster.keys.counter(cluster.domain.origin(), it.into()).key());
+        cluster.first_counters = engine.has_counters().then(|| (0..replicas).map(key).collect());
+        if config.warm_up.is_some() {
+            // In a saturated run, a proposal may wait for longer than production allows.
+            cluster.limits.clock_skew_max = view_timeout;
+        }
         if config.program.is_some_and(|it| !it.has_even_batches) {
             cluster.limits.even_batch_items_min = usize::MAX;
         }

@@ -4,7 +4,7 @@ use super::Incident;
 use crate::world::{
     charge,
     cluster::Cluster,
-    cost::{Costs, Cpu, Work},
+    cost::{Costs, Cpu, Operation, Work},
     process::{Action, PeerMessage, Process, StartOptions, TimerName},
 };
 use quorate_crypto::{Claim, Claims as _, ProvenRecord};
@@ -30,6 +30,8 @@ pub(super) struct Machine {
     pub(super) me: ReplicaId,
     pub(super) process: Process,
     cpu: Cpu,
+    /// How many requests each simulated one stands for.
+    weight: u32,
     /// The inputs for the next round, and the remaining inputs of the current one.
     pub(super) inbox: VecDeque<Input>,
     pub(super) round: VecDeque<Input>,
@@ -68,6 +70,7 @@ impl Machine {
     pub(super) fn start(
         cluster: &Arc<Cluster>,
         me: ReplicaId,
+        weight: u32,
         actions: &mut Vec<Action>,
     ) -> Result<Self, String> {
         let disk = MemoryDisk::new();
@@ -90,6 +93,7 @@ impl Machine {
             me,
             process,
             cpu: Cpu::new(Costs::measured()),
+            weight,
             inbox: VecDeque::new(),
             round: VecDeque::new(),
             is_busy: true,
@@ -123,8 +127,9 @@ impl Machine {
                 charge::verify(&mut self.cpu, &claims, &mut work);
             }
         }
+        work.add(Operation::Execute, u64::from(entries * (self.weight - 1)));
         let slower = if let Some(Incident::Slowed(times)) = self.incident { times } else { 1 };
-        let duration = (Costs::measured().of(&work) + ENTRY_COST * entries) * slower;
+        let duration = (Costs::measured().of(&work) + ENTRY_COST * entries * self.weight) * slower;
         self.busy += duration;
         Some((duration, actions))
     }
@@ -179,7 +184,7 @@ impl Machine {
                 self.process.read(now, read, &mut actions);
             }
             Input::Submit { ticket, request } => {
-                *work += charge::step(None);
+                work.add(Operation::Step, self.weight.into());
                 self.process.submit(now, ticket, *request, &mut actions);
             }
         }

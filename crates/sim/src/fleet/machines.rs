@@ -25,6 +25,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// When the first client starts. All engine instances have entered their first view by then.
 const BEGIN: Time = Time(3_000_000_000);
+const SATURATED_BEGIN: Time = Time(500_000_000);
 
 /// The period over which the clients start, so that they do not run in lockstep.
 const RAMP: Duration = Duration::from_millis(400);
@@ -46,6 +47,7 @@ pub(super) struct Fleet<'a> {
     machines: Vec<Machine>,
     transport: Transport,
     now: Time,
+    begin: Time,
     events: BTreeMap<(Time, u64), Event>,
     sequence: u64,
     /// When each unanswered request was sent.
@@ -69,6 +71,7 @@ impl<'a> Fleet<'a> {
             machines: Vec::new(),
             transport: Transport::new(setting.network(), n, &mut Rng::new(1)),
             now: Time::default(),
+            begin: if setting.warm_up.is_some() { SATURATED_BEGIN } else { BEGIN },
             events: BTreeMap::new(),
             sequence: 0,
             sent_at: BTreeMap::new(),
@@ -83,24 +86,29 @@ impl<'a> Fleet<'a> {
         for cluster in &clusters {
             for me in cluster.committee.replicas() {
                 let (index, mut actions) = (fleet.machines.len(), Vec::new());
-                fleet.machines.push(Machine::start(cluster, me, &mut actions)?);
+                fleet.machines.push(Machine::start(
+                    cluster,
+                    me,
+                    setting.weight.get().into(),
+                    &mut actions,
+                )?);
                 fleet.schedule(fleet.now, Event::Done { index, actions });
             }
         }
         for &(after, replica, incident) in &setting.incidents {
             let index = Some(usize::from(replica)).filter(|it| *it < n);
             let index = index.ok_or("an incident names an unknown replica")?;
-            fleet.schedule(BEGIN.plus(after), Event::Incident { index, incident });
+            fleet.schedule(fleet.begin.plus(after), Event::Incident { index, incident });
         }
         Ok(fleet)
     }
 
     /// Runs until enough requests are answered or the time is up.
     pub(super) fn run(mut self) -> Result<LoadReport, String> {
-        while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= BEGIN) {
+        while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= self.begin) {
             self.step()?;
         }
-        self.now = BEGIN;
+        self.now = self.begin;
         self.messages.clear();
         self.wan_messages.clear();
         self.wan_bytes.clear();
@@ -111,28 +119,38 @@ impl<'a> Fleet<'a> {
         let mut living: Vec<_> =
             (0..self.machines.len()).filter(|it| serves(&self.machines[*it])).collect();
         living.sort_by_key(|it| std::cmp::Reverse(self.machines[*it].me));
-        let clients = self.setting.clients;
+        let clients = self.setting.simulated(self.setting.clients);
         for (client, index) in living.into_iter().cycle().take(clients).enumerate() {
             let begins = self.now.plus(RAMP.mul_f64(client as f64 / clients as f64));
             let index = self.setting.wan.as_ref().map_or(index, |wan| wan.gateway_of(client));
             self.schedule(begins, Event::Request { index });
         }
-        let end = BEGIN.plus(self.setting.time_max);
-        while self.answers.len() < self.setting.requests && self.now < end {
-            self.step()?;
-        }
-        let ran = self.now.since(BEGIN).as_secs_f64();
+        let warm_up = self.setting.warm_up.unwrap_or_default();
+        self.run_for(warm_up)?;
+        self.machines.iter_mut().for_each(|it| it.busy = Duration::ZERO);
+        self.run_for(self.setting.time_max)?;
+        let ran = self.now.since(self.begin.plus(warm_up)).as_secs_f64();
         let busy = self.machines.iter().map(|machine| machine.busy.as_secs_f64() / ran);
         Ok(LoadReport {
             busiest: busy.fold(0.0, f64::max),
             sent_bytes: self.machines.iter().map(|machine| machine.sent).collect(),
             answers: self.answers,
+            weight: self.setting.weight,
+            counted_time: self.setting.warm_up.map(|it| it..self.setting.time_max),
             block_delay: self.delays.upper_decile(),
             messages: self.messages,
             wan_messages: self.wan_messages,
             wan_bytes: self.wan_bytes,
             statuses: self.machines.iter().map(|it| it.process.replica().status()).collect(),
         })
+    }
+
+    fn run_for(&mut self, time: Duration) -> Result<(), String> {
+        let answers = self.setting.simulated(self.setting.requests);
+        while self.answers.len() < answers && self.now < self.begin.plus(time) {
+            self.step()?;
+        }
+        Ok(())
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -206,7 +224,7 @@ impl<'a> Fleet<'a> {
             path: format!("/kv/{tenant}"),
             query: "?".to_owned(),
             fields: vec![("content-type".to_owned(), "application/octet-stream".to_owned())],
-            body: vec![b'q'; self.setting.payload].into(),
+            body: vec![b'q'; self.setting.simulated_payload()].into(),
             salt: Salt([0; 16]),
             signature: None,
         };
@@ -283,7 +301,7 @@ impl<'a> Fleet<'a> {
 
     fn on_answer(&mut self, index: usize, ticket: Ticket) {
         if let Some(sent_at) = self.sent_at.remove(&ticket) {
-            let (at, latency) = (self.now.since(BEGIN), self.now.since(sent_at));
+            let (at, latency) = (self.now.since(self.begin), self.now.since(sent_at));
             self.answers.push(Answer { at, latency, gateway: index });
             self.send_request(index);
         }

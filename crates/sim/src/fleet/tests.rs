@@ -190,3 +190,40 @@ fn linear_pbft_sends_five_messages_per_slot_and_peer_and_deputies_replace_its_co
         assert_eq!((load.answers.len(), load.messages.get("ViewChange")), (10, None));
     }
 }
+
+#[test]
+fn the_model_predicts_saturated_runs() {
+    for engine in [EngineKind::Pbft, EngineKind::Destiny] {
+        let config = FleetConfig::worldwide(engine, 19).saturated();
+        let (load, model) =
+            (config.run().unwrap(), capacity::estimate(&config, capacity::Design::Engine(engine)));
+        let ratio = model.requests_per_s / load.requests_per_s();
+        println!("{engine:?}: {ratio}, {}, {:?}", load.busiest, load.messages);
+        assert!((0.8..1.2).contains(&ratio) && (load.busiest > 0.9) == engine.has_lanes());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn heavy_requests_give_the_rate_of_single_ones_slow() {
+    for engine in [EngineKind::Pbft, EngineKind::Destiny] {
+        let heavy = FleetConfig::worldwide(engine, 19).saturated();
+        let single = FleetConfig { weight: NonZero::<u16>::MIN, ..heavy.clone() };
+        let [heavy, single] = [heavy, single].map(|it| it.run().unwrap().requests_per_s());
+        println!("{engine:?}: {heavy}, {single}");
+        assert!((0.95..1.05).contains(&(heavy / single)));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn collectors_save_nine_tenths_of_the_votes_in_a_large_cluster_slow() {
+    let [all, linear] = [EngineKind::DqPbft, EngineKind::LinearDqPbft].map(|engine| {
+        let load = FleetConfig::worldwide(engine, 49).saturated().run().unwrap();
+        println!("{engine:?}: {:?}", load.messages);
+        let kinds = ["Prepare", "Prepares", "Commit", "Collected"];
+        let votes: u64 = kinds.iter().filter_map(|it| load.messages.get(it)).sum();
+        votes as f64 / load.answers.len() as f64
+    });
+    assert!(linear * 10.0 <= all, "{linear}, {all}");
+}

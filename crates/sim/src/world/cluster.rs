@@ -178,6 +178,8 @@ pub struct Cluster {
     pub ordering: Option<Arc<Cluster>>,
     /// In an ordering group, the groups that it serves.
     pub rings: Vec<RingGroup>,
+    /// The counters' keys, if the replicas know them without agreeing on them first.
+    pub first_counters: Option<Vec<Option<PublicKey>>>,
 }
 
 impl Cluster {
@@ -276,6 +278,7 @@ impl Cluster {
             service: |_| Box::new(Kv),
             ordering: None,
             rings: Vec::new(),
+            first_counters: None,
         })
     }
 
@@ -299,10 +302,12 @@ impl Cluster {
     /// Returns the domain for one process. Each process learns the counters' keys by itself.
     #[must_use]
     pub fn own_domain(&self) -> Domain {
-        match self.engine.has_counters() {
-            false => self.domain.clone(),
-            true => self.domain.clone().with_counters(CounterKeys::new()),
+        if !self.engine.has_counters() {
+            return self.domain.clone();
         }
+        let counters = CounterKeys::new();
+        self.first_counters.iter().for_each(|keys| counters.set_first(keys.clone()));
+        self.domain.clone().with_counters(counters)
     }
 
     /// Creates a trusted counter. Each number gives a different key.

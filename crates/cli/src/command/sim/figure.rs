@@ -3,7 +3,9 @@
 mod chart;
 mod experiments;
 mod groups;
+mod points;
 mod sites;
+mod table;
 
 use crate::{Console, Exit, Failure};
 use chart::Row;
@@ -13,16 +15,18 @@ use clap::{
 };
 use experiments::Experiment;
 use groups::Sharding;
+use points::{LANES_MAX, Point};
 use quorate_protocol::EngineKind;
-use quorate_sim::fleet::FleetConfig;
-use serde_json::Value;
+use quorate_sim::fleet::{FleetConfig, capacity::Design};
 use sites::Topology;
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, num::NonZero, path::PathBuf};
+use table::Table;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate sim figure replicas --out figures                     # 10 minutes\n  \
     quorate sim figure replicas --out figures --replicas 4,19 --engine pbft,dqpbft\n  \
+    quorate sim figure replicas --out figures --saturate --replicas 97 --engine destiny\n  \
     quorate sim figure timeline --out figures                     # 1 minute\n  \
     quorate sim figure sites-bandwidth --out figures\n  \
     quorate sim figure groups --out figures\n\n\
@@ -36,9 +40,9 @@ pub(crate) struct Figure {
     /// The output folder
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The cluster sizes; `batch` and `timeline` take only one
+    /// The cluster sizes; `batch` and `timeline` take only one. Above 100, add --saturate
     #[arg(long, value_name = "N,..", value_delimiter = ',')]
-    #[arg(value_parser = clap::value_parser!(u16).range(4..=100))]
+    #[arg(value_parser = clap::value_parser!(u16).range(4..=301))]
     replicas: Vec<u16>,
     /// The engines to compare [default: all]
     #[arg(long, value_name = "ENGINE,..", value_delimiter = ',')]
@@ -48,42 +52,23 @@ pub(crate) struct Figure {
     /// The number of clients; each sends its next request when it gets a response
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16_000))]
     clients: Option<u16>,
+    /// Use enough clients to keep the cluster busy, and compare with a model. Lanes above 100
+    /// replicas are only modelled
+    #[arg(long, conflicts_with = "clients")]
+    saturate: bool,
+    /// The number of runs at a time. One with 97 lanes takes about 3 GiB [default: one per core]
+    #[arg(long, value_name = "N")]
+    threads: Option<NonZero<usize>>,
 }
+
+const SATURATED_NOTE: &str =
+    "Solid: simulated, without the limit on a proposal's age. Dashed, with crosses: only modelled.";
 
 fn names() -> PossibleValuesParser {
     let flat = Experiment::value_variants().iter().map(ValueEnum::to_possible_value);
     let sites = Topology::value_variants().iter().map(ValueEnum::to_possible_value);
     let groups = Sharding::value_variants().iter().map(ValueEnum::to_possible_value);
     PossibleValuesParser::new(flat.chain(sites).chain(groups).flatten())
-}
-
-/// Prints each row when it is known, and collects the CSV.
-struct Table<'a> {
-    console: &'a Console,
-    columns: &'static [&'static str],
-    csv: String,
-}
-
-impl<'a> Table<'a> {
-    fn begin(console: &'a Console, columns: &'static [&'static str]) -> Self {
-        if !console.is_json() {
-            console.line(format_args!("{:<14}  {}", "engine", columns.join("  ")));
-        }
-        Self { console, columns, csv: format!("engine,{}\n", columns.join(",")) }
-    }
-
-    fn add(&mut self, name: &str, numbers: &[f64]) {
-        let columns = self.columns;
-        let mut cells: Vec<String> = numbers.iter().map(|it| format!("{it:.0}")).collect();
-        cells.resize(columns.len(), String::new());
-        self.csv += &format!("{name},{}\n", cells.join(","));
-        let padded =
-            cells.iter().zip(columns).map(|(it, column)| format!("{it:>0$}", column.len()));
-        let text = format!("{name:<14}  {}", padded.collect::<Vec<_>>().join("  "));
-        let mut json = Value::from_iter(columns.iter().copied().zip(numbers.iter().copied()));
-        json["engine"] = name.into();
-        self.console.result(&json, text);
-    }
 }
 
 fn failed(config: &FleetConfig, reason: &str) -> Failure {
@@ -93,6 +78,14 @@ fn failed(config: &FleetConfig, reason: &str) -> Failure {
 
 impl Figure {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        if self.saturate
+            && !Experiment::from_str(&self.name, false).is_ok_and(|it| it != Experiment::Timeline)
+        {
+            return Err(Failure::usage(
+                "sim-figure",
+                format!("`{}` takes no --saturate", self.name),
+            ));
+        }
         if let Ok(figure) = Sharding::from_str(&self.name, false) {
             return self.compare_groups(figure, console);
         }
@@ -104,16 +97,17 @@ impl Figure {
     }
 
     fn compare_engines(&self, experiment: Experiment, console: &Console) -> Result<Exit, Failure> {
-        let settings = self.settings(experiment)?;
+        let point = |config: FleetConfig| {
+            let config = if self.saturate { config.saturated() } else { config };
+            Point::new(experiment, Design::Engine(config.engine), config)
+        };
+        let points: Vec<_> = self.settings(experiment)?.into_iter().map(point).collect();
         crate::files::prepare_folder(&self.out)?;
-        let (mut table, mut rows) = (Table::begin(console, experiment.columns()), Vec::new());
-        for config in settings {
-            for numbers in experiment.run(&config).map_err(|reason| failed(&config, &reason))? {
-                table.add(config.engine.name(), &numbers);
-                rows.push(Row { series: config.engine.name().to_owned(), numbers });
-            }
-        }
-        self.write(&table, &rows, None)
+        let mut table = Table::begin(console, experiment.columns(self.saturate));
+        points::run_all(&points, self.threads, console, |index, row| {
+            table.add(points[index].design.name(), row)
+        })?;
+        self.write(&table, if self.saturate { SATURATED_NOTE } else { "Simulated." })
     }
 
     fn compare_sites(&self, topology: Topology, console: &Console) -> Result<Exit, Failure> {
@@ -125,28 +119,29 @@ impl Figure {
         crate::files::prepare_folder(&self.out)?;
         let columns =
             if topology == Topology::Reads { sites::READ_COLUMNS } else { sites::COLUMNS };
-        let (mut table, mut rows) = (Table::begin(console, columns), Vec::new());
+        let mut table = Table::begin(console, columns);
         for (series, config) in engines.into_iter().flat_map(|it| topology.clusters(it)) {
             if topology == Topology::Reads {
                 for percent in sites::READ_PERCENTS {
                     let numbers = sites::run_reads(&config, self.clients.unwrap_or(10), percent)
                         .map_err(|it| failed(&config, &it))?;
-                    table.add(config.engine.name(), &numbers);
-                    rows.push(Row { series: series.clone(), numbers });
+                    table.add(config.engine.name(), Row::new(&series, numbers));
                 }
                 continue;
             }
             let run = |clients| sites::run(&config, clients).map_err(|it| failed(&config, &it));
             for clients in self.clients.map_or(sites::CLIENTS.into(), |it| vec![it]) {
                 let numbers = run(clients)?;
-                table.add(config.engine.name(), &numbers);
-                rows.push(Row { series: series.clone(), numbers });
+                table.add(config.engine.name(), Row::new(&series, numbers));
             }
             if self.clients.is_none() {
-                table.add(config.engine.name(), &run(topology.saturating_clients())?);
+                table.list(
+                    config.engine.name(),
+                    &Row::new(&series, run(topology.saturating_clients())?),
+                );
             }
         }
-        self.write(&table, &rows, Some(topology.note()))
+        self.write(&table, topology.note())
     }
 
     fn compare_groups(&self, figure: Sharding, console: &Console) -> Result<Exit, Failure> {
@@ -155,16 +150,13 @@ impl Figure {
             return Err(Failure::usage("sim-figure", message));
         }
         crate::files::prepare_folder(&self.out)?;
-        let (mut table, mut rows) = (Table::begin(console, figure.columns()), Vec::new());
+        let mut table = Table::begin(console, figure.columns());
         let result = figure.run(&mut |series, numbers| {
-            table.add(series, numbers);
-            rows.push(Row { series: series.to_owned(), numbers: numbers.into() });
+            table.add(series, Row::new(series, numbers.into()));
         });
         result.map_err(|reason| Failure::failed("sim-figure", reason))?;
-        if !console.is_json() {
-            console.note(figure.note());
-        }
-        self.write(&table, &rows, Some(figure.note()))
+
+        self.write(&table, figure.note())
     }
 
     /// Returns the selected engines, which the figure must have.
@@ -185,18 +177,19 @@ impl Figure {
             let message = format!("`{}` takes only one value of --replicas", self.name);
             return Err(Failure::usage("sim-figure", message));
         }
+        if !self.saturate && sizes.iter().any(|it| **it > LANES_MAX) {
+            return Err(Failure::usage(
+                "sim-figure",
+                format!("more than {LANES_MAX} replicas need --saturate"),
+            ));
+        }
         let clients = self.clients.unwrap_or(clients).into();
         let engines = self.engines(|it| !it.has_sites() && *it != EngineKind::Ring)?.into_iter();
         let clusters = engines.flat_map(|engine| sizes.iter().map(move |size| (engine, **size)));
         Ok(clusters.flat_map(|(engine, size)| experiment.settings(engine, size, clients)).collect())
     }
 
-    fn write(&self, table: &Table<'_>, rows: &[Row], note: Option<&str>) -> Result<Exit, Failure> {
-        let path = self.out.join(&self.name);
-        crate::files::write(&path.with_extension("csv"), &table.csv)?;
-        let svg = chart::draw(table.columns, rows, note).map_err(|error| {
-            Failure::failed("sim-figure", format!("cannot draw the chart: {error}"))
-        })?;
-        crate::files::write(&path.with_extension("svg"), svg).map(|()| Exit::Done)
+    fn write(&self, table: &Table<'_>, note: &str) -> Result<Exit, Failure> {
+        table.write(&self.out.join(&self.name), note).map(|()| Exit::Done)
     }
 }

@@ -4,35 +4,52 @@ use plotters::prelude::*;
 use std::error::Error;
 
 const SIZE: (u32, u32) = (960, 380);
-const COLOURS: [RGBColor; 6] = [
+const COLOURS: [RGBColor; 13] = [
     RGBColor(138, 90, 0),
     RGBColor(31, 111, 92),
     RGBColor(40, 82, 160),
     RGBColor(140, 40, 120),
     RGBColor(110, 110, 110),
     RGBColor(190, 60, 40),
+    RGBColor(0, 160, 200),
+    RGBColor(230, 140, 0),
+    RGBColor(0, 0, 0),
+    RGBColor(230, 100, 170),
+    RGBColor(110, 170, 40),
+    RGBColor(130, 110, 230),
+    RGBColor(180, 170, 90),
 ];
+const NAMES_PER_LINE: i32 = 6;
+const LINE_HEIGHT: i32 = 20;
 
 /// One point of a line. Its first numbers are the variable, the throughput and the latency.
 pub(super) struct Row {
     pub(super) series: String,
     pub(super) numbers: Vec<f64>,
+    /// The line to a modelled point is dashed.
+    pub(super) is_modelled: bool,
+}
+
+impl Row {
+    pub(super) fn new(series: &str, numbers: Vec<f64>) -> Self {
+        Self { series: series.to_owned(), numbers, is_modelled: false }
+    }
+
+    pub(super) fn source(&self) -> &'static str {
+        if self.is_modelled { "modelled" } else { "simulated" }
+    }
 }
 
 /// Draws throughput on the left, latency on the right, and the legend below.
-pub(super) fn draw(
-    columns: &[&str],
-    rows: &[Row],
-    note: Option<&str>,
-) -> Result<String, Box<dyn Error>> {
+pub(super) fn draw(columns: &[&str], rows: &[Row], note: &str) -> Result<String, Box<dyn Error>> {
     let mut svg = String::new();
     {
-        let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
+        let more_height = (i32::try_from(series(rows).count())? - 1) / NAMES_PER_LINE * LINE_HEIGHT;
+        let size = (SIZE.0, SIZE.1.saturating_add_signed(more_height));
+        let area = SVGBackend::with_string(&mut svg, size).into_drawing_area();
         area.fill(&WHITE)?;
-        let (panels, legend) = area.split_vertically(SIZE.1 - if note.is_some() { 46 } else { 26 });
-        if let Some(note) = note {
-            legend.draw(&Text::new(note, (70, 26), ("sans-serif", 14)))?;
-        }
+        let (panels, legend) = area.split_vertically(SIZE.1 - 46);
+        legend.draw(&Text::new(note, (70, 26 + more_height), ("sans-serif", 14)))?;
         let (left, right) = panels.split_horizontally(SIZE.0 / 2);
         let formula = columns.iter().position(|column| *column == "formula_per_s");
         let dashed = if formula.is_some() { " (dashed: bandwidth limit)" } else { "" };
@@ -44,9 +61,10 @@ pub(super) fn draw(
             panel(&left, rows, &format!("requests per second{dashed}"), &x_label, 1, formula)?;
             panel(&right, rows, "median latency in ms", &x_label, 2, None)?;
         }
-        for ((name, colour), x) in series(rows).zip((70..).step_by(145)) {
-            legend.draw(&PathElement::new([(x, 10), (x + 18, 10)], colour.stroke_width(3)))?;
-            legend.draw(&Text::new(name, (x + 24, 4), ("sans-serif", 15)))?;
+        for ((name, colour), at) in series(rows).zip(0..) {
+            let (x, y) = (70 + at % NAMES_PER_LINE * 145, 10 + at / NAMES_PER_LINE * LINE_HEIGHT);
+            legend.draw(&PathElement::new([(x, y), (x + 18, y)], colour.stroke_width(3)))?;
+            legend.draw(&Text::new(name, (x + 24, y - 6), ("sans-serif", 15)))?;
         }
         area.present()?;
     }
@@ -57,7 +75,7 @@ type Area<'a> = DrawingArea<SVGBackend<'a>, plotters::coord::Shift>;
 
 fn series(rows: &[Row]) -> impl Iterator<Item = (&str, RGBColor)> {
     let lines = rows.chunk_by(|one, other| one.series == other.series);
-    lines.filter_map(|rows| Some(rows.first()?.series.as_str())).zip(COLOURS)
+    lines.filter_map(|rows| Some(rows.first()?.series.as_str())).zip(COLOURS.into_iter().cycle())
 }
 
 /// Plots a column whose values span several orders of magnitude.
@@ -128,7 +146,19 @@ fn panel(
             let points = rows.iter().filter(move |row| row.series == name);
             points.filter_map(move |row| Some((*row.numbers.first()?, *row.numbers.get(column)?)))
         };
-        chart.draw_series(LineSeries::new(line(solid), colour.stroke_width(2)).point_size(2))?;
+        // A series has its simulated points first.
+        let simulated = rows.iter().filter(|it| it.series == name && !it.is_modelled).count();
+        let style = colour.stroke_width(2);
+        chart.draw_series(LineSeries::new(line(solid).take(simulated), style).point_size(2))?;
+        if line(solid).count() > simulated {
+            chart.draw_series(DashedLineSeries::new(
+                line(solid).skip(simulated.saturating_sub(1)),
+                5,
+                4,
+                style,
+            ))?;
+            chart.draw_series(line(solid).skip(simulated).map(|it| Cross::new(it, 3, colour)))?;
+        }
         if let Some(dashed) = dashed {
             chart.draw_series(DashedLineSeries::new(line(dashed), 5, 4, colour.stroke_width(1)))?;
         }

@@ -1,7 +1,10 @@
 //! The runs behind each figure. They follow section 5.3 of arXiv 2109.00097.
 
 use quorate_protocol::EngineKind;
-use quorate_sim::fleet::{FleetConfig, Incident, LoadReport};
+use quorate_sim::fleet::{
+    FleetConfig, Incident, LoadReport,
+    capacity::{Capacity, Design, estimate},
+};
 use quorate_types::{Committee, FaultModel};
 use std::time::Duration;
 
@@ -34,8 +37,14 @@ pub(super) enum Experiment {
 
 impl Experiment {
     /// Returns the column names. The first three are always the variable, throughput and latency.
-    pub(super) fn columns(self) -> &'static [&'static str] {
+    pub(super) fn columns(self, is_saturated: bool) -> &'static [&'static str] {
         match self {
+            Self::Replicas | Self::Failed if is_saturated => {
+                &["replicas", "requests_per_s", "p50_ms", "model_per_s", "busy_percent"]
+            }
+            Self::Batch if is_saturated => {
+                &["batch", "requests_per_s", "p50_ms", "model_per_s", "busy_percent"]
+            }
             Self::Replicas => &[
                 "replicas",
                 "requests_per_s",
@@ -97,19 +106,37 @@ impl Experiment {
         }
     }
 
+    fn varied(self, config: &FleetConfig) -> f64 {
+        if self == Self::Batch { config.batch as f64 } else { config.replicas.into() }
+    }
+
+    /// Returns the model's row for a saturated run.
+    pub(super) fn model(self, config: &FleetConfig, design: Design) -> Vec<f64> {
+        let Capacity { requests_per_s, latency } = estimate(config, design);
+        vec![self.varied(config), requests_per_s, milliseconds(latency), requests_per_s]
+    }
+
     /// Runs one configuration, and returns its rows.
     pub(super) fn run(self, config: &FleetConfig) -> Result<Vec<Vec<f64>>, String> {
         let load = config.run()?;
-        let varied = match self {
-            Self::Timeline => {
-                return Ok((0..STEPS).map(|step| timeline_row(&load, step)).collect());
-            }
-            _ if load.answers.len() < config.requests => return Err("the run stalled".to_owned()),
-            Self::Batch => config.batch as f64,
-            Self::Replicas | Self::Failed => config.replicas.into(),
-        };
-        let p50 = milliseconds(load.median(|_| true));
-        let mut row = vec![varied, load.requests_per_s(), p50, load.busiest * 100.0];
+        if self == Self::Timeline {
+            return Ok((0..STEPS).map(|step| timeline_row(&load, step)).collect());
+        }
+        let (is_saturated, rate) = (config.warm_up.is_some(), load.requests_per_s());
+        let has_stalled =
+            if is_saturated { rate == 0.0 } else { load.answers.len() < config.requests };
+        if has_stalled {
+            return Err("the run stalled".to_owned());
+        }
+        let mut row = vec![self.varied(config), rate, milliseconds(load.median(|_| true))];
+        if is_saturated {
+            row.extend([
+                estimate(config, Design::Engine(config.engine)).requests_per_s,
+                load.busiest.min(1.0) * 100.0,
+            ]);
+            return Ok(vec![row]);
+        }
+        row.push(load.busiest * 100.0);
         if self != Self::Failed {
             row.push(formula(config));
         }
@@ -133,7 +160,8 @@ fn timeline_row(load: &LoadReport, step: u32) -> Vec<f64> {
     let answers = load.answers.iter().filter(|answer| times.contains(&answer.at));
     let mut latencies: Vec<Duration> = answers.map(|answer| answer.latency).collect();
     latencies.sort_unstable();
-    let row = [milliseconds(times.end), latencies.len() as f64 / STEP.as_secs_f64()];
+    let requests = latencies.len() * usize::from(load.weight.get());
+    let row = [milliseconds(times.end), requests as f64 / STEP.as_secs_f64()];
     row.into_iter().chain(latencies.get(latencies.len() / 2).copied().map(milliseconds)).collect()
 }
 

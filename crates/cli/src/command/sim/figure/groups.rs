@@ -52,7 +52,7 @@ impl Sharding {
                 "A model, not a measurement. The others deliver all blocks to all nodes; ring \
                  delivers each only to its group."
             }
-            Self::Check => "Simulated, with blocks of 1 MB at 100 Mbit/s.",
+            Self::Check => "`code` is simulated, and `model` is not. Blocks of 1 MB at 100 Mbit/s.",
             Self::Scale => "Simulated, with 10,000 tenants, and groups of 4 (pbft) or 3 (ring).",
         }
     }
