@@ -77,6 +77,8 @@ pub struct FleetConfig {
     pub view_timeout: Duration,
     /// The incidents, each with its time and its replica.
     pub incidents: Vec<(Duration, u16, Incident)>,
+    /// A time at which the clients double, and the one region in which they do not.
+    pub surge: Option<(Duration, Region)>,
     /// The sites and their links. They replace the regions.
     pub wan: Option<Wan>,
     /// The groups. With them, `replicas` counts those of one group.
@@ -197,6 +199,7 @@ impl FleetConfig {
             // Requests wait long under load, and that must not cause a view change.
             view_timeout: Duration::from_secs(60),
             incidents: Vec::new(),
+            surge: None,
             wan: None,
             groups: None,
             program: None,

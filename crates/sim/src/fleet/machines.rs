@@ -124,6 +124,11 @@ impl<'a> Fleet<'a> {
             let begins = self.now.plus(RAMP.mul_f64(client as f64 / clients as f64));
             let index = self.setting.wan.as_ref().map_or(index, |wan| wan.gateway_of(client));
             self.schedule(begins, Event::Request { index });
+            if let Some((after, spared)) = self.setting.surge
+                && self.setting.region(index) != spared
+            {
+                self.schedule(begins.plus(after), Event::Request { index });
+            }
         }
         let warm_up = self.setting.warm_up.unwrap_or_default();
         self.run_for(warm_up)?;

@@ -1,6 +1,7 @@
 //! `quorate sim figure`: compares the engines in a table and a chart.
 
 mod chart;
+mod dqbft;
 mod experiments;
 mod groups;
 mod points;
@@ -28,6 +29,7 @@ use table::Table;
     quorate sim figure replicas --out figures --replicas 4,19 --engine pbft,dqpbft\n  \
     quorate sim figure replicas --out figures --saturate --replicas 97 --engine destiny\n  \
     quorate sim figure timeline --out figures                     # 1 minute\n  \
+    quorate sim figure dqbft-paper --out figures                  # 30 minutes\n  \
     quorate sim figure sites-bandwidth --out figures\n  \
     quorate sim figure groups --out figures\n\n\
     Simulates each engine in ten regions of the world, with 512-byte writes and 1 Gbit/s\n\
@@ -68,7 +70,9 @@ fn names() -> PossibleValuesParser {
     let flat = Experiment::value_variants().iter().map(ValueEnum::to_possible_value);
     let sites = Topology::value_variants().iter().map(ValueEnum::to_possible_value);
     let groups = Sharding::value_variants().iter().map(ValueEnum::to_possible_value);
-    PossibleValuesParser::new(flat.chain(sites).chain(groups).flatten())
+    let paper = clap::builder::PossibleValue::new(dqbft::NAME)
+        .help("Figures 7 to 10 of the DQBFT paper, with up to 301 replicas");
+    PossibleValuesParser::new(flat.chain([Some(paper)]).chain(sites).chain(groups).flatten())
 }
 
 fn failed(config: &FleetConfig, reason: &str) -> Failure {
@@ -85,6 +89,16 @@ impl Figure {
                 "sim-figure",
                 format!("`{}` takes no --saturate", self.name),
             ));
+        }
+        if self.name == dqbft::NAME {
+            if !self.engine.is_empty() || self.clients.is_some() {
+                return Err(Failure::usage(
+                    "sim-figure",
+                    format!("`{}` takes no --engine or --clients", self.name),
+                ));
+            }
+            return dqbft::write(&self.out, &self.replicas, self.threads, console)
+                .map(|()| Exit::Done);
         }
         if let Ok(figure) = Sharding::from_str(&self.name, false) {
             return self.compare_groups(figure, console);
