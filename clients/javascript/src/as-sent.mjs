@@ -18,8 +18,11 @@ const INCIDENTAL = [
   "*-attempt-count", "x-unique-id", "x-original-to",
 ];
 const BROWSER_INCIDENTAL = ["sec-*", "referer", "priority", "dnt", "cache-control", "pragma"];
-const OWN_PREFERENCE = /^[ \t]*(proof=(inline|certificate|link|none|final)|wait=final)[ \t]*$/;
-const PROOF_FORMS = ["", "proof=inline", "proof=certificate", "proof=link", "proof=none"];
+const OWN_PREFERENCE = /^[ \t]*(proof=(inline|aggregate|certificate|link|none|final)|wait=final)[ \t]*$/;
+const PROOF_FORMS = [
+  "",
+  ...["inline", "aggregate", "certificate", "link", "none"].map((form) => `proof=${form}`),
+];
 const FINAL_FORMS = ["", "proof=final, wait=final", "proof=final", "wait=final"];
 
 export const INCIDENTAL_HINT = "; if that is harmless, list it in the option `incidental`";

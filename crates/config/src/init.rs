@@ -28,7 +28,7 @@ use crate::{
     },
     data::DataFolder,
     joint_error::JointSetupError,
-    member::MemberFile,
+    member::{MemberFile, aggregate::EndorsedKey},
     secrets::{Secrets, save_common_secret},
 };
 use groups::Division;
@@ -139,6 +139,8 @@ pub struct ClusterPlan {
     pub sites: SitePlan,
     /// The groups. With them, `replicas` counts those of one group.
     pub groups: GroupPlan,
+    /// Whether members get keys for aggregate proofs.
+    pub has_aggregates: bool,
 }
 
 impl ClusterPlan {
@@ -167,6 +169,7 @@ impl ClusterPlan {
             answers: AnswerRules::default(),
             sites: SitePlan::default(),
             groups: GroupPlan::default(),
+            has_aggregates: false,
         }
     }
 }
@@ -524,6 +527,7 @@ fn member_entry(
     let scheme = if is_loopback(host) { "http" } else { "https" };
     MemberFile {
         renews: None,
+        aggregate: plan.has_aggregates.then(|| EndorsedKey::of(&secrets.keys.cosign).to_string()),
         counter_identity: None,
         id,
         name: format!("{}/{label}", plan.name),

@@ -34,7 +34,7 @@ use crate::{
         add_layer2, begin_staging, check_absent, commit_staging, config_file, config_text,
         copy_program, groups::Division, write_new,
     },
-    member::MEMBER_FILE,
+    member::{MEMBER_FILE, MemberFile},
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
     settings::{SettingDifference, SharedSettings},
 };
@@ -176,6 +176,9 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     let keys = plan.dir.join("keys");
     let role = roster.role_of(&plan.dir)?;
     let division = Division::new(&plan.groups, roster.groups()?, &plan.engine)?;
+    if plan.has_aggregates {
+        roster.replicas.iter().try_for_each(|it| it.aggregate_key().map(drop))?;
+    }
     let (whole, agreement) = derive_config(plan, &roster, role);
     let (policy, file) = (division.policy(&whole, &plan.dir)?, division.narrow(&whole, &plan.dir)?);
     let config = Config::check_either(file.clone(), plan.dir.clone())?;
@@ -211,7 +214,10 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
 /// Returns this organisation's configuration, and the text of the settings that all members share.
 fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (ConfigFile, String) {
     let contacts: Vec<_> = roster.contacts().collect();
-    let members = (0_u16..).zip(&roster.replicas).map(|(id, it)| it.to_entry(id, &plan.name));
+    let members = (0_u16..).zip(&roster.replicas).map(|(id, it)| MemberFile {
+        aggregate: it.aggregate.clone().filter(|_| plan.has_aggregates),
+        ..it.to_entry(id, &plan.name)
+    });
     let cluster = NewCluster {
         chain: Chain::of(&Digest::ZERO),
         genesis_ms: contacts.iter().map(|(_, contact)| contact.made_ms).max().unwrap_or_default(),

@@ -1,6 +1,9 @@
 //! Defines and checks the entries of `[[members]]`.
 
+pub(crate) mod aggregate;
+
 use crate::error::{ConfigError, invalid};
+use aggregate::EndorsedKey;
 use quorate_crypto::PublicKeys;
 use quorate_types::{Committee, CommitteeError, Digest, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -35,6 +38,8 @@ pub struct MemberFile {
     pub tls: String,
     /// The SHA-256 of its share of the common secret, in hex. Older clusters have none.
     pub share: Option<String>,
+    /// Its key for [aggregate proofs](../operate/large.md#aggregate-proofs), if the chain has them.
+    pub aggregate: Option<String>,
     /// In a membership config: the cosigner key that this member had before it rotated its keys.
     pub renews: Option<String>,
     /// In a membership config: this member's entry of `counter_identities`.
@@ -62,6 +67,23 @@ pub struct Member {
     pub share: Option<Digest>,
     /// Its previous cosigner key, if it has rotated its keys.
     pub renews: Option<PublicKey>,
+    /// Its aggregate key, if the chain has them.
+    pub aggregate: Option<EndorsedKey>,
+}
+
+impl Member {
+    /// Verifies the aggregate key. That takes a pairing, so it happens only where a key enters a
+    /// chain.
+    pub(crate) fn check_aggregate_key(&self) -> Result<(), ConfigError> {
+        match self.aggregate.is_none_or(|it| it.belongs_to(&self.keys.cosign)) {
+            true => Ok(()),
+            false => Err(invalid(
+                "aggregate",
+                &self.name,
+                "this member has not made that key, or the key is damaged",
+            )),
+        }
+    }
 }
 
 /// Checks all members and sorts them by id.
@@ -192,6 +214,15 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
     let key = |field: &str, text: &str| parse_key_field(&prefix, field, text);
     let url = |field: &str, text: &str| parse_url_field(&prefix, field, text);
     let share = |text| key("share", text).map(|hash| Digest(hash.0));
+    let aggregate = |text: &str| {
+        EndorsedKey::parse(text).ok_or_else(|| {
+            invalid(
+                format!("{prefix}aggregate"),
+                text,
+                "expected the three words that Quorate wrote",
+            )
+        })
+    };
     Ok(Member {
         id: ReplicaId(file.id),
         name: file.name.clone(),
@@ -206,6 +237,7 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
             tls: key("tls", &file.tls)?,
         },
         share: file.share.as_deref().map(share).transpose()?,
+        aggregate: file.aggregate.as_deref().map(aggregate).transpose()?,
         renews: file.renews.as_deref().map(|it| key("renews", it)).transpose()?,
     })
 }

@@ -131,6 +131,7 @@ impl SharedSettings {
                 ("tls", &member.tls),
             ];
             keys.extend(member.share.iter().map(|share| ("share", share)));
+            keys.extend(member.aggregate.iter().map(|key| ("aggregate", key)));
             keys.extend(member.site.iter().map(|site| ("site", site)));
             for (field, value) in keys {
                 add(&format!("members[{}].{field}", member.id), value.clone().into());

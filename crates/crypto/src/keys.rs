@@ -14,8 +14,12 @@
 //! A file is never overwritten. The role and the public key in it reveal a file with the wrong name
 //! or a changed digit.
 
-use crate::{KeyLock, signer::CosignKeys, signer::Cosigner, signer::VoteSigner};
+use crate::{
+    KeyLock,
+    signer::{CosignKeys, Cosigner, VoteSigner},
+};
 use ed25519_dalek::{Signer as _, SigningKey};
+use quorate_proof::aggregate::AggregateSigner;
 use quorate_types::{PublicKey, Signature, plain_text};
 use std::{
     fmt,
@@ -221,6 +225,12 @@ impl SecretKey {
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> Signature {
         Signature(self.key.sign(message).to_bytes())
+    }
+
+    /// Derives the aggregate key that belongs to this cosigner key.
+    #[must_use]
+    pub fn aggregate_signer(&self) -> AggregateSigner {
+        AggregateSigner::derive(self.key.as_bytes())
     }
 
     /// Encodes the key as PKCS#8 version 1 in DER (RFC 8410 section 7), for TLS libraries.

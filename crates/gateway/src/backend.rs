@@ -56,6 +56,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Returns a response's proof with one signature for all cosigners, if the replica can build
+    /// that.
+    fn aggregate(&self, _proof: &str) -> impl Future<Output = Option<String>> + Send {
+        std::future::ready(None)
+    }
+
     /// Returns the group that must serve a request, unless this replica does.
     ///
     /// # Errors

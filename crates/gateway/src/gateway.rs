@@ -86,6 +86,12 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
         let now = self.backend.policy();
         let own = now.as_ref().and_then(|it| it.group());
         let mut preference = ProofPreference::from_headers(headers);
+        if preference == Some(ProofPreference::Aggregate) {
+            match self.backend.aggregate(&proven.proof).await {
+                Some(shorter) => proven.proof = shorter,
+                None => preference = None,
+            }
+        }
         if let Some(own) = own {
             preference = preference_in_group(preference, own, hops, other.is_some());
         }

@@ -135,7 +135,9 @@ impl<U: Upstream> Handler for RelayHandler<U> {
         // A relay stores no proofs to link to, and nothing authenticates a gateway's timing.
         let preference = match ProofPreference::from_headers(&head.headers) {
             Some(ProofPreference::Link) => None,
-            Some(ProofPreference::Certificate) => Some(ProofPreference::Inline),
+            Some(ProofPreference::Certificate | ProofPreference::Aggregate) => {
+                Some(ProofPreference::Inline)
+            }
             preference => preference,
         };
         Ok((writer.certified(proven, None, head.method.as_str(), origin, preference)?, in_flight))

@@ -56,6 +56,8 @@ pub(crate) enum ProofPreference {
     Inline,
     /// Inline, with one line for all cosignatures.
     Certificate,
+    /// Inline, with one signature for all cosigners.
+    Aggregate,
     Link,
     None,
 }
@@ -68,6 +70,7 @@ impl ProofPreference {
         proofs.find_map(|(_, value)| match value {
             "inline" => Some(Self::Inline),
             "certificate" => Some(Self::Certificate),
+            "aggregate" => Some(Self::Aggregate),
             "link" => Some(Self::Link),
             "none" => Some(Self::None),
             _ => None,
@@ -78,6 +81,7 @@ impl ProofPreference {
         HeaderValue::from_static(match self {
             Self::Inline => "proof=inline",
             Self::Certificate => "proof=certificate",
+            Self::Aggregate => "proof=aggregate",
             Self::Link => "proof=link",
             Self::None => "proof=none",
         })
@@ -188,7 +192,9 @@ impl ResponseWriter {
     /// Returns whether to put the proof in a header: on request, or by default if it is small.
     fn should_inline(&self, proof: &str, preference: Option<ProofPreference>) -> bool {
         match preference {
-            Some(ProofPreference::Inline | ProofPreference::Certificate) => true,
+            Some(
+                ProofPreference::Inline | ProofPreference::Certificate | ProofPreference::Aggregate,
+            ) => true,
             Some(ProofPreference::Link | ProofPreference::None) => false,
             None => proof.len().div_ceil(3) * 4 + 2 <= self.inline_proof_bytes_max,
         }

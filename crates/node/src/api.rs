@@ -15,6 +15,7 @@
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 
 pub(crate) mod acceptance;
+pub(crate) mod aggregates;
 pub(crate) mod backend;
 pub(crate) mod base_server;
 pub(crate) mod current;

@@ -101,6 +101,7 @@ pub(crate) struct NodeMetrics {
     pub(crate) refused: Counter,
     pub(crate) forwarded: Counter,
     pub(crate) forwards_failed: Counter,
+    pub(crate) aggregates_missed: Counter,
     pub(crate) reads_proven: Counter,
     pub(crate) reads_ordered: Counter,
     pub(crate) entries: Counter,
@@ -330,6 +331,7 @@ impl NodeMetrics {
             ("requests_refused", "Requests that the replica refused", &self.refused),
             ("requests_forwarded", "Requests passed to other groups", &self.forwarded),
             ("forwards_failed", "Of those, the ones without a response", &self.forwards_failed),
+            ("aggregates_missed", "Aggregates asked for in vain", &self.aggregates_missed),
             ("reads_proven", "Reads answered without ordering", &self.reads_proven),
             (
                 "reads_ordered",

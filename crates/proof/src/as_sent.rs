@@ -43,8 +43,8 @@ pub const INCIDENTAL: &[&str] = &[
 ];
 
 /// What clients and the proxy add to `Prefer`, in this order.
-const PROOF_FORMS: [&str; 5] =
-    ["", "proof=inline", "proof=certificate", "proof=link", "proof=none"];
+const PROOF_FORMS: [&str; 6] =
+    ["", "proof=inline", "proof=aggregate", "proof=certificate", "proof=link", "proof=none"];
 const FINAL_FORMS: [&str; 4] = ["", "proof=final, wait=final", "proof=final", "wait=final"];
 
 /// How the executed request may differ from the one that was sent.

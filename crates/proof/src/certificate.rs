@@ -54,7 +54,7 @@ pub(crate) fn cosignatures(policy: &Policy, line: &NoteSignature) -> Option<Vec<
     multisignature.iter().map(line).collect()
 }
 
-fn certificate_id(policy: &Policy) -> [u8; 4] {
+pub(crate) fn certificate_id(policy: &Policy) -> [u8; 4] {
     let keys: Vec<u8> = policy.witnesses().iter().flat_map(|key| key.key.0).collect();
     let [a, b, c, d, ..] = sha256(&keys).0;
     [a, b, c, d]

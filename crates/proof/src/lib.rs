@@ -17,6 +17,7 @@
 //! | [`origin`], [`key`] | the log's name, and C2SP verifier keys |
 //! | [`head`], [`cosignature`], [`checkpoint`] | the head, its signed message, the signed note |
 //! | [`certificate`] | all cosignatures of a head in one line |
+//! | `aggregate` | one BLS signature in their place, with the feature of that name |
 //! | [`tlog_proof`] | the C2SP proof text |
 //! | [`policy`] | the trust root: a C2SP policy with nested groups |
 //! | [`epochs`] | the chain of policies across changes of members |
@@ -34,6 +35,8 @@
 //! | [`idempotency`] | the two forms of an `Idempotency-Key` |
 //! | [`identity`] | client identities and request fingerprints, for at-most-once execution |
 
+#[cfg(feature = "aggregate")]
+pub mod aggregate;
 pub mod as_sent;
 pub mod certificate;
 pub mod chain_rules;

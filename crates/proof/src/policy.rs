@@ -45,6 +45,8 @@ pub struct Policy {
     shard: Option<Shard>,
     /// Empty, unless this is a bundle.
     parts: Vec<Policy>,
+    #[cfg(feature = "aggregate")]
+    pub(crate) aggregate_keys: crate::aggregate::CheckedKeys,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -432,6 +434,8 @@ impl Parser {
             group,
             shard: None,
             parts: Vec::new(),
+            #[cfg(feature = "aggregate")]
+            aggregate_keys: Default::default(),
         })
     }
 }

@@ -365,6 +365,12 @@ pub fn verify_checkpoint(
     if !has_log_signature {
         return Err(VerifyError::NoLog);
     }
+    #[cfg(feature = "aggregate")]
+    for signer in crate::aggregate::signers(policy, checkpoint)
+        .ok_or_else(|| VerifyError::Signature(crate::aggregate::NAME.to_owned()))?
+    {
+        signed.get_mut(signer.position()).into_iter().for_each(|it| *it = true);
+    }
     check_quorum(policy, checkpoint.head, &signed)
 }
 

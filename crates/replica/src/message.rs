@@ -6,6 +6,7 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_crypto::{Claim, Claims, Domain};
+use quorate_proof::aggregate::{Share, Sum};
 use quorate_service::Cursor;
 use quorate_types::{
     Asked, Digest, Head, Index, LogItem, Multisignature, Rejoin, RejoinReport, ReplicaId, Report,
@@ -68,6 +69,10 @@ pub enum Message<M> {
     Read(ReadMessage),
     /// The sender's approvals of a change of members. They replace its earlier ones.
     Approvals(Vec<Approvals>),
+    /// [`Message::Cosign`] on a chain with aggregate keys.
+    CosignWithShare(Cosign, Box<Share>),
+    /// [`Message::ExecProof`] on such a chain.
+    ExecProofWithSum(Arc<ExecProof>, Arc<Sum>),
 }
 
 /// A quorum's cosignatures of one head, whose last entry names the state after its slot.
@@ -199,6 +204,7 @@ pub enum StateMap {
 
 impl<M> Message<M> {
     /// Extracts the engine's message, or returns any other message as the error.
+    #[allow(clippy::result_large_err, reason = "the error is the argument itself")]
     pub fn into_engine(self) -> Result<M, Self> {
         match self {
             Self::Engine(message) => Ok(message),
@@ -236,6 +242,8 @@ impl<M: Claims> Claims for Message<M> {
             | Self::AskAnswer { .. }
             | Self::Answer { .. }
             | Self::ExecProof(_)
+            | Self::CosignWithShare(..)
+            | Self::ExecProofWithSum(..)
             | Self::Read(_)
             | Self::Approvals(_)
             | Self::Greeting(_) => {}

@@ -205,8 +205,10 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             _ if !self.config.committee.contains(from) && !learners::may_send(message) => false,
             _ if self.config.is_learner() && !learners::may_receive(message) => false,
             Message::Engine(message) => votes && self.voter.engine().wants(from, message),
-            Message::Cosign(cosign) => self.log.certifier().wants(from, cosign),
-            Message::ExecProof(proof) => {
+            Message::Cosign(cosign) | Message::CosignWithShare(cosign, _) => {
+                self.log.certifier().wants(from, cosign)
+            }
+            Message::ExecProof(proof) | Message::ExecProofWithSum(proof, _) => {
                 self.log.certifier().wants_proof(proof) || self.sites.wants_proof(proof, &self.log)
             }
             Message::Forward(requests) => votes && requests.len() <= FORWARD_MAX,
@@ -363,17 +365,20 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
             Err(message) => message.into_inner(),
         };
+        self.log.keep_aggregate(via, &message);
         match message {
             Message::Engine(_) => {}
             Message::Forward(it) => self.demand.on_forward(at.now, via, it, facts!(self), out),
-            Message::Cosign(cosign) => {
+            Message::Cosign(cosign) | Message::CosignWithShare(cosign, _) => {
                 self.collectors.note_cosign(cosign.slot, self.log.stable_slot());
                 let stable = self.add_cosign(via, cosign, out);
                 self.drive_stable(at, stable, out);
             }
             Message::Read(it) => self.reads.on_message(at, via, it, read_facts!(self), out),
             Message::Approvals(it) => self.epochs.on_message(via, it, &mut self.quota),
-            Message::ExecProof(proof) => self.add_proof(at, via, proof, out),
+            Message::ExecProof(proof) | Message::ExecProofWithSum(proof, _) => {
+                self.add_proof(at, via, proof, out)
+            }
             Message::Progress(_) if !self.config.committee.contains(via) => {
                 let message = Message::Progress(self.log.progress());
                 out.extend(
@@ -777,10 +782,12 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
             }
         };
         out.extend(stabilised.accusations().map(Effect::Accuse));
-        let Stabilised { certificate, new: true, answers, .. } = stabilised else { return None };
+        let Stabilised { certificate, new: true, answers, sum, .. } = stabilised else {
+            return None;
+        };
         out.push(Effect::Certify(certificate.clone()));
         if certificate.record.epoch == self.config.epoch() {
-            self.collectors.broadcast_proof(&certificate, out);
+            self.collectors.broadcast_proof(&certificate, sum, out);
             self.sites.on_certified(&certificate, out);
         }
         self.forget_through(certificate.slot());

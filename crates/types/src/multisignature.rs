@@ -32,29 +32,47 @@ impl FromIterator<(ReplicaId, Signature)> for Multisignature {
 
 impl BorshSerialize for Multisignature {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        let mut bitmap = Vec::<u8>::new();
-        for index in self.signers().map(ReplicaId::position) {
-            bitmap.resize(index / 8 + 1, 0);
-            bitmap[index / 8] |= 1 << (index % 8);
-        }
-        u8::try_from(bitmap.len()).map_err(io::Error::other)?.serialize(writer)?;
-        writer.write_all(&bitmap)?;
+        write_bitmap(self.signers(), writer)?;
         self.0.values().try_for_each(|signature| signature.serialize(writer))
     }
 }
 
 impl BorshDeserialize for Multisignature {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
-        let mut bitmap = vec![0; usize::from(u8::deserialize_reader(reader)?)];
-        reader.read_exact(&mut bitmap)?;
-        if bitmap.last() == Some(&0) || bitmap.len() * 8 > usize::from(Committee::MOST) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a bitmap is too long"));
-        }
-        let bits = bitmap.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
-        let signers = bits.zip(0..).filter(|(is_set, _)| *is_set);
-        let read = |(_, replica)| Ok((ReplicaId(replica), Signature::deserialize_reader(reader)?));
-        signers.map(read).collect()
+        let signers = read_bitmap(reader)?.into_iter();
+        signers.map(|replica| Ok((replica, Signature::deserialize_reader(reader)?))).collect()
     }
+}
+
+/// Writes a bitmap of signers, with its length.
+///
+/// # Errors
+/// If the writer fails, or an id is too large for any bitmap.
+pub fn write_bitmap(
+    signers: impl Iterator<Item = ReplicaId>,
+    writer: &mut impl io::Write,
+) -> io::Result<()> {
+    let mut bitmap = Vec::<u8>::new();
+    for index in signers.map(ReplicaId::position) {
+        bitmap.resize(bitmap.len().max(index / 8 + 1), 0);
+        bitmap[index / 8] |= 1 << (index % 8);
+    }
+    u8::try_from(bitmap.len()).map_err(io::Error::other)?.serialize(writer)?;
+    writer.write_all(&bitmap)
+}
+
+/// Reads a bitmap, and returns its signers in ascending order.
+///
+/// # Errors
+/// If the bitmap is cut off, ends in zero, or is too long for any committee.
+pub fn read_bitmap(reader: &mut impl io::Read) -> io::Result<Vec<ReplicaId>> {
+    let mut bitmap = vec![0; usize::from(u8::deserialize_reader(reader)?)];
+    reader.read_exact(&mut bitmap)?;
+    if bitmap.last() == Some(&0) || bitmap.len() * 8 > usize::from(Committee::MOST) {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a bitmap is too long"));
+    }
+    let bits = bitmap.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+    Ok(bits.zip(0..).filter_map(|(is_set, id)| is_set.then_some(ReplicaId(id))).collect())
 }
 
 #[cfg(test)]

@@ -37,8 +37,17 @@ INCIDENTAL = (
     "*-attempt-count", "x-unique-id", "x-original-to",
 )
 INCIDENTAL_HINT = "; if that is harmless, list it in the option `incidental`"
-OWN_PREFERENCE = re.compile(rb"[ \t]*(proof=(inline|certificate|link|none|final)|wait=final)[ \t]*")
-PROOF_FORMS = b"", b"proof=inline", b"proof=certificate", b"proof=link", b"proof=none"
+OWN_PREFERENCE = re.compile(
+    rb"[ \t]*(proof=(inline|aggregate|certificate|link|none|final)|wait=final)[ \t]*"
+)
+PROOF_FORMS = (
+    b"",
+    b"proof=inline",
+    b"proof=aggregate",
+    b"proof=certificate",
+    b"proof=link",
+    b"proof=none",
+)
 FINAL_FORMS = b"", b"proof=final, wait=final", b"proof=final", b"wait=final"
 
 

@@ -65,6 +65,9 @@ pub(crate) struct Dev {
     replicas: Option<u16>,
     #[arg(long, help = format!("{} [default: pbft]", setup::ENGINE_HELP))]
     engine: Option<String>,
+    /// Let clients ask for proofs with one BLS signature. Not with sites, groups, splits or layer 2
+    #[arg(long)]
+    aggregate: bool,
     #[command(flatten)]
     sites: sites::SiteArguments,
     #[command(flatten)]
@@ -238,6 +241,7 @@ impl Dev {
             answers: self.answers.rules(),
             sites: self.sites.plan(),
             groups: self.groups.plan(),
+            has_aggregates: self.aggregate,
         };
         let layer2 = self.layer2.create_keys(dir)?;
         let created = quorate_config::init_with_layer2(&plan, &layer2);
@@ -319,6 +323,7 @@ impl Dev {
                 }),
             ),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
+            ("--aggregate", self.aggregate && !quorate_proof::aggregate::has_keys(config.policy())),
             ("--sites or --wan-delay", self.sites.differ(all)),
             ("--groups, --by or --shared", self.groups.differ(config)),
             ("--service", service.is_some_and(|it| it != file.service)),

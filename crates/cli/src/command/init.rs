@@ -39,6 +39,9 @@ pub(crate) struct Init {
     dir: PathBuf,
     #[arg(long, default_value = "pbft", help = ENGINE_HELP)]
     engine: String,
+    /// Let clients ask for proofs with one BLS signature. Not with sites, groups, splits or layer 2
+    #[arg(long)]
+    aggregate: bool,
     /// The service: `kv`, `cart`, or the `http://HOST:PORT` of an HTTP program with one instance
     /// per replica; `{i}` in the URL is replaced by the replica's number [default: kv]
     #[arg(long)]
@@ -85,6 +88,7 @@ impl Init {
             name: self.name,
             answers: self.answers.rules(),
             groups: self.groups.plan(),
+            has_aggregates: self.aggregate,
         };
         let printed = if self.member.is_empty() {
             quorate_config::init(&plan).map(|created| print_created(program, console, &created))

@@ -1,7 +1,7 @@
-//! `quorate member new`: creates one organisation's keys and public file.
+//! `quorate member`: creates one organisation's keys, and its public files.
 
 use crate::{Console, Exit, Failure, Program, setup::failure};
-use quorate_config::{NewMember, new_member, new_sequencer};
+use quorate_config::{NewMember, joint::change::aggregate::ExportedKey, new_member, new_sequencer};
 use serde_json::json;
 use std::path::PathBuf;
 
@@ -9,6 +9,14 @@ use std::path::PathBuf;
 pub(crate) enum MemberCommand {
     /// Create an organisation's keys, and the public file that the others need
     New(New),
+    /// Print a current member's public key for `propose aggregate`
+    #[command(after_help = "Examples:\n  \
+        quorate member export --config replica/quorate.toml > b.toml")]
+    Export {
+        /// Your replica's quorate.toml
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
 }
 
 #[derive(clap::Args)]
@@ -52,8 +60,21 @@ pub(crate) struct New {
 
 impl MemberCommand {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let Self::New(New { sequencer, name, site, group, host, port, gateway, address, dir }) =
-            self;
+        match self {
+            Self::New(new) => new.run(program, console),
+            Self::Export { config } => {
+                let key = ExportedKey::of(&crate::files::load_config(&config)?)
+                    .map_err(|error| failure(&error))?;
+                console.result(&json!(key), key.text().trim_end());
+                Ok(Exit::Done)
+            }
+        }
+    }
+}
+
+impl New {
+    fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        let Self { sequencer, name, site, group, host, port, gateway, address, dir } = self;
         let member = NewMember { name, site, group, host, port, gateway, address, dir };
         let create = if sequencer { new_sequencer } else { new_member };
         let file = create(&member).map_err(|error| failure(&error))?;

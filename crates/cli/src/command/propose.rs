@@ -183,6 +183,16 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
+    /// Let clients ask for proofs with one BLS signature. The cluster can then never split
+    #[command(after_help = "Examples:\n  \
+        quorate propose aggregate --member b.toml c.toml d.toml --config replica/quorate.toml")]
+    Aggregate {
+        /// The other members' files, from `quorate member export`
+        #[arg(long, value_name = "FILE", required = true, num_args = 1..)]
+        member: Vec<PathBuf>,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
@@ -277,6 +287,7 @@ impl Propose {
             Self::ReplaceGroup { group, signed, common, .. } => {
                 (Change::Lost(group, Step::Replace(signed)), common)
             }
+            Self::Aggregate { member, common } => (Change::Aggregate(member), common),
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)

@@ -66,6 +66,10 @@ pub(crate) struct Proxy {
     /// The receipt to wait for, if a sequencer answers
     #[arg(long, value_enum, default_value_t)]
     wait: Wait,
+    /// Ask for proofs with one BLS signature, if the policy has such keys. Python and JavaScript
+    /// clients behind the proxy cannot verify those
+    #[arg(long)]
+    aggregate: bool,
     /// Ask for GET and HEAD without ordering, unless they bring an Idempotency-Key
     #[arg(long, value_enum, value_name = "KIND")]
     read: Option<reads::ReadMode>,
@@ -143,9 +147,12 @@ impl Proxy {
             per_mebibyte,
             health,
             url,
-            self.max_age,
-            self.wait,
-            self.read,
+            upstream::UpstreamOptions {
+                max_age_s: self.max_age,
+                wait: self.wait,
+                read: self.read,
+                prefers_aggregate: self.aggregate,
+            },
         );
         let relay = Relay::new(&self.config(address, &policy), upstream.clone())
             .map_err(|error| Failure::usage("proxy-setting", error))?;

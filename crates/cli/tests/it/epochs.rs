@@ -1,5 +1,6 @@
 //! Changes of members, with real processes.
 
+mod aggregate;
 mod modes;
 mod ring;
 mod split;

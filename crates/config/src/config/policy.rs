@@ -144,6 +144,7 @@ pub(super) fn build_policy(
     let comments = comments + &replay_table::policy_line(file, rules)?;
     let comments = comments + request_rules(file, rules)?.policy_line();
     let comments = comments + hardening(file)?.policy_line();
+    let comments = comments + &aggregate_lines(file, members)?;
     let signers = match file.groups.as_ref().map(|it| it.check(file)).transpose()? {
         Some((group, lines)) => {
             lines + &group_policy(&GroupOrigin { base: origin, group }, &keys, committee.quorum())
@@ -158,4 +159,31 @@ pub(super) fn build_policy(
     };
     let text = comments + &signers;
     Policy::parse(&text).map_err(|error| ConfigError::Policy(error.to_string()))
+}
+
+/// All members have distinct aggregate keys, or none has any.
+fn aggregate_lines(file: &ConfigFile, members: &[Member]) -> Result<String, ConfigError> {
+    if members.iter().all(|it| it.aggregate.is_none()) {
+        return Ok(String::new());
+    }
+    if file.groups.is_some()
+        || !file.layer2.is_empty()
+        || members.iter().any(|it| it.site.is_some())
+    {
+        return Err(invalid(
+            "aggregate",
+            "on",
+            "aggregate proofs do not work with sites, groups or layer 2",
+        ));
+    }
+    let (mut lines, mut seen) = (String::new(), std::collections::BTreeSet::new());
+    for Member { name, aggregate, .. } in members {
+        let key = aggregate.map(|it| it.key).filter(|it| seen.insert(it.key));
+        lines += &key
+            .ok_or_else(|| {
+                invalid("aggregate", name, "this member needs an aggregate key of its own")
+            })?
+            .policy_line(name);
+    }
+    Ok(lines)
 }

@@ -1,6 +1,7 @@
 //! Builds proposals to change members.
 
 mod accepted;
+pub mod aggregate;
 mod check;
 mod describe;
 pub mod draw;
@@ -60,6 +61,8 @@ pub enum Change {
     Lost(GroupId, lost::Step),
     /// The group becomes two.
     Split(Split),
+    /// All members gain keys for aggregate proofs, from these files.
+    Aggregate(Vec<PathBuf>),
     /// The proposer gets new keys.
     Rotate,
     /// A new member takes over an id.

@@ -3,8 +3,9 @@
 use super::{JointSetupError, NewMember, contact::Contact};
 use crate::{
     config::{ConfigError, groups::parse_group, is_development_name},
+    error::invalid,
     init::{PORT_STEP, bracketed, is_loopback},
-    member::{MemberFile, parse_members},
+    member::{MemberFile, aggregate::EndorsedKey, parse_members},
     secrets::Secrets,
 };
 use quorate_host::program::Preamble;
@@ -49,6 +50,8 @@ pub struct PublicMember {
     pub tls: String,
     /// The SHA-256 of its share of the cluster's common secret.
     pub share: String,
+    /// Its key for aggregate proofs, in the files of releases after 0.4.0.
+    pub aggregate: Option<String>,
 }
 
 impl PublicMember {
@@ -72,6 +75,7 @@ impl PublicMember {
             log: keys.log.to_string(),
             tls: keys.tls.to_string(),
             share: secrets.share.hash().to_string(),
+            aggregate: Some(EndorsedKey::of(&secrets.keys.cosign).to_string()),
         }
     }
 
@@ -84,6 +88,15 @@ impl PublicMember {
     pub(super) fn check(&self, path: &Path) -> Result<(), JointSetupError> {
         self.contact()
             .check(path, parse_members(&[self.to_entry(0, "")]).and(self.group()).map(drop))
+    }
+
+    /// Returns the verified aggregate key, for a chain that has such keys.
+    pub(super) fn aggregate_key(&self) -> Result<String, ConfigError> {
+        let reason = "its file has no aggregate key; it needs `quorate member new` of this release";
+        let key = self.aggregate.clone().ok_or_else(|| invalid("aggregate", &self.name, reason))?;
+        let entry = MemberFile { aggregate: Some(key.clone()), ..self.to_entry(0, "") };
+        parse_members(&[entry])?.iter().try_for_each(|it| it.check_aggregate_key())?;
+        Ok(key)
     }
 
     pub(super) fn group(&self) -> Result<Option<GroupId>, ConfigError> {
@@ -105,6 +118,7 @@ impl PublicMember {
         let operations = self.port.saturating_add(PORT_STEP);
         MemberFile {
             renews: None,
+            aggregate: None,
             counter_identity: None,
             id,
             name: self.name.clone(),

@@ -162,7 +162,7 @@ fn is_sequencer(text: &str) -> bool {
     })
 }
 
-fn read_bounded(path: &Path) -> Result<String, JointSetupError> {
+pub(super) fn read_bounded(path: &Path) -> Result<String, JointSetupError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     read.map_err(|error| invalid(path, &error))?;
@@ -172,7 +172,7 @@ fn read_bounded(path: &Path) -> Result<String, JointSetupError> {
     plain_text(&bytes).map_err(|error| invalid(path, &error))
 }
 
-fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, JointSetupError> {
+pub(super) fn parse<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, JointSetupError> {
     toml::from_str(text).map_err(|error| invalid(path, &error))
 }
 

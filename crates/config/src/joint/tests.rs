@@ -54,6 +54,7 @@ impl Organisations {
             answers: AnswerRules::default(),
             sites: Default::default(),
             groups: Default::default(),
+            has_aggregates: false,
         }
     }
 
@@ -228,6 +229,7 @@ fn oldest_roster() -> Roster {
             made_ms,
             request_rules: None,
             hardening: None,
+            aggregate: None,
             counter_identity: None,
             edition: None,
             port: 7400,

@@ -1,5 +1,6 @@
 //! What one epoch's replica does for the gateway and for the operations listener.
 
+use super::aggregates::Aggregates;
 use crate::{
     api::{
         deploy,
@@ -83,6 +84,7 @@ pub(crate) struct NodeParts {
     /// In the ordering group, this checks requests before they are ordered.
     pub(crate) rounds: Option<Mutex<quorate_groups::Rounds>>,
     pub(crate) followed: Option<Arc<Followed>>,
+    pub(crate) aggregates: Aggregates,
     pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
 }
 
@@ -490,6 +492,9 @@ impl Node {
         };
         let (proven, timing) = match reply {
             Reply::Certified(certified) => {
+                if let Some(sum) = certified.sum() {
+                    self.aggregates.note(certified.certificate().head, sum);
+                }
                 let index = certified.facts().index;
                 let timing = self.status.timing(index, started, at);
                 (self.published.proven(&certified), timing)

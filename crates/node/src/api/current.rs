@@ -74,6 +74,13 @@ impl Backend for CurrentNode {
         self.across_epochs(self.get(), |node| async move { node.fetch(resource).await }).await
     }
 
+    async fn aggregate(&self, proof: &str) -> Option<String> {
+        let node = self.get();
+        let shorter = node.aggregates.shorten(&node.policy, proof).await;
+        node.status.metrics.aggregates_missed.inc_by(shorter.is_none().into());
+        shorter
+    }
+
     fn switch_end(&self) -> Option<Instant> {
         self.0.borrow().switch_end()
     }

@@ -27,7 +27,10 @@ impl FaultFilter {
     pub(crate) fn outgoing(&self, to: To, message: PeerMessage, out: &mut Vec<(To, PeerMessage)>) {
         match (self.faults.fault(), message) {
             // A signature over another head is evidence that anybody can verify.
-            (Some(Fault::CorruptResponses), Message::Cosign(mut cosign)) => {
+            (
+                Some(Fault::CorruptResponses),
+                Message::Cosign(mut cosign) | Message::CosignWithShare(mut cosign, _),
+            ) => {
                 cosign.head.root.0[0] ^= 1;
                 let text = head_text(self.domain.origin(), &cosign.head);
                 let statement = cosignature_message(&text, cosign.time.seconds());

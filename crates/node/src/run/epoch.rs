@@ -136,6 +136,7 @@ impl RunningEpoch {
             sequencers: SequencerPoller::start(config),
             counters: OnceLock::new(),
             proposals: Default::default(),
+            aggregates: Default::default(),
             disk_use: DiskUse::of(config.data()),
             covered: coverage.request.clone(),
             router: followed

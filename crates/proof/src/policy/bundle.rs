@@ -58,6 +58,8 @@ pub(super) fn parse(text: &str) -> Result<Policy, PolicyError> {
         return Err(PolicyError::Origin(last));
     }
     Ok(Policy {
+        #[cfg(feature = "aggregate")]
+        aggregate_keys: Default::default(),
         text: text.to_owned(),
         origin: first.origin.clone(),
         origin_text: first.origin_text.rsplit_once('/').unwrap_or_default().0.to_owned(),

@@ -1,5 +1,7 @@
 //! Tests the public API of the `proof` crate.
 
+#[cfg(feature = "aggregate")]
+mod aggregate;
 mod certificate;
 mod client_signing;
 mod decoders;

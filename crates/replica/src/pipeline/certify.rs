@@ -8,17 +8,21 @@
 //! With sites, a quorum of this replica's site releases the responses. Only a majority of sites
 //! makes the head stable (rule `global-stable`).
 
+mod aggregates;
 pub(crate) mod first_members;
 
 use crate::{
     config::Config,
-    message::{Cosign, ExecProof},
+    message::{Cosign, ExecProof, Message},
     pipeline::record::Recorded,
     port::{Reply, Ticket},
 };
+use aggregates::Aggregates;
 use first_members::FirstMembers;
 use quorate_crypto::{Cosigner, Verifier};
-use quorate_proof::{Policy, SignatureCheck, cosignature_message, head_text, read::ReadStatement};
+use quorate_proof::{
+    Policy, SignatureCheck, aggregate::Sum, cosignature_message, head_text, read::ReadStatement,
+};
 use quorate_protocol::Accusation;
 use quorate_types::{
     Committee, Cosignature, Digest, EntryFacts, Epoch, Exchange, Head, Index, QueueUsage,
@@ -50,9 +54,16 @@ pub struct Certified {
     path: Vec<Digest>,
     certificate: Arc<StableCertificate>,
     log_signature: Signature,
+    sum: Option<Arc<Sum>>,
 }
 
 impl Certified {
+    /// The unchecked sum of a quorum's BLS shares for the head.
+    #[must_use]
+    pub fn sum(&self) -> Option<&Arc<Sum>> {
+        self.sum.as_ref()
+    }
+
     /// The values for the proof's headers.
     #[must_use]
     pub fn facts(&self) -> &EntryFacts {
@@ -116,6 +127,7 @@ fn certified(
     index: Index,
     certificate: &Arc<StableCertificate>,
     log_signature: Signature,
+    sum: Option<Arc<Sum>>,
 ) -> Option<Reply> {
     let (facts, exchange, path) = recorded.at(index)?;
     let (exchange, path, certificate) = (exchange.clone(), path.to_vec(), certificate.clone());
@@ -125,6 +137,7 @@ fn certified(
         path,
         certificate,
         log_signature,
+        sum,
     })))
 }
 
@@ -134,6 +147,7 @@ pub(crate) struct Stabilised {
     pub(crate) certificate: Arc<StableCertificate>,
     /// Whether the certificate is new. If not, it only convicts a late cosignature.
     pub(crate) new: bool,
+    pub(crate) sum: Option<Arc<Sum>>,
     /// The replies that waited for the certificate.
     pub(crate) answers: Vec<(Ticket, Reply)>,
     /// The replicas that signed another head of the same size, with their cosignatures.
@@ -177,6 +191,7 @@ pub(crate) struct Certifier {
     accused: BTreeSet<ReplicaId>,
     epoch: Epoch,
     first_members: Option<Box<FirstMembers>>,
+    aggregates: Option<Aggregates>,
     window: u64,
 }
 
@@ -184,6 +199,7 @@ impl Certifier {
     pub(crate) fn new(config: &Config, cosigner: Cosigner, verifier: Verifier) -> Self {
         Self {
             me: config.me,
+            aggregates: Aggregates::of(verifier.policy(), &cosigner),
             committee: config.committee,
             cosigner,
             verifier,
@@ -304,6 +320,7 @@ impl Certifier {
         let (slot, head, time) = (recorded.slot(), recorded.head, recorded.record.time);
         let message = self.message(&head, time);
         let signature = self.cosigner.cosign(&message);
+        self.aggregates.iter_mut().for_each(|it| it.sign(slot, self.me, &message));
         let signed = BTreeMap::from([(self.me, signature)]);
         let different = BTreeMap::new();
         let open = UncertifiedSlot {
@@ -316,6 +333,30 @@ impl Certifier {
         };
         self.open.insert(slot, Box::new(open));
         Cosign { slot, head, time, signature }
+    }
+
+    /// Returns the message for one of this replica's cosignatures.
+    pub(crate) fn cosign_message<M>(&self, cosign: Cosign) -> Message<M> {
+        match self.aggregates.as_ref().and_then(|it| it.share(cosign.slot, self.me)) {
+            Some(share) => Message::CosignWithShare(cosign, share.into()),
+            None => Message::Cosign(cosign),
+        }
+    }
+
+    /// Keeps the share or the sum of a wanted message.
+    pub(crate) fn keep_aggregate<M>(&mut self, from: ReplicaId, message: &Message<M>) {
+        let stable = self.stable_slot();
+        match (&mut self.aggregates, message) {
+            (Some(it), Message::CosignWithShare(cosign, share)) if cosign.slot > stable => {
+                it.add_share(cosign.slot, from, **share)
+            }
+            (Some(it), Message::ExecProofWithSum(proof, sum))
+                if sum.signers.len() <= self.committee.n() =>
+            {
+                it.add_sum(proof.head.size, sum.clone(), self.window)
+            }
+            _ => {}
+        }
     }
 
     /// Takes the cosignatures that came before this replica executed the slot.
@@ -457,6 +498,7 @@ impl Certifier {
     /// Continues from a certified slot whose state was installed or restored. Returns the gateways
     /// that wait for entries up to that slot.
     pub(crate) fn restart(&mut self, stable: Arc<StableCertificate>) -> Vec<(Ticket, Index)> {
+        self.aggregates.iter_mut().for_each(|it| it.forget_through(&stable));
         self.stable = Some(stable);
         let above = self.stable_slot().next();
         let later = self.open.split_off(&above);
@@ -490,7 +532,7 @@ impl Certifier {
         }
         self.accused.insert(from);
         let wrong = vec![(from, cosign)];
-        Some(Stabilised { certificate, new: false, answers: Vec::new(), wrong })
+        Some(Stabilised { certificate, new: false, sum: None, answers: Vec::new(), wrong })
     }
 
     fn message(&self, head: &Head, time: UnixMillis) -> Vec<u8> {
@@ -551,7 +593,7 @@ impl Certifier {
             let log_signature = self.cosigner.log_sign(head_text(&self.origin, &head).as_bytes());
             // A repeated request is answered from the log, so it waits for the stable certificate.
             open.tickets.retain(|&(ticket, index, fresh)| {
-                let reply = certified(&open.recorded, index, &certificate, log_signature);
+                let reply = certified(&open.recorded, index, &certificate, log_signature, None);
                 reply.filter(|_| fresh).map(|reply| replies.push((ticket, reply))).is_none()
             });
         }
@@ -612,14 +654,16 @@ impl Certifier {
         }
         let text = head_text(&self.origin, &certificate.head);
         let log_signature = self.cosigner.log_sign(text.as_bytes());
+        let sum = self.aggregates.as_mut().and_then(|it| it.settle(&certificate));
         let (mut answers, mut wrong) = (Vec::new(), Vec::new());
         let stable = certificate.slot();
         while let Some(settled) = self.open.first_entry().filter(|open| *open.key() <= stable) {
             let (slot, open) = settled.remove_entry();
             let exact = slot == certificate.slot();
             for (ticket, index, fresh) in open.tickets {
-                let reply = (exact && fresh)
-                    .then(|| certified(&open.recorded, index, &certificate, log_signature));
+                let reply = (exact && fresh).then(|| {
+                    certified(&open.recorded, index, &certificate, log_signature, sum.clone())
+                });
                 answers.push((ticket, reply.flatten().unwrap_or(Reply::Earlier(index))));
             }
             wrong.extend(open.different.into_iter().filter(|(replica, cosign)| {
@@ -630,7 +674,7 @@ impl Certifier {
             }));
         }
         wrong.retain(|(replica, _)| self.accused.insert(*replica));
-        Stabilised { certificate, new: true, answers, wrong }
+        Stabilised { certificate, new: true, sum, answers, wrong }
     }
 }
 

@@ -24,6 +24,7 @@ use crate::{
     message::{Cosign, ExecProof, Message, Progress},
     port::{Effect, Effects},
 };
+use quorate_proof::aggregate::Sum;
 use quorate_protocol::{Protocol, To};
 use quorate_types::{Lanes, ReplicaId, Slot, StableCertificate};
 use std::{
@@ -97,7 +98,7 @@ impl Collectors {
         }
         if facts.votes {
             let to = self.receivers(cosign.slot, facts.unreachable);
-            out.push(Effect::Send { to, message: Message::Cosign(cosign) });
+            out.push(Effect::Send { to, message: facts.log.certifier().cosign_message(cosign) });
         }
     }
 
@@ -105,7 +106,7 @@ impl Collectors {
     pub(crate) fn retransmit<P: Protocol>(&self, facts: Facts<'_>, out: &mut Effects<P>) {
         for cosign in facts.log.certifier().own_cosignatures().filter(|_| facts.votes) {
             let to = self.receivers(cosign.slot, facts.unreachable);
-            out.push(Effect::Send { to, message: Message::Cosign(cosign) });
+            out.push(Effect::Send { to, message: facts.log.certifier().cosign_message(cosign) });
         }
     }
 
@@ -136,13 +137,14 @@ impl Collectors {
     pub(crate) fn broadcast_proof<P: Protocol>(
         &mut self,
         certificate: &StableCertificate,
+        sum: Option<Arc<Sum>>,
         out: &mut Effects<P>,
     ) {
         let (me, slot) = (self.config.me, certificate.slot());
         let Some(route) = self.routes.remove(&slot) else { return };
         let is_deputy = route.deputies.contains(&me) && self.received.contains(&slot);
         if is_deputy || route.broadcaster.is_none_or(|broadcaster| broadcaster == me) {
-            out.push(Effect::Send { to: To::All, message: proof_of(certificate) });
+            out.push(Effect::Send { to: To::All, message: proof_of(certificate, sum) });
         }
     }
 
@@ -154,7 +156,7 @@ impl Collectors {
         out: &mut Effects<P>,
     ) {
         if let Some(certificate) = log.certifier().between(progress.stable, progress.executed) {
-            out.push(Effect::Send { to: To::One(to), message: proof_of(certificate) });
+            out.push(Effect::Send { to: To::One(to), message: proof_of(certificate, None) });
         }
     }
 
@@ -213,8 +215,12 @@ impl Collectors {
     }
 }
 
-fn proof_of<M>(certificate: &StableCertificate) -> Message<M> {
+fn proof_of<M>(certificate: &StableCertificate, sum: Option<Arc<Sum>>) -> Message<M> {
     let signatures = certificate.cosignatures.iter().map(|it| (it.replica, it.signature)).collect();
     let (head, time) = (certificate.head, certificate.record.time);
-    Message::ExecProof(Arc::new(ExecProof { head, time, signatures }))
+    let proof = Arc::new(ExecProof { head, time, signatures });
+    match sum {
+        Some(sum) => Message::ExecProofWithSum(proof, sum),
+        None => Message::ExecProof(proof),
+    }
 }

@@ -18,7 +18,7 @@ use crate::{
     certify::OwnHeadMismatch,
     config::Config,
     epochs::names_policy,
-    message::{Cosign, ExecProof, Progress},
+    message::{Cosign, ExecProof, Message, Progress},
     pipeline::execute::Savepoint,
     port::{Effect, Effects, Ticket},
     recovery::{snapshot::Snapshot, sync::by_slot},
@@ -313,6 +313,10 @@ impl Log {
     }
 
     // --- certificates --------------------------------------------------------------------------
+
+    pub(crate) fn keep_aggregate<M>(&mut self, from: ReplicaId, message: &Message<M>) {
+        self.certifier.keep_aggregate(from, message);
+    }
 
     /// Counts a peer's cosignature, or accuses the peer if it is invalid.
     pub(crate) fn add_cosign<P: Protocol>(

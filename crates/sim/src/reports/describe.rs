@@ -75,12 +75,12 @@ pub fn describe(message: &PeerMessage) -> Description {
             let details = pluralise(requests.len(), "request") + &first.unwrap_or_default();
             description("Forward", "", details)
         }
-        Message::Cosign(cosign) => {
+        Message::Cosign(cosign) | Message::CosignWithShare(cosign, _) => {
             let root = short(&cosign.head.root);
             let details = format!("log size {}, root {root}", cosign.head.size);
             description("Cosign", format!("s{}", cosign.slot), details)
         }
-        Message::ExecProof(proof) => {
+        Message::ExecProof(proof) | Message::ExecProofWithSum(proof, _) => {
             let (size, signers) = (proof.head.size, names(proof.signatures.signers()));
             description("ExecProof", "", format!("log size {size}, cosigned by {signers}"))
         }

@@ -63,6 +63,7 @@ pub(crate) struct SessionArguments {
 pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
     let inapplicable = [
         ("--engine", dev.engine.is_some()),
+        ("--aggregate", dev.aggregate),
         ("--service", dev.service.is_some()),
         ("--groups, --by or --shared", dev.groups.is_given()),
         ("--name", dev.name.is_some()),

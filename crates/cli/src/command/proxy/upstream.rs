@@ -18,7 +18,7 @@ use quorate_client::{
 use quorate_gateway::{Counters, Relayed, ResourceBody, SequencerResponse, Upstream, codes};
 use quorate_proof::{
     GroupId, MembershipLine, Policy, PublicUrl, ReadKind, RequestRules, SentRequest, Strict,
-    Tolerance,
+    Tolerance, aggregate,
     as_sent::service_preferences,
     client_signature::{complete_components, signs_header},
     read::READ,
@@ -46,22 +46,30 @@ struct Inner {
     health: Arc<GatewayHealth>,
     max_age_s: Option<u64>,
     wait: Wait,
+    prefers_aggregate: bool,
     promises: Promises,
     reads: Option<Reads>,
     counters: OnceLock<Counters>,
 }
 
+/// What the proxy asks of the gateways.
+pub(super) struct UpstreamOptions {
+    /// A response whose agreed time is older than this is refused.
+    pub(super) max_age_s: Option<u64>,
+    pub(super) wait: Wait,
+    pub(super) read: Option<ReadMode>,
+    pub(super) prefers_aggregate: bool,
+}
+
 impl VerifyingUpstream {
-    /// Creates the upstream. It refuses responses whose agreed time is older than `max_age_s`.
     pub(super) fn new(
         client: Client,
         per_mebibyte: Duration,
         health: Arc<GatewayHealth>,
         url: ServiceUrl,
-        max_age_s: Option<u64>,
-        wait: Wait,
-        read: Option<ReadMode>,
+        options: UpstreamOptions,
     ) -> Self {
+        let UpstreamOptions { max_age_s, wait, read, prefers_aggregate } = options;
         let (counters, promises) = (OnceLock::new(), Promises::default());
         Self(Arc::new(Inner {
             client,
@@ -71,6 +79,7 @@ impl VerifyingUpstream {
             max_age_s,
             wait,
             promises,
+            prefers_aggregate,
             reads: read.map(Reads::new),
             counters,
         }))
@@ -147,7 +156,8 @@ impl Inner {
         rule.map(|it| it.check(&request, false)).transpose()?;
         let ambiguous = rule.and_then(|it| it.check(&request, true).err());
         let is_write = !matches!(request.method.as_str(), "GET" | "HEAD");
-        let call = call(request, &policy.origin().name, self.wait, prefers_link(policy));
+        let form = short_proof_form(policy, &request, self.prefers_aggregate);
+        let call = call(request, &policy.origin().name, self.wait, form);
         let order = self.health.order(Instant::now());
         let mebibytes = u32::try_from(call.body.len() >> 20).unwrap_or(u32::MAX);
         let extended = (mebibytes > 0)
@@ -334,24 +344,38 @@ fn drop_forbidden_headers(request: &mut Request) {
 }
 
 /// An inline proof saves a round trip, but front ends refuse that of a large cluster. A link names
-/// no group, so it suits only a single one.
-fn prefers_link(policy: &Policy) -> bool {
+/// no group, so it suits only a single one. An aggregate must be asked for, because verifiers
+/// behind the proxy may not read it.
+fn short_proof_form(
+    policy: &Policy,
+    request: &Request,
+    prefers_aggregate: bool,
+) -> Option<&'static str> {
+    let names = |text| request.fields.iter().any(|it| it.0 == "prefer" && it.1.contains(text));
+    let is_asked = names("proof=aggregate") || prefers_aggregate && !names("proof=");
+    if is_asked && aggregate::has_keys(policy) {
+        return Some("proof=aggregate");
+    }
     let is_whole = |it: &Policy| it.group().is_none_or(|it| it == GroupId::ROOT);
-    policy.parts().iter().any(|it| is_whole(it) && it.witnesses().len() > 10)
+    policy
+        .parts()
+        .iter()
+        .any(|it| is_whole(it) && it.witnesses().len() > 10)
+        .then_some("proof=link")
 }
 
 /// Builds the request for the gateways. `Host` is the service's name, which every gateway accepts.
 /// A signed `Prefer` has to stay as it is.
-fn call(mut request: Request, authority: &str, wait: Wait, prefers_link: bool) -> Call {
+fn call(mut request: Request, authority: &str, wait: Wait, short_form: Option<&str>) -> Call {
     if request.signature.as_ref().is_some_and(|it| signs_header(it, "prefer")) {
         return Call::from_request(request, authority);
     }
     // The first `proof` preference wins.
     let given = request.fields.extract_if(.., |it| it.0 == "prefer").map(|it| it.1);
-    let mut preferences: Vec<String> = match prefers_link {
-        // Verifiers behind the proxy allow a link only after the service's preferences.
-        true => given.map(|it| service_preferences(&it)).chain(["proof=link".into()]).collect(),
-        false => ["proof=inline".into()].into_iter().chain(given).collect(),
+    let mut preferences: Vec<String> = match short_form {
+        // Verifiers behind the proxy allow these only after the service's preferences.
+        Some(form) => given.map(|it| service_preferences(&it)).chain([form.into()]).collect(),
+        None => ["proof=inline".into()].into_iter().chain(given).collect(),
     };
     preferences.retain(|it| !it.is_empty());
     request.fields.push(("prefer".to_owned(), preferences.join(", ")));
@@ -479,9 +503,9 @@ mod tests {
                 signature: quorate_types::Signature([0; 64]),
             }),
         };
-        let linking = call(request.clone(), "shop.example", Wait::Soft, true);
+        let linking = call(request.clone(), "shop.example", Wait::Soft, Some("proof=link"));
         assert!(linking.fields.contains(&("prefer".into(), "proof=link".into())));
-        let headers = call(request, "shop.example", Wait::Soft, false).fields;
+        let headers = call(request, "shop.example", Wait::Soft, None).fields;
         let value = |name: &str| {
             let mut same = headers.iter().filter(|(header, _)| header == name);
             let value = same.next().map(|(_, value)| value.as_str());

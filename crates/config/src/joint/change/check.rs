@@ -38,6 +38,7 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Vec<Config>, Conf
         check_members(config, after)?;
         super::sequencers::check(config, after)?;
         super::lost::check(config, after)?;
+        super::aggregate::check(config, after)?;
     }
     check_size(config, all.iter().map(|it| it.members().len()).sum(), next).map(|()| all)
 }
@@ -65,8 +66,8 @@ fn check_successor(
     let after = config.with_successor(successor)?;
     if !parse_members(&membership.previous)?
         .iter()
-        .map(identity)
-        .eq(config.members().iter().map(identity))
+        .map(|it| (identity(it), it.aggregate))
+        .eq(config.members().iter().map(|it| (identity(it), it.aggregate)))
     {
         return Err(refused("it lists other current members"));
     }

@@ -6,6 +6,7 @@ use crate::{
     init::groups::organisation,
     member::{Member, MemberFile},
 };
+use quorate_proof::aggregate::has_keys;
 use quorate_replica::epochs::approval::required_members;
 use std::collections::BTreeMap;
 
@@ -71,6 +72,9 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
     lines.extend(super::lost::describe(config, after));
     if lines.is_empty() && is_whole {
         lines.push("keep all members".to_owned());
+    }
+    if has_keys(after.policy()) && !has_keys(config.policy()) {
+        lines.push("offer aggregate proofs; the cluster can then never split".to_owned());
     }
     let [old, new] = [config, after].map(Config::committee);
     if old != new {

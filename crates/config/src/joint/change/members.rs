@@ -5,10 +5,10 @@ use crate::{
     config::{Config, epochs::refused},
     init::InitError,
     joint::roster::Roster,
-    member::MemberFile,
+    member::{MemberFile, aggregate::EndorsedKey},
 };
 use quorate_crypto::{KeyError, ReplicaKeys};
-use quorate_proof::GroupId;
+use quorate_proof::{GroupId, aggregate::has_keys};
 use quorate_types::ReplicaId;
 use std::path::Path;
 
@@ -68,6 +68,7 @@ pub(super) fn apply(
                 members.swap_remove(position(id)?);
             }
         }
+        Change::Aggregate(files) => super::aggregate::apply(config, files, &mut members)?,
         Change::Rotate => rotate(config, &mut members[position(&config.me())?])?,
     }
     (0..).zip(&mut members).for_each(|(id, member)| member.id = id);
@@ -92,6 +93,7 @@ pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, Init
         .into());
     }
     Ok(MemberFile {
+        aggregate: has_keys(config.policy()).then(|| public.aggregate_key()).transpose()?,
         counter_identity: public.counter_identity,
         share: entry.share.filter(|_| has_secret(config)),
         ..entry
@@ -111,8 +113,9 @@ fn rotate(config: &Config, own: &mut MemberFile) -> Result<(), KeyError> {
             keys
         }
         read => read?,
-    }
-    .public();
+    };
+    own.aggregate = own.aggregate.take().map(|_| EndorsedKey::of(&keys.cosign).to_string());
+    let keys = keys.public();
     own.renews = Some(std::mem::replace(&mut own.cosign, keys.cosign.to_string()));
     [own.vote, own.log, own.tls] = [keys.vote, keys.log, keys.tls].map(|it| it.to_string());
     Ok(())

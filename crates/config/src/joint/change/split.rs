@@ -101,6 +101,9 @@ impl Split {
 fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
     match config.policies().group() {
         GroupId::ORDER => Err(refused("the ordering group cannot split")),
+        _ if quorate_proof::aggregate::has_keys(config.policy()) => {
+            Err(refused("a cluster with aggregate proofs cannot split"))
+        }
         group => group.children().ok_or_else(|| {
             refused(format!(
                 "a group's name may have at most \
@@ -153,7 +156,8 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     match halves.iter().find(|it| !enough_stay(config.policy(), it.policy())) {
         Some(half) => Err(too_small(format!(
             "{} of {} members are too few to be sure that a \
-         correct one holds the state; make both halves equal in size, with one more member if need be",
+         correct one holds the state; make both halves equal in size, with one more member if \
+         need be",
             half.committee().n(),
             config.committee().n()
         ))),

@@ -26,6 +26,7 @@ impl Cluster {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("c");
         let plan = ClusterPlan {
+            has_aggregates: false,
             sites: Default::default(),
             groups: Default::default(),
             replicas: 4,
