@@ -208,7 +208,7 @@ impl Voting for CounterVoting {
         match body {
             Body::Commit(vote) => count_vote(state, Phase::Commit, vote, |it| &mut it.commits)
                 .then(|| self.try_decide(state, vote.header.slot))?,
-            Body::Collected(collected) => collector::on_collected(state, via, &collected),
+            Body::Collected(collected) => collector::on_collected(state, self, via, &collected),
             Body::HybsterViewChange(message) => self.views.on_view_change(state, message),
             Body::HybsterNewView(message) => self.views.on_new_view(state, message),
             Body::Ack(ack) => self.views.on_ack(state, ack),

@@ -87,6 +87,7 @@ pub(crate) fn wants<C: Command, V: Voting>(
 /// Turns a collector's certificate into a decision.
 pub(crate) fn on_collected<C: Command, V: Voting>(
     state: &mut OrderingState<C, V>,
+    voting: &V,
     via: ReplicaId,
     collected: &Collected,
 ) -> Option<Step> {
@@ -96,6 +97,12 @@ pub(crate) fn on_collected<C: Command, V: Voting>(
     let votes: Vec<Ballot> = collected.ballots().collect();
     if !V::proves_decision(&state.config, collected.header, &votes) {
         state.accuse_malformed(via);
+        return None;
+    }
+    if votes.iter().any(|it| it.signer == state.config.me)
+        && super::restart::has_forgotten(state, voting, collected.header)
+    {
+        state.halt_rolled_back();
         return None;
     }
     Some(Step::Decided(collected.header, votes))

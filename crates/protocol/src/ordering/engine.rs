@@ -432,12 +432,9 @@ impl<C: Command, V: Voting> SlotEngine<C, V> {
         if !V::proves_decision(&state.config, header, &commits) && !seeded(Bug::DecisionUnchecked) {
             return state.accuse_malformed(via);
         }
-        let voted = state.slots.get(&header.slot).and_then(|slot| slot.prepared.as_ref());
-        let knows_vote = voted.is_some_and(|prepared| prepared.header.view >= header.view);
-        // The engine forgets votes at or below the stable slot on purpose.
-        let must_know = header.slot > state.window.stable().slot
-            && self.voting.has_records_of(state, header.view);
-        if must_know && !knows_vote && commits.iter().any(|it| it.signer == state.config.me) {
+        if commits.iter().any(|it| it.signer == state.config.me)
+            && restart::has_forgotten(state, &self.voting, header)
+        {
             return state.halt_rolled_back();
         }
         let slot = state.slot(header.slot);

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     Effect, Stable,
-    wire::{Command, PrePrepare, Record, Vote},
+    wire::{Command, Header, PrePrepare, Record, Vote},
 };
 use quorate_types::Slot;
 
@@ -97,4 +97,18 @@ fn forget<C: Command, V: Voting>(state: &mut OrderingState<C, V>, voting: &V, be
     state.out.push(Effect::Forget { below });
     state.persist_stable();
     voting.records().into_iter().for_each(|record| state.persist(record));
+}
+
+/// Whether the records would hold an own commit vote with this header, but do not. Such a vote
+/// then proves a rollback.
+pub(crate) fn has_forgotten<C: Command, V: Voting>(
+    state: &OrderingState<C, V>,
+    voting: &V,
+    header: Header,
+) -> bool {
+    let voted = state.slots.get(&header.slot).and_then(|slot| slot.prepared.as_ref());
+    // The engine forgets votes at or below the stable slot on purpose.
+    header.slot > state.window.stable().slot
+        && voting.has_records_of(state, header.view)
+        && voted.is_none_or(|prepared| prepared.header.view < header.view)
 }

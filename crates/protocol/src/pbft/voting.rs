@@ -125,7 +125,9 @@ impl Voting for PbftVoting {
             }
             Body::Commit(vote) => PHASES.on_commit(state, vote),
             Body::Prepares(it) if self.is_linear() => linear::on_prepares(state, it),
-            Body::Collected(it) if self.is_linear() => collector::on_collected(state, via, &it),
+            Body::Collected(it) if self.is_linear() => {
+                collector::on_collected(state, self, via, &it)
+            }
             // Section 4.4.
             Body::ViewChange(message) => self.on_view_change(state, message),
             Body::NewView(message) => self.views.on_new_view(&PHASES, state, message),

@@ -43,6 +43,15 @@ fn neither_a_bad_certificate_nor_a_conflicting_vote_hides_a_valid_certificate() 
 }
 
 #[test]
+fn a_forgotten_vote_in_a_collectors_decision_proves_a_rollback() {
+    let mut rig = rig(1);
+    let Decided { header, commits, .. } = rig.decided_by((0..3).map(ReplicaId), 0, 1, 5);
+    let votes = commits.iter().map(|it| (it.signer, it.signature)).collect();
+    let effects = rig.receive(0, Body::Collected(Collected { header, votes }));
+    assert_eq!(summary(&effects), "accuse(r1, forgot-own-vote)");
+}
+
+#[test]
 fn it_passes_the_conformance_suite() {
     let cluster = |n| MacCluster::new(n).linear();
     conformance::is_deterministic(&cluster(4), 0);

@@ -119,9 +119,10 @@ impl Adversary<'_> {
                 self.bodies.extend(all.into_iter().map(Body::Prepares));
             }
             for (&(phase, header), ballots) in &self.votes {
-                if phase == Phase::Commit && ballots.len() >= size {
-                    let votes =
-                        ballots[..size].iter().map(|it| (it.signer, it.signature)).collect();
+                for commits in
+                    subsets(ballots).filter(|it| phase == Phase::Commit && it.len() == size)
+                {
+                    let votes = commits.iter().map(|it| (it.signer, it.signature)).collect();
                     self.bodies.push(Body::Collected(Collected { header, votes }));
                 }
             }

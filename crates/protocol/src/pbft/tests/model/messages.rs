@@ -105,7 +105,7 @@ pub(super) fn name(config: &OrderingConfig, body: &Body<TestCommand>) -> String 
         Body::Payload(it) => format!("Payload s{} {}", it.slot, letter(it.digest)),
         Body::Prepares(it) => format!("Prepares {}", certified(it)),
         Body::Collected(it) => {
-            format!("Collected {} by {}", header(it.header), it.votes.signers().len())
+            format!("Collected {} by {:?}", header(it.header), Vec::from_iter(it.votes.signers()))
         }
         _ => format!("{body:?}"),
     }
