@@ -10,6 +10,7 @@
 //! [`capacity`] does so for one cluster.
 
 mod aggregate;
+mod calendar;
 pub mod calibrate;
 pub mod capacity;
 mod groups;
@@ -18,6 +19,7 @@ mod machines;
 #[cfg(test)]
 mod tests;
 mod wan;
+mod weight;
 
 pub use aggregate::{Estimate, estimate};
 pub use groups::Groups;
@@ -258,10 +260,6 @@ impl FleetConfig {
     /// Converts a number of real requests or clients.
     fn simulated(&self, count: usize) -> usize {
         count.div_ceil(self.weight.get().into())
-    }
-
-    fn simulated_payload(&self) -> usize {
-        (self.payload + REQUEST_BYTES) * usize::from(self.weight.get()) - REQUEST_BYTES
     }
 
     fn region(&self, replica: usize) -> Region {

@@ -870,7 +870,7 @@ impl World {
                 _ if !self.transport.limits_bandwidth() => 0,
                 // Usually all receivers get the same message.
                 Some((same, bytes)) if Arc::ptr_eq(same, &message) => *bytes,
-                _ => charge::length(&message),
+                _ => charge::packed_length(&message),
             };
             for to in self.layout.machines_of(to) {
                 let hops = self.transport.send(self.now, id.position(), to.position(), bytes);

@@ -1,6 +1,6 @@
 //! The clusters of a load run, their tenants, and the delay of their blocks.
 
-use super::{FleetConfig, machine::Machine};
+use super::{FleetConfig, machine::Machine, weight::Weight};
 use crate::world::{
     cluster::{Cluster, CommitteeSize, Tuning},
     keys::Signatures,
@@ -72,6 +72,10 @@ pub(super) fn clusters(config: &FleetConfig) -> Option<Vec<Arc<Cluster>>> {
     }
     for cluster in &mut all {
         cluster.instances = config.program.is_some();
+        for limit in [&mut cluster.limits.batch_bytes_max, &mut cluster.limits.undecided_bytes_max]
+        {
+            *limit = Weight::of(config).scale_limit(*limit);
+        }
         // Agreeing on the keys takes a view change in every lane, which is slow to simulate.
         let key = |it: u16| Some(cluster.keys.counter(cluster.domain.origin(), it.into()).key());
         cluster.first_counters = engine.has_counters().then(|| (0..replicas).map(key).collect());

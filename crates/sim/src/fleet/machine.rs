@@ -1,6 +1,6 @@
 //! One replica of a load run: its thread, and what its work costs.
 
-use super::Incident;
+use super::{Incident, weight::Weight};
 use crate::world::{
     charge,
     cluster::Cluster,
@@ -30,8 +30,8 @@ pub(super) struct Machine {
     pub(super) me: ReplicaId,
     pub(super) process: Process,
     cpu: Cpu,
-    /// How many requests each simulated one stands for.
-    weight: u32,
+
+    weight: Weight,
     /// The inputs for the next round, and the remaining inputs of the current one.
     pub(super) inbox: VecDeque<Input>,
     pub(super) round: VecDeque<Input>,
@@ -70,7 +70,7 @@ impl Machine {
     pub(super) fn start(
         cluster: &Arc<Cluster>,
         me: ReplicaId,
-        weight: u32,
+        weight: Weight,
         actions: &mut Vec<Action>,
     ) -> Result<Self, String> {
         let disk = MemoryDisk::new();
@@ -127,9 +127,10 @@ impl Machine {
                 charge::verify(&mut self.cpu, &claims, &mut work);
             }
         }
-        work.add(Operation::Execute, u64::from(entries * (self.weight - 1)));
+        let weight = u32::from(self.weight.requests);
+        work.add(Operation::Execute, u64::from(entries * (weight - 1)));
         let slower = if let Some(Incident::Slowed(times)) = self.incident { times } else { 1 };
-        let duration = (Costs::measured().of(&work) + ENTRY_COST * entries * self.weight) * slower;
+        let duration = (Costs::measured().of(&work) + ENTRY_COST * entries * weight) * slower;
         self.busy += duration;
         Some((duration, actions))
     }
@@ -157,7 +158,13 @@ impl Machine {
         match input {
             Input::Deliver { from, message } if self.process.replica().wants(from, &message) => {
                 *work += charge::step(Some(&message));
-                self.process.deliver(now, from, Arc::unwrap_or_clone(message), &mut actions);
+                work.add(Operation::HashByte, self.weight.missing_bytes(&message));
+                self.process.deliver_unchecked(
+                    now,
+                    from,
+                    Arc::unwrap_or_clone(message),
+                    &mut actions,
+                );
             }
             Input::Timer { timer, armed } if self.armed.get(&timer) == Some(&armed) => {
                 *work += charge::step(None);
@@ -184,7 +191,7 @@ impl Machine {
                 self.process.read(now, read, &mut actions);
             }
             Input::Submit { ticket, request } => {
-                work.add(Operation::Step, self.weight.into());
+                work.add(Operation::Step, self.weight.requests.into());
                 self.process.submit(now, ticket, *request, &mut actions);
             }
         }

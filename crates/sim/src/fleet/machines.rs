@@ -2,9 +2,11 @@
 
 use super::{
     Answer, FleetConfig, Incident, LoadReport,
+    calendar::Calendar,
     groups::{self, BlockDelays},
     machine::{FSYNC, Input, Machine},
     wan::WanQueues,
+    weight::Weight,
 };
 use crate::{
     reports::describe::describe,
@@ -20,7 +22,7 @@ use quorate_crypto::ProvenRecord;
 use quorate_proof::{GroupId, ReadKind};
 use quorate_protocol::To;
 use quorate_replica::{Reply, Ticket, reads::ReadSubmission};
-use quorate_types::{Index, Request, Salt, Time};
+use quorate_types::{Index, Request, Time};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// When the first client starts. All engine instances have entered their first view by then.
@@ -48,7 +50,7 @@ pub(super) struct Fleet<'a> {
     transport: Transport,
     now: Time,
     begin: Time,
-    events: BTreeMap<(Time, u64), Event>,
+    events: Calendar<Event>,
     sequence: u64,
     /// When each unanswered request was sent.
     sent_at: BTreeMap<Ticket, Time>,
@@ -72,7 +74,7 @@ impl<'a> Fleet<'a> {
             transport: Transport::new(setting.network(), n, &mut Rng::new(1)),
             now: Time::default(),
             begin: if setting.warm_up.is_some() { SATURATED_BEGIN } else { BEGIN },
-            events: BTreeMap::new(),
+            events: Calendar::new(),
             sequence: 0,
             sent_at: BTreeMap::new(),
             answers: Vec::new(),
@@ -89,7 +91,7 @@ impl<'a> Fleet<'a> {
                 fleet.machines.push(Machine::start(
                     cluster,
                     me,
-                    setting.weight.get().into(),
+                    Weight::of(setting),
                     &mut actions,
                 )?);
                 fleet.schedule(fleet.now, Event::Done { index, actions });
@@ -105,7 +107,7 @@ impl<'a> Fleet<'a> {
 
     /// Runs until enough requests are answered or the time is up.
     pub(super) fn run(mut self) -> Result<LoadReport, String> {
-        while self.events.first_key_value().is_some_and(|((time, _), _)| *time <= self.begin) {
+        while self.events.next_time().is_some_and(|time| time <= self.begin) {
             self.step()?;
         }
         self.now = self.begin;
@@ -224,15 +226,7 @@ impl<'a> Fleet<'a> {
             Some(groups) => groups.draw_tenant(number, own),
             None => (format!("{:016}", number % KEYS), own),
         };
-        let request = Request {
-            method: "PUT".to_owned(),
-            path: format!("/kv/{tenant}"),
-            query: "?".to_owned(),
-            fields: vec![("content-type".to_owned(), "application/octet-stream".to_owned())],
-            body: vec![b'q'; self.setting.simulated_payload()].into(),
-            salt: Salt([0; 16]),
-            signature: None,
-        };
+        let request = Weight::of(self.setting).write(&tenant);
         // The factor spreads the reads evenly over each hundred requests.
         let is_read =
             (self.answers.len() + self.sent_at.len()) * 61 % 100 < self.setting.read_percent.into();
@@ -365,7 +359,9 @@ impl<'a> Fleet<'a> {
     }
 
     fn send_message(&mut self, from: usize, to: &To, message: &Arc<PeerMessage>) {
-        let (bytes, kind) = (charge::packed_length(message), describe(message).kind);
+        let bytes =
+            charge::packed_length(message) + Weight::of(self.setting).missing_bytes(message);
+        let kind = describe(message).kind;
         if let Some(Incident::Withholds(kinds)) = self.machines[from].incident
             && kinds.split(' ').any(|it| it == kind)
         {

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use quorate_crypto::{
-    Counter, Domain, ForgedMessage, Inbound, ProvenRecord, Verifier,
+    Claims as _, Counter, Delivery, Domain, ForgedMessage, Inbound, ProvenRecord, Verifier,
     counter::{CertifyRequest, CounterBackend as _, CounterCertificate, CounterError},
     verify_one,
 };
@@ -340,6 +340,23 @@ impl Process {
         &self.disk
     }
 
+    /// Handles a message without verifying it. This is for load runs, in which nobody forges any.
+    pub(crate) fn deliver_unchecked(
+        &mut self,
+        now: Time,
+        via: ReplicaId,
+        message: PeerMessage,
+        actions: &mut Vec<Action>,
+    ) {
+        let signer = message.signer().unwrap_or(via);
+        // This message makes no claims.
+        let blank = Inbound { via, message: PeerMessage::Forward(Vec::new()) };
+        if let Ok(blank) = verify_one(&self.verifier, &self.domain, blank) {
+            let message = blank.message.map(|_| message);
+            self.handle(now, Input::Deliver(Delivery { signer, via, message }), actions);
+        }
+    }
+
     /// Verifies and handles a message, if the replica wants it.
     pub(crate) fn deliver(
         &mut self,
@@ -514,12 +531,13 @@ impl Process {
         self.now = now;
         let clock = Cluster::clock(now, self.skew_ms);
         self.replica.handle(now, clock, input, &mut self.effects);
-        // With debug assertions, `Replica::handle` has already checked them.
-        if !cfg!(debug_assertions) {
+        // With debug assertions, `Replica::handle` has already checked them. Load runs have no time
+        // for more.
+        if !cfg!(debug_assertions) && !self.discards {
             self.replica.check_invariants();
         }
         // A seeded bug must get past the invariants, so that it tests the simulator's checks.
-        if !quorate_types::bug::is_any_seeded() {
+        if !quorate_types::bug::is_any_seeded() && !self.discards {
             self.replica.engine().check_invariants();
         }
         let mut end = None;
