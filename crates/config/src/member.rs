@@ -264,3 +264,8 @@ pub(crate) fn parse_url(text: &str) -> Option<String> {
     let has_no_path = uri.path_and_query().is_none_or(|path| path.as_str() == "/");
     (is_http && has_host && has_no_path).then(|| text.trim_end_matches('/').to_owned())
 }
+
+/// Returns the part of a member's name before its slash.
+pub(crate) fn organisation(name: &str) -> &str {
+    name.split('/').next().unwrap_or_default()
+}

@@ -4,7 +4,6 @@
 //! an idempotency key first. Executing a request twice is harmless.
 
 use crate::{
-    driver::replies::Replies,
     inbox::{Inbox, Notice},
     other_groups::followed::Followed,
     tasks,
@@ -54,7 +53,7 @@ impl OrderingGroup {
         self: &Arc<Self>,
         followed: &Arc<Followed>,
         inbox: &Arc<Inbox>,
-        replies: &Arc<Replies>,
+        on_replaced: impl Fn(&Refusal) + Send + Sync + 'static,
     ) {
         let (Some(client), config) = (followed.client.for_ordering_group(), &followed.config)
         else {
@@ -65,7 +64,7 @@ impl OrderingGroup {
             client,
             followed: followed.clone(),
             inbox: inbox.clone(),
-            replies: replies.clone(),
+            on_replaced: Box::new(on_replaced),
             known: None,
             gateways: VecDeque::new(),
             epoch_proof: epoch_request(config.policies()),
@@ -111,7 +110,7 @@ struct Poster {
     client: Client,
     followed: Arc<Followed>,
     inbox: Arc<Inbox>,
-    replies: Arc<Replies>,
+    on_replaced: Box<dyn Fn(&Refusal) + Send + Sync>,
     /// The policies that the driver and `gateways` follow.
     known: Option<Arc<PolicyTree>>,
     /// This goes before each request, until a record names this epoch.
@@ -156,7 +155,7 @@ impl Poster {
             let refusal =
                 codes::RETIRED.refusal("the ordering group has given this group to other members");
             warn!(code = refusal.code, "{}", refusal.detail);
-            self.replies.end(&refusal);
+            (self.on_replaced)(&refusal);
             return std::future::pending().await;
         }
         self.gateways = self.followed.endpoints(GroupId::ORDER).into();

@@ -331,7 +331,7 @@ impl NodeMetrics {
             ("requests_refused", "Requests that the replica refused", &self.refused),
             ("requests_forwarded", "Requests passed to other groups", &self.forwarded),
             ("forwards_failed", "Of those, the ones without a response", &self.forwards_failed),
-            ("aggregates_missed", "Aggregates asked for in vain", &self.aggregates_missed),
+            ("aggregates_missed", "Unmet requests for aggregates", &self.aggregates_missed),
             ("reads_proven", "Reads answered without ordering", &self.reads_proven),
             (
                 "reads_ordered",

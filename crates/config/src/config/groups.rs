@@ -1,10 +1,7 @@
 //! Defines and checks `[groups]`, which makes a cluster one of a chain's groups.
 
 use super::{Config, ConfigError, ConfigFile, MembershipConfig, invalid};
-use crate::{
-    init::groups::organisation,
-    member::{MemberFile, parse_url},
-};
+use crate::member::{MemberFile, organisation, parse_url};
 use quorate_groups::{RingLine, Rounds};
 use quorate_proof::{ChainRules, GroupId, Policy, PolicyChain, PolicyTree, TenantRule, Tolerance};
 use quorate_protocol::{EngineKind, ring::rules::RingSettings};

@@ -54,11 +54,6 @@ pub(crate) struct Division<'a> {
     groups: Vec<GroupId>,
 }
 
-/// Returns the part of a member's name before its slash.
-pub(crate) fn organisation(name: &str) -> &str {
-    name.split('/').next().unwrap_or_default()
-}
-
 impl<'a> Division<'a> {
     pub(crate) fn new(
         plan: &'a GroupPlan,

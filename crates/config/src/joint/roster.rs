@@ -6,7 +6,8 @@ use super::{
 };
 use crate::{
     config::ConfigError,
-    init::{InitError, groups::organisation},
+    init::InitError,
+    member::organisation,
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
 };
 use quorate_proof::GroupId;

@@ -1,6 +1,6 @@
 //! Keeps what a member learns about other groups' members, so that removed keys stay void.
 
-use crate::{api::backend::blocking, error::RunError};
+use crate::error::RunError;
 use quorate_client::{Call, Client, Endpoint, Url};
 use quorate_config::{Config, MembershipConfig};
 use quorate_gateway::codes::ORDER_DOWN;
@@ -166,7 +166,8 @@ impl Followed {
         self.take_replacements();
         let (tree, config) = (self.policies(), &self.config);
         let (path, text) = (config.group_policies_path(), tree.text());
-        if let Ok(Err(error)) = blocking(move || files::write(&path, text)).await {
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files::write(&path, text)).await
+        {
             warn!(%error, code = "file", "the other groups' policies were not stored");
         }
         *stored = tree;

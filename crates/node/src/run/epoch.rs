@@ -81,7 +81,8 @@ impl RunningEpoch {
             if let Some((group, followed)) =
                 parts.ordering_group.as_ref().zip(parts.followed.as_ref())
             {
-                group.start(followed, &parts.inbox, &parts.replies);
+                let replies = parts.replies.clone();
+                group.start(followed, &parts.inbox, move |refusal| replies.end(refusal));
                 tasks::spawn(sibling::release_log(followed.clone(), parts.pruning.clone()));
             }
             Ok(epoch)

@@ -3,8 +3,7 @@
 use super::{listed, url_text};
 use crate::{
     config::Config,
-    init::groups::organisation,
-    member::{Member, MemberFile},
+    member::{Member, MemberFile, organisation},
 };
 use quorate_proof::aggregate::has_keys;
 use quorate_replica::epochs::approval::required_members;

@@ -1,8 +1,8 @@
 //! Repeats the draw that a proposal names.
 
 use crate::{
-    InitError,
     config::{Config, ConfigError, MembershipConfig, epochs::refused},
+    init::InitError,
     joint::roster::Roster,
     member::{Member, parse_members},
 };

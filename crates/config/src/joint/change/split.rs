@@ -5,8 +5,7 @@ use crate::{
     config::{
         Config, ConfigError, MembershipConfig, epochs::refused, groups::KV_TENANTS, halves::Half,
     },
-    init::groups::organisation,
-    member::MemberFile,
+    member::{MemberFile, organisation},
 };
 use quorate_proof::{GroupId, NextEpoch, TenantRule, epochs::EpochKind};
 use quorate_replica::epochs::departure::enough_stay;

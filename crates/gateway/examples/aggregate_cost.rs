@@ -1,6 +1,6 @@
 //! Compares an aggregate proof with an ordinary one, in size and in the time to verify it.
 //!
-//! `cargo run --release -p quorate-proof --features aggregate --example aggregate`
+//! `cargo run --release -p quorate-gateway --example aggregate_cost`
 
 use ed25519_dalek::{Signer as _, SigningKey};
 use quorate_proof::{
@@ -50,7 +50,6 @@ fn sign(replicas: u16, quorum: u16) -> Result<(Policy, [Checkpoint; 2]), Box<dyn
     Ok((policy, [long, short.ok_or("the shares have no sum")?]))
 }
 
-#[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a benchmark needs a clock")]
 fn verify_ms(policy: &Policy, checkpoint: &Checkpoint) -> f64 {
     let started = std::time::Instant::now();
     assert!(verify_checkpoint(policy, &Strict, checkpoint).is_ok());
