@@ -158,3 +158,20 @@ fn each_figure_is_written_as_a_table_and_a_chart() {
     let sizes = ["sim", "figure", "batch", "--out", "to", "--replicas", "4,7"];
     user.run(&sizes).fails(2, "sim-figure");
 }
+
+#[test]
+fn the_manual_has_the_simulators_rates_for_the_dqbft_paper() {
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/dqbft-figures.md");
+    let (user, page) = (User::new(), std::fs::read_to_string(page).unwrap().replace(',', ""));
+    user.line("sim figure replicas --out to --replicas 301").fails(2, "sim-figure");
+    user.line("sim figure replicas --out to --saturate --replicas 19,193,301 --engine destiny")
+        .exits(0);
+    let csv = std::fs::read_to_string(user.path("to/replicas.csv")).unwrap();
+    let cell = |line: &str| {
+        let rate = line.split(',').nth(2).unwrap();
+        if line.ends_with("modelled") { format!("*{rate}*") } else { rate.to_owned() }
+    };
+    let row = page.lines().find(|it| it.starts_with("| `destiny` |")).unwrap();
+    let stated: Vec<_> = row.split('|').map(str::trim).collect();
+    assert_eq!(Vec::from_iter(csv.lines().skip(1).map(cell)), [2, 5, 6].map(|it| stated[it]));
+}

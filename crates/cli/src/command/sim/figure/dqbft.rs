@@ -56,7 +56,7 @@ pub(super) fn write(
         (
             "figure-10",
             Experiment::Timeline,
-            "Simulated. At 4 s the clients double, except in one region. At 8 s a backup is killed.",
+            "Simulated. At 4 s the clients double, except in one region. At 8 s a backup dies.",
         ),
     ];
     // The longest run comes first, so that no core idles at the end.
