@@ -8,7 +8,7 @@
 //!
 //! With `--write`, `--only` replaces just the rows of the named bugs. `--seeds` limits the number
 //! of seeds, `--plans` selects one source of plans, and `--threads` sets the number of threads. It
-//! prints one line per bug, and exits with 1 if it misses a bug.
+//! prints one line per bug, and exits with 1 if it misses a bug. `--first-seed` continues a search.
 
 use quorate_sim::search::bugs::{Finding, PlanSource, SEEDS_MAX, search};
 use quorate_types::bug::Bug;
@@ -26,7 +26,7 @@ const TABLE: &str = "docs/internals/seeded-bugs.md";
 /// `SEEDS_MIN`, because every change to the plans changes what each seed does. If that fails, every
 /// source of plans gets `SEEDS_FALLBACK` seeds.
 const SEEDS_FACTOR: u64 = 3;
-const SEEDS_MIN: u64 = 50;
+const SEEDS_MIN: u64 = 1_000;
 const SEEDS_FALLBACK: u64 = 1_000;
 
 /// Every source of plans runs up to one step before any source runs up to the next.
@@ -36,6 +36,7 @@ const STEPS: [u64; 7] = [25, 100, 300, 1_000, 3_000, 10_000, SEEDS_MAX];
 struct Options {
     only: Vec<String>,
     seeds: Option<u64>,
+    first_seed: u64,
     deals: Vec<PlanSource>,
     threads: NonZero<usize>,
     write: bool,
@@ -47,6 +48,7 @@ impl Options {
         let mut options = Self {
             only: Vec::new(),
             seeds: None,
+            first_seed: 0,
             deals: PlanSource::ALL.into(),
             threads,
             write: false,
@@ -56,6 +58,7 @@ impl Options {
             match argument.as_str() {
                 "--write" => options.write = true,
                 "--only" => options.only.push(value()?),
+                "--first-seed" => options.first_seed = number(&value()?)?,
                 "--seeds" => options.seeds = Some(number(&value()?)?),
                 "--plans" => {
                     options.deals =
@@ -93,8 +96,8 @@ impl Options {
     }
 
     fn search_all_plans(&self, bug: Bug, seeds_max: u64) -> Option<Finding> {
-        let mut first = 0;
-        for end in STEPS.map(|step| step.min(seeds_max)) {
+        let mut first = self.first_seed;
+        for end in STEPS.map(|step| step.min(seeds_max).max(self.first_seed)) {
             let find = self.deals.iter().find_map(|&deal| self.search_seeds(bug, deal, first, end));
             if find.is_some() {
                 return find;

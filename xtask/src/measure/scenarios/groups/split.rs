@@ -61,7 +61,7 @@ fn slowest_until_split(url: &str) -> Result<Duration, String> {
     let (began, mut slowest, mut answers_after) = (Instant::now(), Duration::ZERO, 0);
     while answers_after < 10 {
         let started = Instant::now();
-        answers_after += u8::from(get(url)?.contains("\nquorate-group:"));
+        answers_after += u8::from(get(url)?.to_ascii_lowercase().contains("\nquorate-group:"));
         slowest = slowest.max(started.elapsed());
         if began.elapsed() > SPLIT_TIMEOUT {
             return Err("the cluster did not split".to_owned());
