@@ -363,11 +363,15 @@ impl Log {
     pub(crate) fn hand_over(mut self) -> Option<(Box<dyn Service>, Handover)> {
         let frontier = self.before_store.take().unwrap_or_else(|| self.frontier().clone());
         let execution = self.execution?;
-        let handover = Handover { state: execution.savepoint(), frontier };
+        let stable = self.certifier.stable().cloned();
+        let handover = Handover { state: execution.savepoint(), frontier, stable };
         Some((execution.into_service(), handover))
     }
 
-    pub(crate) fn resume(&mut self, Handover { state, frontier }: Handover) {
+    pub(crate) fn resume(&mut self, Handover { state, frontier, stable }: Handover) {
+        if let Some(stable) = stable {
+            self.certifier.restart(stable);
+        }
         if let Some(execution) = &mut self.execution {
             execution.roll_back(state);
         }
@@ -381,7 +385,7 @@ impl Log {
         log_size: u64,
         snapshot: Option<&Snapshot>,
         items: Vec<LogItem>,
-        certificate: Option<Arc<StableCertificate>>,
+        mut certificate: Option<Arc<StableCertificate>>,
         out: &mut Effects<P>,
     ) -> Result<(), String> {
         match snapshot {
@@ -391,7 +395,12 @@ impl Log {
             None => match self.frontier().size() {
                 0 => self.restore_genesis(log_size, out)?,
                 // The state was handed over. An unfinished transfer may have stored more entries.
-                size => out.extend((size < log_size).then_some(Effect::Truncate { size })),
+                size => {
+                    out.extend((size < log_size).then_some(Effect::Truncate { size }));
+                    // A certificate for those may have outlived a power failure that took the log's
+                    // end.
+                    certificate.take_if(|it| it.head.size > size);
+                }
             },
         }
         let certified = certificate.as_ref().map_or(0, |certificate| certificate.head.size);
@@ -540,4 +549,5 @@ impl Log {
 pub struct Handover {
     state: Savepoint,
     frontier: Frontier,
+    stable: Option<Arc<StableCertificate>>,
 }
