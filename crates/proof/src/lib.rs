@@ -34,10 +34,13 @@
 //! | [`read`] | the proof of a read that was not ordered |
 //! | [`idempotency`] | the two forms of an `Idempotency-Key` |
 //! | [`identity`] | client identities and request fingerprints, for at-most-once execution |
+//! | [`call`] | a service's calls to other services, and their proofs |
 
 #[cfg(feature = "aggregate")]
 pub mod aggregate;
+mod as_received;
 pub mod as_sent;
+pub mod call;
 pub mod certificate;
 pub mod chain_rules;
 pub mod checkpoint;
@@ -72,6 +75,7 @@ pub mod tree;
 pub mod verify;
 
 pub use as_sent::{Tolerance, check_as_sent};
+pub use call::verify_call;
 pub use chain_rules::{ChainRules, ChainRulesError};
 pub use checkpoint::{Checkpoint, CheckpointError, NoteSignature, checkpoint_text};
 pub use client_signature::{

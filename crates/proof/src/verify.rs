@@ -228,7 +228,21 @@ pub fn verify(
     request: &SentRequest,
     response: &ReceivedResponse,
 ) -> Result<Verdict, VerifyError> {
-    let policy = policy.for_request(request).ok_or(VerifyError::Origin)?;
+    verify_in_part(
+        policy.for_request(request).ok_or(VerifyError::Origin)?,
+        check,
+        request,
+        response,
+    )
+}
+
+/// Like [`verify`], under the policy of one group, whichever tenant the request has.
+pub(crate) fn verify_in_part(
+    policy: &Policy,
+    check: &impl SignatureCheck,
+    request: &SentRequest,
+    response: &ReceivedResponse,
+) -> Result<Verdict, VerifyError> {
     let covered = CoveredExchange::new(request, response)?;
     let facts = parse_facts(&response.fields)?;
     let EntryFacts { index, epoch, time, state, salt } = facts;
@@ -266,6 +280,10 @@ impl CoveredExchange {
 
     pub(crate) fn base(&self, policy: &Policy) -> Result<String, VerifyError> {
         Ok(exchange_base(&policy.origin().name, &self.request, &self.response, &self.coverage)?)
+    }
+
+    pub(crate) fn into_response(self) -> Response {
+        self.response
     }
 
     /// Whether the request has an idempotency key.

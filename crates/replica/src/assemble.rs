@@ -1,7 +1,7 @@
 //! Builds a replica from a [`Membership`].
 
 use crate::{config::Config, epochs::EpochRules, replica::Replica};
-use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteKeys, VoteSigner};
+use quorate_crypto::{Cosigner, Domain, Membership, VerifierError, VoteSigner};
 use quorate_protocol::{
     Engine, EngineKind, dqbft::DqbftConfig, hybster::TrustedCounter, ordering::OrderingConfig,
     steward,
@@ -61,14 +61,11 @@ pub fn assemble(
     let committee = membership.committee;
     // A learner never starts its engine.
     let me = Some(config.me).filter(|it| committee.contains(*it)).unwrap_or_default();
-    let keyring = match membership.vote_keys {
-        VoteKeys::Mac(keyring) => Some(keyring),
-        VoteKeys::Ed25519(_) => None,
-    };
+
     let mut config = Config {
         domain: domain.clone(),
         committee,
-        epochs: Some(Arc::new(EpochRules { policies: membership.policies.clone(), keyring })),
+        epochs: Some(Arc::new(EpochRules::from(membership))),
         policy: membership.policies.first().digest(),
         shard: membership.policies.newest().shard().cloned(),
         has_lanes: kind.has_lanes(),

@@ -1,6 +1,6 @@
 //! The configuration of a replica, which does not change while it runs.
 
-use crate::{bodies::BODY_BYTES_MAX, epochs::EpochRules};
+use crate::{bodies::BODY_BYTES_MAX, epochs::EpochRules, outbox::OutboxRules};
 use quorate_crypto::Domain;
 use quorate_proof::{ChainRules, Coverage, Hardening, RequestRules, Shard};
 use quorate_types::{
@@ -33,6 +33,8 @@ pub struct Config {
     pub hardening: Hardening,
     /// The requests that this group serves, if the chain has several groups.
     pub shard: Option<Shard>,
+    /// The rules of the service's outbox, if it has one.
+    pub outbox: Option<Arc<OutboxRules>>,
     /// The additional headers that proofs cover for this service.
     pub coverage: Coverage,
     /// Whether the service runs as one instance beside each replica. The replicas then agree on the

@@ -35,7 +35,7 @@
 //! clients' signatures. [`message`] defines what replicas send each other, and `quota` limits what
 //! a peer may request. The driver runs three protocols beside the replica: [`bodies`] transfers
 //! large bodies, [`checkpoints`] a program's files, and [`shares`] the common secret's parts.
-//! It compresses the largest messages by [`packing`].
+//! It compresses the largest messages by [`packing`], and delivers the calls in an [`outbox`].
 //! Rules that comments cite by name are in `docs/internals/rules.md`.
 
 mod assemble;
@@ -44,6 +44,7 @@ pub mod checkpoints;
 pub mod config;
 pub mod epochs;
 pub mod message;
+pub mod outbox;
 mod outcomes;
 pub mod packing;
 mod pipeline;

@@ -14,12 +14,14 @@
 //! | `transport` | messages in flight: queues, ordering, cuts |
 //! | `machine` | a process with its disk and its cores |
 //! | [`cost`], `charge` | CPU costs: their table and their use |
+//! | `calls` | the senders of calls to other services, their receivers and their checks |
 //! | `readers` | clients that read without ordering |
 //! | [`instance`], `instance_calls` | simulated service instances, and calls to them |
 //! | [`client`] | clients that retry at any gateway, and some that misbehave |
 //! | `answer`, `gateways` | how a gateway writes an answer, and how a client checks it |
 
 pub(crate) mod answer;
+mod calls;
 pub(crate) mod charge;
 pub mod client;
 pub mod cluster;
@@ -142,6 +144,8 @@ pub(crate) enum Event {
     Approve,
     /// A new member starts under this id.
     Join(ReplicaId),
+    /// The senders of calls take a step.
+    Calls,
     Order {
         id: MachineId,
         incarnation: u64,
@@ -190,6 +194,7 @@ pub(crate) struct World {
     pub(crate) tickets: BTreeMap<Ticket, (usize, MachineId)>,
     pub(crate) attempts: u64,
     pub(crate) readers: Readers,
+    calls: calls::Calls,
     /// Whether faults may happen and Byzantine replicas may misbehave.
     faults_enabled: bool,
     /// Whether the last phase has begun, in which each gateway gets one more request.
@@ -278,6 +283,9 @@ impl World {
             plan.roles.byzantine.iter().filter(|(_, behaviours)| executes_wrongly(behaviours));
         cluster.executes_wrongly = affected.map(|(replica, _)| *replica).collect();
         cluster.instances = plan.instances.is_some();
+        if plan.has_outbox {
+            calls::add_outbox(&mut cluster);
+        }
         Ok(Self::new(cluster, plan))
     }
 
@@ -321,6 +329,7 @@ impl World {
             tickets: BTreeMap::new(),
             attempts: 0,
             readers: Readers::default(),
+            calls: Default::default(),
             probing: false,
             witnesses: BTreeMap::new(),
             changes: Default::default(),
@@ -356,6 +365,9 @@ impl World {
         if !self.plan.changes.is_empty() {
             self.schedule(Time::default(), Event::Approve);
         }
+        if self.plan.has_outbox {
+            self.schedule(Time::default(), Event::Calls);
+        }
         if self.plan.has_readers {
             self.schedule(Time::default(), Event::Read);
         }
@@ -371,7 +383,7 @@ impl World {
             if !self.outcome.failures.is_empty() {
                 return;
             }
-            if self.is_settled() {
+            if self.are_calls_settled() && self.is_settled() {
                 if self.probing && self.all_ready() {
                     return;
                 }
@@ -454,6 +466,7 @@ impl World {
             Event::Approve => self.approve(),
             Event::Join(replica) => self.join(replica),
             Event::Read => self.send_read(),
+            Event::Calls => self.step_calls(),
             Event::Call { client } => self.call(client),
             Event::Retry { client, operation } => self.retry(client, operation),
             Event::Abandon { id, ticket } => self.abandon(id, ticket),
@@ -488,6 +501,7 @@ impl World {
                 let cluster = process.cluster().clone();
                 machine.process = Some(process);
                 self.enter_epoch(id, cluster);
+                self.start_sender(id);
                 self.check_unseen_entries(id);
                 self.perform(id, &mut actions);
                 self.invent_read(id);
@@ -717,6 +731,7 @@ impl World {
     /// Checks the entries that a correct replica appends against the reference log.
     fn check_append(&mut self, id: MachineId, from: Index, items: &[LogItem]) {
         self.watch_for_end_slot(items);
+        self.calls.on_entries(self.now, id, from, items);
         if !self.is_correct(id) {
             return;
         }

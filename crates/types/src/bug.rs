@@ -273,6 +273,20 @@ ParentOutlivesSplit = "parent-outlives-split",
     OldPolicyCertifies = "old-policy-certifies",
     /// A replica signs a read at an end slot.
     ReadAtEndSlot = "read-at-end-slot",
+    /// A replica sends a call from a fetch that is too old, or older than the result.
+    OldFetchSent = "old-fetch-sent",
+    /// Another replica's fetch postpones this replica's turn.
+    FetchExtendsTurn = "fetch-extends-turn",
+    /// One observation confirms a result.
+    OneObservationConfirms = "one-observation-confirms",
+    /// An observation's signature does not name its call.
+    ObservationOmitsId = "observation-omits-id",
+    /// Admission does not check an observation's signature.
+    ObservationUnchecked = "observation-unchecked",
+    /// Admission guards only the exact spelling of the outbox's path.
+    OutboxGuardIsExact = "outbox-guard-is-exact",
+    /// A receiver does not compare a call's target with its proof.
+    CallTargetUnchecked = "call-target-unchecked",
 }
 
 impl fmt::Display for Bug {

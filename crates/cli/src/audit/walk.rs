@@ -449,6 +449,7 @@ pub(crate) fn check_exchange(
         && ![quorate_types::DEPLOY_PATH, quorate_replica::acceptance::ACCEPT_PATH]
             .contains(&&*request.path)
         && !quorate_replica::reads::is_start_probe(request)
+        && quorate_replica::outbox::OutboxRequest::parse(request).is_none()
         && quorate_replica::epochs::Approvals::in_request(request).is_none()
         && !shard
             .rule

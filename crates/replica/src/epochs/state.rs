@@ -2,7 +2,7 @@
 
 use super::approval::{Approvals, REQUEST_BYTES_MAX};
 use crate::ExecutionRules;
-use quorate_crypto::MacKeyring;
+use quorate_crypto::{MacKeyring, Membership, VoteKeys};
 use quorate_proof::{
     MembershipLine, NextEpoch, Policy, PolicyChain, SignatureCheck, Strict, epochs::EpochKind,
 };
@@ -26,6 +26,16 @@ impl EpochRules {
     #[must_use]
     pub fn of(policies: Arc<PolicyChain>) -> Arc<Self> {
         Arc::new(Self { policies, keyring: None })
+    }
+}
+
+impl From<&Membership> for EpochRules {
+    fn from(membership: &Membership) -> Self {
+        let keyring = match membership.vote_keys {
+            VoteKeys::Mac(keyring) => Some(keyring),
+            VoteKeys::Ed25519(_) => None,
+        };
+        Self { policies: membership.policies.clone(), keyring }
     }
 }
 

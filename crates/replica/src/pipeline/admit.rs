@@ -6,6 +6,7 @@
 use crate::{
     config::{Config, Limits},
     epochs::Approvals,
+    outbox::is_outbox_path,
     outcomes::{acceptance::SignedScope, deploy, outcome},
     reads::is_start_probe,
     recovery::rejoin,
@@ -102,7 +103,17 @@ impl Admission {
             let detail = "the signature must have the parameter `alg`, and must not have `expires`";
             return Err(Refusal::new(401, "signature-malformed", detail));
         }
-        self.check_tenant(request).map(|()| Admitted(proposal.0))
+        match self.config.outbox.as_ref().filter(|_| is_outbox_path(&request.path)) {
+            None => self.check_tenant(request)?,
+            // Each group has its own outbox.
+            Some(outbox) if outbox.check(request).is_some() => {}
+            Some(_) => {
+                let detail =
+                    "this path may reach the service's outbox, which only replicas may use";
+                return Err(Refusal::new(400, "outbox-malformed", detail));
+            }
+        }
+        Ok(Admitted(proposal.0))
     }
 
     /// Without this, a Byzantine gateway could run a request in two groups (rule `owner-executes`).

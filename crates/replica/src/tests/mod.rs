@@ -9,6 +9,7 @@ mod certifying;
 mod demanding;
 mod deploying;
 mod epochs;
+mod outbox;
 mod outcomes;
 mod pruned;
 mod rejoining;
@@ -77,6 +78,7 @@ fn config() -> Config {
         has_instances: false,
         has_lanes: false,
         shard: None,
+        outbox: None,
         has_collectors: false,
         has_counters: false,
         bootstrap: false,

@@ -14,6 +14,7 @@ use crate::{
         cluster::Tuning,
     },
 };
+use quorate_proof::call::OUTBOX_PATH;
 use quorate_replica::{Snapshot, epochs::MEMBERS_PATH, reads::is_start_probe};
 use quorate_types::{Index, LogItem, Request, Response, Slot, StableCertificate, Time};
 use std::{
@@ -150,6 +151,7 @@ impl ClientRequests {
         if self.0.contains(&wanted)
             || invented.any(same)
             || is_start_probe(request)
+            || request.path.to_ascii_lowercase().starts_with(OUTBOX_PATH)
             || request.path == MEMBERS_PATH
         {
             return Ok(());

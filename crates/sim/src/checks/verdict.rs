@@ -100,7 +100,8 @@ impl World {
         }
         let phase = if self.probing { "after the probes" } else { "before the probes" };
         let states = states.join("; ");
-        let reason = format!("stuck {phase}: {open} clients unanswered; {states}");
+        let calls = if self.are_calls_settled() { "" } else { ", and calls unsettled" };
+        let reason = format!("stuck {phase}: {open} clients unanswered{calls}; {states}");
         self.fail(Check::Progress.broken(reason));
     }
 

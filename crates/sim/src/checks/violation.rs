@@ -42,6 +42,8 @@ pub enum Check {
     Receipts,
     /// A forced request is executed within its bound.
     Forced,
+    /// Receivers take only the service's calls, and the service only their responses.
+    Calls,
     /// Nothing panics.
     Panic,
 }
@@ -69,6 +71,7 @@ impl Check {
             Self::Sites => "sites",
             Self::Receipts => "receipts",
             Self::Forced => "forced",
+            Self::Calls => "calls",
             Self::Panic => "panic",
         }
     }

@@ -160,6 +160,9 @@ pub struct Plan {
     /// Whether reads without ordering are sent until the faults end.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_readers: bool,
+    /// Whether writes make the service call other services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_outbox: bool,
     /// The changes of members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,
@@ -308,6 +311,7 @@ impl Plan {
             instances: None,
             checks_blame: false,
             has_readers: false,
+            has_outbox: false,
             changes: Vec::new(),
         }
     }

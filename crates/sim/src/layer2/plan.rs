@@ -252,6 +252,7 @@ fn draw_base(
         instances: None,
         checks_blame: false,
         has_readers: false,
+        has_outbox: false,
         changes: Vec::new(),
     };
     plan.with_engine(engine)

@@ -268,6 +268,7 @@ impl World {
             Event::Input { input: Input::Record(_), .. } | Event::Order { .. } => {
                 "the ordering group".to_owned()
             }
+            Event::Calls => "its sender of calls".to_owned(),
             Event::Abandon { .. } => "a client that gave up".to_owned(),
             _ => "its disk".to_owned(),
         };

@@ -69,11 +69,13 @@ pub enum PlanSource {
     RingSplits,
     /// A collector of `linear-pbft` equivocates, and sends short certificates.
     Collectors,
+    /// Plans in which the service calls other services.
+    Outbox,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -91,6 +93,7 @@ impl PlanSource {
         Self::Splits,
         Self::RingSplits,
         Self::Collectors,
+        Self::Outbox,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -114,6 +117,7 @@ impl PlanSource {
             Self::Splits => "splits",
             Self::RingSplits => "ring-splits",
             Self::Collectors => "collectors",
+            Self::Outbox => "outbox",
         }
     }
 
@@ -136,6 +140,7 @@ impl PlanSource {
             Self::Reads => plan_of(Mix::Reads),
             Self::Members => plan_of(Mix::Members),
             Self::Splits => plan_of(Mix::Splits),
+            Self::Outbox => plan_of(Mix::Outbox),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),
             Self::Lanes => plan_of(Mix::Swarm).with_engine(EngineKind::DqPbft),

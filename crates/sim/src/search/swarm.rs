@@ -61,11 +61,13 @@ pub enum Mix {
     Members,
     /// A group grows and splits amid the same faults.
     Splits,
+    /// The service calls other services, amid the faults of other mixes.
+    Outbox,
 }
 
 impl Mix {
     /// All mixes.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Swarm,
         Self::Twins,
         Self::Disks,
@@ -75,6 +77,7 @@ impl Mix {
         Self::Reads,
         Self::Members,
         Self::Splits,
+        Self::Outbox,
     ];
 
     /// Returns the value for `--mix`.
@@ -90,6 +93,7 @@ impl Mix {
             Self::Reads => "reads",
             Self::Members => "members",
             Self::Splits => "splits",
+            Self::Outbox => "outbox",
         }
     }
 
@@ -106,6 +110,7 @@ impl Mix {
             Self::Reads => "swarm-reads",
             Self::Members => "swarm-members",
             Self::Splits => "swarm-splits",
+            Self::Outbox => "swarm-outbox",
         }
     }
 
@@ -117,6 +122,11 @@ impl Mix {
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
             Self::Leaders => Plan::draw_leaders(seed, size),
+            Self::Outbox => match seed % 5 {
+                0 => Plan::twins(seed, size),
+                1 => Plan::draw_disks(seed, size),
+                _ => Plan::draw(seed, size),
+            },
             Self::Members | Self::Splits => {
                 let faults = match seed % 6 {
                     0 => Self::Twins,
@@ -194,6 +204,8 @@ impl Options {
         plan = match self.mix {
             Mix::Members => plan.with_changes(),
             Mix::Splits => plan.with_splits(),
+            Mix::Outbox if seed % 4 == 3 => plan.with_changes().with_outbox(),
+            Mix::Outbox => plan.with_outbox(),
             _ => plan,
         };
         match self.commands {

@@ -2,15 +2,13 @@
 //! verifier and the client's own policy.
 
 use crate::world::{cluster::Cluster, process::Process};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+
 use bytes::Bytes;
 use quorate_crypto::Verifier;
 use quorate_ledger::LogError;
 use quorate_proof::{
     Entry, ReceivedResponse, SentRequest, Verdict, VerifyError, checkpoint_text, content_digest,
-    digest_value, head_text, proof_text,
-    read::{READ_PROOF, is_read_proof},
-    response_content, salt_value, verify,
+    head_text, proof_text, verify,
 };
 use quorate_replica::Certified;
 use quorate_types::{
@@ -90,8 +88,7 @@ pub(crate) fn prove_entry(
 
 /// Returns a request as its client sent it.
 pub(crate) fn sent(request: &Request) -> SentRequest {
-    let Request { method, path, query, fields, body, .. } = request.clone();
-    SentRequest { method, path, query, fields, body }
+    request.into()
 }
 
 /// Checks an answer as a client does that knows only its request and the policy.
@@ -128,25 +125,6 @@ fn proof(
     proof_text(index, path, &checkpoint)
 }
 
-pub(crate) fn write(
-    request: &Request,
-    Proven { response, facts, proof }: Proven,
-) -> ReceivedResponse {
-    let body = Bytes::copy_from_slice(response_content(&request.method, &response));
-    let mut headers = response.fields;
-    for (name, value) in [
-        ("content-digest", content_digest(&body)),
-        ("quorate-index", facts.index.to_string()),
-        ("quorate-epoch", facts.epoch.to_string()),
-        ("quorate-time", facts.time.to_string()),
-        ("quorate-state", digest_value(&facts.state)),
-        ("quorate-salt", salt_value(&facts.salt)),
-        (
-            if is_read_proof(&proof) { READ_PROOF } else { "quorate-proof" },
-            format!(":{}:", STANDARD.encode(proof)),
-        ),
-    ] {
-        headers.push((name.to_owned(), value));
-    }
-    ReceivedResponse { status: response.status, fields: headers, body }
+pub(crate) fn write(request: &Request, proven: Proven) -> ReceivedResponse {
+    ReceivedResponse::of_proven(&request.method, proven)
 }

@@ -16,14 +16,17 @@ use quorate_proof::{
     RequestRules, TenantRule, group_policy,
 };
 use quorate_protocol::{Engine, EngineKind, To, ring::rules::RingSettings};
-use quorate_replica::{Config, EngineOptions, Limits, Replica, assemble};
+use quorate_replica::{
+    Config, EngineOptions, Limits, Replica, assemble,
+    outbox::{Destination, OutboxRules},
+};
 use quorate_service::{Elsewhere, Kv, Service};
 use quorate_types::{
     Chain, Committee, PublicKey, ReplicaId, Time, UnixMillis, View, lanes::owner_of,
 };
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, atomic::AtomicU64},
     time::Duration,
 };
@@ -166,6 +169,8 @@ pub struct Cluster {
     pub tuning: Tuning,
     /// Whether a service instance runs beside each replica.
     pub instances: bool,
+    /// The destinations of the service's calls, if it has an outbox.
+    pub destinations: Option<BTreeMap<String, Destination>>,
     /// The replicas whose service gives wrong results.
     pub executes_wrongly: BTreeSet<ReplicaId>,
     /// The number of wrong results so far.
@@ -273,6 +278,7 @@ impl Cluster {
             tuning,
             engine,
             instances: false,
+            destinations: None,
             executes_wrongly,
             wrong_results,
             service: |_| Box::new(Kv),
@@ -335,6 +341,7 @@ impl Cluster {
             has_instances: self.instances,
             has_lanes: self.engine.has_lanes(),
             shard: None,
+            outbox: self.outbox_rules(),
             has_collectors: self.engine.collects_cosignatures(self.committee.n()),
             has_counters: self.engine.has_counters(),
             bootstrap: false,
@@ -356,6 +363,13 @@ impl Cluster {
         let (signer, cosigner) = (self.keys.vote_signer(me), self.keys.cosigner(me).clone());
         assemble(&self.membership(), config, options, service, signer, cosigner)
             .expect("the keys were checked when the cluster was created")
+    }
+
+    pub(crate) fn outbox_rules(&self) -> Option<Arc<OutboxRules>> {
+        Some(
+            OutboxRules::new(self.destinations.clone()?, &self.membership(), self.limits.body_max)
+                .into(),
+        )
     }
 
     fn membership(&self) -> Membership {

@@ -99,11 +99,12 @@ impl World {
             self.note_request(operation, gateway, false);
         }
         let request = Box::new(request);
-        self.submit_input(gateway, Input::Submit { ticket, request, operation });
+        self.submit_input(gateway, Input::Submit { ticket, request, operation: Some(operation) });
     }
 
     /// Writes a gateway's answer, and passes it to the client.
     pub(crate) fn reply(&mut self, id: MachineId, ticket: Ticket, reply: Reply) {
+        self.on_fetch_reply(id, ticket, &reply);
         if let Reply::Read(proven) = reply {
             return self.check_read(id, ticket, *proven);
         }

@@ -78,7 +78,7 @@ pub(crate) enum Input {
     Page(PageRequest),
     Record(Arc<ProvenRecord>),
     Link { peer: ReplicaId, up: bool },
-    Submit { ticket: Ticket, request: Box<Request>, operation: usize },
+    Submit { ticket: Ticket, request: Box<Request>, operation: Option<usize> },
     Read(ReadSubmission),
     Approve(Stance),
     Policies { peer: ReplicaId, stable: Slot, policies: Option<Arc<PolicyChain>> },
@@ -255,6 +255,7 @@ impl World {
             Input::Submit { .. } | Input::Read(_) if process.is_learner() => {}
             Input::Submit { ticket, request, operation } => {
                 let accepted = process.submit(now, ticket, *request, actions);
+                let Some(operation) = operation else { return };
                 if !accepted && !self.history[operation].is_valid {
                     self.outcome.count_checked("wrong-signature-refused");
                 }

@@ -52,7 +52,8 @@ pub(crate) struct Swarm {
     first_seed: u64,
     /// The faults to generate: all kinds, twins (two processes with one key), disks that fail or
     /// return wrong data, service instances that disagree, counters that restart or roll back, or
-    /// Byzantine leaders of lanes and of the order
+    /// Byzantine leaders of lanes and of the order. The other mixes add reads, changes of members,
+    /// splits or outside calls to such faults
     #[arg(long, value_name = "MIX", default_value = Mix::Swarm.name(), value_parser = mixes())]
     mix: String,
     /// The number of replicas in each run [default: the seed chooses 4 to 10]

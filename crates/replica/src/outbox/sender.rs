@@ -1,0 +1,290 @@
+//! Follows the log, and decides what a replica submits to the outbox and sends to destinations.
+
+use super::{
+    call::ListedCall,
+    listing::{LISTED_MAX, Listing},
+    polls::Polls,
+    request::OutboxRequest,
+    rules::OutboxRules,
+};
+use quorate_crypto::Cosigner;
+use quorate_proof::{
+    ReceivedResponse, SentRequest,
+    call::{CALL_PROOF, CallName, call_proof, outgoing_call},
+    idempotency,
+};
+use quorate_types::{
+    Exchange, Index, LogItem, Proven, ReplicaId, Response, Tally, Time, UnixMillis,
+    bug::{Bug, seeded},
+};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
+
+/// The longest time from a fetch to the receiver's response.
+pub const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+
+/// Whether a response without a proof is an observation. Otherwise, the call is sent again.
+#[must_use]
+pub fn is_final_status(status: u16) -> bool {
+    (200..500).contains(&status) && !matches!(status, 408 | 409 | 425 | 429)
+}
+
+/// A call to send now.
+#[derive(Clone, Debug)]
+pub struct Delivery {
+    /// The call's name, with its destination.
+    pub name: CallName,
+    /// The request, without the operator's credentials.
+    pub request: SentRequest,
+    /// What is left of the attempt's time.
+    pub timeout: Duration,
+}
+
+/// Why calls are not delivered.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct CallProblem {
+    /// The stable code.
+    pub code: &'static str,
+    /// A sentence that anybody may read. It names no ID, which is the call's idempotency key.
+    pub reason: String,
+}
+
+impl CallProblem {
+    /// The service lists a call that may not be sent.
+    pub fn invalid(reason: impl ToString) -> Self {
+        Self {
+            code: "outbox-call-invalid",
+            reason: format!("a call stays unsent: {}", reason.to_string()),
+        }
+    }
+
+    /// An attempt has failed.
+    pub fn failed(reason: impl ToString) -> Self {
+        Self { code: "outbox-call-failed", reason: reason.to_string() }
+    }
+
+    fn of_service(reason: String) -> Self {
+        Self { code: "outbox-service-failed", reason }
+    }
+}
+
+/// The calls that wait for one destination.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Backlog {
+    /// How many are listed, up to 64.
+    pub listed: usize,
+    /// For how long this replica has known the oldest.
+    pub oldest: Duration,
+    /// The last problem of one of them.
+    pub problem: Option<CallProblem>,
+}
+
+/// One replica's part in delivering calls. It lives for one epoch, beside the replica.
+///
+/// The driver submits what [`Self::step`] returns. It passes each reply to a fetch to
+/// [`Self::on_fetched`], sends that call, and reports the response.
+#[derive(Debug)]
+pub struct CallSender {
+    rules: Arc<OutboxRules>,
+    me: ReplicaId,
+    cosigner: Cosigner,
+    /// The index after the last entry that it has seen.
+    next: Index,
+    polls: Polls,
+    calls: BTreeMap<CallName, ListedCall>,
+    problems: BTreeMap<CallName, (Time, CallProblem)>,
+    listing_problem: Option<CallProblem>,
+    /// The calls whose observation or result need not wait for a turn.
+    to_report: Vec<CallName>,
+}
+
+impl CallSender {
+    /// Creates the sender of the member `me`. It begins with a poll.
+    #[must_use]
+    pub fn new(now: Time, rules: Arc<OutboxRules>, me: ReplicaId, cosigner: Cosigner) -> Self {
+        let mut polls = Polls::default();
+        polls.want(now);
+        Self {
+            rules,
+            me,
+            cosigner,
+            next: Index(0),
+            polls,
+            calls: BTreeMap::new(),
+            problems: BTreeMap::new(),
+            listing_problem: None,
+            to_report: Vec::new(),
+        }
+    }
+
+    /// Takes entries that the replica has appended. The driver may skip some.
+    pub fn on_entries(&mut self, now: Time, from: Index, items: &[LogItem]) {
+        if mem::replace(&mut self.next, Index(from.0 + items.len() as u64)) != from {
+            self.polls.want(now);
+        }
+        for item in items {
+            match &item.exchange {
+                Some(exchange) => self.on_exchange(now, exchange),
+                None => self.polls.want(now),
+            }
+        }
+    }
+
+    /// Returns the requests to submit now. `connected` holds the peers whose links are up.
+    ///
+    /// # Panics
+    /// If the sender has outgrown its bounds, which no input can cause.
+    pub fn step(&mut self, now: Time, clock: UnixMillis, connected: &Tally) -> Vec<OutboxRequest> {
+        assert!(self.calls.len() <= LISTED_MAX * self.rules.destinations.len());
+        assert!(self.problems.len() <= self.calls.len(), "only listed calls have problems");
+        let (mut requests, to_report) = (Vec::new(), mem::take(&mut self.to_report));
+        for (name, call) in &mut self.calls {
+            if call.take_turn(now, self.me, connected) || to_report.contains(name) {
+                let fetch = || {
+                    Some(OutboxRequest::Fetch(
+                        name.clone(),
+                        self.rules.destination(name)?.url.clone(),
+                    ))
+                };
+                requests.extend(call.report(name, self.me).or_else(fetch));
+            }
+        }
+        let ahead = connected.members().map(|it| u32::from(it < self.me)).sum();
+        requests
+            .extend(self.polls.take_due(now, clock, ahead).then_some(OutboxRequest::Poll(None)));
+        requests
+    }
+
+    /// Takes the certified reply to this replica's fetch, which took `elapsed`. Only this returns
+    /// a call to send (rule `fetch-before-call`).
+    pub fn on_fetched(
+        &self,
+        name: &CallName,
+        proven: Proven,
+        elapsed: Duration,
+    ) -> Option<Delivery> {
+        let destination = self.rules.destination(name)?;
+        let timeout = ATTEMPT_TIME.saturating_sub(elapsed);
+        let is_open = self.calls.get(name).is_some_and(|it| it.report(name, self.me).is_none());
+        if (timeout.is_zero() || !is_open) && !seeded(Bug::OldFetchSent) {
+            return None;
+        }
+        let mut request = outgoing_call(&destination.url, &proven.response).ok()?;
+        request.fields.push((idempotency::HEADER.to_owned(), name.id().to_owned()));
+        if destination.has_proof {
+            let fetch = OutboxRequest::Fetch(name.clone(), destination.url.clone());
+            let fetch = SentRequest::from(&fetch.into_request(proven.facts.salt));
+            let response = ReceivedResponse::of_proven(&fetch.method, proven);
+            let proof = call_proof(&fetch, &response, self.rules.service_name());
+            request.fields.push((CALL_PROOF.to_owned(), proof));
+        }
+        Some(Delivery { name: name.clone(), request, timeout })
+    }
+
+    /// Takes a receiver's final response. `body` is `None` if it was too long to read.
+    pub fn on_response(&mut self, name: &CallName, status: u16, body: Option<&[u8]>) {
+        let Some(call) = self.calls.get_mut(name) else { return };
+        call.add(
+            name,
+            self.rules.observe(name, (self.me, &self.cosigner), status, body),
+            &self.rules,
+        );
+        self.problems.remove(name);
+        self.to_report.push(name.clone());
+    }
+
+    /// Notes why a call waits for its next turn.
+    pub fn on_problem(&mut self, now: Time, name: &CallName, problem: CallProblem) {
+        if self.calls.contains_key(name) {
+            self.problems.insert(name.clone(), (now, problem));
+        }
+    }
+
+    /// Whether no call is listed and no poll is due. A timer may still be set.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.calls.is_empty() && !self.polls.is_wanted()
+    }
+
+    /// What was wrong with the last poll's response.
+    #[must_use]
+    pub fn listing_problem(&self) -> Option<&CallProblem> {
+        self.listing_problem.as_ref()
+    }
+
+    /// Each destination's name and backlog.
+    pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, Backlog)> {
+        self.rules.destinations.keys().map(move |name| {
+            let calls = self.calls.iter().filter(|it| it.0.destination() == name);
+            let problems = calls.clone().filter_map(|(name, _)| self.problems.get(name));
+            let backlog = Backlog {
+                listed: calls.clone().count(),
+                oldest: calls.map(|(_, call)| now.since(call.since())).max().unwrap_or_default(),
+                problem: problems.max_by_key(|(at, _)| at).map(|(_, problem)| problem.clone()),
+            };
+            (name.as_str(), backlog)
+        })
+    }
+
+    /// A lagging replica also sees exchanges of earlier epochs, whose signatures no longer count.
+    fn on_exchange(&mut self, now: Time, Exchange { request, response }: &Exchange) {
+        match self.rules.check(request) {
+            None => self.polls.want(now),
+            Some(OutboxRequest::Poll(observed)) => {
+                self.on_listing(now, response);
+                if let Some((name, observation)) = observed
+                    && let Some(call) = self.calls.get_mut(&name)
+                    && call.add(&name, observation, &self.rules)
+                    && call.observation_of(self.me).is_some()
+                {
+                    self.to_report.push(name);
+                }
+            }
+            Some(OutboxRequest::Fetch(name, to)) => {
+                self.calls.get_mut(&name).into_iter().for_each(|it| it.on_logged_fetch(now));
+                let may_be_deleted = response.status == 404 && self.polls.is_wanted();
+                if let (Err(error), false) = (outgoing_call(&to, response), may_be_deleted) {
+                    self.on_problem(now, &name, CallProblem::invalid(error));
+                }
+            }
+            Some(OutboxRequest::Result(name, result)) => {
+                if !matches!(response.status, 200..300)
+                    && (response.status != 404 || !self.polls.is_wanted())
+                {
+                    let reason = format!("the service answered a result with {}", response.status);
+                    self.on_problem(now, &name, CallProblem::of_service(reason));
+                }
+                self.polls.want(now);
+                if let Some(call) = self.calls.get_mut(&name) {
+                    call.on_result(result);
+                }
+            }
+        }
+    }
+
+    fn on_listing(&mut self, now: Time, response: &Response) {
+        let listing = match Listing::parse(response) {
+            Ok(listing) => listing,
+            Err(reason) => {
+                self.listing_problem = Some(CallProblem::of_service(reason));
+                return self.polls.want(now);
+            }
+        };
+        self.polls.on_listed(now, listing.wake());
+        let (mut known, mut problem) = (mem::take(&mut self.calls), None);
+        for (destination, id) in listing.calls() {
+            if !self.rules.destinations.contains_key(destination) {
+                let name: String = destination.chars().take(32).collect();
+                problem = Some(format!("there is no destination {name:?}"));
+            } else if let Some(name) = CallName::new(destination, id) {
+                let call = known
+                    .remove(&name)
+                    .unwrap_or_else(|| ListedCall::new(now, &name, self.rules.committee));
+                self.calls.entry(name).or_insert(call);
+            } else {
+                problem = Some("an ID needs 22 to 64 characters of A-Za-z0-9_-".to_owned());
+            }
+        }
+        self.listing_problem = problem.map(CallProblem::invalid);
+        self.problems.retain(|name, _| self.calls.contains_key(name));
+    }
+}

@@ -1,0 +1,166 @@
+//! The guard of the outbox, and the sender's timing.
+
+use super::*;
+use crate::{admit::Proposal, outbox::*};
+use proptest::{prelude::*, test_runner::RngSeed};
+use quorate_crypto::{Membership, VoteKeys};
+use quorate_proof::{PolicyChain, call::CallName};
+use quorate_types::{Exchange, Response, Tally, Time};
+use serde_json::{Value, json};
+
+const SALT: Salt = Salt([1; 16]);
+
+fn rules_of(committee: Committee) -> Arc<OutboxRules> {
+    let policies = PolicyChain::of(policy()).unwrap().into();
+    let membership =
+        Membership { committee, policies, vote_keys: VoteKeys::Mac(keyring()), ordering: None };
+    let bank = Destination {
+        url: "https://bank.example".parse().unwrap(),
+        vouched: Vouched::Confirmed,
+        has_proof: true,
+    };
+    OutboxRules::new([("bank".to_owned(), bank)].into(), &membership, 1 << 20).into()
+}
+
+fn name(number: u32) -> CallName {
+    CallName::new("bank", &format!("{number:022}")).unwrap()
+}
+
+fn observe(replica: u16, body: &[u8]) -> CallObservation {
+    rules_of(committee()).observe(
+        &name(0),
+        (ReplicaId(replica), &cosigner(replica)),
+        200,
+        Some(body),
+    )
+}
+
+/// The result in which replica i reports the i-th letter.
+fn result(vouched: Vouched, bodies: &str) -> Request {
+    let responses =
+        (0..).zip(bodies.bytes()).map(|(replica, body)| observe(replica, &[body])).collect();
+    OutboxRequest::Result(name(0), CallResult { vouched, responses }).into_request(SALT)
+}
+
+fn admits(request: Request) -> bool {
+    let admission = Admission::new(&Config { outbox: Some(rules_of(committee())), ..config() });
+    admission.admit(Proposal::part_of_verified(request.into())).is_ok()
+}
+
+#[test]
+fn a_result_is_admitted_only_with_the_claim_that_follows_from_it() {
+    use Vouched::*;
+    for (bodies, right) in [
+        ("", None),
+        ("a", None),
+        ("ab", None),
+        ("aab", None),
+        ("aa", Some(Confirmed)),
+        ("abc", Some(Mixed)),
+    ] {
+        for vouched in [Single, Confirmed, Proven, Mixed] {
+            assert_eq!(
+                admits(result(vouched, bodies)),
+                right == Some(vouched),
+                "{bodies} {vouched:?}"
+            );
+        }
+    }
+    let three = rules_of(Committee::new(3, FaultModel::Hybrid).unwrap());
+    assert!(
+        three.check(&result(Mixed, "ab")).is_none() && three.check(&result(Mixed, "abc")).is_some()
+    );
+}
+
+#[test]
+fn no_other_spelling_header_or_destination_reaches_the_outbox() {
+    let poll = OutboxRequest::Poll(None).into_request(SALT);
+    let at = |path: &str| admits(Request { path: path.to_owned(), ..poll.clone() });
+    for path in [
+        "/.well-known/Quorate/outbox",
+        "/.well-known/%71uorate/outbox",
+        "//x/.well-known/quorate/outbox",
+        "/.well-known/quorate/x/../outbox",
+        "/.well-known/quorate/outbox.json",
+        "/index.php/.well-known/quorate/outbox/",
+    ] {
+        assert!(!at(path), "{path}");
+    }
+    assert!(at(&poll.path) && at("/users/quorate/outbox"));
+    assert!(!admits(Request { fields: put(1, "a", "b").fields, ..poll }));
+    let fetches =
+        |url: &str| admits(OutboxRequest::Fetch(name(0), url.parse().unwrap()).into_request(SALT));
+    assert!(fetches("https://bank.example") && !fetches("https://other.example"));
+}
+
+#[test]
+fn a_body_that_no_result_could_hold_becomes_null() {
+    assert!(observe(0, &[b'a'; 1 << 16]).body.is_some());
+    for body in [&[b'a'; (1 << 16) + 1][..], &[0; 1 << 16], &[0xff]] {
+        assert_eq!(observe(0, body).body, None);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn a_result_with_any_other_byte_is_refused(at: prop::sample::Index, byte: u8, inserts: bool) {
+        let valid = result(Vouched::Confirmed, "aa");
+        let (mut body, at) = (valid.body.to_vec(), at.index(valid.body.len()));
+        body.splice(at..at + usize::from(!inserts), [byte]);
+        let is_same = body == valid.body;
+        prop_assert_eq!(admits(Request { body: body.into(), ..valid }), is_same);
+    }
+}
+
+fn sender_after(me: u16, status: u16, listing: &Value) -> CallSender {
+    let mut sender = CallSender::new(Time(0), rules_of(committee()), ReplicaId(me), cosigner(me));
+    let exchange = Exchange {
+        request: OutboxRequest::Poll(None).into_request(SALT).into(),
+        response: Response::new(status).with_body("application/json", listing.to_string()),
+    };
+    sender.on_entries(
+        Time(0),
+        Index(0),
+        &[LogItem { entry: String::new(), exchange: Some(exchange), opening: None }],
+    );
+    sender
+}
+
+/// The times at which a sender submits something, in tenths of a second.
+fn submissions(mut sender: CallSender, seconds: u64) -> Vec<u64> {
+    let all = Tally::of(committee(), committee().replicas());
+    let submits = |tenths: &u64| {
+        !sender.step(Time(tenths * 100_000_000), UnixMillis(tenths * 100), &all).is_empty()
+    };
+    (0..seconds * 10).filter(submits).collect()
+}
+
+#[test]
+fn only_timers_and_failures_make_an_idle_replica_poll() {
+    assert!(submissions(sender_after(0, 200, &json!({})), 100).is_empty());
+    assert_eq!(submissions(sender_after(2, 200, &json!({ "wake": 4_999.5 })), 6), [53]);
+    assert_eq!(submissions(sender_after(0, 200, &json!({ "wake": 0 })), 2), [11]);
+    assert_eq!(
+        submissions(sender_after(0, 500, &json!({})), 200),
+        [1, 12, 33, 74, 155, 316, 637, 1_238, 1_839]
+    );
+}
+
+#[test]
+fn replicas_take_turns_with_growing_pauses() {
+    let listing = json!({ "calls": { "bank": [name(0).id()] } });
+    let mut turns = [0, 1, 2, 3].map(|me| submissions(sender_after(me, 200, &listing), 1_600));
+    turns.sort();
+    assert_eq!(turns[0], [0, 600, 1_800, 4_200, 9_000, 15_000]);
+    assert_eq!(turns.map(|it| it[0]), [0, 150, 300, 450]);
+}
+
+#[test]
+fn a_sender_keeps_64_calls_of_a_backlog_and_names_invalid_ones() {
+    let ids = Vec::from_iter((0..100_000).map(|it| name(it).id().to_owned()));
+    let sender = sender_after(0, 200, &json!({ "calls": { "bank": ids, "mail": [name(0).id()] } }));
+    assert_eq!(sender.backlogs(Time(0)).next().unwrap().1.listed, 64);
+    assert!(sender.listing_problem().unwrap().reason.ends_with("no destination \"mail\""));
+}
