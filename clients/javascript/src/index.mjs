@@ -1,5 +1,6 @@
 // The package's interface. types/index.d.mts documents it.
 
+export { isPolicyBehind, verifyCall } from "./call.mjs";
 export { createFetch } from "./drop-in.mjs";
 export { fetchFinal, fetchForced, fetchVerified, send } from "./fetch.mjs";
 export { loadPolicy } from "./files.mjs";

@@ -70,6 +70,12 @@ export async function verify({ policy, request, response }) {
   const signing = hasProofs(chain)
     ? policyOfProof(chain, namedEpoch(received), proofText(received)) : chain;
   const trusted = await ownerOf(signing, sent);
+  return { ...(await verifyInPart(trusted, sent, received)), ...endedMark(chain, trusted) };
+}
+
+/** Like `verify`, under the policy of one group, whichever tenant the request has.
+ * @type {(trusted: Policy, sent: SentRequest, received: ReceivedResponse) => Promise<Proof>} */
+async function verifyInPart(trusted, sent, received) {
   const lines = await exchangeLines(trusted, sent, received);
   const { index, epoch, time, state, salt } = entryFacts(received.fields);
   const digest = await exchangeDigest(received.status, lines, salt);
@@ -80,7 +86,6 @@ export async function verify({ policy, request, response }) {
   return {
     verified: true, fresh: isFresh(sent), development: trusted.development, ...head,
     index: plain(index), epoch: plain(epoch), time: plain(time), state,
-    ...endedMark(chain, trusted),
   };
 }
 
@@ -761,10 +766,15 @@ async function findOwner({ parts }, request) {
   if (!hasShard(first)) return first;
   const tenant = first.tenantRule && tenantOf(first.tenantRule, request);
   if (tenant === undefined) return undefined;
+  const name = await smallestGroup(tenant);
+  return parts.find(({ group }) => group && name.startsWith(group));
+}
+
+/** Returns a name of 32 bits, which begins with the name of the tenant's owner. */
+async function smallestGroup(/** @type {string} */ tenant) {
   // Programs may read `A` as `a`, and `007` as 7.
   const hash = await sha256(ascii(lowerAscii(tenant).replace(/^0+/, "")));
-  const name = `g${new DataView(hash.buffer).getUint32(0).toString(2).padStart(32, "0")}`;
-  return parts.find(({ group }) => group && name.startsWith(group));
+  return `g${new DataView(hash.buffer).getUint32(0).toString(2).padStart(32, "0")}`;
 }
 
 /** Returns the request's tenant, with one character per byte.
@@ -1471,4 +1481,5 @@ export const steps = {
   responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
   uncheckedHeaders, utf8, utf8Bytes, valuesOf,
   CHAIN_BYTES_MAX, chainFor, endedMark, mergeChain, namedEpoch, overlaps, policyOfProof,
+  failMalformed, latin1, parseProof, proofText, smallestGroup, verifyInPart,
 };

@@ -280,6 +280,39 @@ export function parseRequest(file: Uint8Array): SentRequest;
 /** Parses `response.http`, which is the response to a request with this method. */
 export function parseResponse(file: Uint8Array, method: string): ReceivedResponse;
 
+/** A call that a Quorate service has made to you. */
+export interface CallInputs {
+  /** The caller's policy. Of a chain, only the newest policies count. */
+  policy: PolicyInput;
+  /** The request as it arrived, with its path still encoded. Bytes are a saved request. */
+  call: SentRequest | Uint8Array;
+  /** Your own URL, as the caller's destination names it. Never take it from the request. */
+  to: string;
+  /** The time in Unix milliseconds. The default is the clock. */
+  now?: number;
+}
+
+/** A call that a quorum of the calling service has certified. */
+export interface ProvenCall {
+  /** The origin of the caller's log. With groups, it ends in the group's name. */
+  origin: string;
+  /** The caller's name for the destination. */
+  destination: string;
+  /** Execute each origin's ID only once. */
+  id: string;
+  /** The proven headers. The sending replica alone has chosen all others. */
+  fields: Fields;
+  /** The verdict on the fetch. */
+  verdict: Proof;
+  /** Resolves to whether the certifying group owns this decoded tenant. */
+  owns(tenant: string): Promise<boolean>;
+}
+
+/** Checks that the policy's service has made this call to `to`, at most 5 minutes before `now`. */
+export function verifyCall(inputs: CallInputs): Promise<ProvenCall>;
+/** Whether a refused call claims a later epoch than the policy's. Answer such a call with 503. */
+export function isPolicyBehind(inputs: Pick<CallInputs, "policy" | "call">): Promise<boolean>;
+
 /** A request and its response, as the verifier saw them. */
 export interface Exchange {
   verdict: FetchVerdict;

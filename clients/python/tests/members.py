@@ -46,12 +46,12 @@ class Members:
         after.chain = self.chain + b"end %s %s\ncertificate %s\npolicy %s\nconfig YQ==\n" % values
         return after
 
-    def prove(self, request, index=64, epoch=None, body=b"tea"):
+    def prove(self, request, index=64, epoch=None, **options):
         def cosign(signatures):
             signed = enumerate(zip(self.labels, signatures))
             return b"".join(line(b"r%d" % at, key[0] + bytes(8) + it) for at, (key, it) in signed)
 
         return prove(
             request, cosign=cosign, log=self.log, witnesses=self.keys, index=index,
-            epoch=self.epoch if epoch is None else epoch, origin=self.origin, body=body,
+            epoch=self.epoch if epoch is None else epoch, origin=self.origin, **options,
         )

@@ -7,9 +7,11 @@ A `Service` makes all decisions, without I/O. A driver moves its bytes:
 - `quorate_client.fetch` needs only the standard library.
 
 `verify`, `verify_read` and `verify_receipt` check a saved exchange offline.
+`verify_call` checks a call that a Quorate service has made to you.
 """
 
 from .answer import Exchange
+from .call import ProvenCall, is_policy_behind, verify_call
 from .errors import NoResponse, Refused, Unsendable
 from .read import ReadVerdict, verify_read
 from .receipt import Promise, verify_receipt
@@ -33,6 +35,7 @@ __all__ = [
     "NotVerified",
     "Policy",
     "Promise",
+    "ProvenCall",
     "QuorateError",
     "ReadVerdict",
     "Refused",
@@ -42,9 +45,11 @@ __all__ = [
     "Signer",
     "Unsendable",
     "Verdict",
+    "is_policy_behind",
     "parse_request",
     "parse_response",
     "verify",
+    "verify_call",
     "verify_read",
     "verify_receipt",
 ]

@@ -168,6 +168,13 @@ def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
     """Checks that a quorum of the policy answered this request with this response."""
     chain = chain_for(policy, request)
     policy = owner_of(policy_of_head(chain, response), request)
+    verdict = verify_in_part(policy, request, response)
+    verdict.ended = policy is not chain.newest
+    return verdict
+
+
+def verify_in_part(policy: "Policy", request: Request, response: Response) -> Verdict:
+    """Like `verify`, under the policy of one group, whichever tenant the request has."""
     lines = exchange_lines(policy, request, response)
     index, epoch, time = (own_number(response.fields, name) for name in ("index", "epoch", "time"))
     stated = required(response.fields, b"quorate-state")
@@ -182,7 +189,6 @@ def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
         state=stated, size=proof.size, root=proof.root, development=policy.development,
         fresh=is_fresh(request), origin=policy.origin,
     )
-    verdict.ended = policy is not chain.newest
     check_floor(verdict, response, floor_of(request))
     return verdict
 
@@ -713,9 +719,7 @@ class Policy:
         tenant = self.tenant_rule.tenant(request)
         if tenant is None:
             return None
-        # Programs may read `A` as `a`, and `007` as 7.
-        hashed = sha256(tenant.lower().lstrip(b"0"))
-        name = f"g{int.from_bytes(hashed[:4], 'big'):032b}".encode()
+        name = smallest_group(tenant)
         owners = (it for it in self.parts if it.group_name and name.startswith(it.group_name))
         return next(owners, None)
 
@@ -819,6 +823,13 @@ class TenantRule:
             path.startswith(it[:-1]) if it.endswith(b"*") else path == it for it in self.shared
         )
         return urllib.parse.unquote_to_bytes(raw) if raw or is_shared else None
+
+
+def smallest_group(tenant: bytes) -> bytes:
+    """Returns a name of 32 bits, which begins with the name of the tenant's owner."""
+    # Programs may read `A` as `a`, and `007` as 7.
+    hashed = sha256(tenant.lower().lstrip(b"0"))
+    return f"g{int.from_bytes(hashed[:4], 'big'):032b}".encode()
 
 
 def shard_rule(policy: Policy) -> Optional[TenantRule]:
