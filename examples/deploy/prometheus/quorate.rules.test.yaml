@@ -168,3 +168,18 @@ tests:
           - exp_labels: {job: quorate, instance: r0, severity: ticket}
             exp_annotations:
               summary: "r0 sees a change of members that stays open; `quorate proposals` says why"
+
+  - name: a call that keeps waiting alerts, and a short outage of its receiver does not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_outbox_oldest_seconds{job="quorate",instance="r0",destination="bank"}', values: 0+60x15}
+      - {series: 'quorate_outbox_oldest_seconds{job="quorate",instance="r0",destination="mail"}', values: 0+60x8 0x6}
+    alert_rule_test:
+      - alertname: QuorateCallsWait
+        eval_time: 10m
+      - alertname: QuorateCallsWait
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, destination: bank, severity: ticket}
+            exp_annotations:
+              summary: "r0 has a call to bank that has waited 10 minutes; `quorate status` says why"

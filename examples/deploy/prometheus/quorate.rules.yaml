@@ -126,6 +126,13 @@ groups:
           summary: '{{ $labels.instance }} cannot pass requests on to another group'
           description: '`quorate status` names the group and the error.'
 
+      - alert: QuorateCallsWait
+        expr: quorate_outbox_oldest_seconds > 600
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has a call to {{ $labels.destination }} that has waited 10 minutes; `quorate status` says why"
+
       - alert: QuorateCometBftDown
         expr: quorate_cometbft_down == 1
         for: 2m
