@@ -1,8 +1,10 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
 mod agreement;
+mod outbox;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
+pub(crate) use outbox::OutboxArguments;
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
@@ -127,6 +129,7 @@ impl ProgramArguments {
             start_timeout_ms: self.start_time.map(|it| it * 1_000),
             call_timeout_ms: self.call_timeout,
             read_routes: self.read_route.clone(),
+            has_outbox: false,
             own_ports: asked.own_ports.unwrap_or_default(),
         };
         agreement::check_rules(&spec).and(Ok(Some(spec)))

@@ -145,6 +145,18 @@ impl Transport {
         request: &SentRequest,
         limit: ExchangeTimeout,
     ) -> Result<ReceivedResponse, TransportError> {
+        match self.exchange_or_head(endpoint, request, limit).await? {
+            Received::Whole(response) => Ok(response),
+            Received::TooLarge { .. } => Err(TransportError::TooLarge(self.bytes_max)),
+        }
+    }
+
+    async fn exchange_or_head(
+        &self,
+        endpoint: &Endpoint,
+        request: &SentRequest,
+        limit: ExchangeTimeout,
+    ) -> Result<Received, TransportError> {
         let (mut pending, mut started) =
             (self.pool.request(build_request(endpoint, request)?), Instant::now());
         let timed_out = |bytes| TransportError::TimedOut(limit.for_bytes(bytes));
@@ -178,7 +190,7 @@ impl Transport {
             let frame = frame.map_err(|error| TransportError::Broken(error.to_string()))?;
             let data = frame.into_data().unwrap_or_default();
             if data.len() > self.bytes_max - received {
-                return Err(TransportError::TooLarge(self.bytes_max));
+                return Ok(Received::TooLarge { status: head.status.as_u16() });
             }
             body.bytes.extend_from_slice(&data);
         }
@@ -187,7 +199,48 @@ impl Transport {
             .iter()
             .map(|(name, value)| (name.as_str().to_owned(), decode_latin1(value.as_bytes())))
             .collect();
-        Ok(ReceivedResponse { status: head.status.as_u16(), fields, body: body.finish() })
+        Ok(Received::Whole(ReceivedResponse {
+            status: head.status.as_u16(),
+            fields,
+            body: body.finish(),
+        }))
+    }
+}
+
+/// A response of an ordinary server.
+#[derive(Clone, Debug)]
+pub enum Received {
+    /// It is complete.
+    Whole(ReceivedResponse),
+    /// Its body is above the limit.
+    TooLarge {
+        /// Its status.
+        status: u16,
+    },
+}
+
+/// Sends requests to ordinary servers over kept connections. It follows no redirect.
+#[derive(Clone, Debug)]
+pub struct PlainClient(Transport);
+
+impl PlainClient {
+    /// Creates a client that reads bodies of up to `bytes_max`.
+    #[must_use]
+    pub fn new(authorities: &Authorities, bytes_max: usize) -> Self {
+        Self(Transport::new(authorities, false, bytes_max))
+    }
+
+    /// Sends a request once.
+    ///
+    /// # Errors
+    /// [`TransportError`] if no response arrives in time.
+    pub async fn send(
+        &self,
+        endpoint: &Endpoint,
+        request: &SentRequest,
+        timeout: Duration,
+    ) -> Result<Received, TransportError> {
+        self.0.exchange_or_head(endpoint, request, timeout.into()).await
     }
 }
 

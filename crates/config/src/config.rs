@@ -13,6 +13,7 @@ pub(crate) mod halves;
 mod instance;
 mod layer2;
 mod log;
+pub(crate) mod outbox;
 pub(crate) mod participation;
 pub(crate) mod paths;
 mod policy;
@@ -30,6 +31,7 @@ pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
 pub use layer2::{Layer2Membership, LinkPeer, SequencerTable};
 pub use log::LogTable;
+pub use outbox::{DestinationKind, DestinationTable, DestinationTables, OutboxTable};
 pub use participation::Participation;
 pub use replay_table::chain_limits;
 pub use service::create_service;
@@ -195,6 +197,9 @@ pub struct ConfigFile {
     /// The settings of the service instance.
     #[serde(rename = "copy", default, skip_serializing_if = "is_default")]
     pub instance: InstanceTable,
+    /// Calls to other services.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outbox: OutboxTable,
     /// A sequencer's size limits.
     pub thresholds: Option<Thresholds>,
     /// The groups of the chain.
@@ -396,6 +401,7 @@ pub struct Config {
     sequencer_links: Vec<LinkPeer>,
     counter_identities: Vec<quorate_types::PublicKey>,
     instance: Option<InstancePlan>,
+    destinations: Option<BTreeMap<String, quorate_replica::outbox::Destination>>,
     public_urls: Vec<PublicUrl>,
 }
 
@@ -492,6 +498,7 @@ impl Config {
         Ok(Self {
             policies: Arc::new(PolicyChain::of(policy.clone())?),
             counter_identities: counter::parse_identities(&file, engine)?,
+            destinations: outbox::parse_destinations(&file)?,
             participation: Participation::Member(ReplicaId(file.number())),
             sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,

@@ -87,6 +87,8 @@ pub struct ProgramSpec {
     pub readiness: Readiness,
     /// The mechanisms, unless they are the default ones.
     pub mechanisms: Option<BTreeSet<Mechanism>>,
+    /// Whether its service has an outbox, which adds `offline` to the default mechanisms.
+    pub has_outbox: bool,
     /// The edition, unless it is the default one.
     pub edition: Option<u8>,
     /// The loopback ports of the program's own servers.
@@ -105,7 +107,9 @@ impl ProgramSpec {
     /// Returns the rules of the program's first version.
     #[must_use]
     pub fn rules(&self) -> Preamble {
-        let mechanisms = self.mechanisms.clone().unwrap_or(Mechanism::DEFAULT.into());
+        let defaults =
+            Mechanism::DEFAULT.into_iter().chain(self.has_outbox.then_some(Mechanism::Offline));
+        let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
         let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
         Preamble { edition, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())
@@ -141,6 +145,8 @@ pub struct ClusterPlan {
     pub groups: GroupPlan,
     /// Whether members get keys for aggregate proofs.
     pub has_aggregates: bool,
+    /// The destinations of the service's calls, if it has an outbox.
+    pub outbox: Option<config::DestinationTables>,
 }
 
 impl ClusterPlan {
@@ -170,6 +176,7 @@ impl ClusterPlan {
             sites: SitePlan::default(),
             groups: GroupPlan::default(),
             has_aggregates: false,
+            outbox: None,
         }
     }
 }
@@ -463,6 +470,7 @@ pub(crate) fn config_file(
         log: config::LogTable::default(),
         limits: limits(plan),
         instance: instance_table(plan),
+        outbox: config::OutboxTable { destinations: plan.outbox.clone(), ..Default::default() },
         thresholds: None,
         groups: None,
         members: cluster.members.clone(),

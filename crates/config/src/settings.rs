@@ -117,6 +117,7 @@ impl SharedSettings {
         ] {
             value.into_iter().for_each(|value| add(field, number(value)));
         }
+        file.outbox.shared().into_iter().for_each(|(field, value)| add(&field, value));
         let answers = file.instance.answers();
         add("copy.canonical_json", answers.canonical_json.into());
         add("copy.volatile_fields", answers.volatile_fields.into_iter().collect::<Vec<_>>().into());

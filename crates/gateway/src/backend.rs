@@ -231,6 +231,9 @@ pub struct Status {
     /// The first entry of that group, if it comes from a split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group_since: Option<u64>,
+    /// The service's calls to other services, if it has an outbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outbox: Option<OutboxStatus>,
     /// All groups, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupGateways>,
@@ -299,6 +302,30 @@ pub struct SequencerStatus {
 impl SequencerStatus {
     /// The `error` until the first attempt to reach the sequencer has ended.
     pub const NOT_ASKED: &str = "not asked yet";
+}
+
+/// The calls that wait in a service's outbox.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct OutboxStatus {
+    /// The agreed destinations.
+    pub destinations: Vec<DestinationStatus>,
+    /// What was wrong with the response to the last poll.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ProgramWarning>,
+}
+
+/// The calls that wait for one destination.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct DestinationStatus {
+    /// The destination's name.
+    pub name: String,
+    /// How many calls the service lists, up to 64.
+    pub listed: usize,
+    /// For how long this replica has known the oldest of them.
+    pub oldest_seconds: u64,
+    /// The last error of one of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<ProgramWarning>,
 }
 
 /// The exchanges that a replica's log retains.

@@ -68,11 +68,11 @@ mod well_known;
 
 pub use admission::CLIENT_HOST;
 pub use backend::{
-    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DifferenceStatus, DivergentReplica,
-    GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status, LogStatus, NewAcceptance,
-    NewVersion, PeerStatus, ProgramRules, ProgramWarning, RecordedAcceptance, Resource,
-    ResourceBody, SandboxGap, SandboxStatus, SequencerStatus, SiteStatus, StagedVersion, Status,
-    TimedResponse, Timing,
+    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DestinationStatus, DifferenceStatus,
+    DivergentReplica, GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status,
+    LogStatus, NewAcceptance, NewVersion, OutboxStatus, PeerStatus, ProgramRules, ProgramWarning,
+    RecordedAcceptance, Resource, ResourceBody, SandboxGap, SandboxStatus, SequencerStatus,
+    SiteStatus, StagedVersion, Status, TimedResponse, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;

@@ -12,6 +12,7 @@
 //! | `sequencers` | polls the sequencers of layer 2 for their status |
 //! | `router` | passes requests to the groups that own their tenants |
 //! | `sites` | reports the sites, and waits for their certificates |
+//! | `outbox` | delivers the service's calls to other services |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
 
 pub(crate) mod acceptance;
@@ -21,6 +22,7 @@ pub(crate) mod base_server;
 pub(crate) mod current;
 pub(crate) mod deploy;
 mod members;
+pub(crate) mod outbox;
 mod policies;
 pub(crate) mod published;
 pub(crate) mod router;

@@ -143,6 +143,22 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "deploy-outdated":
         "The cluster decided on another version while this one was being accepted, or the files \
          changed meanwhile. Run `quorate deploy` again.";
+    "outbox-malformed":
+        "A server could route this path to the service's outbox, which only replicas may use. \
+         Use another path, without dot segments.";
+    "outbox-unsupported":
+        "An outbox works neither with layer 2, rules 1 or the session tier, nor in an ordering \
+         group. A group that has one cannot split.";
+    "outbox-call-invalid":
+        "The service lists a call that replicas may not send. It stays unsent, and takes one of \
+         its destination's 64 positions. Let the service delete it, or add its destination. See \
+         docs/guide/outside-calls.md.";
+    "outbox-call-failed":
+        "A call got no final response. Replicas take turns to send it again, with pauses of up to \
+         10 minutes. Check the receiver, and `[outbox]` in this replica's configuration.";
+    "outbox-service-failed":
+        "The service did not answer a poll or a result as docs/guide/outside-calls.md requires. \
+         Replicas try again. Exempt the outbox's routes from logins and CSRF checks.";
     "deploy-malformed":
         "The request is not a valid program version, or not a valid acceptance of one. Use \
          `quorate deploy`, which creates both.";

@@ -65,6 +65,19 @@ impl Exposition {
         sample(&mut self.0, &name, &[label], value);
     }
 
+    /// Adds a gauge with one sample for each value of a label.
+    pub fn gauges<'a>(
+        &mut self,
+        name: &str,
+        help: &str,
+        label: &str,
+        samples: impl Iterator<Item = (&'a str, u64)>,
+    ) {
+        let name = format!("quorate_{name}");
+        declare(&mut self.0, &name, Kind::Gauge, help);
+        samples.for_each(|(text, value)| sample(&mut self.0, &name, &[(label, text)], value));
+    }
+
     /// Adds a counter.
     pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         single(&mut self.0, &format!("quorate_{name}"), Kind::Counter, help, value);

@@ -94,6 +94,8 @@ pub(crate) struct Dev {
     name: Option<String>,
     #[command(flatten)]
     answers: setup::AnswerArguments,
+    #[command(flatten)]
+    outbox: setup::OutboxArguments,
     /// Do not restart a replica that has died
     #[arg(long)]
     no_restart: bool,
@@ -227,7 +229,7 @@ impl Dev {
     }
 
     fn create(&self, dir: &Path, program: &Program, console: &Console) -> Result<(), Failure> {
-        let mut spec = self.program.cluster_spec(Some(Path::new(".")))?;
+        let mut spec = self.outbox.apply_to(self.program.cluster_spec(Some(Path::new(".")))?);
         spec.iter_mut().try_for_each(|it| setup::drop_missing_mechanisms(it, console))?;
         let plan = ClusterPlan {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
@@ -242,6 +244,7 @@ impl Dev {
             sites: self.sites.plan(),
             groups: self.groups.plan(),
             has_aggregates: self.aggregate,
+            outbox: self.outbox.tables()?,
         };
         let layer2 = self.layer2.create_keys(dir)?;
         let created = quorate_config::init_with_layer2(&plan, &layer2);
@@ -324,6 +327,7 @@ impl Dev {
             ),
             ("--engine", self.engine.as_ref().is_some_and(|engine| *engine != file.engine)),
             ("--aggregate", self.aggregate && !quorate_proof::aggregate::has_keys(config.policy())),
+            ("--outbox or --destination", self.outbox.differ(config)?),
             ("--sites or --wan-delay", self.sites.differ(all)),
             ("--groups, --by or --shared", self.groups.differ(config)),
             ("--service", service.is_some_and(|it| it != file.service)),

@@ -4,7 +4,8 @@ use crate::{
     Console, Exit, Failure, Program,
     groups::{GroupArguments, print_conditions},
     setup::{
-        AnswerArguments, ENGINE_HELP, ProgramArguments, failure, print_tls_advice, service_for,
+        AnswerArguments, ENGINE_HELP, OutboxArguments, ProgramArguments, failure, print_tls_advice,
+        service_for,
     },
 };
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
@@ -67,6 +68,8 @@ pub(crate) struct Init {
     answers: AnswerArguments,
     #[command(flatten)]
     groups: GroupArguments,
+    #[command(flatten)]
+    outbox: OutboxArguments,
 }
 
 impl Init {
@@ -82,13 +85,14 @@ impl Init {
             dir: self.dir,
             engine: self.engine,
             service,
-            program: self.program.cluster_spec(None)?,
+            program: self.outbox.apply_to(self.program.cluster_spec(None)?),
             port: self.port,
             hosts: self.host,
             name: self.name,
             answers: self.answers.rules(),
             groups: self.groups.plan(),
             has_aggregates: self.aggregate,
+            outbox: self.outbox.tables()?,
         };
         let printed = if self.member.is_empty() {
             quorate_config::init(&plan).map(|created| print_created(program, console, &created))

@@ -128,6 +128,11 @@ impl Join {
             None => format!("replica {me} in epoch {epoch}"),
         };
         console.result(&json, text);
+        if config.destinations().is_some_and(|it| !it.is_empty()) && !console.is_json() {
+            console.note(
+                "note: if destinations need credentials, add [outbox.headers] before the start",
+            );
+        }
         Ok(exposed)
     }
 

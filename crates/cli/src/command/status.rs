@@ -1,5 +1,6 @@
 //! `quorate status URL`: shows the status of a replica or a sequencer.
 
+mod outbox;
 mod sandbox;
 mod sequencer;
 
@@ -148,10 +149,9 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     }
     if let Some(LogStatus { kept_from, reason, .. }) = &status.log {
         line("log", format!("requests and answers from entry {kept_from} on"));
-        if let Some(reason) = reason {
-            line("", format!("not pruned: {reason}"));
-        }
+        reason.iter().for_each(|it| line("", format!("not pruned: {it}")));
     }
+    status.outbox.iter().flat_map(outbox::lines).for_each(|it| line("outbox", it));
     line("version", status.version.clone());
     out
 }

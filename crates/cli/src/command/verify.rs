@@ -1,6 +1,7 @@
 //! `quorate verify`: checks a saved exchange, evidence or an archive offline.
 
 mod archive;
+mod call;
 mod evidence;
 mod refresh;
 
@@ -12,6 +13,7 @@ use crate::{
 use quorate_proof::{
     PolicyTree, SavedError, Strict, Tolerance, VerifyError,
     as_sent::salt_of,
+    call::DestinationUrl,
     check_as_sent, parse_request, parse_response,
     read::has_read_proof,
     resaved::{Edit, restored},
@@ -25,6 +27,7 @@ use std::path::{Path, PathBuf};
     quorate verify --policy policy.txt --request x/request.http --response x/response.http\n  \
     quorate status --output json http://127.0.0.1:7400 | quorate verify --evidence -\n  \
     quorate verify --policy policy.txt --config r0/quorate.toml --evidence evidence.json\n  \
+    quorate verify --policy policy.txt --call received.http --to https://bank.example/v1\n  \
     quorate verify --policy policy.txt --archive archive --entry 4711\n\n\
     Only --refresh uses the network. The exit code is 3 if anything in these files is\n\
     malformed or does not verify.")]
@@ -35,11 +38,11 @@ pub(crate) struct Verify {
     group: crate::groups::GroupChoice,
     /// The saved request, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "response")]
-    #[arg(required_unless_present_any = ["evidence", "archive"])]
+    #[arg(required_unless_present_any = ["evidence", "archive", "call"])]
     request: Option<PathBuf>,
     /// The saved response, as HTTP/1.1 text
     #[arg(long, value_name = "FILE", requires = "request")]
-    #[arg(required_unless_present_any = ["evidence", "archive"])]
+    #[arg(required_unless_present_any = ["evidence", "archive", "call"])]
     response: Option<PathBuf>,
     /// Reject a response whose agreed time is more than this many seconds ago
     #[arg(long, value_name = "SECONDS")]
@@ -64,6 +67,14 @@ pub(crate) struct Verify {
     /// Show this entry of the archive, and check only the file that contains it
     #[arg(long, value_name = "N", requires = "archive")]
     entry: Option<u64>,
+    /// Check a call that a service has received, as HTTP/1.1 text. Without --max-age, its proof
+    /// must be at most 300 s old, and from the current members
+    #[arg(long, value_name = "FILE", requires = "to")]
+    #[arg(conflicts_with_all = ["request", "response", "evidence", "archive"])]
+    call: Option<PathBuf>,
+    /// The receiver's URL, as the caller's --destination has it
+    #[arg(long, value_name = "URL", requires = "call")]
+    to: Option<DestinationUrl>,
 }
 
 impl Verify {
@@ -76,6 +87,10 @@ impl Verify {
                 console.note("warning: --max-age does not apply to an archive");
             }
             return archive::run(console, &self.policy, &self.group, path, self.entry);
+        }
+        if let Some((path, to)) = self.call.as_ref().zip(self.to.as_ref()) {
+            return call::run(&self, path, to, console)
+                .inspect_err(|it| print_unverified(console, it));
         }
         let (Some(request), Some(response)) = (&self.request, &self.response) else {
             return Err(Failure::usage("arguments", "no exchange, evidence or archive was given"));

@@ -332,6 +332,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let others = [&file.log.archive, &file.counter_identity, &file.counter_socket];
     closed.extend(others.into_iter().flatten().map(|path| folder.join(path)));
     closed.extend(file.counter_socket.iter().map(|path| counter_lock_path(&folder.join(path))));
+    closed.extend(file.outbox.headers.values().map(|path| folder.join(path)));
     closed.push(BACKUP_DIR.into());
     let open = table.open.iter().map(|path| folder.join(path)).collect();
     let siblings = sibling_folders(folder);

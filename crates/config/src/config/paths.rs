@@ -31,11 +31,13 @@ pub(super) fn check_all(file: &ConfigFile, folder: &Path) -> Result<(), ConfigEr
         ("tls.key", file.tls.as_ref().map(|it| &it.key)),
         ("log.archive", file.log.archive.as_ref()),
         ("copy.files", file.instance.files.as_ref()),
+        ("outbox.cacert", file.outbox.cacert.as_ref()),
         ("groups_cacert", file.groups_cacert.as_ref()),
         ("groups.cacert", file.groups.as_ref().and_then(|it| it.cacert.as_ref())),
     ];
     let open = file.instance.open.iter().map(|it| ("copy.open", it));
-    let mut all = paths.into_iter().filter_map(|it| Some((it.0, it.1?))).chain(open);
+    let headers = file.outbox.headers.values().map(|it| ("outbox.headers", it));
+    let mut all = paths.into_iter().filter_map(|it| Some((it.0, it.1?))).chain(open).chain(headers);
     all.try_for_each(|(field, path)| check_literal(field, path, folder))
 }
 

@@ -49,6 +49,7 @@ fn sections() -> Vec<Section> {
     const CONFIG: &str = include_str!("../config.rs");
     const INSTANCE: &str = include_str!("instance.rs");
     const LOG: &str = include_str!("log.rs");
+    const OUTBOX: &str = include_str!("outbox.rs");
     const MEMBER: &str = include_str!("../member.rs");
     const LAYER2: &str = include_str!("layer2.rs");
     const THRESHOLDS: &str = include_str!("../../../rollup/src/thresholds.rs");
@@ -95,6 +96,13 @@ fn sections() -> Vec<Section> {
             "`[groups]`",
             toml::from_str("offset = 0").unwrap(),
         ),
+        section(OUTBOX, "OutboxTable", "`[outbox]`", none()),
+        section(
+            OUTBOX,
+            "DestinationTable",
+            "`[outbox.destinations.NAME]`",
+            toml::from_str("proof = true").unwrap(),
+        ),
         section(MEMBER, "MemberFile", "`[[members]]`", none()),
         section(LAYER2, "SequencerTable", "`[[layer2_sequencers]]`", none()),
     ]
@@ -140,7 +148,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
     let optional = kind.strip_prefix("Option<").and_then(|kind| kind.strip_suffix('>'));
     Some(match optional.unwrap_or(kind) {
         "u8" | "u16" | "u32" | "u64" | "usize" => "integer",
-        "String" | "RestoreMode" => "string",
+        "String" | "RestoreMode" | "DestinationKind" => "string",
         "bool" => "boolean",
         "PathBuf" => "path",
         "SocketAddr" => "IP:PORT",
@@ -148,6 +156,7 @@ fn type_label(kind: &str) -> Option<&'static str> {
         "Vec<quorate_host::BodyRule>" => "tables",
         "Vec<PathBuf>" => "paths",
         "Vec<u16>" => "integers",
+        "BTreeMap<String, PathBuf>" => "table of paths",
         "BTreeMap<String, String>" => "table of strings",
         "BTreeMap<String, Vec<String>>" => "table",
         "Limits" | "Thresholds" | "Vec<MemberFile>" => return None,

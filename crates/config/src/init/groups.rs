@@ -182,7 +182,7 @@ impl<'a> Division<'a> {
         if own == GroupId::ORDER {
             let line = |group| Ok(self.first_of(whole, group, folder)?.ring_line().to_string());
             table.rings = self.serving().map(line).collect::<Result<_, ConfigError>>()?;
-            (table.by, table.shared, file.instance) = Default::default();
+            (table.by, table.shared, file.instance, file.outbox) = Default::default();
             (file.engine, file.service) = (EngineKind::Pbft.name().into(), Rounds::NAME.into());
             // Every member can add to this log, and a full disk here stops all groups.
             file.log.keep_bytes.get_or_insert(1 << 30);

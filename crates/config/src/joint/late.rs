@@ -251,17 +251,23 @@ fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile
     file.instance.agree.clear();
     let mut table = Table::try_from(&file).map_err(mismatch)?;
     for (field, value) in settings.iter().filter(|(field, _)| *field != "service") {
-        let (parent, key) = match field.split_once('.') {
-            Some((name, key)) => {
-                (table.entry(name).or_insert(Table::new().into()).as_table_mut(), key)
-            }
-            None => (Some(&mut table), &**field),
-        };
-        parent.into_iter().for_each(|it| drop(it.insert(key.to_owned(), value.clone())));
+        insert_nested(&mut table, field, value);
     }
     let file = table.try_into().map_err(mismatch)?;
     // This also refuses every key that a chain has no say in, such as a command line or a path.
     settings::difference(&file, settings).map_or(Ok(file), |it| Err(mismatch(it)))
+}
+
+fn insert_nested(table: &mut Table, field: &str, value: &Value) {
+    // No setting is nested more deeply than a destination's keys.
+    let (mut parent, mut keys) = (Some(table), Vec::from_iter(field.splitn(4, '.')));
+    let last = keys.pop().unwrap_or_default();
+    for key in keys {
+        parent = parent.and_then(|it| it.entry(key).or_insert(Table::new().into()).as_table_mut());
+    }
+    if let Some(parent) = parent {
+        parent.insert(last.to_owned(), value.clone());
+    }
 }
 
 fn mismatch(reason: impl ToString) -> ConfigError {

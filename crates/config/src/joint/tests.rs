@@ -55,6 +55,7 @@ impl Organisations {
             sites: Default::default(),
             groups: Default::default(),
             has_aggregates: false,
+            outbox: None,
         }
     }
 

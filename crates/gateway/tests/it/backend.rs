@@ -237,6 +237,7 @@ pub(crate) fn status() -> Status {
         group: None,
         groups: Vec::new(),
         group_since: None,
+        outbox: None,
         lanes: Vec::new(),
         layer2: None,
         log: None,

@@ -85,6 +85,7 @@ pub(crate) struct NodeParts {
     pub(crate) rounds: Option<Mutex<quorate_groups::Rounds>>,
     pub(crate) followed: Option<Arc<Followed>>,
     pub(crate) aggregates: Aggregates,
+    pub(crate) deliveries: Option<Arc<super::outbox::Deliveries>>,
     pub(crate) ordering_group: Option<Arc<OrderingGroup>>,
 }
 
@@ -348,6 +349,7 @@ impl Node {
             sites: self.sites(&latest),
             group: config.policy().group().map(|it| it.to_string()),
             groups: self.groups(),
+            outbox: self.deliveries.as_ref().map(|it| it.status()),
             group_since: config.policies().split_index().map(|it| it.0),
             layer2: self.sequencers.as_ref().map(|it| it.status()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -629,6 +631,7 @@ impl Node {
         let help = "How far the agreed time is ahead of this clock";
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
         self.write_site_metrics(&latest, &mut metrics);
+        self.write_outbox_metrics(&mut metrics);
         quorate_host::write_metrics(self.status.instance(), &mut metrics);
         sequencers::write_metrics(self.sequencers.as_ref(), &mut metrics);
         let mut text = metrics.into_text();

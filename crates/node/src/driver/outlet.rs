@@ -92,6 +92,9 @@ pub(crate) enum Action {
     ToOrderer(ToOrderer<Batch>),
 }
 
+/// Receives entries once they are in the log. It must not block.
+pub(crate) type AppendHook = Box<dyn Fn(Index, Arc<Vec<LogItem>>) + Send + std::marker::Sync>;
+
 /// The destinations of the replica's effects.
 pub(crate) struct Outlet {
     pub(crate) me: ReplicaId,
@@ -115,6 +118,7 @@ pub(crate) struct Outlet {
     /// The file that records that the keys have voted, if there is one.
     pub(crate) voted_marker: Option<PathBuf>,
     pub(crate) sequencers: Option<ServerFeed>,
+    pub(crate) on_append: Option<AppendHook>,
 }
 
 impl Outlet {
@@ -211,7 +215,12 @@ impl barrier::Outlet<Action> for Outlet {
             return;
         }
         match action {
-            Action::Append { from, items } => self.append(from, &items),
+            Action::Append { from, items } => {
+                self.append(from, &items);
+                if let Some(hook) = &self.on_append {
+                    hook(from, items);
+                }
+            }
             Action::Truncate { size } => {
                 if let Err(error) = self.log.truncate(size) {
                     self.fatal.halt(error.code(), error.to_string());

@@ -9,6 +9,7 @@ use crate::{
     api::{
         backend::{Node, NodeParts},
         base_server,
+        outbox::Deliveries,
         published::PublishedLog,
         router::Router,
         sequencers::SequencerPoller,
@@ -18,7 +19,7 @@ use crate::{
     counter::CounterProcess,
     driver::{
         barrier::Barrier,
-        outlet::{Action, Outlet},
+        outlet::{Action, AppendHook, Outlet},
         read_instance::ReadInstance,
         thread::{Driver, DriverParts},
     },
@@ -75,6 +76,9 @@ impl RunningEpoch {
             tasks::spawn(epoch.node.clone().follow_proposals());
             tasks::spawn(order_ticks(epoch.node.clone()));
             let Node(parts) = &epoch.node;
+            if let Some(deliveries) = parts.deliveries.clone() {
+                tasks::spawn(deliveries.run(epoch.node.clone()));
+            }
             if let Some(followed) = parts.followed.clone().filter(|_| parts.rounds.is_some()) {
                 tasks::spawn(followed.follow_all());
             }
@@ -138,6 +142,7 @@ impl RunningEpoch {
             counters: OnceLock::new(),
             proposals: Default::default(),
             aggregates: Default::default(),
+            deliveries: Deliveries::new(config, keys.cosigner()),
             disk_use: DiskUse::of(config.data()),
             covered: coverage.request.clone(),
             router: followed
@@ -196,6 +201,10 @@ fn outlet(node: &Node, lasting: &Lasting, pages: PageSender) -> Outlet {
         ordering_group: node.ordering_group.clone(),
         metrics: Arc::clone(&lasting.metrics),
         voted_marker: node.config.voted_marker(),
+        on_append: node
+            .deliveries
+            .clone()
+            .map(|it| -> AppendHook { Box::new(move |from, items| it.on_append(from, items)) }),
         counter: None,
         cometbft: None,
         sequencers: None,

@@ -78,7 +78,7 @@ pub(super) fn replica_config(config: &Config, coverage: Coverage) -> quorate_rep
         has_instances: config.instance().is_some(),
         has_lanes: config.engine().has_lanes(),
         shard: config.policy().shard().cloned(),
-        outbox: None,
+        outbox: crate::api::outbox::rules(config),
         has_collectors: config.engine().collects_cosignatures(config.committee().n()),
         has_counters: config.engine().has_counters(),
         bootstrap: config.file().bootstrap,

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "aggregate")]
 mod aggregate;
+mod calls;
 mod certificate;
 mod client_signing;
 mod decoders;

@@ -61,6 +61,9 @@ pub(crate) struct SessionArguments {
 
 /// Runs the session tier until a signal stops it.
 pub(super) fn run(dev: &Dev, console: &Console) -> Result<Exit, Failure> {
+    if dev.outbox.tables()?.is_some() {
+        return Err(Failure::usage("outbox-unsupported", "the session tier cannot have an outbox"));
+    }
     let inapplicable = [
         ("--engine", dev.engine.is_some()),
         ("--aggregate", dev.aggregate),

@@ -246,6 +246,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "members-outdated":
         "Replicas submitted approvals that had expired, or whose epoch had just ended. Several \
          replicas submit each change of members, so this is normal. Nothing needs to be done.";
+    "call-differs":
+        "The proof holds, but it is for another call or another destination. Check that --to is \
+         the URL that the caller's operators agreed on. Otherwise, the call was altered.";
     "members-unsupported":
         "Members cannot change with `counter_socket`. \
          docs/operate/members.md has the conditions.";

@@ -4,6 +4,7 @@ use super::assemble;
 use crate::{
     config::{
         Config, ConfigError, MembershipConfig, epochs::refused, groups::KV_TENANTS, halves::Half,
+        outbox,
     },
     member::{MemberFile, organisation},
 };
@@ -150,6 +151,11 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     };
     if keys(halves) != keys(std::slice::from_ref(config)) {
         return Err(refused("a split must keep all members, and add none"));
+    }
+    if halves.iter().chain([config]).any(|it| it.destinations().is_some()) {
+        return Err(outbox::unsupported(
+            "a group with an outbox cannot split: both halves would run each of its jobs",
+        ));
     }
     halves.iter().try_for_each(check_covered)?;
     match halves.iter().find(|it| !enough_stay(config.policy(), it.policy())) {

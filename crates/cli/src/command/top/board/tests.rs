@@ -35,6 +35,7 @@ fn status(id: u16) -> Status {
         group: None,
         groups: Vec::new(),
         group_since: None,
+        outbox: None,
         lanes: Vec::new(),
         layer2: None,
         log: None,

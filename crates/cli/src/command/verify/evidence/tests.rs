@@ -27,6 +27,7 @@ impl Cluster {
         let dir = temp.path().join("c");
         let plan = ClusterPlan {
             has_aggregates: false,
+            outbox: None,
             sites: Default::default(),
             groups: Default::default(),
             replicas: 4,
