@@ -4,7 +4,7 @@ mod agreement;
 mod outbox;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
-pub(crate) use outbox::OutboxArguments;
+pub(crate) use outbox::{DestinationArguments, OutboxArguments};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{

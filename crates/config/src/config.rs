@@ -65,7 +65,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fmt,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -698,6 +698,11 @@ impl Config {
 pub fn is_development_name(name: &str) -> bool {
     let host = without_port(name);
     host == "localhost" || host.ends_with(".localhost")
+}
+
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
+    host == "localhost" || address.is_some_and(|address| address.is_loopback())
 }
 
 /// Returns the host of an authority.

@@ -24,7 +24,7 @@ use crate::{
     answers::AnswerRules,
     config::{
         self, Config, ConfigError, ConfigFile, InstanceTable, ListenTable, OrderingTable,
-        SnapshotsTable,
+        SnapshotsTable, is_loopback,
     },
     data::DataFolder,
     joint_error::JointSetupError,
@@ -584,11 +584,6 @@ fn listen_table(port: u16, host: &str) -> ListenTable {
         operations: SocketAddr::new(loopback, port + PORT_STEP),
         replica: SocketAddr::new(address, port + 2 * PORT_STEP),
     }
-}
-
-pub(crate) fn is_loopback(host: &str) -> bool {
-    let address: Option<IpAddr> = host.trim_matches(['[', ']']).parse().ok();
-    host == "localhost" || address.is_some_and(|address| address.is_loopback())
 }
 
 pub(crate) fn bracketed(host: &str) -> String {

@@ -108,8 +108,7 @@ impl Join {
         }
         if config.instance().is_some_and(|it| it.reset.is_none() && it.snapshots.is_none()) {
             let advice = "a new member's instance must replay the log: before you start, set \
-             `restore = \"replay\"` \
- and `reset_url` or `reset_command` under [copy]";
+             `restore = \"replay\"` and `reset_url` or `reset_command` under [copy]";
             console.warning("copy-fenced", advice);
         }
         let rules = Preamble::of_names(&config.file().instance.agree).unwrap_or_default();

@@ -8,7 +8,7 @@ use crate::{
     },
     members::OwnReplica,
     runtime::block_on,
-    setup::failure,
+    setup::{DestinationArguments, failure},
 };
 use quorate_config::{
     Config,
@@ -193,6 +193,16 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
+    /// Give the service an outbox with exactly these destinations. Their URLs become public
+    #[command(after_help = "Examples:\n  \
+        quorate propose outbox --destination bank https://bank.example/v2 confirmed \\\n    \
+        --config replica/quorate.toml")]
+    Outbox {
+        #[command(flatten)]
+        destinations: DestinationArguments,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
@@ -235,7 +245,7 @@ impl Propose {
         let lose_blocks =
             if let Self::ReplaceGroup { lose_blocks, .. } = self { lose_blocks } else { 0 };
         let may_refuse = matches!(self, Self::Split { refuse_others: true, .. });
-        let (change, common) = self.into_change();
+        let (change, common) = self.into_change()?;
         let own = OwnReplica::load(&common.config)?;
         let without = common
             .without
@@ -250,8 +260,8 @@ impl Propose {
         block_on(own.accept(&next, lose_blocks, console))?
     }
 
-    fn into_change(self) -> (Change, Common) {
-        match self {
+    fn into_change(self) -> Result<(Change, Common), Failure> {
+        Ok(match self {
             Self::Replace { replica, member, common, .. } => {
                 (Change::Replace { replica, member }, common)
             }
@@ -288,11 +298,14 @@ impl Propose {
                 (Change::Lost(group, Step::Replace(signed)), common)
             }
             Self::Aggregate { member, common } => (Change::Aggregate(member), common),
+            Self::Outbox { destinations, common } => {
+                (Change::Outbox(destinations.tables()?), common)
+            }
             Self::Rotate(common) => (Change::Rotate, common),
             Self::Renew { new_secret, common } => {
                 (Change::Renew { has_new_secret: new_secret }, common)
             }
-        }
+        })
     }
 }
 

@@ -18,8 +18,9 @@ pub(crate) struct OutboxArguments {
 
 #[derive(clap::Args)]
 pub(crate) struct DestinationArguments {
-    /// A service that may be called. KIND is `single` (one replica sends each call) or `confirmed`
-    /// (f+1 do). Append `,no-proof` to omit Call-Proof
+    /// A service that may be called. KIND is `single` (one replica sends each call), `confirmed`
+    /// (f+1 do), `policy=FILE` (another Quorate service) or `own` (this one). Append `,no-proof` to
+    /// omit Call-Proof. A Quorate service may have several URLs, with commas between them
     #[arg(long, num_args = 3, value_names = ["NAME", "URL", "KIND"])]
     destination: Vec<String>,
 }
@@ -56,14 +57,20 @@ impl DestinationArguments {
 }
 
 fn parse_table(name: &str, url: &str, kind: &str) -> Result<DestinationTable, Failure> {
-    let url = url.parse::<DestinationUrl>().map_err(|it| invalid(name, it))?.to_string();
+    let urls = url.split(',').map(|it| it.trim().parse().map(|it: DestinationUrl| it.to_string()));
+    let mut gateways = urls.collect::<Result<Vec<_>, _>>().map_err(|it| invalid(name, it))?;
     let (kind, proof) = kind.strip_suffix(",no-proof").map_or((kind, true), |it| (it, false));
-    let kind = match &*kind.to_ascii_lowercase() {
-        "single" => DestinationKind::Single,
-        "confirmed" => DestinationKind::Confirmed,
-        _ => return Err(invalid(name, "the kind is single or confirmed")),
+    let (kind, path) = kind.split_once('=').map_or((kind, None), |(kind, path)| (kind, Some(path)));
+    let kind = match (&*kind.to_ascii_lowercase(), path) {
+        ("single", None) => DestinationKind::Single,
+        ("confirmed", None) => DestinationKind::Confirmed,
+        ("own", None) => DestinationKind::Own,
+        ("policy", Some(_)) => DestinationKind::Quorate,
+        _ => return Err(invalid(name, "the kind is single, confirmed, policy=FILE or own")),
     };
-    Ok(DestinationTable { url, kind, proof })
+    let receiver = path.map(|it| crate::trust::read_policy(it.as_ref())).transpose()?;
+    let policy = receiver.iter().flat_map(|it| it.text().lines()).map(str::to_owned).collect();
+    Ok(DestinationTable { url: gateways.remove(0), kind, proof, policy, gateways })
 }
 
 fn invalid(name: &str, reason: &str) -> Failure {

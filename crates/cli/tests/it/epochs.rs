@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod modes;
+mod outbox;
 mod ring;
 mod split;
 

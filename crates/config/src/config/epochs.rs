@@ -43,6 +43,8 @@ pub struct MembershipConfig {
     pub layer2: Option<Layer2Membership>,
     /// The group, from its first split on.
     pub group: Option<Half>,
+    /// The destinations of calls, if a change has replaced those in the members' files.
+    pub outbox: Option<super::DestinationTables>,
 }
 
 impl MembershipConfig {
@@ -174,7 +176,10 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let local = self.local_file().clone();
         let mut file = ConfigFile { members: members.to_vec(), ..local.clone() };
-        if let Some(MembershipConfig { public_urls, layer2, group, .. }) = membership {
+        if let Some(MembershipConfig { public_urls, layer2, group, outbox, .. }) = membership {
+            if outbox.is_some() {
+                file.outbox.destinations.clone_from(outbox);
+            }
             layer2.iter().for_each(|it| it.apply(&mut file));
             group.iter().for_each(|it| it.apply(&mut file));
             if file.public_urls.is_empty() {

@@ -1,13 +1,19 @@
 //! `[outbox]`: the destinations of the service's calls, and this operator's credentials.
 
-use super::{Config, ConfigFile, read_text, unreadable};
-use crate::{ConfigError, error::invalid, init::is_loopback};
-use quorate_proof::call::{DestinationUrl, is_destination_name, may_set};
+use super::{Config, ConfigFile, is_loopback, read_text, unreadable};
+use crate::error::{ConfigError, invalid};
+use quorate_proof::{
+    GroupId, Policy, PolicyTree,
+    call::{DestinationUrl, is_destination_name, may_set},
+};
 use quorate_replica::outbox::{Destination, Vouched};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::PathBuf};
 
 const DESTINATIONS_MAX: usize = 16;
+
+/// Links compare the destinations in one frame, with all other settings.
+const SHARED_BYTES_MAX: usize = 256 << 10;
 
 /// The agreed destinations, by their names.
 pub type DestinationTables = BTreeMap<String, DestinationTable>;
@@ -20,7 +26,8 @@ pub struct OutboxTable {
     /// A PEM file with the only certificate authorities to trust for destinations.
     pub cacert: Option<PathBuf>,
     /// For a destination's name, a file with lines such as `Authorization: Bearer TOKEN`. They are
-    /// added to its calls, and stay out of the log. The file is read for each call.
+    /// added to its calls, and enter no log but that of a receiving Quorate service. The file is
+    /// read for each call.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, PathBuf>,
     /// The agreed destinations.
@@ -28,17 +35,23 @@ pub struct OutboxTable {
 }
 
 /// One of up to 16 services that may be called. All keys are shared. A name has up to 32 characters
-/// of `a-z0-9_-`.
+/// of `a-z0-9_-`. After `quorate propose outbox`, the policy chain overrides these tables.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct DestinationTable {
     /// A call's path is appended to it. Outside development, it needs HTTPS or the loopback.
     pub url: String,
-    /// `single` or `confirmed`.
+    /// `single`, `confirmed`, `quorate` for another Quorate service, or `own` for this one.
     pub kind: DestinationKind,
     /// Whether calls carry `Call-Proof`.
     #[serde(default = "default_proof")]
     pub proof: bool,
+    /// With `quorate`: the lines of the receiver's policy. Replicas follow its changes of members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policy: Vec<String>,
+    /// With `quorate` or `own`: further gateways of the receiver, which get the same paths.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateways: Vec<String>,
 }
 
 /// How a destination's responses become results.
@@ -49,6 +62,10 @@ pub enum DestinationKind {
     Single,
     /// f + 1 replicas must get equal responses.
     Confirmed,
+    /// f + 1 replicas verify the proof of another Quorate service.
+    Quorate,
+    /// The same, for this service.
+    Own,
 }
 
 fn default_proof() -> bool {
@@ -56,6 +73,12 @@ fn default_proof() -> bool {
 }
 
 impl DestinationTable {
+    /// The receiver's policy, if it is another Quorate service.
+    #[must_use]
+    pub fn receiver(&self) -> Option<PolicyTree> {
+        PolicyTree::of(Policy::parse(&(self.policy.join("\n") + "\n")).ok()?).ok()
+    }
+
     fn check(&self, name: &str, development: bool) -> Result<Destination, ConfigError> {
         if !is_destination_name(name) {
             return Err(invalid(
@@ -70,7 +93,35 @@ impl DestinationTable {
         let vouched = match self.kind {
             DestinationKind::Single => Vouched::Single,
             DestinationKind::Confirmed => Vouched::Confirmed,
+            DestinationKind::Quorate | DestinationKind::Own => Vouched::Proven,
         };
+        let has_right_policy = match self.kind {
+            DestinationKind::Quorate => self.receiver().is_some(),
+            _ => self.policy.is_empty(),
+        };
+        if !has_right_policy {
+            return Err(invalid(
+                field("policy"),
+                "..",
+                "the kind `quorate` needs a valid one, and others none",
+            ));
+        }
+        if vouched == Vouched::Proven && !self.proof {
+            return Err(invalid(
+                field("proof"),
+                "false",
+                "a Quorate service finds repeated calls by their proofs",
+            ));
+        }
+        for gateway in &self.gateways {
+            let refuse = |reason| invalid(field("gateways"), gateway, reason);
+            let other = parse_url(gateway, development).map_err(refuse)?;
+            if vouched != Vouched::Proven || !["", url.path()].contains(&other.path()) {
+                return Err(refuse(
+                    "only a Quorate service has further gateways, all with one path",
+                ));
+            }
+        }
         Ok(Destination { url, vouched, has_proof: self.proof })
     }
 }
@@ -95,6 +146,17 @@ pub(super) fn parse_destinations(
     let Some(tables) = &file.outbox.destinations else { return Ok(None) };
     if !file.layer2.is_empty() || file.rules < 2 {
         return Err(unsupported("a chain with layer 2 or with rules 1 cannot have an outbox"));
+    }
+    if file.groups.as_ref().is_some_and(|it| GroupId::parse(&it.own) == Some(GroupId::ORDER)) {
+        return Err(unsupported("an ordering group cannot have an outbox"));
+    }
+    let shared = file.outbox.shared().into_iter();
+    if shared.map(|(_, value)| value.to_string().len()).sum::<usize>() > SHARED_BYTES_MAX {
+        return Err(invalid(
+            "outbox.destinations",
+            "..",
+            "with their policies, they may take at most 256 KiB",
+        ));
     }
     if tables.len() > DESTINATIONS_MAX {
         return Err(invalid(

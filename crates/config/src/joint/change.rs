@@ -7,6 +7,7 @@ mod describe;
 pub mod draw;
 pub mod lost;
 mod members;
+mod outbox;
 pub mod recovery;
 mod sequencers;
 pub(super) mod settings;
@@ -63,6 +64,8 @@ pub enum Change {
     Split(Split),
     /// All members gain keys for aggregate proofs, from these files.
     Aggregate(Vec<PathBuf>),
+    /// The service gets an outbox with exactly these destinations.
+    Outbox(crate::DestinationTables),
     /// The proposer gets new keys.
     Rotate,
     /// A new member takes over an id.
@@ -114,6 +117,10 @@ pub fn propose(
         previous,
         layer2: sequencers::apply(config, change)?,
         group: config.membership().and_then(|it| it.group.clone()),
+        outbox: match change {
+            Change::Outbox(tables) => Some(tables.clone()),
+            _ => config.membership().and_then(|it| it.outbox.clone()),
+        },
     };
     let next = match change {
         Change::Split(split) => split.assemble(config, &membership, without)?,

@@ -2,8 +2,8 @@
 
 use super::{JointSetupError, NewMember};
 use crate::{
-    config::{ConfigError, without_port},
-    init::{PORT_STEP, bracketed, is_loopback},
+    config::{ConfigError, is_loopback, without_port},
+    init::{PORT_STEP, bracketed},
 };
 use std::{path::Path, time::Duration};
 

@@ -2,9 +2,9 @@
 
 use super::{JointSetupError, NewMember, contact::Contact};
 use crate::{
-    config::{ConfigError, groups::parse_group, is_development_name},
+    config::{ConfigError, groups::parse_group, is_development_name, is_loopback},
     error::invalid,
-    init::{PORT_STEP, bracketed, is_loopback},
+    init::{PORT_STEP, bracketed},
     member::{MemberFile, aggregate::EndorsedKey, parse_members},
     secrets::Secrets,
 };

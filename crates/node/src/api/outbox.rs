@@ -1,5 +1,6 @@
 //! Delivers the service's calls to other services. [`CallSender`] decides what and when.
 
+mod proving;
 mod receivers;
 mod report;
 

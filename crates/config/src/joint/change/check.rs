@@ -39,6 +39,7 @@ pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Vec<Config>, Conf
         super::sequencers::check(config, after)?;
         super::lost::check(config, after)?;
         super::aggregate::check(config, after)?;
+        super::outbox::check(config, after)?;
     }
     check_size(config, all.iter().map(|it| it.members().len()).sum(), next).map(|()| all)
 }
@@ -114,6 +115,7 @@ pub(super) fn check_new_secret(config: &Config) -> Result<(), ConfigError> {
 /// Says why the next members make no valid configuration.
 pub(super) fn explain(error: ConfigError) -> ConfigError {
     match error {
+        ConfigError::Referenced { code: "outbox-unsupported", .. } => error,
         ConfigError::Quorum(error) => {
             refused(format!("the next members are no valid cluster: {error}"))
         }

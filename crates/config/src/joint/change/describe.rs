@@ -72,6 +72,7 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
     if lines.is_empty() && is_whole {
         lines.push("keep all members".to_owned());
     }
+    lines.extend(super::outbox::describe(config, after));
     if has_keys(after.policy()) && !has_keys(config.policy()) {
         lines.push("offer aggregate proofs; the cluster can then never split".to_owned());
     }

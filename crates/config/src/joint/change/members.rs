@@ -28,6 +28,7 @@ pub(super) fn apply(
     match change {
         Change::Renew { .. }
         | Change::Split(_)
+        | Change::Outbox(_)
         | Change::Lost(..)
         | Change::Sequencer { .. }
         | Change::LayerVersion(_) => {}

@@ -96,6 +96,7 @@ impl Recovery {
             replacement: None,
             layer2: Layer2Membership::of(&old),
             group: old.membership().and_then(|it| it.group.clone()),
+            outbox: old.membership().and_then(|it| it.outbox.clone()),
         };
         let next = assemble(&old, EpochKind::Recover, [(membership, BTreeSet::new())])?;
         let after = old.with_successor(&next.successors[0])?;
