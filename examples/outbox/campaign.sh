@@ -12,6 +12,7 @@ here=$(realpath "$(dirname "$0")")
 orders=${2:-1000} port=${QUORATE_PORT:-21500} sent=0 received=0
 bank=http://127.0.0.1:$((port + 310))/v1
 work=$(mktemp -d)
+key=$(cat /proc/sys/kernel/random/uuid)
 declare -A pids
 trap 'kill "${pids[@]}" 2>/dev/null || true; wait' EXIT
 trap 'exit 1' INT TERM
@@ -66,7 +67,7 @@ order() {
     local url
     url=$(gateway "$1")/orders
     for (( ; sent < orders * $2 / 100; sent++)); do
-        retry ask --header "Idempotency-Key: campaign-order-$sent" --json '{"pay": true}' "$url"
+        retry ask --header "Idempotency-Key: $key-$sent" --json '{"pay": true}' "$url"
     done
 }
 
@@ -74,7 +75,7 @@ order() {
     --outbox --destination bank "$bank" confirmed >init.log 2>&1 || fail "init failed"
 start_bank
 start 0 1 2 3
-retry ask --header 'Idempotency-Key: campaign-unpaid' --json '{}' "$(gateway 0)/orders"
+retry ask --header "Idempotency-Key: $key" --json '{}' "$(gateway 0)/orders"
 order 0 20
 
 for victim in 0 1 2 3; do
