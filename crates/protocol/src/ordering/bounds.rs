@@ -2,7 +2,7 @@
 
 use super::{OrderingState, SlotVotes, Voting, early, slot::PAYLOADS_MAX};
 use crate::wire::Command;
-use quorate_types::{QueueUsage, Slot};
+use quorate_types::{Committee, QueueUsage, Slot};
 
 /// How many windows of slots an engine keeps at most: one below the stable slot and four above it.
 /// A restart can bring back two more, because the newest certificate becomes durable only when the
@@ -19,6 +19,12 @@ pub const VIEW_CHANGE_WINDOWS: u64 = 4;
 
 /// The maximum size of a frame on a link between replicas. It limits the window.
 pub const FRAME_BYTES_MAX: usize = 24 << 20;
+
+/// Whether a site has so many replicas that a repeat by each of them would fill their links.
+#[must_use]
+pub fn is_large(committee: Committee) -> bool {
+    committee.site().n() > 16
+}
 
 /// Returns the largest window whose new-view message fits into one frame, at most 4,096.
 ///

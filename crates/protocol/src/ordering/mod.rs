@@ -74,7 +74,7 @@ mod view_changes;
 mod voting;
 mod window;
 
-pub use bounds::{FRAME_BYTES_MAX, VIEW_CHANGE_WINDOWS, window_max};
+pub use bounds::{FRAME_BYTES_MAX, VIEW_CHANGE_WINDOWS, is_large, window_max};
 pub use collector::VoteRoute;
 pub use config::OrderingConfig;
 pub use engine::SlotEngine;

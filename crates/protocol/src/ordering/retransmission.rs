@@ -1,6 +1,6 @@
 //! Sends a peer what its `Status` or `Fetch` shows it to lack. No other message is ever repeated.
 
-use super::{OrderingState, SlotVotes, VoteRoute, Voting, repeats::Repeats, status};
+use super::{OrderingState, SlotVotes, VoteRoute, Voting, is_large, repeats::Repeats, status};
 use crate::{
     To,
     wire::{Body, Command, Fetch, Payload, Stage, Status},
@@ -41,6 +41,9 @@ pub(super) fn on_status<C: Command, V: Voting>(
         missing.extend(missing_votes(state, voting, from, status));
     }
     drop_early_repeats(state, voting.route(), from, status, &mut missing);
+    if !repeats_proposals(state, status) {
+        missing.retain(|body| !matches!(body, Body::PrePrepare(_)));
+    }
     for body in missing {
         if state.may_answer(from) {
             answer(state, from, body);
@@ -56,7 +59,10 @@ fn drop_early_repeats<C: Command, V: Voting>(
     status: &Status,
     missing: &mut Vec<Body<C>>,
 ) {
+    let is_large = is_large(state.config.committee);
     let must_wait = |body: &Body<C>| match body {
+        // A busy thread reads statuses that are older than the proposals that they lack.
+        Body::PrePrepare(_) => is_large,
         // A deputy gets these for the first time.
         Body::Prepare(_) | Body::Commit(_) => route == VoteRoute::All,
         Body::Prepares(_) | Body::Stable(_) => true,
@@ -69,6 +75,13 @@ fn drop_early_repeats<C: Command, V: Voting>(
     } else if !repeats.is_due(state.now, status, V::loss_after(&state.config, from), longest) {
         missing.retain(|body| !must_wait(body));
     }
+}
+
+/// The primary repeats its proposals. It may have left the peer out, so backups take turns too:
+/// a quarter of them for each status, but only about four.
+fn repeats_proposals<C: Command, V: Voting>(state: &OrderingState<C, V>, status: &Status) -> bool {
+    let period = u32::try_from(state.config.committee.site().n() / 4).unwrap_or(u32::MAX).max(4);
+    state.leads() || u32::from(state.config.me.0).wrapping_add(status.round).is_multiple_of(period)
 }
 
 /// Whether the peer's window is so far behind that it may soon stop voting.
@@ -146,9 +159,6 @@ fn send_decisions<C: Command, V: Voting>(
 }
 
 /// The proposals, own votes and decisions of earlier views that a peer in this view lacks.
-///
-/// The primary repeats its proposals. A backup repeats them for every fourth status, because the
-/// primary may have left the peer out.
 fn missing_votes<C: Command, V: Voting>(
     state: &OrderingState<C, V>,
     voting: &V,
@@ -158,8 +168,7 @@ fn missing_votes<C: Command, V: Voting>(
     let (me, now, loss_after) = (state.config.me, state.now, V::loss_after(&state.config, from));
     let (first, base) = (status.committed.next(), status.stable.max(status.committed));
     let far = Slot(base.0.saturating_add(state.window.size().saturating_mul(2)));
-    let proposes = state.leads() || u32::from(me.0).wrapping_add(status.round).is_multiple_of(4);
-    let proposes = proposes && state.judges(me) && state.judges(from);
+    let proposes = state.judges(me) && state.judges(from);
     let mut bodies = Vec::new();
     for (&number, slot) in state.slots.range(first..=far.max(first)) {
         let at = usize::try_from(number.0.saturating_sub(first.0)).unwrap_or(usize::MAX);

@@ -275,3 +275,20 @@ fn votes_are_repeated_ever_more_rarely_and_only_to_a_peer_that_is_stuck() {
     let after_reset = [Stage::Decided, Stage::Proposed, Stage::Proposed].map(is_repeated);
     assert_eq!(after_reset, [false, false, true]);
 }
+
+#[test]
+fn a_large_cluster_repeats_a_proposal_only_to_a_stuck_peer_and_through_few_backups() {
+    let mut repeats = 0;
+    for backup in 1..=40 {
+        let mut rig = Rig::new(42, backup);
+        rig.accept(0, 1, 5);
+        let is_repeated = |rig: &mut Rig| {
+            summary(&rig.receive(41, Body::Status(status(rig, 0, &[])))).contains("PrePrepare")
+        };
+        rig.pass(LATER);
+        assert!(!is_repeated(&mut rig) && !is_repeated(&mut rig), "both statuses may be old");
+        rig.pass(LATER);
+        repeats += u32::from(is_repeated(&mut rig));
+    }
+    assert_eq!(repeats, 4);
+}
