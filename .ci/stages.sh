@@ -7,6 +7,10 @@ skipped() { echo "skipped: $1"; exit 0; }
 # sample SMALL FULL: prints the size of a stage's sample, which is full only before a release.
 sample() { if [ "${ALL:-no}" = yes ]; then echo "$2"; else echo "$1"; fi; }
 
+# The binary for simulations and the matrix. A release build takes a quarter of an hour on a slow
+# machine, so only --all makes one. The tests' build is slower, and also checks invariants.
+BINARY=$BUILT/$(sample debug release)/quorate
+
 # Runs a cargo command that builds. Sets ARTIFACTS to the number of units, including those that
 # were up to date, and SEEDED to the number of units with seeded bugs. The message format must come
 # before any `--`, because the arguments after it go to rustc.
@@ -78,7 +82,8 @@ stage_documentation() {
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py"
-TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript"
+TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
+    examples/outbox"
 
 # Lints every script, including tests, and checks the types of the sources above.
 stage_scripts() {
@@ -163,16 +168,10 @@ stage_mounts() {
     executed "$(count_passed "$LOGS/mounts-passed.log")" "tests on private file systems passed"
 }
 
-# Builds the release binary, and the example whose instructions are counted. Some crates take half
-# of the build time although no stage measures them, so only --all optimises them.
+# Builds the release binary, and the example whose instructions are counted.
 stage_release() {
-    local unoptimised=() name
-    for name in quorate-{cli,config,host,node,session,system} \
-        clap_builder h2 proptest regex-{automata,syntax}; do
-        [ "${ALL:-}" = yes ] || unoptimised+=(--config "profile.release.package.$name.opt-level=0")
-    done
     run_cargo build --locked --release --package quorate-cli --package quorate-sim \
-        --bin quorate --example stages "${unoptimised[@]}"
+        --bin quorate --example stages
     [ "$SEEDED" -eq 0 ] || { echo "the release binary contains seeded bugs"; return 1; }
     "$TARGET/release/quorate" version --verbose
     executed "$ARTIFACTS" "units built for the release binary"
@@ -272,7 +271,7 @@ check_serves() {
 }
 
 stage_tour() {
-    bash docs/tour.sh "$TARGET/release/quorate" 10500
+    bash docs/tour.sh "$BINARY" 10500
     executed 1 "tour completed"
 }
 
@@ -325,6 +324,7 @@ stage_services() {
             echo "left out: the service in ${service%:*}, because ${service#*:} is not installed"
         fi
     done
+    if command -v node > /dev/null; then readmes+=(examples/outbox/README.md); fi
     python3 examples/check.py "$TARGET/debug/quorate" 8600 "${readmes[@]}" |
         tee "$LOGS/services.log"
     QUORATE="$BUILT/debug/quorate" .ci/languages/check
@@ -431,24 +431,24 @@ stage_situations() {
     if has_go; then build_cometbft; else required=(); fi
     { has_postgres && unshare --mount true; } || required=()
     QUORATE_COMETBFT=$COMETBFT cargo xtask situations "${required[@]}" "${cells[@]}" --port 9500 \
-        --binary "$BUILT/release/quorate" | tee "$LOGS/situations-passed.log"
+        --binary "$BINARY" | tee "$LOGS/situations-passed.log"
     executed "$(count_after situations < "$LOGS/situations-passed.log")" "matrix cells passed"
 }
 
-# Checks that two builds give the same runs for the same seeds, and that many more seeds pass.
+# Checks that the same seeds give the same runs, with --all in two builds, and that more seeds pass.
 # These seeds are fixed, so they do not replace `cargo xtask campaign`, which tries others.
 stage_swarm() {
     local swarm=(sim swarm --output json) first second
-    first=$("$TARGET/release/quorate" "${swarm[@]}" --seeds 30 | swarm_hash)
+    first=$("$BINARY" "${swarm[@]}" --seeds 30 | swarm_hash)
     second=$("$TARGET/debug/quorate" "${swarm[@]}" --seeds 30 | swarm_hash)
-    echo "30 seeds: $first in one build, $second in another"
+    echo "30 seeds: $first in one run, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
     local replicas layer2 reads
-    replicas=$(run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-700}" |
+    replicas=$(run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-$(sample 250 700)}" |
         tee -a /dev/stderr | count_after executed)
     layer2=$(run_simulator layer2 --seeds 120 | tee -a /dev/stderr | count_after executed)
-    reads=$(MAY_MISS=yes run_seeds --mix reads --seeds 100 |
+    reads=$(MAY_MISS=yes run_seeds --mix reads --seeds "$(sample 40 100)" |
         tee -a /dev/stderr | count_after executed)
     executed $((replicas + layer2 + reads)) "seeds, $layer2 of them with layer 2"
 }
@@ -466,10 +466,12 @@ stage_twins() {
     executed $count "seeds with twins, faulty disks or Byzantine instances"
 }
 
-# Simulates the other engines under all kinds of faults.
+# Simulates the other engines and mixes: a fifth of these seeds, or with --all each of them.
 stage_engines() {
-    local engine mix number passed count=0
+    local engine mix number passed count=0 MAY_MISS
+    MAY_MISS=$(sample yes no)
     while read -r engine mix number; do
+        number=$(sample $(((number + 4) / 5)) "$number")
         passed=$(run_seeds --engine "$engine" --mix "$mix" --seeds "$number" < /dev/null |
             tee -a /dev/stderr | count_after executed)
         count=$((count + passed))
@@ -498,6 +500,9 @@ ring splits 10
 steward members 20
 hybster members 60
 destiny members 30
+pbft outbox 100
+hybster outbox 25
+ring outbox 25
 PLANS
     executed $count "seeds"
 }
@@ -507,7 +512,7 @@ run_seeds() { run_simulator swarm "$@"; }
 # Runs seeds, which must all pass, and prints their number. It returns errors explicitly, because
 # `set -e` has no effect inside a command substitution.
 run_simulator() {
-    "$TARGET/release/quorate" sim "$@" --output json 2> "$LOGS/seeds.stderr" |
+    "$BINARY" sim "$@" --output json 2> "$LOGS/seeds.stderr" |
         tee "$LOGS/seeds.json" | grep -v '"event":"progress"' ||
         { cat "$LOGS/seeds.stderr"; return 1; }
     cat "$LOGS/seeds.stderr"
@@ -524,13 +529,21 @@ count_after() { sed -n "s/^$1: \([0-9]*\).*/\1/p" | tail -1; }
 swarm_hash() { sed -n 's/.*"event":"done".*"hash":"\([0-9a-f]*\)".*/\1/p'; }
 
 # Crashes one replica after each of its steps, once as a process crash and once as a power failure.
+# The tests visit a sample of these points.
 stage_crashes() {
-    "$TARGET/release/quorate" sim crash-points --one-in "$(sample 10 1)" --output json |
+    "$TARGET/release/quorate" sim crash-points --one-in 1 --output json |
         tee "$LOGS/crashes.json"
-    "$TARGET/release/quorate" sim crash-points --engine dqpbft --one-in "$(sample 50 10)" \
+    "$TARGET/release/quorate" sim crash-points --engine dqpbft --one-in 10 \
         --output json | tee -a "$LOGS/crashes.json"
     executed "$(sed -n 's/.*"crashes":\([0-9]*\),"event":"done".*/\1/p' "$LOGS/crashes.json" |
         awk '{sum += $1} END {print sum}')" "crashes recovered from"
+}
+
+# Draws the DQBFT paper's figures for its smallest cluster.
+stage_figures() {
+    rm -rf "$LOGS/figures"
+    "$BINARY" sim figure dqbft-paper --replicas 19 --out "$LOGS/figures"
+    executed "$(find "$LOGS/figures" -name '*.svg' | wc -l)" "charts drawn"
 }
 
 # Checks that every seeded bug is still found.
