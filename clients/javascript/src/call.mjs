@@ -25,7 +25,7 @@ export async function verifyCall({ policy, call, to, now = Date.now() }) {
   fetch.query === `?to=${server}${prefix}` || differs("destination");
   const { method, path, query, fields } = describedCall(response);
   sent.method === method || differs("method");
-  (sent.path === prefix + path && sent.query === query) || differs("target");
+  (sent.path === prefix + path && (sent.query || "?") === query) || differs("target");
   for (const name of [...fields.map(([it]) => it), ...ABOUT_BODY]) {
     single(sent.fields, name) === single(fields, name) || differs(`header \`${name}\``);
   }

@@ -68,7 +68,8 @@ def verify_call(policy: Policy, call: Request, to: str, now: float | None = None
     need(fetch.query == b"?to=" + server + prefix, *differs("destination"))
     proven = described_call(response)
     need(call.method == proven.method, *differs("method"))
-    need((call.path, call.query) == (prefix + proven.path, proven.query), *differs("target"))
+    target = (call.path, call.query or b"?")
+    need(target == (prefix + proven.path, proven.query), *differs("target"))
     for header in [*dict(proven.fields), *ABOUT_BODY]:
         is_equal = single(call.fields, header) == single(proven.fields, header)
         need(is_equal, *differs(f"header `{header.decode()}`"))

@@ -65,7 +65,7 @@ pub enum Change {
     /// All members gain keys for aggregate proofs, from these files.
     Aggregate(Vec<PathBuf>),
     /// The service gets an outbox with exactly these destinations.
-    Outbox(crate::DestinationTables),
+    Outbox(crate::config::DestinationTables),
     /// The proposer gets new keys.
     Rotate,
     /// A new member takes over an id.

@@ -7,6 +7,7 @@ use super::{
     request::OutboxRequest,
     rules::OutboxRules,
 };
+use crate::entries::lacks_exchange;
 use quorate_crypto::Cosigner;
 use quorate_proof::{
     ReceivedResponse, SentRequest,
@@ -124,7 +125,9 @@ impl CallSender {
         for item in items {
             match &item.exchange {
                 Some(exchange) => self.on_exchange(now, exchange),
-                None => self.polls.want(now),
+                None if lacks_exchange(item) => self.polls.want(now),
+                // The service never sees other entries, and one may follow each poll.
+                None => {}
             }
         }
     }
@@ -281,7 +284,9 @@ impl CallSender {
                     .unwrap_or_else(|| ListedCall::new(now, &name, self.rules.committee));
                 self.calls.entry(name).or_insert(call);
             } else {
-                problem = Some("an ID needs 22 to 64 characters of A-Za-z0-9_-".to_owned());
+                problem = Some(format!(
+                    "an ID for {destination} needs 22 to 64 characters of A-Za-z0-9_-"
+                ));
             }
         }
         self.listing_problem = problem.map(CallProblem::invalid);

@@ -149,6 +149,20 @@ fn only_timers_and_failures_make_an_idle_replica_poll() {
 }
 
 #[test]
+fn only_an_entry_that_may_have_changed_the_service_makes_a_poll_due() {
+    for (index, entry, is_due) in [(1, "", false), (2, "", true), (1, "quorate-exchange/1\n", true)]
+    {
+        let mut sender = sender_after(0, 200, &json!({}));
+        sender.on_entries(
+            Time(0),
+            Index(index),
+            &[LogItem { entry: entry.to_owned(), exchange: None, opening: None }],
+        );
+        assert_eq!(!submissions(sender, 1).is_empty(), is_due, "{index} {entry}");
+    }
+}
+
+#[test]
 fn replicas_take_turns_with_growing_pauses() {
     let listing = json!({ "calls": { "bank": [name(0).id()] } });
     let mut turns = [0, 1, 2, 3].map(|me| submissions(sender_after(me, 200, &listing), 1_600));

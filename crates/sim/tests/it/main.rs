@@ -258,7 +258,7 @@ fn each_byzantine_behaviour_alone_violates_nothing() {
         // With f = 1, no other replica could lose its disk besides the Byzantine one.
         let n = if behaviour == Behaviour::InflateReports { 7 } else { 4 };
         // Most behaviours occur in any seed. The first three seeds trigger the remaining ones.
-        let done = [27, 11, 2].into_iter().chain(0..120).any(|seed| {
+        let done = [28, 5, 8].into_iter().chain(0..120).any(|seed| {
             let outcome = run(Plan::draw_with(seed, n, &[behaviour], true));
             assert_eq!(outcome.failures, Vec::new(), "{behaviour:?}, seed {seed}");
             outcome.injected.contains_key(behaviour.name())

@@ -29,7 +29,7 @@ use table::Table;
     quorate sim figure replicas --out figures --replicas 4,19 --engine pbft,dqpbft\n  \
     quorate sim figure replicas --out figures --saturate --replicas 97 --engine destiny\n  \
     quorate sim figure timeline --out figures                     # 1 minute\n  \
-    quorate sim figure dqbft-paper --out figures                  # 30 minutes\n  \
+    quorate sim figure dqbft-paper --out figures\n  \
     quorate sim figure sites-bandwidth --out figures\n  \
     quorate sim figure groups --out figures\n\n\
     Simulates each engine in ten regions of the world, with 512-byte writes and 1 Gbit/s\n\

@@ -11,6 +11,9 @@ pub(super) fn lines(OutboxStatus { destinations, error }: &OutboxStatus) -> Vec<
             _ => format!("{name}: {listed} listed, the oldest for {oldest_seconds} s"),
         });
         lines.extend(error.iter().map(|it| format!("{name}: {}", describe(it))));
+        if error.is_none() && *oldest_seconds >= 3 {
+            lines.push(format!("{name}: replicas take turns, so another one may show an error"));
+        }
     }
     if lines.is_empty() { vec!["timers only".to_owned()] } else { lines }
 }

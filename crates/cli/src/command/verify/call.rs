@@ -47,7 +47,12 @@ fn check(
     if options.group.group.is_some() {
         tree = options.group.select_chain(tree, None)?.into();
     }
-    let unverified = |error: CallError| Failure::not_verified(error.code(), error);
+    let unverified = |error: CallError| match error {
+        CallError::Verify(VerifyError::ResponseDigest) => {
+            Failure::not_verified(error.code(), "the proof is for a call with another body")
+        }
+        _ => Failure::not_verified(error.code(), error),
+    };
     let sent = parse_request(&saved.bytes).map_err(|it| {
         Failure::not_verified(it.code(), format!("{}: {it}", saved.path.display()))
     })?;

@@ -78,6 +78,13 @@ fn calls_reach_only_agreed_destinations_with_a_proof_and_credentials() {
 
     members.wait_for_epoch(1);
     members.kill(3);
+    // Without all instances, an outcome follows each poll. That must not cause the next poll.
+    result_of(&members, "ledger");
+    wait_for("an idle log", || {
+        let before = members.status(0)["height"].take();
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        members.status(0)["height"] == before
+    });
     members.replace(3, 4, &PROGRAM);
     members.wait_for_epoch(2);
     assert_eq!(members.status(4)["outbox"]["destinations"][0]["name"], "ledger");

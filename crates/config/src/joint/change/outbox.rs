@@ -1,7 +1,7 @@
 //! Changes of the destinations that the service may call.
 
 use crate::{
-    Config, ConfigError, DestinationKind, DestinationTable, config::epochs::refused,
+    config::{Config, ConfigError, DestinationKind, DestinationTable, epochs::refused},
     joint::fingerprint,
 };
 
