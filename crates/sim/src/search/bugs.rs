@@ -71,11 +71,13 @@ pub enum PlanSource {
     Collectors,
     /// Plans in which the service calls other services.
     Outbox,
+    /// Byzantine replicas pass others' votes off as those of another view.
+    Relabels,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -94,6 +96,7 @@ impl PlanSource {
         Self::RingSplits,
         Self::Collectors,
         Self::Outbox,
+        Self::Relabels,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -118,6 +121,7 @@ impl PlanSource {
             Self::RingSplits => "ring-splits",
             Self::Collectors => "collectors",
             Self::Outbox => "outbox",
+            Self::Relabels => "relabels",
         }
     }
 
@@ -141,6 +145,7 @@ impl PlanSource {
             Self::Members => plan_of(Mix::Members),
             Self::Splits => plan_of(Mix::Splits),
             Self::Outbox => plan_of(Mix::Outbox),
+            Self::Relabels => Plan::draw_with(seed, 4, &[Behaviour::Relabel], true),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),
             Self::Lanes => plan_of(Mix::Swarm).with_engine(EngineKind::DqPbft),
