@@ -327,6 +327,8 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     let curl =
         |line: &str| user.line(&format!("curl --policy {POLICY} -X POST {line}")).exits(0).stdout;
     let (session, stop) = (curl(&format!("{url}/login")), AtomicBool::new(false));
+    // The others may have answered the login while this instance was still starting.
+    wait_for("the instance", || members.status(3)["copy"]["next"].as_u64() > Some(1));
     let instance = members.status(3)["copy"]["url"].clone();
     let old_key = fs::read(user.path("cluster/r0/keys/vote.key")).unwrap();
     for change in ["remove r1", "renew --new-secret"] {
@@ -355,7 +357,7 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
             members.wait_for_epoch(epoch);
         }
     });
-    assert!(instance.is_string() && members.status(3)["copy"]["url"] == instance);
+    assert_eq!(members.status(3)["copy"]["url"], instance.as_str().unwrap());
     assert_ne!(fs::read(user.path("cluster/r0/keys/vote.key")).unwrap(), old_key);
     assert_eq!(members.status(4)["replica"], 1);
     // A lost configuration is written again, with rotated keys and beside the program's files.

@@ -236,9 +236,9 @@ impl Fixture {
         path
     }
 
-    /// Checks that the target notices that it cannot write: it logs this code, its status gives the
-    /// reason, and the other replicas continue without it.
-    fn check_detected(&mut self, code: &str, free_bytes: u64) -> Result<(), String> {
+    /// Checks that the target notices that it cannot write: it logs one of these codes, its status
+    /// gives the reason, and the other replicas continue without it.
+    fn check_detected(&mut self, codes: &[&str], free_bytes: u64) -> Result<(), String> {
         // It may have logged the error already, so search from its last recovery.
         let before = self.target_replica().log().rfind("the disk takes writes again").unwrap_or(0);
         for n in 0..20 + free_bytes / 4096 {
@@ -246,12 +246,12 @@ impl Fixture {
         }
         // A smaller problem, such as a postponed snapshot, does not count.
         let stops = |line: &str| {
-            line.contains(code)
+            codes.iter().any(|code| line.contains(code))
                 && ["nothing can be written", "halts"].iter().any(|words| line.contains(words))
         };
         self.poll(|fixture| match fixture.target_replica().log()[before..].lines().any(stops) {
             true => Ok(()),
-            false => Err(format!("it never logged {code}")),
+            false => Err(format!("it never logged {}", codes.join(" or "))),
         })?;
         let target = self.target;
         if self.target_replica_mut().exit_code().is_none() {
@@ -345,7 +345,7 @@ fn survive_full_disk(target: u16, kind: &'static str, free_sizes: &[u64]) {
     let process = fixture.target_replica().child.id();
     for &free_bytes in free_sizes {
         let ballast = fixture.fill(free_bytes);
-        fixture.check_detected("disk-full", free_bytes).unwrap();
+        fixture.check_detected(&["disk-full"], free_bytes).unwrap();
         assert_eq!(
             fixture.target_replica_mut().exit_code(),
             None,
@@ -371,7 +371,7 @@ fn a_replica_whose_disk_was_full_for_thousands_of_requests_catches_up() {
     let mut fixture = Fixture::start(3, "tmpfs");
     fixture.write("before", 6);
     let ballast = fixture.fill(0);
-    fixture.check_detected("disk-full", 0).unwrap();
+    fixture.check_detected(&["disk-full"], 0).unwrap();
     let targets = (0..3).map(|i| fixture.gateway(i)).collect::<Vec<_>>().join(",");
     let load = ["bench", "--target", &targets, "--connections", "4", "--duration", "12s"];
     let load = [&load[..], &["--policy", POLICY, "--output", "json"]].concat();
@@ -435,8 +435,9 @@ fn a_replica_whose_disk_became_read_only_resumes_after_a_restart_on_ext4() {
         .args([&namespace, "mount", "-o", "remount,abort", utf8(&fixture.data())])
         .status();
     assert!(aborted.unwrap().success());
+    // A sync that is under way fails before any write can.
     fixture
-        .check_detected("read-only", 0)
+        .check_detected(&["read-only", "fsync-failed"], 0)
         .unwrap_or_else(|error| panic!("{error}:\n{}", fixture.target_replica().log()));
     fixture.target_replica_mut().stop();
     fixture.write("meanwhile", 3);
@@ -486,7 +487,7 @@ fn the_check_fails_for_a_replica_that_detects_nothing() {
     fixture.write("before", 6);
     // The ballast is on another disk, so the replica has nothing to report.
     fs::write(fixture.user.path("ballast"), vec![7; 64 << 10]).unwrap();
-    let error = fixture.check_detected("disk-full", 0).unwrap_err();
+    let error = fixture.check_detected(&["disk-full"], 0).unwrap_err();
     assert!(error.contains("never logged"), "{error}");
     // The check also detects a replica that logs the error but stays ready.
     let mut log = OpenOptions::new().append(true).open(&fixture.target_replica().log).unwrap();
@@ -494,7 +495,7 @@ fn the_check_fails_for_a_replica_that_detects_nothing() {
         thread::sleep(Duration::from_secs(2));
         writeln!(log, "nothing can be written: disk-full").unwrap();
     });
-    assert_eq!(fixture.check_detected("disk-full", 0), Err("it is ready".to_owned()));
+    assert_eq!(fixture.check_detected(&["disk-full"], 0), Err("it is ready".to_owned()));
     writer.join().unwrap();
     fixture.stop();
 }
