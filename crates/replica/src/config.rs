@@ -3,6 +3,7 @@
 use crate::{bodies::BODY_BYTES_MAX, epochs::EpochRules, outbox::OutboxRules};
 use quorate_crypto::Domain;
 use quorate_proof::{ChainRules, Coverage, Hardening, RequestRules, Shard};
+use quorate_protocol::dqbft::BATCHES_PER_SLOT;
 use quorate_types::{
     Chain, Committee, Digest, Epoch, ReplicaId, Slot, StableCertificate, UnixMillis,
 };
@@ -70,6 +71,12 @@ impl Config {
 
     pub(crate) fn is_learner(&self) -> bool {
         !self.committee.contains(self.me)
+    }
+
+    /// The most requests in one slot. With lanes, a slot refers to several batches.
+    pub(crate) fn slot_items_max(&self) -> u64 {
+        let batches = if self.has_lanes && !self.has_instances { BATCHES_PER_SLOT } else { 1 };
+        self.limits.batch_items_max.saturating_mul(batches) as u64
     }
 
     /// The number of members besides this replica.

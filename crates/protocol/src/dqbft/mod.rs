@@ -159,7 +159,7 @@ impl DqbftConfig {
 }
 
 /// How many full batches a slot refers to.
-const BATCHES_PER_SLOT: usize = 4;
+pub const BATCHES_PER_SLOT: usize = 4;
 
 /// The names of the timers.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]

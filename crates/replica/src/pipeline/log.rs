@@ -160,7 +160,7 @@ impl Log {
     }
 
     pub(crate) fn queue_usage(&self) -> Vec<QueueUsage> {
-        let items = self.config.limits.batch_items_max as u64;
+        let items = self.config.slot_items_max();
         let decided = QueueUsage::new("replica.decided", self.decided.len(), self.decided_max());
         let replay =
             self.execution.iter().flat_map(|execution| execution.replay().queue_usage(items));

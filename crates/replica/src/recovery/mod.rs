@@ -77,7 +77,7 @@ impl Recovery {
     pub(crate) fn queue_usage(&self) -> impl Iterator<Item = QueueUsage> {
         let others = self.config.peers();
         // An end slot has one more entry.
-        let slot_items = self.config.limits.batch_items_max as u64 + 1;
+        let slot_items = self.config.slot_items_max() + 1;
         let reports = self.rejoining.as_ref().map_or(0, Rejoining::reports);
         let [greeted, disks] = self.bootstrap.as_ref().map_or([0; 2], Bootstrap::sizes);
         let own = [
