@@ -33,7 +33,6 @@
 //! | `version_schedule` | knows which version of the program executes which entries |
 //! | `epochs` | tells what later members have changed |
 //! | `crashing_requests` | remembers the requests that crash the instance |
-//! | `holdback` | holds back an instance that returns while too few others answer |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `switch_time` | tells how long requests wait for a checkpoint or a deployment |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
@@ -63,7 +62,6 @@ mod fake;
 mod findings;
 mod git;
 mod history;
-mod holdback;
 mod in_flight;
 mod instance;
 mod json;
@@ -106,7 +104,4 @@ pub use state_loss::DEPLOY_MISSING;
 pub use switch_time::SwitchTime;
 pub use worker::{AnswerCallback, Host, HostParts};
 
-use quorate_types::Index;
-
-/// The position of the first request. Entry 0 is genesis.
-const FIRST_INDEX: Index = Index(1);
+use quorate_replica::instance::FIRST_INDEX;

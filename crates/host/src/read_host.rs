@@ -14,6 +14,7 @@ use quorate_ledger::Disk;
 use quorate_replica::{
     answers::differing_answer,
     difference::{Difference, Parts},
+    instance::CallLog as _,
     reads::BODIES_BYTES_MAX,
 };
 use quorate_system::locked;

@@ -1,12 +1,11 @@
-//! Tracks the instance's state and restores it: first by a reset or a snapshot, and then by
-//! replaying every later request of the log in order.
+//! Calls the instance, and restores it when its [`InstanceTracker`] says so: first by a reset or a
+//! snapshot, and then by replaying every later request of the log in order.
 
 use super::{
     FIRST_INDEX,
     batch_answers::BatchAnswers,
     crashing_requests::CrashingRequests,
-    history::{CallHistory, is_read_only},
-    holdback::Holdback,
+    history::CallHistory,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, finish_entry},
     metrics::{InstanceMetrics, InstanceState},
@@ -24,6 +23,7 @@ use quorate_replica::{
     answers::slot_bytes_max,
     difference::{Difference, Parts},
     differing_answer,
+    instance::{CallFailure, CallLog as _, InstanceTracker, ReplayOrigin, is_read_only},
 };
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
@@ -34,10 +34,9 @@ use tracing::{debug, info, warn};
 /// How long a crashed process may take to exit after its connections broke.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Tracks a service instance's state and restores it from the log.
+/// Calls a service instance, and restores it from the log.
 pub(super) struct Restorer<D> {
     instance: ServiceInstance,
-    /// With a layer 2, every request moves the clock, so even a read changes the state.
     layer2: Option<Unbatcher>,
     batch_answers: BatchAnswers,
     history: CallHistory<D>,
@@ -46,47 +45,13 @@ pub(super) struct Restorer<D> {
     program: Option<OwnProgram>,
     snapshots: Option<InstanceSnapshots<D>>,
     metrics: Arc<InstanceMetrics>,
-    /// The instance has executed everything before this position, unless it is lost.
-    next: Index,
-    /// The origin to assume for the next replay. After a start on an empty log, the replay of
-    /// fetched requests counts as a restore, and gets the same checks.
-    replay_origin: ReplayOrigin,
-    /// Whether the instance may have executed anything since its reset.
-    has_executed: bool,
-    /// Whether the instance's state is unknown, so that it must be restored.
-    is_lost: bool,
+    tracker: InstanceTracker,
     /// The sockets on which the instance listened at the last connect, if they are visible.
     listeners: Option<Vec<u64>>,
-    /// The last slot that the instance executed, until its answers are known to be the agreed ones.
-    served: Option<ServedSlot>,
     review: ReplayReview,
     crashing: CrashingRequests,
-    holdback: Holdback,
     /// Whether the instance itself, and not a request, caused the last loss of its state.
     failed_by_itself: bool,
-}
-
-/// The state from which an instance replays requests of the log.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum ReplayOrigin {
-    /// Its current state: it only missed the requests.
-    Lagging,
-    /// Its snapshot.
-    Snapshot,
-    /// The initial state, or the files that its program had at a checkpoint or a deployment.
-    Reset,
-}
-
-/// A slot that the instance has executed, with its answers.
-#[derive(Debug)]
-struct ServedSlot {
-    slot: Slot,
-    /// The instance's answers. There may be fewer than `calls`.
-    answers: Vec<(Index, Response)>,
-    /// The number of calls that needed an answer.
-    calls: usize,
-    /// The position after the slot's last call.
-    end: Index,
 }
 
 impl<D: Disk> Restorer<D> {
@@ -100,6 +65,7 @@ impl<D: Disk> Restorer<D> {
         let review = ReplayReview::new(review, plan.as_ref(), history.end(), Arc::clone(&metrics));
         let program = plan.map(|it| OwnProgram::new(it, layer2.is_some(), Arc::clone(&metrics)));
         let mut restorer = Self {
+            tracker: InstanceTracker::new(layer2.is_none()),
             instance,
             layer2,
             batch_answers: BatchAnswers::default(),
@@ -108,15 +74,9 @@ impl<D: Disk> Restorer<D> {
             program,
             snapshots,
             metrics,
-            next: FIRST_INDEX,
-            replay_origin: ReplayOrigin::Lagging,
-            has_executed: false,
-            is_lost: false,
             listeners: None,
-            served: None,
             review,
             crashing: CrashingRequests::default(),
-            holdback: Holdback::default(),
             failed_by_itself: false,
         };
         match parts.is_at_genesis {
@@ -181,7 +141,7 @@ impl<D: Disk> Restorer<D> {
     }
 
     pub(super) fn is_lost(&self) -> bool {
-        self.is_lost
+        self.tracker.is_lost()
     }
 
     /// Returns whether the replay has differed too often to be retried without an operator.
@@ -197,40 +157,40 @@ impl<D: Disk> Restorer<D> {
 
     /// Returns whether the instance is lost and cannot be restored.
     pub(super) fn is_fenced(&self) -> bool {
-        self.is_lost && !self.can_restore()
+        self.tracker.is_lost() && !self.can_restore()
     }
 
-    /// Returns whether the instance has missed requests before a call at this position. No instance
-    /// executes the entries between the log's end and the first call of a slot.
+    /// Returns whether the instance has missed requests before a call at this position.
     pub(super) fn lags_behind(&self, index: Index) -> bool {
-        self.next < index.min(self.history.end())
+        self.tracker.lags_behind(index, &self.history)
     }
 
     /// Returns whether the log has a request that the instance has not executed. A replica that has
     /// lost its disk fetches such requests from its peers, and its instance gets no call for them.
     pub(super) fn misses_request(&mut self) -> bool {
         // With a version schedule, `scan` skips the entries that are not requests.
-        while self.program.is_none() && self.next < self.history.end() {
-            let item = self.history.item(self.next);
-            match item.and_then(|item| self.history.call_at(self.next, &item)) {
-                Ok(None) => self.next = self.next.next(),
+        while self.program.is_none() && self.tracker.next() < self.history.end() {
+            let item = self.history.item(self.tracker.next());
+            match item.and_then(|item| self.history.call_at(self.tracker.next(), &item)) {
+                Ok(None) => self.tracker.pass(self.tracker.next()),
                 _ => return true,
             }
         }
         self.program.is_some()
             && self.scan().is_ok_and(|is_switch_due| !is_switch_due)
-            && self.next < self.history.end()
+            && self.tracker.next() < self.history.end()
     }
 
     /// Returns whether the program must switch versions or take a checkpoint now. The log announces
     /// a new version in entries that no instance executes.
     pub(super) fn is_switch_due(&mut self) -> bool {
-        !self.is_lost && self.scan().inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
+        !self.tracker.is_lost()
+            && self.scan().inspect_err(|loss| self.mark_lost(loss)).unwrap_or(false)
     }
 
     /// Returns whether a lost instance can try a version that the last attempt did not have.
     pub(super) fn has_new_version(&mut self) -> bool {
-        let may_scan = self.is_lost && self.layer2.is_none();
+        let may_scan = self.tracker.is_lost() && self.layer2.is_none();
         let Some(OwnProgram { schedule, .. }) = self.program.as_mut().filter(|_| may_scan) else {
             return false;
         };
@@ -242,11 +202,11 @@ impl<D: Disk> Restorer<D> {
         let Some(OwnProgram { schedule, .. }) = &mut self.program else { return Ok(false) };
         while !schedule.is_switch_due() && schedule.scanned() < self.history.end() {
             let item = self.history.item(schedule.scanned())?;
-            if schedule.scanned() >= self.next {
+            if !self.tracker.has_passed(schedule.scanned()) {
                 if self.history.call_at(schedule.scanned(), &item)?.is_some() {
                     break;
                 }
-                self.next = schedule.scanned().next();
+                self.tracker.pass(schedule.scanned());
             }
             schedule.scan_entry(self.history.rules.version, &item, self.layer2.as_mut());
         }
@@ -256,54 +216,36 @@ impl<D: Disk> Restorer<D> {
         Ok(schedule.is_switch_due())
     }
 
-    /// Handles the agreement on a slot. `kept_up` is whether the instance gave the agreed answers
-    /// in time. If not, they may have been correct but late, so they are compared with the log.
+    /// Handles the agreement on a slot. `kept_up` is whether the instance gave the agreed answers.
     pub(super) fn on_agreed(&mut self, slot: Slot, kept_up: bool) {
-        if self.served.as_ref().is_some_and(|served| served.slot == slot) {
+        if self.tracker.awaits(slot) {
             self.metrics.switch.on_agreed();
-            if kept_up {
-                self.holdback.reset();
-            } else {
-                self.check_served();
-            }
-            self.served = None;
+        }
+        if let Some(mismatch) = self.tracker.on_agreed(slot, kept_up, &self.history) {
+            self.mark_lost(&mismatch.into());
         }
     }
 
     /// Returns whether the log holds the slot that the instance executed last.
     pub(super) fn is_served_slot_logged(&self) -> bool {
-        self.served.as_ref().is_some_and(|served| served.end <= self.history.end())
+        self.tracker.is_served_slot_logged(&self.history)
     }
 
-    /// Compares the instance's last answers with the log, once. This is also needed if the replica
-    /// fetched the slot from its peers, because [`Self::on_agreed`] is not called then.
+    /// Compares the instance's last answers with the log, once.
     pub(super) fn check_served(&mut self) {
-        let Some(served) = self.served.take() else { return };
-        let check = |(index, answer): &(Index, Response)| {
-            self.history.check_answer(*index, answer, self.layer2.is_none())
-        };
-        let checked = match served.answers.len() < served.calls {
-            true => Err(StateLoss::Differs),
-            false => served.answers.iter().try_for_each(check),
-        };
-        if let Err(loss) = checked {
-            if matches!(loss, StateLoss::ExecutedAlone) {
-                self.holdback.back_off();
-            }
-            self.mark_lost(&loss);
+        if let Some(mismatch) = self.tracker.check_served(&self.history) {
+            self.mark_lost(&mismatch.into());
         }
     }
 
-    /// Returns whether the instance must skip a request with this agreed time, because it recently
-    /// executed one that too few other instances answered.
+    /// Returns whether the instance must skip a request with this agreed time.
     pub(super) fn waits_for_others(&mut self, time: UnixMillis) -> bool {
-        self.holdback.must_wait(time) && !self.history.is_last_answered()
+        self.tracker.waits_for_others(time, &self.history)
     }
 
     /// Marks the instance's state as unknown, and publishes and logs the reason.
     pub(super) fn mark_lost(&mut self, loss: &StateLoss) {
-        self.is_lost = true;
-        self.holdback.restart_wait();
+        self.tracker.mark_lost();
         // A layer 2 that runs without its program must not pause after each call that fails.
         let has_outage = self.program.as_ref().is_some_and(|it| it.problem().is_some());
         self.failed_by_itself = !has_outage
@@ -311,7 +253,6 @@ impl<D: Disk> Restorer<D> {
                 loss,
                 StateLoss::Differs | StateLoss::DiffersAfterLag(_) | StateLoss::Program(_)
             );
-        self.served = None;
         self.instance.disconnect();
         let (code, reason) = (loss.code(), loss);
         let has_changed = self.publish();
@@ -343,11 +284,14 @@ impl<D: Disk> Restorer<D> {
         }
     }
 
-    /// Handles a failed call or a failed attempt to catch up.
+    /// Handles a failed attempt to catch up.
     pub(super) fn fail(&mut self, loss: &StateLoss) {
-        // An unreachable instance that has executed nothing is still in its initial state.
-        let is_unsent = matches!(loss, StateLoss::Call { error: NoAnswer::Unreachable(_), .. });
-        if self.is_lost || self.has_executed || !is_unsent {
+        self.tracker.fail(self.failure(loss));
+        self.report_failure(loss);
+    }
+
+    fn report_failure(&mut self, loss: &StateLoss) {
+        if self.tracker.is_lost() {
             self.mark_lost(loss);
         } else {
             warn!(reason = %loss, code = loss.code(), "the service instance has missed requests");
@@ -368,19 +312,25 @@ impl<D: Disk> Restorer<D> {
             else {
                 self.review.caught_up();
                 self.metrics.switch.on_restarted();
-                self.holdback.cover_restore(began.elapsed());
+                self.tracker.on_caught_up(began.elapsed());
                 return Ok(());
             };
             self.instance.disconnect();
             // From here on the folder no longer belongs to the instance, even if the switch fails.
-            self.is_lost = true;
-            self.metrics.publish_state(InstanceState::Restoring { next: self.next });
+            self.tracker.discard_state();
+            self.metrics.publish_state(InstanceState::Restoring { next: self.tracker.next() });
             let before = program.schedule.version();
             program.switch(self.layer2.as_ref()).await?;
             if program.schedule.version() == before {
-                info!(next = self.next.0, "restarting the service's program at a checkpoint");
+                info!(
+                    next = self.tracker.next().0,
+                    "restarting the service's program at a checkpoint"
+                );
             } else {
-                info!(next = self.next.0, "switching to a new version of the service's program");
+                info!(
+                    next = self.tracker.next().0,
+                    "switching to a new version of the service's program"
+                );
             }
         }
     }
@@ -388,22 +338,24 @@ impl<D: Disk> Restorer<D> {
     /// Catches up to the log's end or to the next switch. It succeeds only if every answer matches
     /// the log, or differs in a way that a quorum of operators has accepted.
     async fn catch_up_in_version(&mut self) -> Result<(), StateLoss> {
-        let was_lost = self.is_lost;
-        let origin = if was_lost { self.restore_base().await? } else { self.replay_origin };
-        self.served = None;
-        let from = self.next.0;
+        let was_lost = self.tracker.is_lost();
+        if was_lost {
+            self.restore_base().await?;
+        }
+        let origin = self.tracker.begin_replay();
+        let from = self.tracker.next().0;
         if let Some((difference, logged)) = self.next_difference(origin).await? {
             return Err(self.reject(difference, &logged, origin).await);
         }
         if was_lost {
-            self.replay_origin = if self.has_executed { ReplayOrigin::Lagging } else { origin };
+            self.tracker.on_restore_matched();
         }
         self.review.matched();
         if let Some(snapshots) = &mut self.snapshots {
             snapshots.reset_attempts();
         }
         self.publish();
-        let next = self.next.0;
+        let next = self.tracker.next().0;
         if origin == ReplayOrigin::Lagging || self.metrics.problem().is_some() {
             debug!(from, next, "the instance of the service executed the missed requests");
         } else {
@@ -417,22 +369,22 @@ impl<D: Disk> Restorer<D> {
         &mut self,
         origin: ReplayOrigin,
     ) -> Result<Option<(Difference, Exchange)>, StateLoss> {
-        self.metrics.publish_state(InstanceState::Restoring { next: self.next });
-        while !self.scan()? && self.next < self.history.end() {
-            let item = self.history.item(self.next)?;
+        self.metrics.publish_state(InstanceState::Restoring { next: self.tracker.next() });
+        while !self.scan()? && self.tracker.next() < self.history.end() {
+            let item = self.history.item(self.tracker.next())?;
             let mut found = None;
-            if let Some((call, logged)) = self.history.call_at(self.next, &item)? {
+            if let Some((call, logged)) = self.history.call_at(self.tracker.next(), &item)? {
                 self.review.wait_before(&call, &logged, &self.history).await?;
                 found = self.replay(&call, &logged, origin).await?.map(|it| (it, logged));
             }
-            self.next = self.next.next();
+            self.tracker.pass(self.tracker.next());
             if let Some(OwnProgram { schedule, .. }) = &mut self.program {
                 schedule.scan_entry(self.history.rules.version, &item, self.layer2.as_mut());
             }
             if found.is_some() {
                 return Ok(found);
             }
-            self.metrics.publish_replay(self.next, self.history.end());
+            self.metrics.publish_replay(self.tracker.next(), self.history.end());
         }
         Ok(None)
     }
@@ -566,8 +518,8 @@ impl<D: Disk> Restorer<D> {
         loss
     }
 
-    /// Loads the instance's snapshot, or else resets it. Returns which of the two it did.
-    async fn restore_base(&mut self) -> Result<ReplayOrigin, StateLoss> {
+    /// Loads the instance's snapshot, or else resets it.
+    async fn restore_base(&mut self) -> Result<(), StateLoss> {
         self.instance.disconnect();
         self.review.begin_attempt(&self.history).await;
         // Remember the sockets: a process that replaces this one lacks the state loaded below.
@@ -575,9 +527,9 @@ impl<D: Disk> Restorer<D> {
         if let Some(snapshots) = &mut self.snapshots
             && let Some(next) = snapshots.load(self.history.end()).await?
         {
-            (self.is_lost, self.has_executed, self.next) = (false, true, next);
+            self.tracker.on_restored(ReplayOrigin::Snapshot, next);
             self.listeners = listeners;
-            return Ok(ReplayOrigin::Snapshot);
+            return Ok(());
         }
         let Some(reset) = &self.reset else {
             return Err(StateLoss::Reset("no reset is configured".to_owned()));
@@ -590,16 +542,18 @@ impl<D: Disk> Restorer<D> {
             self.layer2.iter_mut().for_each(Unbatcher::reset);
             reset.run().await?;
         }
-        (self.is_lost, self.has_executed, self.next) = (false, false, next);
+        self.tracker.on_restored(ReplayOrigin::Reset, next);
         self.listeners = None;
-        Ok(ReplayOrigin::Reset)
+        Ok(())
     }
 
-    /// Returns whether to take a snapshot now. The instance must be in step, and everything that it
-    /// executed must be agreed and in the log.
+    /// Returns whether to take a snapshot now.
     pub(super) fn is_save_due(&self) -> bool {
-        let is_in_step = !self.is_lost && self.served.is_none() && self.next <= self.history.end();
-        is_in_step && self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(self.next))
+        self.tracker.is_settled(&self.history)
+            && self
+                .snapshots
+                .as_ref()
+                .is_some_and(|snapshots| snapshots.is_due(self.tracker.next()))
     }
 
     /// Takes a snapshot, and keeps it unless the instance is replaced before it is complete.
@@ -610,7 +564,7 @@ impl<D: Disk> Restorer<D> {
             return self.mark_lost(&StateLoss::Replaced);
         }
         let Some(snapshots) = &mut self.snapshots else { return };
-        let fetched = snapshots.fetch(self.next).await;
+        let fetched = snapshots.fetch(self.tracker.next()).await;
         if self.is_replaced() {
             return self.mark_lost(&StateLoss::Replaced);
         }
@@ -622,14 +576,13 @@ impl<D: Disk> Restorer<D> {
     /// Executes a slot's calls, and returns the answers. After a failed call, the rest get none.
     pub(super) async fn serve(&mut self, slot: Slot, calls: &[Call]) -> Vec<Option<Response>> {
         let mut answers = Vec::with_capacity(calls.len());
-        let end = calls.last().map_or(self.next, |call| call.index.next());
-        let mut served = ServedSlot { slot, answers: Vec::new(), calls: calls.len(), end };
+        let mut served = self.tracker.begin_slot(slot, calls);
         let factor = if self.layer2.is_some() { LAYER2_TIMEOUT_FACTOR } else { 1 };
         let bytes_max = slot_bytes_max(self.history.rules.version);
         let mut bytes = 0_usize;
         for call in calls {
             // The instance has already replayed this request from the log.
-            if call.index < self.next {
+            if self.tracker.has_passed(call.index) {
                 break;
             }
             // A layer 2 must see the end of every slot.
@@ -637,38 +590,32 @@ impl<D: Disk> Restorer<D> {
                 program.schedule.skip(call.index);
             }
             if let Some(answer) = acceptance::recorded(&call.request) {
-                served.answers.push((call.index, answer.clone()));
+                self.tracker.on_answer(&mut served, call, answer.clone());
                 answers.push(Some(answer));
-                self.next = call.index.next();
                 continue;
             }
             match self.execute(call, factor).await {
-                // The request is a read, so the instance's state is the same with and without it.
-                Err(loss) if self.is_harmless(call, &loss) => {
-                    debug!(reason = %loss, code = loss.code(), "the instance may finish late");
-                    self.metrics.publish_late(slot);
-                    served.calls -= 1;
-                    answers.push(None);
-                }
                 Ok(mut answer) => {
                     bytes = bytes.saturating_add(answer.body.len());
                     if bytes > bytes_max && !answer.body.is_empty() {
                         answer.body = self.instance.too_long_body();
                     }
-                    served.answers.push((call.index, answer.clone()));
+                    self.tracker.on_answer(&mut served, call, answer.clone());
                     answers.push(Some(answer));
                 }
                 Err(loss) => {
-                    self.fail(&loss);
-                    break;
+                    if !self.tracker.on_no_answer(&mut served, call, self.failure(&loss)) {
+                        self.report_failure(&loss);
+                        break;
+                    }
+                    debug!(reason = %loss, code = loss.code(), "the instance may finish late");
+                    self.metrics.publish_late(slot);
+                    answers.push(None);
                 }
             }
-            self.next = call.index.next();
         }
-        if !self.is_lost && !served.answers.is_empty() {
-            self.replay_origin = ReplayOrigin::Lagging;
-            self.served = Some(served);
-        }
+        self.tracker.end_slot(served);
+        self.tracker.check_invariants();
         answers.resize(calls.len(), None);
         self.publish();
         answers
@@ -682,7 +629,7 @@ impl<D: Disk> Restorer<D> {
         }
         let Some(listeners) = self.instance.listeners() else { return false };
         let known = self.listeners.replace(listeners.clone());
-        self.has_executed && known.is_some_and(|known| known != listeners)
+        self.tracker.has_executed() && known.is_some_and(|known| known != listeners)
     }
 
     /// Sends a call to the instance. `factor` multiplies the call timeout.
@@ -700,7 +647,7 @@ impl<D: Disk> Restorer<D> {
         let result = match &mut self.layer2 {
             None => self.instance.call_scaled(call, factor).await,
             Some(layer2) => {
-                self.has_executed = true;
+                self.tracker.mark_executed();
                 for index in layer2.missed(call.index.min(self.history.end())) {
                     self.history.item(index)?.exchange.iter().for_each(|it| layer2.observe(it));
                 }
@@ -717,7 +664,7 @@ impl<D: Disk> Restorer<D> {
         };
         match result {
             Ok(answer) => {
-                self.has_executed = true;
+                self.tracker.mark_executed();
                 if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
                     program.mark_called();
                 }
@@ -740,19 +687,28 @@ impl<D: Disk> Restorer<D> {
 
     /// Returns whether an unanswered call leaves the instance unchanged and still responsive.
     fn is_harmless(&self, call: &Call, loss: &StateLoss) -> bool {
-        let is_late = matches!(loss, StateLoss::Call { error: NoAnswer::TimedOut(_), .. });
-        is_late && self.layer2.is_none() && is_read_only(&call.request) && !self.instance.is_stuck()
+        self.tracker.is_harmless(call, self.failure(loss))
+    }
+
+    fn failure(&self, loss: &StateLoss) -> CallFailure {
+        match loss {
+            StateLoss::Call { error: NoAnswer::Unreachable(_), .. } => CallFailure::Unsent,
+            StateLoss::Call { error: NoAnswer::TimedOut(_), .. } if !self.instance.is_stuck() => {
+                CallFailure::Late
+            }
+            _ => CallFailure::Other,
+        }
     }
 
     /// Publishes the instance's state. Returns whether the name of the state changed.
     fn publish(&self) -> bool {
-        let next = self.next;
+        let next = self.tracker.next();
         let outage = self.program.as_ref().and_then(OwnProgram::problem);
-        if let Some(problem) = outage.filter(|_| !self.is_lost) {
+        if let Some(problem) = outage.filter(|_| !self.tracker.is_lost()) {
             self.metrics.publish_problem(problem, false);
             return self.metrics.publish_state(InstanceState::Restoring { next });
         }
-        self.metrics.publish_state(match (self.is_lost, self.can_restore()) {
+        self.metrics.publish_state(match (self.tracker.is_lost(), self.can_restore()) {
             (false, _) => InstanceState::InStep { next },
             (true, true) if self.review.is_stopped() => InstanceState::Stopped,
             (true, true) => InstanceState::Restoring { next: FIRST_INDEX },

@@ -17,6 +17,7 @@ use quorate_proof::Policy;
 use quorate_replica::{
     acceptance::Acceptances,
     difference::{Difference, Parts},
+    instance::CallLog as _,
     retries::Retries,
     was_called,
 };

@@ -3,7 +3,7 @@
 use super::{
     agreed::AgreedError, instance::NoAnswer, metrics::InstanceProblem, program::ProgramError,
 };
-use quorate_replica::difference::Difference;
+use quorate_replica::{difference::Difference, instance::Mismatch};
 use quorate_types::{Digest, Index};
 use thiserror::Error;
 
@@ -80,6 +80,15 @@ pub(super) enum StateLoss {
     /// The log cannot be read, or is too short.
     #[error("cannot read this replica's log: {0}")]
     Log(String),
+}
+
+impl From<Mismatch> for StateLoss {
+    fn from(mismatch: Mismatch) -> Self {
+        match mismatch {
+            Mismatch::Differs => Self::Differs,
+            Mismatch::ExecutedAlone => Self::ExecutedAlone,
+        }
+    }
 }
 
 impl StateLoss {

@@ -24,7 +24,7 @@ use super::{
 };
 use quorate_ledger::Disk;
 use quorate_proof::{ChainRules, Entry};
-use quorate_replica::{deploy, was_called};
+use quorate_replica::{deploy, instance::CallLog as _, was_called};
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
 use tokio::task::spawn_blocking;

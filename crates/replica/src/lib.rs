@@ -36,6 +36,7 @@
 //! a peer may request. The driver runs three protocols beside the replica: [`bodies`] transfers
 //! large bodies, [`checkpoints`] a program's files, and [`shares`] the common secret's parts.
 //! It compresses the largest messages by [`packing`], and delivers the calls in an [`outbox`].
+//! [`instance`] tells it whether the state of the service's instance can be trusted.
 //! Rules that comments cite by name are in `docs/internals/rules.md`.
 
 mod assemble;
@@ -43,6 +44,7 @@ pub mod bodies;
 pub mod checkpoints;
 pub mod config;
 pub mod epochs;
+pub mod instance;
 pub mod message;
 pub mod outbox;
 mod outcomes;

@@ -220,7 +220,7 @@ pub enum Effect<P: Protocol> {
     Agreed {
         /// The slot.
         slot: Slot,
-        /// For each call, whether this replica's instance did what was agreed.
+        /// For each call, whether this replica's instance is known to have done what was agreed.
         matched: Vec<bool>,
     },
     /// How a replica's instance compares with the agreed answers. This is not an accusation.

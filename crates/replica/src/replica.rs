@@ -166,6 +166,12 @@ impl<P: Protocol<Command = Batch>> Replica<P> {
         self.demand.batcher().is_running(request)
     }
 
+    /// The configuration with which the replica was built.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
     /// This replica's status.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {

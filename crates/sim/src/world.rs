@@ -482,7 +482,7 @@ impl World {
             return;
         }
         let machine = &mut self.machines[id.position()];
-        machine.begin_incarnation();
+        machine.begin_incarnation(handover.is_none());
         let (disk, skew_ms) = (machine.disk.clone(), machine.skew_ms);
         let (counter, watch) = (machine.counter.clone(), machine.watch.take());
         let options = StartOptions {

@@ -166,6 +166,12 @@ bugs! {
     UnanimousUnchecked = "unanimous-unchecked",
     /// A replica records its own instance's response instead of the agreed one.
     OwnAnswerKept = "own-answer-kept",
+    /// An instance stays in step although it has not answered a write.
+    UnansweredWriteHarmless = "unanswered-write-harmless",
+    /// An instance's late answer is not compared with the log.
+    LateAnswerUncompared = "late-answer-uncompared",
+    /// An instance that is still executing counts as one of the silent ones.
+    SlowCountsAsSilent = "slow-counts-as-silent",
     /// A replica does not check a fetched response against its digest.
     AnswerUnchecked = "answer-unchecked",
     /// A replica sends an outcome report without persisting it.

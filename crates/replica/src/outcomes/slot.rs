@@ -81,7 +81,8 @@ impl SlotReports {
         let matches = |(call, agreed): (usize, &Agreed)| match (agreed, self.own_answer(call)) {
             (Agreed::Answer(digest), own) => own.is_some_and(|own| own.digest == *digest),
             (Agreed::Disagree, own) => own.is_some(),
-            (Agreed::Silent, own) => own.is_none(),
+            // The instance may yet execute the request. Only its tracker can tell.
+            (Agreed::Silent, own) => own.is_none() && seeded(Bug::SlowCountsAsSilent),
         };
         self.agreed.iter().enumerate().map(matches).collect()
     }

@@ -1,26 +1,22 @@
 //! The simulated service instance beside each machine.
 //!
-//! An instance is the key-value service with its own state. It executes calls in log order, and
-//! behaves like a node's host with `restore = "replay"`: whenever its state may be wrong before a
-//! call, it is restored from its process's log. A replica that reports the answers of a faulty
-//! instance is not Byzantine, so no replica is accused for what its instance does.
+//! An instance is the key-value service with its own state. As in a node, an [`InstanceTracker`]
+//! decides when it is restored from its process's log. A replica that reports the answers of a
+//! faulty instance is not Byzantine, so no replica is accused for what its instance does.
 
-use crate::{
-    checks::model::Tolerance,
-    faults::plan::Plan,
-    world::{cluster::Cluster, rng::Rng},
+mod faults;
+mod log;
+
+pub use faults::{InstanceFault, InstanceHealth, Instances};
+pub(crate) use log::ProcessLog;
+
+use crate::world::rng::Rng;
+use quorate_replica::instance::{
+    CallFailure, CallLog as _, FIRST_INDEX, InstanceTracker, ReplayOrigin,
 };
-use quorate_proof::{ChainRules, Entry};
-use quorate_replica::{execute, was_called};
-use quorate_service::{Context, Kv, Service, State};
-use quorate_types::{
-    Call, Digest, FaultModel, Index, LogItem, ReplicaId, Request, Response, Slot, Time, UnixMillis,
-};
-use serde::{Deserialize, Serialize};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use quorate_service::State;
+use quorate_types::{Call, Index, Response, Slot, Time};
+use std::time::Duration;
 
 /// The longest time that a call takes, in milliseconds.
 const CALL_MS_MAX: u64 = 20;
@@ -34,178 +30,8 @@ const REPLAY_TIME: Duration = Duration::from_micros(100);
 /// The longest phase, in slots.
 const PHASE_SLOTS_MAX: u64 = 6;
 
-/// How a faulty instance behaves.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum InstanceFault {
-    /// It gives random answers.
-    Lies,
-    /// It appends `/a` to its answers, as other instances may do too.
-    SpeaksA,
-    /// It appends `/b` to its answers, as other instances may do too.
-    SpeaksB,
-    /// It never answers.
-    Silent,
-    /// It alternates between slow, silent and healthy phases.
-    ByTurns,
-    /// It sometimes crashes in the middle of a slot.
-    Dies,
-    /// It sometimes loses its state without reporting that.
-    Forgets,
-    /// It sometimes gives an answer that is too long, or that no proof can cover.
-    Unfit,
-}
-
-impl InstanceFault {
-    /// All faults.
-    pub const ALL: [Self; 8] = [
-        Self::Lies,
-        Self::SpeaksA,
-        Self::SpeaksB,
-        Self::Silent,
-        Self::ByTurns,
-        Self::Dies,
-        Self::Forgets,
-        Self::Unfit,
-    ];
-
-    /// Returns the name under which occurrences are counted.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Lies => "copy-lies",
-            Self::SpeaksA => "copy-speaks-a",
-            Self::SpeaksB => "copy-speaks-b",
-            Self::Silent => "copy-silent",
-            Self::ByTurns => "copy-pauses",
-            Self::Dies => "copy-dies",
-            Self::Forgets => "copy-forgets",
-            Self::Unfit => "copy-unfit",
-        }
-    }
-
-    /// Returns whether two instances with this fault can give the same wrong answer.
-    fn can_agree_on_wrong_answer(self) -> bool {
-        matches!(self, Self::SpeaksA | Self::SpeaksB | Self::Forgets | Self::Unfit)
-    }
-}
-
-/// The service instances of a plan.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(deny_unknown_fields)]
-pub struct Instances {
-    /// The faulty instances, by replica.
-    #[serde(rename = "habits", default, with = "crate::faults::plain")]
-    pub faults: BTreeMap<ReplicaId, InstanceFault>,
-}
-
-impl Instances {
-    /// Draws the faults of `n` instances. In four seeds of five, only faulty replicas have faulty
-    /// instances. In the other seeds any replica may, and sometimes two groups answer differently.
-    #[must_use]
-    pub fn draw(rng: &mut Rng, n: u16, faulty: &BTreeSet<ReplicaId>) -> Self {
-        let (within, pairs) = (rng.permille(800), rng.permille(300));
-        let mut instances = Self::default();
-        for replica in (0..n).map(ReplicaId) {
-            let fault = rng.pick(&InstanceFault::ALL).copied().unwrap_or(InstanceFault::Lies);
-            let chosen = rng.permille(if within { 700 } else { 450 });
-            if !within && pairs {
-                let variant = if replica.0 % 2 == 0 {
-                    InstanceFault::SpeaksA
-                } else {
-                    InstanceFault::SpeaksB
-                };
-                instances.faults.insert(replica, variant);
-            } else if chosen && (!within || faulty.contains(&replica)) {
-                instances.faults.insert(replica, fault);
-            }
-        }
-        instances
-    }
-}
-
-/// Tracks which instances may be faulty, for the checks that assume at most f of them.
-#[derive(Clone, Debug, Default)]
-pub struct InstanceHealth {
-    n: u16,
-    /// The replicas in each site, and how many of them may be faulty.
-    site_size: u16,
-    f: usize,
-    /// With trusted counters, one faulty instance and one late report prevent agreement.
-    has_small_quorum: bool,
-    faults: BTreeMap<ReplicaId, InstanceFault>,
-    faulty: BTreeSet<ReplicaId>,
-    /// The instances that could not be restored because a disk was unreadable.
-    unrestored: BTreeSet<ReplicaId>,
-}
-
-impl InstanceHealth {
-    /// Returns the initial health of a plan. A faulty replica's outcome reports are unreliable,
-    /// whatever its instance does.
-    #[must_use]
-    pub fn of(plan: &Plan) -> Self {
-        let faults = plan.instances.iter().flat_map(|instances| instances.faults.clone()).collect();
-        let faulty = plan.roles.faulty.iter().chain(plan.roles.byzantine.keys());
-        let faulty = faulty.chain(&plan.roles.twins).copied().collect();
-        let n = plan.sites.map_or(plan.layout().members(), |_| plan.n);
-        let site_size = n / plan.sites.map_or(1, |sites| sites.count.max(1));
-        // A change of members may shrink such a committee.
-        let has_small_quorum = usize::from(plan.n) <= 3 * plan.faults_max()
-            || plan.engine.fault_model() == FaultModel::Hybrid && !plan.changes.is_empty();
-        Self {
-            n,
-            site_size,
-            has_small_quorum,
-            f: plan.faults_max(),
-            faults,
-            faulty,
-            unrestored: BTreeSet::new(),
-        }
-    }
-
-    /// Records that an instance could not be restored.
-    pub fn mark_unrestored(&mut self, owner: ReplicaId) {
-        self.unrestored.insert(owner);
-    }
-
-    /// Returns whether a replica's answers are unreliable.
-    #[must_use]
-    pub fn is_bad(&self, owner: ReplicaId) -> bool {
-        self.faults.contains_key(&owner)
-            || self.faulty.contains(&owner)
-            || self.unrestored.contains(&owner)
-    }
-
-    /// Returns which answers the checks must tolerate with this many faulty instances.
-    #[must_use]
-    pub fn tolerance(&self) -> Tolerance {
-        let f = self.f;
-        let all: Vec<_> = (0..self.n).map(ReplicaId).collect();
-        // These are the counts in each site, from the highest down.
-        let counts = |test: &dyn Fn(&ReplicaId) -> bool| {
-            let sites = all.chunks(self.site_size.max(1).into());
-            let mut counts: Vec<_> =
-                sites.map(|site| site.iter().filter(|it| test(it)).count()).collect();
-            counts.sort_unstable_by(|a, b| b.cmp(a));
-            counts
-        };
-        let bad = counts(&|it| self.is_bad(*it)).first().copied().unwrap_or(0);
-        let shares = |fault: &InstanceFault| fault.can_agree_on_wrong_answer();
-        let wrong =
-            |it: &ReplicaId| self.faulty.contains(it) || self.faults.get(it).is_some_and(shares);
-        // A wrong answer needs a majority of sites.
-        let wrong = counts(&wrong);
-        let wrong = wrong.get(wrong.len() / 2).copied().unwrap_or(0);
-
-        Tolerance {
-            no_agreement: bad > f || self.has_small_quorum && bad > 0,
-            wrong_answers: wrong > f,
-        }
-    }
-}
-
 /// The result of passing a slot's calls to an instance.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct CallResult {
     /// One response or `None` per call.
     pub answers: Vec<Option<Response>>,
@@ -215,17 +41,9 @@ pub struct CallResult {
     pub injected: Vec<&'static str>,
     /// Whether the entries before the calls could not be read.
     pub restore_failed: bool,
-}
-
-/// The result of reading one index of the log.
-#[derive(Debug)]
-pub enum LogLookup {
-    /// The item.
-    Item(Box<LogItem>),
-    /// The log ends before the index.
-    PastEnd,
-    /// The disk could not be read.
-    Unreadable,
+    /// Whether the instance began the slot with the state that the log implies, if that was
+    /// checked.
+    pub had_implied_state: Option<bool>,
 }
 
 /// The current phase of an instance with [`InstanceFault::ByTurns`].
@@ -234,7 +52,7 @@ enum Phase {
     #[default]
     Healthy,
     Slow,
-    Silent,
+    Silent(CallFailure),
 }
 
 /// The instance beside one machine.
@@ -242,27 +60,27 @@ pub struct SimulatedInstance {
     fault: Option<InstanceFault>,
     rng: Rng,
     state: State,
-    /// The entry that it expects next.
-    next: Index,
-    /// Whether it has the correct state before that entry.
-    in_sync: bool,
-    /// The last slot that it executed, while the outcome is unknown.
-    pending_slot: Option<Slot>,
+    tracker: InstanceTracker,
+    /// The latest agreed slot, and whether the instance kept up. The tracker learns of it with the
+    /// next call, when the log has that slot.
+    agreed: Option<(Slot, bool)>,
+    /// The state that the log implies before an entry. Only the check uses it.
+    implied: (State, Index),
     busy_until: Time,
     phase: (Phase, u64),
 }
 
 impl SimulatedInstance {
-    /// Creates an instance that has not started yet.
+    /// Creates an instance in its initial state.
     #[must_use]
     pub fn new(fault: Option<InstanceFault>, rng: Rng) -> Self {
         Self {
             fault,
             rng,
             state: State::new(),
-            next: Index(1),
-            in_sync: false,
-            pending_slot: None,
+            tracker: InstanceTracker::new(true),
+            agreed: None,
+            implied: (State::new(), FIRST_INDEX),
             busy_until: Time::default(),
             phase: (Phase::Healthy, 0),
         }
@@ -270,71 +88,99 @@ impl SimulatedInstance {
 
     /// Marks the state as unknown, because the replica's process has restarted.
     pub fn begin_incarnation(&mut self) {
-        (self.in_sync, self.pending_slot) = (false, None);
+        (self.tracker, self.agreed) = (InstanceTracker::new(true), None);
+        self.tracker.mark_lost();
         self.busy_until = Time::default();
     }
 
-    /// Applies a slot's outcome, if the current process passed that slot to this instance.
+    /// Takes a slot's outcome.
     pub fn agreed(&mut self, slot: Slot, kept_up: &[bool]) {
-        if self.pending_slot == Some(slot) {
-            self.pending_slot = None;
-            self.in_sync &= kept_up.iter().all(|kept| *kept);
-        }
+        self.agreed = Some((slot, kept_up.iter().all(|kept| *kept)));
     }
 
     /// Executes a slot's calls, after replaying the log entries before them.
-    pub fn call(
+    pub(crate) fn call(
         &mut self,
-        cluster: &Cluster,
         now: Time,
         slot: Slot,
         calls: &[Call],
-        log: impl Fn(Index) -> LogLookup,
+        log: &ProcessLog,
     ) -> CallResult {
-        // If the previous slot's outcome is unknown, it may differ from this instance's answers.
-        self.in_sync &= self.pending_slot.is_none();
-        self.pending_slot = Some(slot);
-        let mut result = CallResult {
-            answers: Vec::new(),
-            at: now.max(self.busy_until),
-            injected: vec![],
-            restore_failed: false,
-        };
-        let mut down = self.advance_phase(&mut result);
-        if !down && !self.catch_up(cluster, calls, &mut result, log) {
-            (down, result.restore_failed) = (true, true);
+        let mut result = CallResult { at: now.max(self.busy_until), ..CallResult::default() };
+        if let Some((slot, kept_up)) = self.agreed.take() {
+            self.tracker.on_agreed(slot, kept_up, log);
         }
-        if self.decides_to(InstanceFault::Forgets, 150, &mut result) {
-            self.state = State::new();
-        }
-        let dies = self.decides_to(InstanceFault::Dies, 150, &mut result);
-        let dies_at = if dies { self.rng.below(calls.len() as u64) } else { u64::MAX };
-        for (position, call) in (0..).zip(calls) {
-            let slow = self.phase.0 == Phase::Slow;
-            let ms = self.rng.range(1, if slow { SLOW_MS_MAX } else { CALL_MS_MAX });
-            result.at = result.at.plus(Duration::from_millis(ms));
-            if down {
-                result.answers.push(None);
-                continue;
+        self.tracker.check_served(log);
+        let silence = self.advance_phase(&mut result);
+        if let Some(first) = calls.first() {
+            match self.catch_up(first.index, silence, log, &mut result) {
+                Err(failure) => self.tracker.fail(failure),
+                Ok(()) if self.tracker.waits_for_others(first.time, log) => {
+                    result.injected.push("copy-held-back")
+                }
+                Ok(()) => {
+                    result.had_implied_state = self.has_implied_state(first.index, log);
+                    self.serve(slot, calls, silence, log, &mut result);
+                }
             }
-            let answer = self.execute(cluster, call.time, call.index, call.seed, &call.request);
-            self.next = call.index.next();
-            // It crashes after executing the call, but before answering.
-            down = position >= dies_at;
-            let answer = self.apply_fault(answer, cluster, &mut result);
-            result.answers.push(Some(answer).filter(|_| !down));
         }
-        // An instance that gave no answer may or may not have executed the call.
-        self.in_sync &= !down;
+        self.tracker.check_invariants();
+        result.answers.resize(calls.len(), None);
+        let ms_max = if self.phase.0 == Phase::Slow { SLOW_MS_MAX } else { CALL_MS_MAX };
+        let ms = calls.iter().map(|_| self.rng.range(1, ms_max)).sum();
+        result.at = result.at.plus(Duration::from_millis(ms));
         self.busy_until = result.at;
         result
     }
 
-    /// Advances the phase by one slot, and returns whether the instance is silent in this slot.
-    fn advance_phase(&mut self, result: &mut CallResult) -> bool {
+    fn serve(
+        &mut self,
+        slot: Slot,
+        calls: &[Call],
+        silence: Option<CallFailure>,
+        log: &ProcessLog,
+        result: &mut CallResult,
+    ) {
+        if self.decides_to(InstanceFault::Forgets, 150, result) {
+            self.state = State::new();
+        }
+        let dies = self.decides_to(InstanceFault::Dies, 150, result);
+        let dies_at = dies.then(|| self.rng.below(calls.len() as u64));
+        let mut served = self.tracker.begin_slot(slot, calls);
+        for (position, call) in (0..).zip(calls) {
+            if self.tracker.has_passed(call.index) {
+                break;
+            }
+            // It crashes after executing the call, but before answering.
+            let answer = silence.is_none().then(|| log.execute(call, &mut self.state));
+            if let Some(answer) = answer.filter(|_| dies_at != Some(position)) {
+                let answer = self.apply_fault(answer, log.rules.body_max, result);
+                self.tracker.mark_executed();
+                self.tracker.on_answer(&mut served, call, answer.clone());
+                result.answers.push(Some(answer));
+            } else if self.tracker.on_no_answer(
+                &mut served,
+                call,
+                silence.unwrap_or(CallFailure::Other),
+            ) {
+                result.answers.push(None);
+            } else {
+                break;
+            }
+        }
+        self.tracker.end_slot(served);
+    }
+
+    /// Advances the phase by one slot, and returns how its calls fail if the instance is silent.
+    fn advance_phase(&mut self, result: &mut CallResult) -> Option<CallFailure> {
         if self.fault == Some(InstanceFault::ByTurns) {
             if self.phase.1 == 0 {
-                let phases = [Phase::Healthy, Phase::Slow, Phase::Silent];
+                let phases = [
+                    Phase::Healthy,
+                    Phase::Slow,
+                    Phase::Silent(CallFailure::Late),
+                    Phase::Silent(CallFailure::Unsent),
+                ];
                 let phase = self.rng.pick(&phases).copied().unwrap_or_default();
                 self.phase = (phase, self.rng.range(1, PHASE_SLOTS_MAX));
             }
@@ -343,7 +189,12 @@ impl SimulatedInstance {
                 result.injected.push(InstanceFault::ByTurns.name());
             }
         }
-        self.phase.0 == Phase::Silent || self.decides_to(InstanceFault::Silent, 1_000, result)
+        match self.phase.0 {
+            Phase::Silent(failure) => Some(failure),
+            _ => {
+                self.decides_to(InstanceFault::Silent, 1_000, result).then_some(CallFailure::Unsent)
+            }
+        }
     }
 
     fn decides_to(&mut self, fault: InstanceFault, permille: u64, result: &mut CallResult) -> bool {
@@ -352,56 +203,57 @@ impl SimulatedInstance {
         occurs
     }
 
-    /// Replays the log up to the first call. Returns `false` if the log is unreadable.
+    /// Restores the instance if it is lost, and replays the log up to the first call.
     fn catch_up(
         &mut self,
-        cluster: &Cluster,
-        calls: &[Call],
+        first: Index,
+        silence: Option<CallFailure>,
+        log: &ProcessLog,
         result: &mut CallResult,
-        log: impl Fn(Index) -> LogLookup,
-    ) -> bool {
-        let Some(first) = calls.first().map(|call| call.index) else { return true };
-        if !self.in_sync || self.next > first {
+    ) -> Result<(), CallFailure> {
+        if !self.tracker.is_lost() && !self.tracker.lags_behind(first, log) {
+            return Ok(());
+        }
+        silence.map_or(Ok(()), Err)?;
+        if self.tracker.is_lost() {
             result.injected.push("copy-restored");
-            (self.state, self.next) = (State::new(), Index(1));
+            (self.state, self.implied) = (State::new(), (State::new(), FIRST_INDEX));
+            self.tracker.on_restored(ReplayOrigin::Reset, FIRST_INDEX);
         }
-        self.in_sync = false;
-        while self.next < first {
-            let LogItem { entry, exchange, .. } = match log(self.next) {
-                LogLookup::Item(item) => *item,
-                // The remaining entries belong to the same slot, and no instance executes them.
-                LogLookup::PastEnd => break,
-                LogLookup::Unreadable => return false,
-            };
-            let Ok(Entry { index, time, .. }) = Entry::parse(&entry) else { return false };
-            if let Some(exchange) = exchange.filter(|it| was_called(ChainRules::NEWEST, it)) {
-                let seed = execute::seed(&cluster.chain, index, &exchange.request);
-                self.execute(cluster, time, index, seed, &exchange.request);
+        let mut duration = Duration::ZERO;
+        while self.tracker.lags_behind(first, log) {
+            let was_call = log.replay(self.tracker.next(), &mut self.state);
+            result.restore_failed = was_call.is_none();
+            if was_call.ok_or(CallFailure::Other)? {
+                self.tracker.mark_executed();
             }
-            self.next = self.next.next();
-            result.at = result.at.plus(REPLAY_TIME);
+            self.tracker.pass(self.tracker.next());
+            duration += REPLAY_TIME;
         }
-        (self.next, self.in_sync) = (first, true);
-        true
+        self.tracker.on_caught_up(duration);
+        result.at = result.at.plus(duration);
+        Ok(())
     }
 
-    fn execute(
-        &mut self,
-        cluster: &Cluster,
-        time: UnixMillis,
-        index: Index,
-        seed: Digest,
-        request: &Request,
-    ) -> Response {
-        let authority = cluster.domain.authority();
-        Kv.handle(&mut Context::new(time, index, seed, authority, &mut self.state), request)
+    /// Compares the state with a replay of the log that ignores the tracker. No tracker can know
+    /// that an instance has forgotten its state.
+    fn has_implied_state(&mut self, first: Index, log: &ProcessLog) -> Option<bool> {
+        if self.fault == Some(InstanceFault::Forgets) {
+            return None;
+        }
+        let (state, next) = &mut self.implied;
+        while *next < first.min(log.end()) {
+            log.replay(*next, state)?;
+            *next = next.next();
+        }
+        Some(state.iter().eq(self.state.iter()))
     }
 
     /// Alters an answer according to the instance's fault.
     fn apply_fault(
         &mut self,
         answer: Response,
-        cluster: &Cluster,
+        body_max: usize,
         result: &mut CallResult,
     ) -> Response {
         if self.decides_to(InstanceFault::Lies, 700, result) {
@@ -417,7 +269,7 @@ impl SimulatedInstance {
         if self.decides_to(InstanceFault::Unfit, 300, result) {
             return match self.rng.permille(500) {
                 true => {
-                    let body = vec![b'x'; cluster.limits.body_max + 1];
+                    let body = vec![b'x'; body_max + 1];
                     Response::new(200).with_body("text/plain", body)
                 }
                 false => Response::new(200).with_field("etag", "\"\u{e9}\""),

@@ -4,22 +4,17 @@ use crate::{
     checks::violation::Check,
     world::{
         Event, World,
-        instance::{LogLookup, SimulatedInstance},
+        instance::{ProcessLog, SimulatedInstance},
         machine::Input,
         machine_id::MachineId,
         process::{Process, ReadCalls},
     },
 };
-use quorate_ledger::{LogReader, MemoryDisk};
 use quorate_replica::Comparison;
 use quorate_types::{Call, Index, ReplicaId, Slot};
 
-fn look_up(log: &LogReader<MemoryDisk>, index: Index) -> LogLookup {
-    match log.item(index).ok().flatten() {
-        Some(item) => LogLookup::Item(Box::new(item)),
-        None if index.0 >= log.size() => LogLookup::PastEnd,
-        None => LogLookup::Unreadable,
-    }
+fn log_of(process: &Process) -> ProcessLog {
+    ProcessLog { reader: process.log(), rules: process.replica().config().into() }
 }
 
 impl World {
@@ -29,10 +24,19 @@ impl World {
         let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) else {
             return;
         };
-        let (log, incarnation) = (process.log(), machine.incarnation);
-        let result = instance.call(&self.cluster, self.now, slot, calls, |at| look_up(&log, at));
+        let (log, incarnation) = (log_of(process), machine.incarnation);
+        let result = instance.call(self.now, slot, calls, &log);
         for name in result.injected {
             self.outcome.count_injected(name);
+        }
+        match result.had_implied_state.filter(|_| self.is_correct(id)) {
+            Some(true) => self.outcome.count_checked("copies-in-step"),
+            Some(false) => {
+                let reason =
+                    format!("{}'s instance begins slot {slot} in a wrong state", self.name(id));
+                self.fail(Check::Instances.broken(reason));
+            }
+            None => {}
         }
         if result.restore_failed {
             self.outcome.count_injected("copy-unfed");
@@ -46,12 +50,11 @@ impl World {
     /// Answers reads from a new instance that replays the log. Slots go on in the meantime.
     pub(crate) fn call_read_instance(&mut self, id: MachineId, batch: ReadCalls) {
         let machine = &self.machines[id.position()];
-        let Some(log) = machine.process.as_ref().map(Process::log) else { return };
+        let Some(log) = machine.process.as_ref().map(log_of) else { return };
         let numbered = batch.calls.into_iter().zip(batch.size..);
         let calls: Vec<_> = numbered.map(|(call, at)| Call { index: Index(at), ..call }).collect();
         let mut instance = SimulatedInstance::new(None, self.rng.fork());
-        let result =
-            instance.call(&self.cluster, self.now, Slot(0), &calls, |at| look_up(&log, at));
+        let result = instance.call(self.now, Slot(0), &calls, &log);
         let input = Input::ReadsAnswered { id: batch.id, answers: result.answers };
         self.schedule(result.at, Event::Input { id, incarnation: machine.incarnation, input });
         self.outcome.count_checked("reads-at-instances");

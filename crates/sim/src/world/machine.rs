@@ -139,13 +139,14 @@ impl Machine {
         self.later_counters = later_counters(cluster, number, self.later_counters.len());
     }
 
-    /// Discards everything left from the previous process, before a new one starts.
-    pub(crate) fn begin_incarnation(&mut self) {
+    /// Discards everything left from the previous process, before a new one starts. The instance
+    /// outlives a change of members without a restart.
+    pub(crate) fn begin_incarnation(&mut self, is_restart: bool) {
         self.incarnation += 1;
         self.armed.clear();
         self.waiting.clear();
         self.is_busy = false;
-        if let Some(instance) = &mut self.instance {
+        if is_restart && let Some(instance) = &mut self.instance {
             instance.begin_incarnation();
         }
         if let Some(cpu) = &mut self.cpu {

@@ -38,7 +38,9 @@ fn faulty_instances_stop_nothing_and_no_wrong_answer_is_certified() {
     for name in faults.iter().chain(&behaviours).chain(&["copy-restored"]) {
         assert!(sum.injected.contains_key(name), "no seed injected {name}: {:?}", sum.injected);
     }
-    for name in ["copies-that-agree", "copies-that-differ", "copies-that-are-silent"] {
+    for name in
+        ["copies-in-step", "copies-that-agree", "copies-that-differ", "copies-that-are-silent"]
+    {
         assert!(sum.checked.contains_key(name), "{name}: {:?}", sum.checked);
     }
     assert!(sum.accusations.contains_key("double-report"), "{:?}", sum.accusations);

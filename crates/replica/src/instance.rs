@@ -1,0 +1,336 @@
+//! Decides whether a service instance has the state that the log implies.
+//!
+//! The driver makes the calls, and tells an [`InstanceTracker`] what came of them. An instance
+//! whose state is unknown is *lost*. It serves nothing until the driver has restored it.
+
+mod holdback;
+
+use crate::{ExecutionRules, differing_answer, was_called};
+use holdback::Holdback;
+use quorate_types::{
+    Call, Exchange, Index, Request, Response, Slot, UnixMillis,
+    bug::{Bug, seeded},
+};
+use std::time::Duration;
+
+/// The index of the first request. Entry 0 names the policy.
+pub const FIRST_INDEX: Index = Index(1);
+
+/// The log with which an instance's answers are compared.
+pub trait CallLog {
+    /// The rules by which the replicas turn answers into entries.
+    fn rules(&self) -> &ExecutionRules;
+    /// The index after the last entry.
+    fn end(&self) -> Index;
+    /// Returns an entry's exchange, if it has one that can be read.
+    fn exchange(&self, index: Index) -> Option<Exchange>;
+}
+
+/// The state from which an instance replays requests of the log.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ReplayOrigin {
+    /// Its current state: it only missed the requests.
+    Lagging,
+    /// Its snapshot.
+    Snapshot,
+    /// The initial state, or the files that its program had at a checkpoint or a deployment.
+    Reset,
+}
+
+/// Why a call has no answer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CallFailure {
+    /// The instance could not be reached, so it has not received the request.
+    Unsent,
+    /// The call timed out, but the instance is still responsive.
+    Late,
+    /// Anything else.
+    Other,
+}
+
+/// Why a comparison with the log has left the instance lost.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Mismatch {
+    /// The replicas agreed on an answer, and the instance gave another one or none.
+    Differs,
+    /// The instance executed a request that counts as not executed.
+    ExecutedAlone,
+}
+
+/// A slot that the instance executes, with its answers.
+#[derive(Debug)]
+pub struct ServedSlot {
+    slot: Slot,
+    /// The instance's answers. There may be fewer than `calls`.
+    answers: Vec<(Index, Response)>,
+    /// The number of calls that need an answer.
+    calls: usize,
+    /// The position after the slot's last call.
+    end: Index,
+}
+
+/// What a replica knows about the state of its instance.
+#[derive(Debug)]
+pub struct InstanceTracker {
+    /// With a layer 2, every request moves the clock, so even a read changes the state.
+    reads_are_harmless: bool,
+    next: Index,
+    /// The origin to assume for the next replay. After a start on an empty log, the replay of
+    /// fetched requests counts as a restore, and gets the same checks.
+    replay_origin: ReplayOrigin,
+    has_executed: bool,
+    is_lost: bool,
+    /// The last slot that the instance executed, until its answers are known to be the agreed ones.
+    served: Option<ServedSlot>,
+    holdback: Holdback,
+}
+
+impl InstanceTracker {
+    /// Tracks an instance in its initial state.
+    #[must_use]
+    pub fn new(reads_are_harmless: bool) -> Self {
+        Self {
+            reads_are_harmless,
+            next: FIRST_INDEX,
+            replay_origin: ReplayOrigin::Lagging,
+            has_executed: false,
+            is_lost: false,
+            served: None,
+            holdback: Holdback::default(),
+        }
+    }
+
+    /// The instance has executed everything before this position, unless it is lost.
+    #[must_use]
+    pub fn next(&self) -> Index {
+        self.next
+    }
+
+    /// Whether the instance's state is unknown, so that it must be restored.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
+    /// Whether the instance may have executed anything since its reset.
+    #[must_use]
+    pub fn has_executed(&self) -> bool {
+        self.has_executed
+    }
+
+    /// Whether the instance is in step, and everything that it executed is agreed and in the log.
+    #[must_use]
+    pub fn is_settled(&self, log: &impl CallLog) -> bool {
+        !self.is_lost && self.served.is_none() && self.next <= log.end()
+    }
+
+    /// Whether the instance has missed requests before a call at this position. No instance
+    /// executes the entries between the log's end and the first call of a slot.
+    #[must_use]
+    pub fn lags_behind(&self, index: Index, log: &impl CallLog) -> bool {
+        self.next < index.min(log.end())
+    }
+
+    /// # Panics
+    /// If a lost instance has served, or if one has answered beyond its position.
+    pub fn check_invariants(&self) {
+        let Some(served) = &self.served else { return };
+        assert!(!self.is_lost, "a lost instance serves nothing");
+        assert!(served.answers.len() <= served.calls, "a call has at most one answer");
+        assert!(
+            served.answers.iter().all(|(index, _)| *index < self.next),
+            "answered calls are passed"
+        );
+    }
+
+    // --- losses and restores -------------------------------------------------------------------
+
+    /// Marks the instance's state as unknown.
+    pub fn mark_lost(&mut self) {
+        self.discard_state();
+        self.holdback.restart_wait();
+    }
+
+    /// Gives the state up on purpose, for a checkpoint or a new version of the program.
+    pub fn discard_state(&mut self) {
+        (self.is_lost, self.served) = (true, None);
+    }
+
+    /// Handles a failed call or a failed attempt to catch up.
+    pub fn fail(&mut self, failure: CallFailure) {
+        // An unreachable instance that has executed nothing is still in its initial state.
+        if self.is_lost || self.has_executed || failure != CallFailure::Unsent {
+            self.mark_lost();
+        }
+    }
+
+    /// Notes that a lost instance now has the state before `next`.
+    pub fn on_restored(&mut self, origin: ReplayOrigin, next: Index) {
+        (self.is_lost, self.next, self.replay_origin) = (false, next, origin);
+        self.has_executed = origin == ReplayOrigin::Snapshot;
+    }
+
+    /// Notes that a replay begins, and returns the state from which it does.
+    pub fn begin_replay(&mut self) -> ReplayOrigin {
+        self.served = None;
+        self.replay_origin
+    }
+
+    /// Notes that the replay after a restore has matched the log.
+    pub fn on_restore_matched(&mut self) {
+        if self.has_executed {
+            self.replay_origin = ReplayOrigin::Lagging;
+        }
+    }
+
+    /// Notes how long the instance took to catch up.
+    pub fn on_caught_up(&mut self, duration: Duration) {
+        self.holdback.cover_restore(duration);
+    }
+
+    /// Notes that the instance may have executed a request.
+    pub fn mark_executed(&mut self) {
+        self.has_executed = true;
+    }
+
+    /// Moves past an entry that the instance has executed, or need not execute.
+    ///
+    /// # Panics
+    /// If it has passed that entry before.
+    pub fn pass(&mut self, index: Index) {
+        assert!(!self.has_passed(index), "the position goes back only in a restore");
+        self.next = index.next();
+    }
+
+    /// Whether the instance is beyond an entry, so that it must not get a call for it.
+    #[must_use]
+    pub fn has_passed(&self, index: Index) -> bool {
+        index < self.next
+    }
+
+    // --- a slot's calls ------------------------------------------------------------------------
+
+    /// Returns whether the instance must skip a request with this agreed time, because it recently
+    /// executed one that too few other instances answered.
+    pub fn waits_for_others(&mut self, time: UnixMillis, log: &impl CallLog) -> bool {
+        self.holdback.must_wait(time) && !is_last_answered(log)
+    }
+
+    /// Begins a slot, whose calls the driver then makes in order.
+    ///
+    /// # Panics
+    /// If the instance is lost.
+    #[must_use]
+    pub fn begin_slot(&self, slot: Slot, calls: &[Call]) -> ServedSlot {
+        assert!(!self.is_lost, "a lost instance serves nothing");
+        let end = calls.last().map_or(self.next, |call| call.index.next());
+        ServedSlot { slot, answers: Vec::new(), calls: calls.len(), end }
+    }
+
+    /// Takes the answer to one of the slot's calls.
+    pub fn on_answer(&mut self, served: &mut ServedSlot, call: &Call, answer: Response) {
+        served.answers.push((call.index, answer));
+        self.pass(call.index);
+    }
+
+    /// Handles a call without an answer. Returns whether the slot's later calls may follow.
+    pub fn on_no_answer(
+        &mut self,
+        served: &mut ServedSlot,
+        call: &Call,
+        failure: CallFailure,
+    ) -> bool {
+        if !self.is_harmless(call, failure) {
+            self.fail(failure);
+            return false;
+        }
+        served.calls -= 1;
+        self.pass(call.index);
+        true
+    }
+
+    /// Whether the instance has the same state with and without an unanswered call.
+    #[must_use]
+    pub fn is_harmless(&self, call: &Call, failure: CallFailure) -> bool {
+        failure == CallFailure::Late
+            && (self.changes_nothing(&call.request) || seeded(Bug::UnansweredWriteHarmless))
+    }
+
+    /// Ends a slot, and keeps its answers until the agreed ones are known.
+    pub fn end_slot(&mut self, served: ServedSlot) {
+        if !self.is_lost && !served.answers.is_empty() {
+            self.replay_origin = ReplayOrigin::Lagging;
+            self.served = Some(served);
+        }
+    }
+
+    // --- a slot's outcome ----------------------------------------------------------------------
+
+    /// Whether the instance has executed this slot, and its answers are still unchecked.
+    #[must_use]
+    pub fn awaits(&self, slot: Slot) -> bool {
+        self.served.as_ref().is_some_and(|served| served.slot == slot)
+    }
+
+    /// Whether the log holds the slot whose answers are still unchecked.
+    #[must_use]
+    pub fn is_served_slot_logged(&self, log: &impl CallLog) -> bool {
+        self.served.as_ref().is_some_and(|served| served.end <= log.end())
+    }
+
+    /// Handles the agreement on a slot. `kept_up` is whether the instance gave the agreed answers
+    /// in time. If not, they may have been correct but late, so they are compared with the log.
+    pub fn on_agreed(&mut self, slot: Slot, kept_up: bool, log: &impl CallLog) -> Option<Mismatch> {
+        if !self.awaits(slot) {
+            return None;
+        }
+        if !kept_up && !seeded(Bug::LateAnswerUncompared) {
+            return self.check_served(log);
+        }
+        self.holdback.reset();
+        self.served = None;
+        None
+    }
+
+    /// Compares the instance's last answers with the log, once. This is also needed if the replica
+    /// fetched the slot from its peers, because [`Self::on_agreed`] is not called then.
+    pub fn check_served(&mut self, log: &impl CallLog) -> Option<Mismatch> {
+        let ServedSlot { answers, calls, .. } = self.served.take()?;
+        let mismatch = match answers.len() < calls {
+            true => Mismatch::Differs,
+            false => {
+                answers.into_iter().find_map(|(index, answer)| self.compare(index, answer, log))?
+            }
+        };
+        if mismatch == Mismatch::ExecutedAlone {
+            self.holdback.back_off();
+        }
+        self.mark_lost();
+        Some(mismatch)
+    }
+
+    fn compare(&self, index: Index, answer: Response, log: &impl CallLog) -> Option<Mismatch> {
+        let Some(logged) = log.exchange(index) else { return Some(Mismatch::Differs) };
+        differing_answer(log.rules(), answer, &logged)?;
+        if was_called(log.rules().version, &logged) {
+            return Some(Mismatch::Differs);
+        }
+        (!self.changes_nothing(&logged.request)).then_some(Mismatch::ExecutedAlone)
+    }
+
+    fn changes_nothing(&self, request: &Request) -> bool {
+        self.reads_are_harmless && is_read_only(request)
+    }
+}
+
+/// Returns whether enough instances executed the last request of the log.
+fn is_last_answered(log: &impl CallLog) -> bool {
+    let last = log.end().0.checked_sub(1).and_then(|last| log.exchange(Index(last)));
+    last.is_some_and(|it| was_called(log.rules().version, &it))
+}
+
+/// Returns whether a request changes nothing, according to its method (RFC 9110, 9.2.1).
+#[must_use]
+pub fn is_read_only(request: &Request) -> bool {
+    matches!(request.method.as_str(), "GET" | "HEAD")
+}
