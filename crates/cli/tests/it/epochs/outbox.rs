@@ -77,6 +77,8 @@ fn calls_reach_only_agreed_destinations_with_a_proof_and_credentials() {
     assert_eq!(user.line(&format!("curl {kv}/a")).json(), "tea");
 
     members.wait_for_epoch(1);
+    // Growing would not help, so this refusal comes before that of too few members.
+    members.operate(0, "propose split --by path:/shops/{tenant}").fails(2, "outbox-unsupported");
     members.kill(3);
     // Without all instances, an outcome follows each poll. That must not cause the next poll.
     result_of(&members, "ledger");

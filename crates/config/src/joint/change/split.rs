@@ -99,6 +99,7 @@ impl Split {
 }
 
 fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
+    check_no_outbox(config)?;
     match config.policies().group() {
         GroupId::ORDER => Err(refused("the ordering group cannot split")),
         _ if quorate_proof::aggregate::has_keys(config.policy()) => {
@@ -112,6 +113,11 @@ fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
             ))
         }),
     }
+}
+
+fn check_no_outbox(config: &Config) -> Result<(), ConfigError> {
+    let reason = "a group with an outbox cannot split: both halves would run each of its jobs";
+    config.destinations().map_or(Ok(()), |_| Err(outbox::unsupported(reason)))
 }
 
 fn check_sizes(config: &Config, sizes: [usize; 2]) -> Result<(), ConfigError> {
@@ -152,11 +158,7 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     if keys(halves) != keys(std::slice::from_ref(config)) {
         return Err(refused("a split must keep all members, and add none"));
     }
-    if halves.iter().chain([config]).any(|it| it.destinations().is_some()) {
-        return Err(outbox::unsupported(
-            "a group with an outbox cannot split: both halves would run each of its jobs",
-        ));
-    }
+    halves.iter().chain([config]).try_for_each(check_no_outbox)?;
     halves.iter().try_for_each(check_covered)?;
     match halves.iter().find(|it| !enough_stay(config.policy(), it.policy())) {
         Some(half) => Err(too_small(format!(
