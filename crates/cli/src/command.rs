@@ -106,7 +106,7 @@ pub(crate) enum Command {
     /// Simulate a cluster in virtual time, with faults chosen by a seed
     #[command(subcommand)]
     Sim(sim::SimCommand),
-    /// Show the order of all groups' blocks, or compute a safe size for groups
+    /// Plan a split, assign nodes to groups, compute their size, or show their blocks' order
     #[command(subcommand)]
     Groups(groups::GroupsCommand),
     /// Show, pin or forget the trusted policy of a gateway

@@ -265,7 +265,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          SIGTERM, and was killed. Its files are discarded: it replays from its last good state, \
          and gets twice the time. If it never exits, `quorate status` shows the setting \
          `keep_killed`, which keeps the files and loses what it had not saved. A version without \
-         the rule `folder` gets 5 s, and always loses that.";
+         folder preservation gets 5 s, and always loses that.";
     "layer2-unconfirmed":
         "The replicas' instances confirmed none of this sequencer's last answers, so it is not \
          ready, and yields to its standby. Either its program or its files differ from theirs, or \
@@ -278,7 +278,7 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          and sequencers. Then each operator runs `quorate deploy --edition 1` with the command \
          line and the files. Afterwards, replace the keys and tokens that such scripts drew.";
     "program-old-folder-rules":
-        "This version of the program lacks the rule `folder`. So each checkpoint and deployment \
+        "This version of the program lacks folder preservation. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \
          links. Upgrade all replicas and sequencers. Then each operator runs `quorate deploy \
          --agree folder` with the command line and the files.";

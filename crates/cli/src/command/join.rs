@@ -26,8 +26,9 @@ const POLL_PERIOD: Duration = Duration::from_millis(500);
     quorate start --config replica/quorate.toml\n\n\
     The policy may be that of any epoch. In a folder that has a quorate.toml, the command only\n\
     updates policy.txt and joining.txt.\n\n\
-    For a program, pass --files and --run of its first version. Its rules come from the cluster.\n\
-    Supply later versions with `quorate deploy` when `quorate status` asks for them.")]
+    For a program, pass --files and --run of its first version. Its runtime profile comes from\n\
+    the cluster. Supply later versions with `quorate deploy` when `quorate status` asks.")]
+#[command(mut_arg("policy", |it| it.help("The policy to trust [default: $QUORATE_POLICY]")))]
 pub(crate) struct Join {
     /// The gateway of a member that stays, in the same group
     url: String,

@@ -38,7 +38,7 @@ pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
     /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
     pub run: Option<String>,
-    /// The rules of the program's first version: `folder` lets [checkpoints change
+    /// The runtime profile of the program's first version: `folder` lets [checkpoints change
     /// nothing](../operate/programs.md#checkpoints), and `contained` stores linked folders with the
     /// version. The mechanisms of `--agree`, `edition-N` and `own-port-N` give instances [equal
     /// surroundings](../guide/determinism.md). Fixed; `deploy --agree` sets those of later ones.
