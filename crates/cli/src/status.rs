@@ -2,51 +2,12 @@
 
 use crate::{Failure, http};
 use quorate_client::{Authorities, Endpoint};
-use quorate_gateway::{DeploymentStatus, LaneSummary, Layer2Status, SequencerStatus, Status};
-use serde::{Deserialize, de::DeserializeOwned};
+use quorate_gateway::{
+    DeploymentStatus, LaneSummary, Layer2Status, SequencerReport, SequencerStatus, Status,
+};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::fmt::Write as _;
-
-/// A sequencer's status. Earlier releases lack the members that have defaults.
-#[derive(Debug, Deserialize)]
-pub(crate) struct SequencerReport {
-    pub(crate) sequencer: String,
-    pub(crate) origin: String,
-    pub(crate) role: String,
-    pub(crate) paired: bool,
-    pub(crate) soft: u64,
-    #[serde(rename = "final")]
-    pub(crate) settled: u64,
-    #[serde(default)]
-    pub(crate) unposted_bytes: u64,
-    #[serde(default)]
-    pub(crate) oldest_pending_ms: u64,
-    pub(crate) replicas_linked: Option<u64>,
-    pub(crate) replicas: Option<u64>,
-    pub(crate) instance: Option<SequencerInstance>,
-    pub(crate) difference: Option<SequencerDifference>,
-    pub(crate) version: Option<String>,
-}
-
-/// The status of a sequencer's program.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct SequencerInstance {
-    pub(crate) state: String,
-    pub(crate) next: Option<u64>,
-    pub(crate) version: Option<String>,
-    pub(crate) code: Option<String>,
-    pub(crate) reason: Option<String>,
-    /// Whether the replicas have decided on a version that has not begun here.
-    pub(crate) deployment_pending: bool,
-    pub(crate) rules: Option<quorate_gateway::ProgramRules>,
-}
-
-/// The difference between a sequencer's replay and the log.
-#[derive(Debug, Deserialize)]
-pub(crate) struct SequencerDifference {
-    pub(crate) reason: String,
-}
 
 /// Fetches a replica's status from its gateway or its operations listener.
 pub(crate) async fn fetch(

@@ -62,17 +62,15 @@ pub mod relay;
 mod response;
 pub mod sequenced;
 mod server;
+pub mod status;
 pub mod tls;
 mod ui;
 mod well_known;
 
 pub use admission::CLIENT_HOST;
 pub use backend::{
-    AcceptedVersion, AnswerStatus, Backend, DeploymentStatus, DestinationStatus, DifferenceStatus,
-    DivergentReplica, GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status,
-    LogStatus, NewAcceptance, NewVersion, OutboxStatus, PeerStatus, ProgramRules, ProgramWarning,
-    RecordedAcceptance, Resource, ResourceBody, SandboxGap, SandboxStatus, SequencerStatus,
-    SiteStatus, StagedVersion, Status, TimedResponse, Timing,
+    Backend, NewAcceptance, NewVersion, RecordedAcceptance, Resource, ResourceBody, StagedVersion,
+    TimedResponse, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;
@@ -88,5 +86,11 @@ pub use operations::{
 };
 pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
+pub use status::{
+    AcceptedVersion, AnswerStatus, DeploymentStatus, DestinationStatus, DifferenceStatus,
+    DivergentReplica, GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status,
+    LogStatus, OutboxStatus, PeerStatus, ProgramRules, ProgramWarning, SandboxGap, SandboxStatus,
+    SequencerDifference, SequencerInstance, SequencerReport, SequencerStatus, SiteStatus, Status,
+};
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

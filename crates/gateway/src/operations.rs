@@ -12,9 +12,9 @@ mod sequencer;
 pub use sequencer::{SequencerOperations, serve_sequencer_operations};
 
 use crate::{
+    Status,
     backend::{
         NewAcceptance, NewVersion, RecordedAcceptance, Resource, ResourceBody, StagedVersion,
-        Status,
     },
     codes,
     connection::{BoxFuture, Connection, Responder},

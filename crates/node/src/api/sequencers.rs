@@ -4,9 +4,8 @@
 use crate::tasks;
 use quorate_client::{Authorities, Client, Options, Url};
 use quorate_config::Config;
-use quorate_gateway::{Layer2Status, SequencerStatus};
+use quorate_gateway::{Layer2Status, SequencerReport, SequencerStatus};
 use quorate_system::{locked, metrics::Exposition};
-use serde::Deserialize;
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -20,21 +19,6 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while no leader has a standby, which changes quickly at a start or a takeover.
 const UNPAIRED_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The response of a sequencer's `status` route.
-#[derive(Deserialize)]
-struct SequencerPage {
-    role: String,
-    #[serde(rename = "epoch")]
-    term: u64,
-    paired: bool,
-    soft: u64,
-    #[serde(rename = "final")]
-    settled: u64,
-    #[serde(default)]
-    unposted_bytes: u64,
-    oldest_pending_ms: u64,
-}
 
 /// Holds the last status that the sequencers reported.
 #[derive(Debug, Default)]
@@ -80,7 +64,7 @@ impl SequencerPoller {
         client: Client,
         at: usize,
         url: String,
-        pages: Arc<Mutex<Vec<Result<SequencerPage, String>>>>,
+        pages: Arc<Mutex<Vec<Result<SequencerReport, String>>>>,
     ) {
         loop {
             let page = fetch_page(&client, &url).await;
@@ -95,7 +79,7 @@ impl SequencerPoller {
 }
 
 /// Returns the page, or the reason why there is none, such as a certificate that is not trusted.
-async fn fetch_page(client: &Client, url: &str) -> Result<SequencerPage, String> {
+async fn fetch_page(client: &Client, url: &str) -> Result<SequencerReport, String> {
     let endpoint = Url::parse(url).map_err(|error| error.to_string())?.endpoint;
     let fetched = timeout(FETCH_TIMEOUT, client.fetch(&endpoint, "status")).await;
     let answer = fetched.map_err(|_| "no answer in time")?.map_err(|error| error.to_string())?;
@@ -104,7 +88,7 @@ async fn fetch_page(client: &Client, url: &str) -> Result<SequencerPage, String>
 }
 
 /// Takes the figures from the leader's page. Without a leader, the previous figures stay.
-fn merge_pages(previous: &Layer2Status, pages: &[Result<SequencerPage, String>]) -> Layer2Status {
+fn merge_pages(previous: &Layer2Status, pages: &[Result<SequencerReport, String>]) -> Layer2Status {
     let sequencers = previous.sequencers.iter().zip(pages);
     let sequencers = sequencers.map(|(sequencer, page)| {
         let role = page.as_ref().ok().map(|page| page.role.clone());
@@ -112,7 +96,7 @@ fn merge_pages(previous: &Layer2Status, pages: &[Result<SequencerPage, String>])
     });
     let sequencers: Vec<_> = sequencers.collect();
     let leading = sequencers.iter().zip(pages).filter_map(|(sequencer, page)| {
-        let page = page.as_ref().ok().filter(|page| page.role == "leading")?;
+        let page = page.as_ref().ok().filter(|page| page.is_leading())?;
         Some((sequencer.name.clone(), page))
     });
     // Two sequencers may claim to lead for a moment. The one with the later term is right.
@@ -151,10 +135,19 @@ pub(crate) fn write_metrics(sequencers: Option<&Arc<SequencerPoller>>, metrics: 
 mod tests {
     use super::*;
 
-    fn page(role: &str, term: u64, soft: u64) -> Result<SequencerPage, String> {
+    fn page(role: &str, term: u64, soft: u64) -> Result<SequencerReport, String> {
         let (paired, settled, unposted_bytes, oldest_pending_ms) = (true, soft - 1, 512, 40);
         let role = role.to_owned();
-        Ok(SequencerPage { role, term, paired, soft, settled, unposted_bytes, oldest_pending_ms })
+        Ok(SequencerReport {
+            role,
+            term,
+            paired,
+            soft,
+            settled,
+            unposted_bytes,
+            oldest_pending_ms,
+            ..SequencerReport::default()
+        })
     }
 
     #[test]

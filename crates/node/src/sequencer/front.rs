@@ -111,13 +111,13 @@ impl Front {
 
     async fn status_page(&self) -> Result<SequencerPage, Refusal> {
         let (origin, status) = (self.policy.origin_text(), self.status().await?);
-        let mut body = report::status(&self.name, origin, self.replicas().n(), &status);
-        body["members_epoch"] = self.policies().epoch().0.into();
-        if let Some((versions, instance)) = self.versions.as_ref().zip(status.sequencer.instance) {
-            body["instance"]["rules"] =
-                serde_json::json!(versions.status(instance.version, self.policy.is_development()));
+        let epoch = self.policies().epoch().0;
+        let mut report = report::status(&self.name, origin, epoch, self.replicas().n(), &status);
+        if let Some((versions, instance)) = self.versions.as_ref().zip(report.instance.as_mut()) {
+            let version = status.sequencer.instance.and_then(|it| it.version);
+            instance.rules = Some(versions.status(version, self.policy.is_development()));
         }
-        Ok(page(200, JSON, body.to_string()))
+        Ok(page(200, JSON, json!(report).to_string()))
     }
 
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {

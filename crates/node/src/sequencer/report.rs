@@ -2,17 +2,17 @@
 
 use super::events::NodeStatus;
 use crate::status::disk_use::DiskBytes;
+use quorate_gateway::{SequencerDifference, SequencerInstance, SequencerReport};
 use quorate_host::DEPLOY_MISSING;
 use quorate_rollup::sequencer::{InstanceStatus, Role, SequencerStatus};
 use quorate_system::metrics::Exposition;
 use quorate_types::Committee;
-use serde_json::{Value, json};
 
 pub(super) fn role_name(role: Role) -> &'static str {
     match role {
         Role::Looking(_) => "starting",
         Role::Claiming => "taking over",
-        Role::Leading => "leading",
+        Role::Leading => SequencerReport::LEADING,
         Role::Following => "standby",
         Role::Spare => "spare",
         Role::Broken => "broken: the quorum computed something else",
@@ -20,50 +20,57 @@ pub(super) fn role_name(role: Role) -> &'static str {
 }
 
 /// Returns the body of the page `status`.
-pub(super) fn status(name: &str, origin: &str, replicas: usize, node: &NodeStatus) -> Value {
+pub(super) fn status(
+    name: &str,
+    origin: &str,
+    members_epoch: u64,
+    replicas: usize,
+    node: &NodeStatus,
+) -> SequencerReport {
     let status = &node.sequencer;
-    let mut body = json!({
-        "sequencer": name,
-        "origin": origin,
-        "role": role_name(status.role),
-        "epoch": status.term,
-        "leader": status.leader,
-        "paired": status.paired,
-        "soft": status.soft,
-        "final": status.settled,
-        "unposted_bytes": status.unposted_bytes,
-        "oldest_pending_ms": status.age_ms,
-        "layer_version": status.version,
-        "replicas_linked": node.replicas_linked,
-        "replicas": replicas,
-        "checkpoint": status.checkpoint,
-        "records_kept": status.records_kept,
-        "installs": status.installs,
-        "version": env!("CARGO_PKG_VERSION"),
-    });
-    if let Some(it) = &status.difference {
-        body["difference"] =
-            json!({ "place": it.position, "entry": it.entry.0, "reason": it.reason() });
+    SequencerReport {
+        sequencer: name.to_owned(),
+        origin: origin.to_owned(),
+        role: role_name(status.role).to_owned(),
+        term: status.term,
+        members_epoch,
+        leader: status.leader,
+        paired: status.paired,
+        soft: status.soft,
+        settled: status.settled,
+        unposted_bytes: status.unposted_bytes,
+        oldest_pending_ms: status.age_ms,
+        layer_version: Some(status.version),
+        replicas_linked: Some(node.replicas_linked as u64),
+        replicas: Some(replicas as u64),
+        checkpoint: Some(status.checkpoint),
+        records_kept: Some(status.records_kept),
+        installs: Some(status.installs),
+        instance: status.instance.as_ref().map(|it| instance(it, status.difference.is_some())),
+        difference: status.difference.as_ref().map(|it| SequencerDifference {
+            position: it.position,
+            entry: it.entry.0,
+            reason: it.reason(),
+        }),
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
     }
-    if let Some(InstanceStatus {
-        is_in_step, next, version, problem, is_deployment_pending, ..
-    }) = &status.instance
-    {
-        let state = match (is_in_step, &status.difference) {
-            (true, _) => "in-step",
-            (false, None) => "restoring",
-            (false, Some(_)) => "stopped",
-        };
-        body["instance"] = json!({
-            "state": state,
-            "next": next,
-            "version": version.map(|version| version.to_string()),
-            "code": problem.as_ref().map(|problem| problem.code),
-            "reason": problem.as_ref().map(|problem| &problem.reason),
-            "deployment_pending": is_deployment_pending,
-        });
+}
+
+fn instance(status: &InstanceStatus, differs: bool) -> SequencerInstance {
+    let state = match (status.is_in_step, differs) {
+        (true, _) => "in-step",
+        (false, false) => "restoring",
+        (false, true) => "stopped",
+    };
+    SequencerInstance {
+        state: state.to_owned(),
+        next: status.next,
+        version: status.version.map(|version| version.to_string()),
+        code: status.problem.as_ref().map(|problem| problem.code.to_owned()),
+        reason: status.problem.as_ref().map(|problem| problem.reason.clone()),
+        deployment_pending: status.is_deployment_pending,
+        rules: None,
     }
-    body
 }
 
 /// Returns the body of the page `metrics`.

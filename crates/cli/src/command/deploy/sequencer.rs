@@ -7,11 +7,13 @@ use crate::{
     Console, Failure,
     arguments::parse_url,
     operations::{listener, post},
-    status::{self, SequencerInstance, SequencerReport},
+    status,
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::SequencerConfig;
-use quorate_gateway::{NewVersion, SequencerStatus, StagedVersion};
+use quorate_gateway::{
+    NewVersion, SequencerInstance, SequencerReport, SequencerStatus, StagedVersion,
+};
 use quorate_host::{DEPLOY_MISSING, program::Preamble};
 use quorate_node::sign_version_with;
 use serde_json::json;

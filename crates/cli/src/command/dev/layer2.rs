@@ -8,6 +8,7 @@ use super::{
 use crate::{Console, Failure, keys::key_failure};
 use quorate_config::SequencerFile;
 use quorate_crypto::{Role, SecretKey};
+use quorate_gateway::SequencerReport;
 use quorate_system::{Child, Restart};
 use serde::Serialize;
 use serde_json::json;
@@ -131,14 +132,14 @@ impl Layer2Arguments {
 
 /// A sequencer's part of the `ready` output.
 #[derive(Debug, Serialize)]
-pub(super) struct SequencerReport {
+pub(super) struct StartedSequencer {
     name: &'static str,
     pub(super) gateway: String,
     pub(super) pid: u32,
 }
 
 /// Returns the `sequencers` line, or an empty string if there are none.
-pub(super) fn describe(sequencers: &[SequencerReport]) -> String {
+pub(super) fn describe(sequencers: &[StartedSequencer]) -> String {
     if sequencers.is_empty() {
         return String::new();
     }
@@ -156,7 +157,8 @@ pub(super) async fn wait_until_ready(sequencers: &[LocalSequencer]) {
 async fn is_ready(sequencers: &[LocalSequencer]) -> bool {
     for sequencer in sequencers {
         let status = fetch_json(sequencer.gateway, "/.well-known/quorate/status").await;
-        if status.is_some_and(|it| it["role"] == "leading" && it["paired"] == true) {
+        let report = status.and_then(|it| serde_json::from_value::<SequencerReport>(it).ok());
+        if report.is_some_and(|it| it.is_leading() && it.paired) {
             return true;
         }
     }
@@ -203,8 +205,8 @@ impl<'a> SequencerProcesses<'a> {
         Child::terminate(&mut self.children, STOP_TIMEOUT).await;
     }
 
-    pub(super) fn reports(&self) -> Vec<SequencerReport> {
-        let report = |(sequencer, child): (&LocalSequencer, &Child)| SequencerReport {
+    pub(super) fn reports(&self) -> Vec<StartedSequencer> {
+        let report = |(sequencer, child): (&LocalSequencer, &Child)| StartedSequencer {
             name: sequencer.name,
             gateway: format!("http://{}", sequencer.gateway),
             pid: child.pid().unwrap_or(0),

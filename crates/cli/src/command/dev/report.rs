@@ -31,7 +31,7 @@ impl ReadyReport {
         folder: &StateFolder,
         policy: &Path,
         replicas: &[(&Replica, u32)],
-        sequencers: &[layer2::SequencerReport],
+        sequencers: &[layer2::StartedSequencer],
     ) -> Self {
         let (serving, ordering) = replicas.split_at(
             replicas.partition_point(|it| it.0.config.policy().ordering_part().is_none()),

@@ -1,6 +1,6 @@
 //! The text of `quorate status` for a sequencer.
 
-use crate::status::{SequencerInstance, SequencerReport};
+use quorate_gateway::{SequencerInstance, SequencerReport};
 
 pub(super) fn text(report: &SequencerReport) -> String {
     let SequencerReport { soft, settled, unposted_bytes, oldest_pending_ms, .. } = report;
