@@ -11,6 +11,7 @@ use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
 };
 use quorate_host::program::Readiness;
+use quorate_protocol::EngineKind;
 use std::path::{Path, PathBuf};
 
 /// The help of `--engine`, without the default.
@@ -175,6 +176,11 @@ pub(crate) fn service_for(program: &Program, requested: Option<String>) -> Resul
         create_service(&service, services).map_err(|error| Failure::usage(error.code(), error))?;
     }
     Ok(service)
+}
+
+/// Returns the engine that `--engine` names.
+pub(crate) fn engine(name: &str) -> Result<EngineKind, Failure> {
+    quorate_config::engine_named(name).map_err(|error| failure(&error.into()))
 }
 
 /// Turns an error in creating a cluster into a failure with the right exit code.

@@ -2,15 +2,12 @@
 
 use crate::Failure;
 use quorate_gateway::{SiteStatus, Status};
-use quorate_types::{Committee, FaultModel};
+use quorate_proof::Trust;
+use quorate_types::Committee;
 
 /// Returns the committee, unless this build does not know its kind.
 pub(crate) fn committee(status: &Status) -> Option<Committee> {
-    let model = match status.fault_model.as_str() {
-        "bft" => FaultModel::Bft,
-        "hybrid" | "ring" => FaultModel::Hybrid,
-        _ => return None,
-    };
+    let model = Trust::from_name(&status.fault_model)?.fault_model();
     let committee = Committee::new(status.replicas, model).ok()?;
     match u16::try_from(status.sites.len()).ok()? {
         0 => Some(committee),

@@ -8,11 +8,11 @@ use crate::Failure;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Assurance;
 use quorate_proof::{
-    Origin, Policy, ReceivedResponse, SentRequest, Verdict, VerifyError, digest_value,
+    Policy, ReceivedResponse, SentRequest, Trust, Verdict, VerifyError, digest_value,
     receipt::{FinalVerdict, ReceiptError, SoftVerdict},
 };
 use quorate_system::clock::since_epoch;
-use quorate_types::{FaultModel, UnixMillis};
+use quorate_types::UnixMillis;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(crate) struct VerdictReport {
     state: String,
     head: Head,
     origin: String,
-    /// `hybrid` if the proof also relies on trusted counters.
+    /// `hybrid` if the proof also relies on trusted counters, and `ring` if on an ordering group.
     #[serde(skip_serializing_if = "Option::is_none")]
     fault_model: Option<&'static str>,
     development: bool,
@@ -49,6 +49,11 @@ pub(crate) struct VerdictReport {
 struct Head {
     size: u64,
     root: String,
+}
+
+/// Names what a proof relies on besides its quorum.
+fn fault_model(origin: &str) -> Option<&'static str> {
+    Trust::of_origin(origin).filter(|it| *it != Trust::Quorum).map(Trust::name)
 }
 
 fn verdict_text(first_use: bool, fresh: bool) -> &'static str {
@@ -78,11 +83,7 @@ impl VerdictReport {
             state: digest_value(&facts.state),
             head: Head { size: verdict.head.size, root: STANDARD.encode(verdict.head.root.0) },
             origin: origin.to_owned(),
-            fault_model: Origin::parse(origin)
-                .map(|origin| origin.model)
-                .ok()
-                .filter(|model| *model == FaultModel::Hybrid)
-                .map(FaultModel::as_str),
+            fault_model: fault_model(origin),
             development: verdict.development,
             elapsed_ms: None,
             position: None,
@@ -100,7 +101,10 @@ impl VerdictReport {
         let Self { verdict, signers, replicas, index, .. } = self;
         let elapsed = self.elapsed_ms.map_or_else(String::new, |ms| format!(", {ms:.1} ms"));
         let development = if self.development { " (development keys)" } else { "" };
-        let counters = self.fault_model.map_or("", |_| " with trusted counters");
+        let counters = match Trust::of_origin(&self.origin) {
+            Some(Trust::Counters) => " with trusted counters",
+            _ => "",
+        };
         format!(
             "{verdict}: {signers} of {replicas} replicas{counters}, entry {index}{elapsed}\
              {development}"
@@ -357,5 +361,17 @@ mod tests {
         assert!(failure(&sent).contains("`user-agent`"));
         sent.path += "/other";
         assert_eq!(failure(&sent), ReceiptError::Other.to_string());
+    }
+
+    #[test]
+    fn a_verdict_names_what_it_trusts_besides_the_quorum() {
+        for (end, model) in
+            [("bft", None), ("bft/g0", None), ("hybrid", Some("hybrid")), ("ring/g0", Some("ring"))]
+        {
+            let origin = format!("shop.example/quorate/0123456789abcdef/{end}");
+            let report = VerdictReport::new(&verdict(true, false), &origin, false);
+            assert_eq!(serde_json::json!(report)["fault_model"].as_str(), model);
+            assert_eq!(report.line().contains("with trusted counters"), end == "hybrid");
+        }
     }
 }

@@ -14,14 +14,8 @@
 //! Entry 0 of the log holds the policy's hash, so the rules cannot change later.
 
 use quorate_gateway::AnswerStatus;
-use quorate_proof::{Coverage, passing};
+use quorate_proof::{CommentKind, Coverage, passing};
 use std::{collections::BTreeSet, fmt};
-
-/// The prefix of a rule's line, in every version.
-const LINE_PREFIX: &str = "# quorate-answers/";
-
-/// The version that this build knows.
-const VERSION: &str = "1";
 
 const CANONICAL_JSON_RULE: &str = "not-covered json-spelling";
 const VOLATILE_PREFIX: &str = "not-covered field ";
@@ -79,11 +73,10 @@ impl AnswerRules {
     /// header into a difference, or hide a real one.
     pub fn from_policy(text: &str) -> Result<Self, AnswerRulesError> {
         let mut rules = Self::default();
-        for (number, line) in (1..).zip(text.lines()) {
-            let Some(rest) = line.strip_prefix(LINE_PREFIX) else { continue };
+        for comment in CommentKind::ANSWERS.find(text) {
+            let number = comment.number;
             let unknown = || AnswerRulesError::UnknownRule(number);
-            let rule = rest.strip_prefix(VERSION).and_then(|rest| rest.strip_prefix(' '));
-            if !rules.add_rule(rule.ok_or_else(unknown)?).ok_or_else(unknown)? {
+            if !rules.add_rule(comment.value().ok_or_else(unknown)?).ok_or_else(unknown)? {
                 return Err(AnswerRulesError::DuplicateRule(number));
             }
         }
@@ -137,7 +130,7 @@ impl AnswerRules {
 
     /// Returns the rules as lines for a policy.
     pub fn policy_lines(&self) -> String {
-        self.rule_texts().map(|rule| format!("{LINE_PREFIX}{VERSION} {rule}\n")).collect()
+        self.rule_texts().map(|rule| CommentKind::ANSWERS.line(rule)).collect()
     }
 
     /// Returns the rules in the form that status reports use.

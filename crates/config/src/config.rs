@@ -116,7 +116,7 @@ pub struct ConfigFile {
     /// counters](../operate/trusted-counters.md), 2f+1 replicas suffice: `hybster` and `dqhybster`,
     /// or `linear-hybster` and `destiny`, which send votes through a collector. `cometbft` runs
     /// beside each replica, 100 ports above `listen.replica`. `steward` divides the replicas into
-    /// [sites](../operate/sites.md). Fixed.
+    /// [sites](../operate/sites.md). `ring` has an [ordering group](../operate/ring.md). Fixed.
     #[serde(default = "default_engine")]
     pub engine: String,
     /// `kv`, `cart`, a Rust service in the binary, `program` (see `copy.run`), or the
@@ -357,7 +357,12 @@ fn is_default_rules(rules: &u32) -> bool {
 }
 
 fn default_engine() -> String {
-    "pbft".to_owned()
+    EngineKind::default().name().to_owned()
+}
+
+/// Returns the engine of this name, or an error that lists the known ones.
+pub fn engine_named(name: &str) -> Result<EngineKind, ConfigError> {
+    EngineKind::from_name(name).ok_or_else(|| ConfigError::UnknownEngine(name.to_owned()))
 }
 
 pub(crate) fn default_cors_origins() -> Vec<String> {
@@ -466,9 +471,7 @@ impl Config {
         if file.development && !is_development_name(&file.name) {
             return Err(ConfigError::NotForDevelopment(file.name));
         }
-        let Some(engine) = EngineKind::from_name(&file.engine) else {
-            return Err(ConfigError::UnknownEngine(file.engine));
-        };
+        let engine = engine_named(&file.engine)?;
         let instance = instance::instance_plan(&file, &folder)?;
         if instance.is_none() && !quorate_service::services::is_name(&file.service) {
             let reason = "expected a service's name, or the http://HOST:PORT of an HTTP program";

@@ -125,7 +125,7 @@ pub struct ClusterPlan {
     /// The cluster's folder, which is created if necessary.
     pub dir: PathBuf,
     /// The ordering engine.
-    pub engine: String,
+    pub engine: EngineKind,
     /// The service's name or URL. In a URL, `{i}` is replaced by the replica's id.
     pub service: String,
     /// The program that the replicas run, if any. It overrides `service`.
@@ -166,7 +166,7 @@ impl ClusterPlan {
         Self {
             replicas: 4,
             dir: folder.join("cluster"),
-            engine: "pbft".to_owned(),
+            engine: EngineKind::Pbft,
             service: "kv".to_owned(),
             program: None,
             port: 7400,
@@ -279,8 +279,8 @@ pub fn init_with_layer2(
     plan: &ClusterPlan,
     layer2: &[String],
 ) -> Result<CreatedCluster, InitError> {
-    let groups = plan.groups.place(plan.replicas, &plan.engine)?;
-    let division = Division::new(&plan.groups, groups, &plan.engine)?;
+    let groups = plan.groups.place(plan.replicas, plan.engine)?;
+    let division = Division::new(&plan.groups, groups, plan.engine)?;
     let plan = &plan.as_one_cluster(&division);
     let hosts = check_plan(plan)?;
     check_absent(
@@ -357,7 +357,7 @@ pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), Init
 fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
     plan.check_sites()?;
     // CometBFT needs one more port, above that of the links.
-    let steps = if plan.engine == EngineKind::CometBft.name() { 3 } else { 2 };
+    let steps = if plan.engine == EngineKind::CometBft { 3 } else { 2 };
     let last = u32::from(plan.port) + steps * u32::from(PORT_STEP) + u32::from(plan.replicas);
     if plan.port == 0 || plan.replicas > PORT_STEP || last > 1 << 16 {
         return Err(InitError::Ports { replicas: plan.replicas, port: plan.port });
@@ -433,7 +433,7 @@ pub(crate) fn config_file(
         replica: Some(replica),
         sequencer: None,
         synced: None,
-        engine: plan.engine.clone(),
+        engine: plan.engine.name().to_owned(),
         service: match plan.program {
             Some(_) => config::PROGRAM_SERVICE.to_owned(),
             None => plan.service.replace(REPLICA_PLACEHOLDER, &replica.to_string()),

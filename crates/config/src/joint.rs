@@ -175,7 +175,7 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     let roster = Roster::read(files, since_epoch() + CLOCK_SKEW_MAX)?;
     let keys = plan.dir.join("keys");
     let role = roster.role_of(&plan.dir)?;
-    let division = Division::new(&plan.groups, roster.groups()?, &plan.engine)?;
+    let division = Division::new(&plan.groups, roster.groups()?, plan.engine)?;
     if plan.has_aggregates {
         roster.replicas.iter().try_for_each(|it| it.aggregate_key().map(drop))?;
     }

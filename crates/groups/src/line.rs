@@ -2,12 +2,10 @@
 //! line with a group's vote keys.
 
 use quorate_crypto::{VerifierError, VoteKeys};
-use quorate_proof::{GroupId, Policy};
+use quorate_proof::{CommentKind, GroupId, Policy};
 use quorate_protocol::ring::rules::RingSettings;
 use quorate_types::{Committee, Digest, FaultModel, PublicKey};
 use std::fmt;
-
-const VOTES_PREFIX: &str = "# quorate-votes/1 ";
 
 /// `GROUP POLICY-DIGEST WINDOW TERM-BLOCKS VOTE-KEY..`
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -36,9 +34,6 @@ pub enum RingError {
 }
 
 impl RingLine {
-    /// What precedes the line in a policy.
-    pub const PREFIX: &str = "# quorate-ring/1 ";
-
     /// Reads what `Display` writes, and nothing else.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
@@ -58,7 +53,7 @@ impl RingLine {
     /// # Errors
     /// [`RingError::Line`] if one is malformed, or if the groups do not divide the tenants.
     pub fn all(policy: &Policy) -> Result<Vec<Self>, RingError> {
-        let lines = policy.text().lines().filter_map(|it| it.strip_prefix(Self::PREFIX));
+        let lines = CommentKind::RING.values(policy.text());
         let lines: Option<Vec<_>> = lines.map(Self::parse).collect();
         lines
             .filter(|all| GroupId::is_partition(all.iter().map(|it| it.group)))
@@ -87,14 +82,11 @@ impl fmt::Display for RingLine {
 
 /// The line that a `ring` group's policy has from epoch 1 on. The ordering group reads no config.
 pub fn votes_line(keys: impl IntoIterator<Item = PublicKey>) -> String {
-    format!(
-        "{VOTES_PREFIX}{}\n",
-        Vec::from_iter(keys.into_iter().map(|it| it.to_string())).join(" ")
-    )
+    CommentKind::VOTES.line(Vec::from_iter(keys.into_iter().map(|it| it.to_string())).join(" "))
 }
 
 pub(crate) fn vote_keys(policy: &Policy) -> Option<Vec<PublicKey>> {
-    let keys = policy.text().lines().find_map(|it| it.strip_prefix(VOTES_PREFIX))?;
+    let keys = CommentKind::VOTES.values(policy.text()).next()?;
     keys.split(' ').map(|it| hex(it).map(PublicKey)).collect()
 }
 

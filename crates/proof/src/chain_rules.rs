@@ -9,10 +9,8 @@
 //! A policy without this line uses version 1. The policy's hash is in entry 0 of the log, so a
 //! chain keeps its initial rules.
 
+use crate::CommentKind;
 use thiserror::Error;
-
-/// The start of a rules line, in any version.
-const LINE_PREFIX: &str = "# quorate-rules/";
 
 /// The version of the rules by which a chain admits, executes and logs requests.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -45,7 +43,7 @@ impl ChainRulesError {
 
 /// Returns the versions that a policy names. All parts of a bundle name the same.
 pub(crate) fn versions(text: &str) -> impl Iterator<Item = &str> {
-    crate::policy::bundle::own_lines(text).filter_map(|line| line.strip_prefix(LINE_PREFIX))
+    CommentKind::RULES.own(text)
 }
 
 impl ChainRules {

@@ -9,6 +9,7 @@
 //! - Replicas execute a request without a key although another request has used its salt. Without
 //!   the rules, a primary that orders such a *decoy* first makes them answer 422.
 
+use crate::CommentKind;
 /// The version of a chain's stricter rules.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
@@ -24,8 +25,11 @@ impl Hardening {
     /// Returns the rules that a policy's text names.
     #[must_use]
     pub fn of_policy(text: &str) -> Self {
-        let line = Self::V1.policy_line().trim_end();
-        if text.lines().any(|it| it == line) { Self::V1 } else { Self::None }
+        if CommentKind::HARDENING.find(text).any(|it| it.rest == "1") {
+            Self::V1
+        } else {
+            Self::None
+        }
     }
 
     /// Returns the policy line that names these rules.

@@ -72,6 +72,7 @@ pub mod tenant;
 mod text;
 pub mod tlog_proof;
 pub mod tree;
+pub mod trust;
 pub mod verify;
 
 pub use as_sent::{Tolerance, check_as_sent};
@@ -97,6 +98,7 @@ pub use identity::{Client, client_of, fingerprint};
 pub use key::{KeyError, KeyKind, VerifierKey};
 pub use origin::{GroupOrigin, Origin, OriginError};
 pub use passing::{FieldRules, joined_fields};
+pub use policy::comments::{Comment, CommentKind};
 pub use policy::{Policy, PolicyError, flat_policy, group_policy, sites_policy};
 pub use public_url::PublicUrl;
 pub use read::{ReadKind, ReadQuorum, ReadVerdict, verify_read};
@@ -109,6 +111,7 @@ pub use tenant::{TenantRule, TenantRuleError};
 pub use text::{digest_value, salt_value};
 pub use tlog_proof::{TlogProof, TlogProofError, proof_text};
 pub use tree::{Frontier, empty_root, leaf_hash, node_hash, root_from_path, sha256};
+pub use trust::Trust;
 pub use verify::{
     ReceivedResponse, SentRequest, Verdict, VerifyError, Witnessed, engine_digest, state_digest,
     verify, verify_checkpoint, verify_proof_text, verify_stable,

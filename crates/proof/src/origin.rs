@@ -1,6 +1,6 @@
 //! The origin: the permanent name of a chain's log.
 
-use crate::shard::GroupId;
+use crate::{Trust, shard::GroupId};
 use quorate_types::{Chain, FaultModel};
 use std::fmt;
 use thiserror::Error;
@@ -91,9 +91,9 @@ impl GroupOrigin {
     pub fn parse(text: &str) -> Option<Self> {
         let (rest, group) = text.rsplit_once('/')?;
         let ((start, model), group) = (rest.rsplit_once('/')?, GroupId::parse(group)?);
-        let model = match model {
-            "bft" => FaultModel::Bft,
-            "ring" if group != GroupId::ORDER => FaultModel::Hybrid,
+        let model = match Trust::from_name(model)? {
+            Trust::Quorum => FaultModel::Bft,
+            Trust::OrderingGroup if group != GroupId::ORDER => FaultModel::Hybrid,
             _ => return None,
         };
         Some(Self { base: Origin::parse(&format!("{start}/{}", model.as_str())).ok()?, group })
@@ -103,7 +103,7 @@ impl GroupOrigin {
 impl fmt::Display for GroupOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Origin { name, chain, model } = &self.base;
-        let model = if *model == FaultModel::Bft { "bft" } else { "ring" };
+        let model = Trust::new(*model, true).name();
         write!(f, "{name}/quorate/{chain}/{model}/{}", self.group)
     }
 }

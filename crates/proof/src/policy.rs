@@ -1,6 +1,7 @@
 //! The trust root: one C2SP tlog-policy, with nested groups, or a bundle of such policies.
 
 pub(crate) mod bundle;
+pub mod comments;
 pub(crate) mod read_quorum;
 mod sites;
 

@@ -11,6 +11,7 @@
 //! Gateways bring a request into this form, and replicas refuse any other.
 
 use crate::{
+    CommentKind,
     as_sent::{Tolerance, is_for_gateway},
     client_signature::{complete_components, signer_of},
     passing::{Bindings, FieldRules},
@@ -42,8 +43,11 @@ impl RequestRules {
     /// Returns the rules that a policy's text names.
     #[must_use]
     pub fn of_policy(text: &str) -> Self {
-        let line = Self::V1.policy_line().trim_end();
-        if text.lines().any(|it| it == line) { Self::V1 } else { Self::None }
+        if CommentKind::REQUESTS.find(text).any(|it| it.rest == "1") {
+            Self::V1
+        } else {
+            Self::None
+        }
     }
 
     /// Returns the policy line that names these rules.

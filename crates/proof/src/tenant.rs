@@ -11,6 +11,7 @@
 pub use crate::path::lenient_segments;
 
 use crate::{
+    Comment, CommentKind,
     client_signature::signs_header,
     coverage::REQUEST_FIELDS,
     hardening::Hardening,
@@ -18,12 +19,10 @@ use crate::{
     verify::single_header,
 };
 use quorate_types::{Refusal, Request};
-use std::fmt::Write as _;
+
 use thiserror::Error;
 
 const PLACEHOLDER: &str = "{tenant}";
-const TENANT_LINE: &str = "# quorate-tenant/";
-const SHARED_LINE: &str = "# quorate-shared/";
 
 /// Where a request names its tenant, and which paths need none.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -111,15 +110,14 @@ impl TenantRule {
     /// Reads the rule in a group's policy. The error is the number of an invalid line.
     pub(crate) fn of_policy(text: &str) -> Result<Option<Self>, usize> {
         let (mut source, mut shared, mut shared_at) = (None, Vec::new(), None);
-        for (line, number) in text.lines().zip(1..) {
-            if let Some(rest) = line.strip_prefix(TENANT_LINE) {
-                let words = rest.strip_prefix("1 ").and_then(|it| it.split_once(' '));
+        for comment in Comment::all(text) {
+            let number = comment.number;
+            if comment.is(CommentKind::TENANT) {
+                let words = comment.value().and_then(|it| it.split_once(' '));
                 source =
                     Some(words.and_then(Source::parse).filter(|_| source.is_none()).ok_or(number)?);
-            } else if let Some(rest) = line.strip_prefix(SHARED_LINE) {
-                shared.push(
-                    rest.strip_prefix("1 ").filter(|it| is_route(it)).ok_or(number)?.to_owned(),
-                );
+            } else if comment.is(CommentKind::SHARED) {
+                shared.push(comment.value().filter(|it| is_route(it)).ok_or(number)?.to_owned());
                 shared_at = Some(number);
             }
         }
@@ -132,9 +130,9 @@ impl TenantRule {
     /// Returns the rule's lines in a policy.
     #[must_use]
     pub fn policy_lines(&self) -> String {
-        let mut out = format!("{TENANT_LINE}1 {}\n", self.place());
+        let mut out = CommentKind::TENANT.line(self.place());
         for route in &self.shared {
-            let _ = writeln!(out, "{SHARED_LINE}1 {route}");
+            out += &CommentKind::SHARED.line(route);
         }
         out
     }

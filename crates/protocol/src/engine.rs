@@ -168,6 +168,12 @@ impl EngineKind {
         }
     }
 
+    /// Whether another group orders the requests.
+    #[must_use]
+    pub fn has_ordering_group(self) -> bool {
+        self == Self::Ring
+    }
+
     /// Whether its clusters can be groups.
     #[must_use]
     pub fn has_groups(self) -> bool {

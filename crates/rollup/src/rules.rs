@@ -8,10 +8,7 @@
 //! Verifiers ignore both lines. They are in the policy so that nobody can change them alone.
 
 use crate::layer::VERSION;
-use quorate_proof::Policy;
-
-const VERSION_PREFIX: &str = "# quorate-layer2-rules/";
-const CHECKPOINTS_PREFIX: &str = "# quorate-layer2-checkpoints/1 ";
+use quorate_proof::{CommentKind, Policy};
 
 /// The rules of one chain's layer 2.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -29,18 +26,20 @@ impl LayerRules {
     }
 
     fn parse(text: &str) -> Self {
-        let value = |prefix| text.lines().find_map(|line| line.strip_prefix(prefix));
-        let positions = value(CHECKPOINTS_PREFIX).and_then(|text| text.parse().ok());
+        let version = CommentKind::LAYER2_RULES.find(text).next();
+        let positions =
+            CommentKind::LAYER2_CHECKPOINTS.values(text).next().and_then(|text| text.parse().ok());
         Self {
-            version_max: value(VERSION_PREFIX).and_then(|text| text.parse().ok()),
+            version_max: version.and_then(|it| it.rest.parse().ok()),
             checkpoint_positions: positions.filter(|positions| *positions > 0),
         }
     }
 
     /// Returns the lines for the policy.
     pub fn lines(&self) -> String {
-        let version = self.version_max.map(|it| format!("{VERSION_PREFIX}{it}\n"));
-        let positions = self.checkpoint_positions.map(|it| format!("{CHECKPOINTS_PREFIX}{it}\n"));
+        let version = self.version_max.map(|it| CommentKind::LAYER2_RULES.version_line(it));
+        let positions =
+            self.checkpoint_positions.map(|it| CommentKind::LAYER2_CHECKPOINTS.line(it));
         version.into_iter().chain(positions).collect()
     }
 

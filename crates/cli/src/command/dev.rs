@@ -234,7 +234,7 @@ impl Dev {
         let plan = ClusterPlan {
             replicas: self.replicas.unwrap_or_else(|| self.replicas_min()),
             dir: dir.to_owned(),
-            engine: self.engine.clone().unwrap_or_else(|| "pbft".to_owned()),
+            engine: self.engine.as_deref().map(setup::engine).transpose()?.unwrap_or_default(),
             service: setup::service_for(program, self.service.clone())?,
             program: spec,
             port: self.port.unwrap_or(7400),
@@ -298,7 +298,7 @@ impl Dev {
     fn replicas_min(&self) -> u16 {
         let kind = self.engine.as_deref().and_then(EngineKind::from_name).unwrap_or_default();
         let flat = if kind.fault_model() == FaultModel::Hybrid { 3 } else { 4 };
-        self.sites.plan().replicas_min(kind.name()).unwrap_or(flat)
+        self.sites.plan().replicas_min(kind).unwrap_or(flat)
     }
 
     /// Returns `--service` with this replica's number filled in.

@@ -4,8 +4,8 @@ use crate::{
     Console, Exit, Failure, Program,
     groups::{GroupArguments, print_conditions},
     setup::{
-        AnswerArguments, ENGINE_HELP, OutboxArguments, ProgramArguments, failure, print_tls_advice,
-        service_for,
+        self, AnswerArguments, ENGINE_HELP, OutboxArguments, ProgramArguments, failure,
+        print_tls_advice, service_for,
     },
 };
 use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
@@ -75,15 +75,16 @@ pub(crate) struct Init {
 impl Init {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let service = service_for(program, self.service)?;
+        let engine = setup::engine(&self.engine)?;
         let sites = SitePlan { count: self.sites, round_trip_ms: self.wan_rtt, delay_ms: None };
         let plan = ClusterPlan {
             replicas: self
                 .replicas
-                .or(sites.replicas_min(&self.engine))
-                .unwrap_or(if self.engine == "ring" { 3 } else { 4 }),
+                .or(sites.replicas_min(engine))
+                .unwrap_or(if engine.has_ordering_group() { 3 } else { 4 }),
             sites,
             dir: self.dir,
-            engine: self.engine,
+            engine,
             service,
             program: self.outbox.apply_to(self.program.cluster_spec(None)?),
             port: self.port,

@@ -21,7 +21,7 @@ use quorate_gateway::{
     DeploymentStatus, DivergentReplica, InstanceStatus, Layer2Status, LogStatus, PeerStatus, Status,
 };
 use quorate_host::program::CALLS_UNDETECTED;
-use quorate_types::FaultModel;
+use quorate_proof::Trust;
 use std::fmt::Write as _;
 
 /// The status mentions the agreed time only if it is further ahead of the clock than this.
@@ -67,12 +67,14 @@ fn trust_assumption(status: &Status) -> Option<String> {
         let (f, n) = (committee.site().f(), committee.site().n());
         return Some(format!("that no site has more than {f} faulty of its {n} replicas"));
     }
-    if status.fault_model == "ring" {
-        return Some("that less than a third of the ordering group is faulty".to_owned());
-    }
-    let assumption =
-        "a counter beside each replica, which never certifies two votes with one counter value";
-    (status.fault_model == FaultModel::Hybrid.as_str()).then(|| assumption.to_owned())
+    let assumption = match Trust::from_name(&status.fault_model)? {
+        Trust::OrderingGroup => "that less than a third of the ordering group is faulty",
+        Trust::Counters => {
+            "a counter beside each replica, which never certifies two votes with one counter value"
+        }
+        _ => return None,
+    };
+    Some(assumption.to_owned())
 }
 
 fn engine_text(status: &Status) -> String {

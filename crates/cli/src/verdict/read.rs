@@ -21,6 +21,8 @@ pub(crate) struct ReadReport {
     pub(super) time: u64,
     state: String,
     origin: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fault_model: Option<&'static str>,
     development: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     elapsed_ms: Option<f64>,
@@ -45,6 +47,7 @@ impl ReadReport {
             time: facts.time.0,
             state: digest_value(&facts.state),
             origin: origin.to_owned(),
+            fault_model: super::fault_model(origin),
             development,
             elapsed_ms: None,
         }

@@ -7,10 +7,9 @@ use crate::member::{Member, MemberFile, parse_members};
 use quorate_groups::{draw::Seed, votes_line};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
-    MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree, PublicUrl,
-    Strict, Successor, epochs::LostGroups,
+    CommentKind, MembershipLine, NextEpoch, Policy, PolicyChain, PolicyChainError, PolicyTree,
+    PublicUrl, Strict, Successor, epochs::LostGroups,
 };
-use quorate_protocol::EngineKind;
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Epoch, Index, PublicKey};
 use serde::{Deserialize, Serialize};
@@ -158,7 +157,9 @@ impl Config {
         membership: MembershipConfig,
     ) -> Result<Self, ConfigError> {
         let config = self.with_members(&membership.members, Some(&membership))?;
-        let votes = (self.engine == EngineKind::Ring)
+        let votes = self
+            .engine
+            .has_ordering_group()
             .then(|| votes_line(config.members.iter().map(|it| it.keys.vote)));
         let policy = Policy::parse(
             &(votes.unwrap_or_default()
@@ -229,7 +230,8 @@ impl Config {
         let stored = Some(folder.join(quorate_ledger::policies::FILE)).filter(|it| it.exists());
         let is_chain = |path: &Path| {
             read_text(path).is_ok_and(|it| {
-                PolicyChain::is_chain_text(&it) || it.contains("# quorate-membership/")
+                PolicyChain::is_chain_text(&it)
+                    || CommentKind::MEMBERSHIP.find(&it).next().is_some()
             })
         };
         if stored.is_none() && !given.as_deref().is_some_and(is_chain) {

@@ -1,9 +1,14 @@
 //! Defines and checks `[groups]`, which makes a cluster one of a chain's groups.
 
 use super::{Config, ConfigError, ConfigFile, MembershipConfig, invalid};
-use crate::member::{MemberFile, organisation, parse_url};
+use crate::{
+    config::engine_named,
+    member::{MemberFile, organisation, parse_url},
+};
 use quorate_groups::{RingLine, Rounds};
-use quorate_proof::{ChainRules, GroupId, Policy, PolicyChain, PolicyTree, TenantRule, Tolerance};
+use quorate_proof::{
+    ChainRules, CommentKind, GroupId, Policy, PolicyChain, PolicyTree, TenantRule, Tolerance,
+};
 use quorate_protocol::{EngineKind, ring::rules::RingSettings};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -69,12 +74,14 @@ impl GroupsTable {
         let is_unfit = |name: &str| !Tolerance::default().is_essential(name, "");
         let problems = [
             (
-                !EngineKind::from_name(&file.engine).is_some_and(EngineKind::has_groups),
+                !engine_named(&file.engine)?.has_groups(),
                 "groups need the engine pbft, dqpbft or ring",
             ),
             (
                 orders == self.rings.is_empty()
-                    || orders && (file.service != Rounds::NAME || file.engine != "pbft"),
+                    || orders
+                        && (file.service != Rounds::NAME
+                            || engine_named(&file.engine)? != EngineKind::Pbft),
                 "the group `order` has `rings`, the engine pbft and the service rounds",
             ),
             (
@@ -116,7 +123,7 @@ impl GroupsTable {
                 ));
             }
         }
-        let rings = self.rings.iter().map(|it| format!("{}{it}\n", RingLine::PREFIX));
+        let rings = self.rings.iter().map(|it| CommentKind::RING.line(it));
         Ok((own, rule.map(|it| it.policy_lines()).into_iter().chain(rings).collect()))
     }
 }
@@ -210,7 +217,7 @@ impl Config {
 
     /// Returns the policy of the group that orders this replica's blocks, if another one does.
     pub fn ordering_policy(&self) -> Option<&Policy> {
-        self.pinned_policy().ordering_part().filter(|_| self.engine == EngineKind::Ring)
+        self.pinned_policy().ordering_part().filter(|_| self.engine.has_ordering_group())
     }
 
     /// Checks that the ordering group knows this group as it is configured. With a larger window, a

@@ -1,12 +1,11 @@
 //! Derives the policy from a configuration, and explains how it differs from the chain's.
 
 use super::{Config, ConfigError, ConfigFile, invalid, layer2, read_text, replay_table, sites};
-use crate::{answers::AnswerRules, member::Member};
+use crate::{answers::AnswerRules, config::engine_named, member::Member};
 use quorate_proof::{
     ChainRules, GroupOrigin, Hardening, Origin, Policy, RequestRules, digest_value, flat_policy,
     group_policy, receipt::LayerSeats, sha256, sites_policy,
 };
-use quorate_protocol::EngineKind;
 use quorate_rollup::rules::LayerRules;
 use quorate_types::{Chain, Committee, Digest};
 use std::path::PathBuf;
@@ -149,7 +148,7 @@ pub(super) fn build_policy(
         Some((group, lines)) => {
             lines + &group_policy(&GroupOrigin { base: origin, group }, &keys, committee.quorum())
         }
-        None if file.engine == EngineKind::Ring.name() => {
+        None if engine_named(&file.engine)?.has_ordering_group() => {
             return Err(ConfigError::Groups("the engine ring needs the table [groups]".to_owned()));
         }
         None if committee.has_sites() => {

@@ -5,7 +5,7 @@
 
 use crate::{
     config::{
-        Config, ConfigError, ConfigFile, GroupsTable, OrderingTable, PROGRAM_SERVICE,
+        Config, ConfigError, ConfigFile, GroupsTable, OrderingTable, PROGRAM_SERVICE, engine_named,
         groups::{KV_TENANTS, preferred},
         is_external,
         public_urls::all_urls,
@@ -34,9 +34,9 @@ impl GroupPlan {
     pub(super) fn place(
         &self,
         replicas_each: u16,
-        engine: &str,
+        engine: EngineKind,
     ) -> Result<Vec<GroupId>, ConfigError> {
-        let is_ring = engine == EngineKind::Ring.name();
+        let is_ring = engine.has_ordering_group();
         let Some(count) = self.count.or(is_ring.then_some(1)) else { return Ok(Vec::new()) };
         let reason =
             || ConfigError::Groups(format!("{count} groups: the number must be a power of two"));
@@ -58,10 +58,9 @@ impl<'a> Division<'a> {
     pub(crate) fn new(
         plan: &'a GroupPlan,
         groups: Vec<GroupId>,
-        engine: &str,
+        engine: EngineKind,
     ) -> Result<Self, ConfigError> {
-        let (is_ring, has_order) =
-            (engine == EngineKind::Ring.name(), groups.contains(&GroupId::ORDER));
+        let (is_ring, has_order) = (engine.has_ordering_group(), groups.contains(&GroupId::ORDER));
         let division = Self { plan, groups };
         let names: Vec<_> = division.serving().map(|it| it.to_string()).collect();
         let reason = match names.is_empty() {
@@ -186,7 +185,7 @@ impl<'a> Division<'a> {
             (file.engine, file.service) = (EngineKind::Pbft.name().into(), Rounds::NAME.into());
             // Every member can add to this log, and a full disk here stops all groups.
             file.log.keep_bytes.get_or_insert(1 << 30);
-        } else if file.engine == EngineKind::Ring.name() {
+        } else if engine_named(&file.engine)?.has_ordering_group() {
             file.ordering.window = file.ordering.window.min(RingSettings::WINDOW);
         }
         file.public_urls = all_urls(whole);

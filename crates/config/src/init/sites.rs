@@ -27,29 +27,24 @@ pub struct SitePlan {
 impl SitePlan {
     /// Returns the smallest number of replicas that tolerates one fault in each site, if the
     /// engine or the plan has sites.
-    pub fn replicas_min(&self, engine: &str) -> Option<u16> {
+    pub fn replicas_min(&self, engine: EngineKind) -> Option<u16> {
         self.count_for(engine).map(|sites| sites.saturating_mul(SITE_REPLICAS_MIN))
     }
 
-    fn count_for(&self, engine: &str) -> Option<u16> {
-        (has_sites(engine) || self.delay_ms.is_some()).then(|| self.count.unwrap_or(SITES_DEFAULT))
+    fn count_for(&self, engine: EngineKind) -> Option<u16> {
+        (engine.has_sites() || self.delay_ms.is_some()).then(|| self.count.unwrap_or(SITES_DEFAULT))
     }
-}
-
-fn has_sites(engine: &str) -> bool {
-    EngineKind::from_name(engine).is_some_and(EngineKind::has_sites)
 }
 
 impl ClusterPlan {
     /// Refuses options that the engine would ignore.
     pub(crate) fn check_sites(&self) -> Result<(), ConfigError> {
         let SitePlan { count, round_trip_ms, delay_ms } = self.sites;
-        let reason = match (EngineKind::from_name(&self.engine), self.sites.count_for(&self.engine))
-        {
-            (Some(_), None) if count.is_some() || round_trip_ms.is_some() => {
-                format!("the engine {} has no sites; use --engine steward", self.engine)
+        let reason = match (self.engine, self.sites.count_for(self.engine)) {
+            (_, None) if count.is_some() || round_trip_ms.is_some() => {
+                format!("the engine {} has no sites; use --engine steward", self.engine.name())
             }
-            (Some(EngineKind::CometBft), _) if delay_ms.is_some() => {
+            (EngineKind::CometBft, _) if delay_ms.is_some() => {
                 "CometBFT has its own links, which cannot be delayed".to_owned()
             }
             (_, Some(sites)) if count.is_some() && sites > self.replicas => {
@@ -61,12 +56,12 @@ impl ClusterPlan {
     }
 
     fn site_of(&self, replica: u16) -> Option<usize> {
-        let sites = usize::from(self.sites.count_for(&self.engine)?);
+        let sites = usize::from(self.sites.count_for(self.engine)?);
         (usize::from(replica) * sites).checked_div(self.replicas.into())
     }
 
     pub(super) fn site_name(&self, replica: u16) -> Option<String> {
-        let site = self.site_of(replica).filter(|_| has_sites(&self.engine))?;
+        let site = self.site_of(replica).filter(|_| self.engine.has_sites())?;
         ('a'..='z').nth(site).map(String::from)
     }
 
@@ -78,7 +73,7 @@ impl ClusterPlan {
 
     /// Returns `ordering.view_timeout_ms`, for sites of this size.
     pub(super) fn view_timeout_ms(&self, site_replicas: u16) -> u64 {
-        if self.sites.count_for(&self.engine).is_none() {
+        if self.sites.count_for(self.engine).is_none() {
             return OrderingTable::default().view_timeout_ms;
         }
         let delayed = self.sites.delay_ms.unwrap_or(0).saturating_mul(2);
@@ -97,7 +92,7 @@ mod tests {
     fn create(engine: &str, replicas: u16, sites: SitePlan) -> Result<Config, InitError> {
         let folder = tempfile::tempdir().unwrap();
         let plan = ClusterPlan {
-            engine: engine.into(),
+            engine: crate::engine_named(engine).unwrap(),
             replicas,
             sites,
             ..ClusterPlan::example(folder.path())

@@ -4,6 +4,7 @@ pub(crate) use layer2::SIX;
 
 use super::*;
 use crate::{AnswerRules, init::ProgramSpec};
+use quorate_protocol::EngineKind;
 use std::{collections::BTreeSet, os::unix::fs::PermissionsExt as _};
 
 /// Four organisations, each with its own folder.
@@ -45,7 +46,7 @@ impl Organisations {
         ClusterPlan {
             replicas: 0,
             dir: self.dir(name),
-            engine: "pbft".to_owned(),
+            engine: EngineKind::Pbft,
             service: "kv".to_owned(),
             program: None,
             port: 0,
@@ -110,7 +111,7 @@ fn the_fingerprint_covers_every_setting_and_can_be_read_aloud() {
     for other in [
         ClusterPlan { name: "shop.test".to_owned(), ..plan.clone() },
         ClusterPlan { service: "cart".to_owned(), ..plan.clone() },
-        ClusterPlan { engine: "other".to_owned(), ..plan.clone() },
+        ClusterPlan { engine: EngineKind::DqPbft, ..plan.clone() },
         ClusterPlan { program: Some(program("flask run")), ..plan.clone() },
         ClusterPlan { program: Some(program("flask run --debug")), ..plan.clone() },
         ClusterPlan {
@@ -276,7 +277,7 @@ fn members_are_numbered_site_after_site_whatever_their_names() {
             .unwrap();
     }
     let joined = |name, members: &[&str]| {
-        let plan = ClusterPlan { engine: "steward".into(), ..organisations.plan(name) };
+        let plan = ClusterPlan { engine: EngineKind::Steward, ..organisations.plan(name) };
         join(&plan, &organisations.files(members))
     };
     let error = joined("a", &names[..11]).unwrap_err().to_string();

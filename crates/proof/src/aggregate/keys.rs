@@ -6,7 +6,7 @@
 
 use super::{SIGNATURE_SUITE, Share};
 use crate::{
-    Policy,
+    CommentKind, Policy,
     text::{base64, base64_array},
 };
 use blst::{
@@ -19,7 +19,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-const LINE: &str = "# quorate-aggregate/1 ";
 const POSSESSION_SUITE: &[u8] = b"BLS_POP_BLS12381G1_XMD:SHA-256_SSWU_RO_POP_";
 
 /// A public key with its proof of possession, both compressed and unchecked.
@@ -42,7 +41,7 @@ impl AggregateKey {
     /// Returns the policy's line for the cosigner of this name.
     #[must_use]
     pub fn policy_line(&self, cosigner: &str) -> String {
-        format!("{LINE}{cosigner} {self}\n")
+        CommentKind::AGGREGATE.line(format_args!("{cosigner} {self}"))
     }
 
     /// Whether the key is in its subgroup, is not infinity, and has a valid proof.
@@ -100,7 +99,7 @@ impl fmt::Debug for AggregateSigner {
 /// Whether a policy names any aggregate key.
 #[must_use]
 pub fn has_keys(policy: &Policy) -> bool {
-    policy.text().lines().any(|it| it.starts_with(LINE))
+    CommentKind::AGGREGATE.values(policy.text()).next().is_some()
 }
 
 /// A policy's keys by witness, checked at its first aggregate. Clones of the policy share them.
@@ -123,7 +122,7 @@ impl CheckedKeys {
 
 fn check_all(policy: &Policy) -> Option<Vec<Option<PublicKey>>> {
     let (mut keys, mut seen) = (vec![None; policy.witnesses().len()], BTreeSet::new());
-    for line in policy.text().lines().filter_map(|it| it.strip_prefix(LINE)) {
+    for line in CommentKind::AGGREGATE.values(policy.text()) {
         let (name, key) = line.trim_end().split_once(' ')?;
         let position = policy.witnesses().iter().position(|it| it.name == name)?;
         let key = AggregateKey::parse(key)?;

@@ -2,13 +2,10 @@
 
 use super::{EpochKind, PolicyChainError};
 use crate::{
-    Policy,
-    policy::bundle::own_lines,
+    CommentKind, Policy,
     text::{base64, base64_array, number},
 };
 use quorate_types::{Digest, Epoch, ReplicaId};
-
-const PREFIX: &str = "# quorate-membership/";
 
 /// What a policy says about its place in a chain. The first policy has no such line.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -31,7 +28,7 @@ impl MembershipLine {
     /// # Errors
     /// If the line is repeated, malformed, or has an unknown version or kind.
     pub fn of(policy: &Policy) -> Result<Option<Self>, PolicyChainError> {
-        let mut lines = own_lines(policy.text()).filter_map(|line| line.strip_prefix(PREFIX));
+        let mut lines = CommentKind::MEMBERSHIP.own(policy.text());
         let Some(first) = lines.next() else { return Ok(None) };
         let line = Self::read(first).filter(|_| lines.next().is_none());
         line.map(Some).ok_or(PolicyChainError::Membership)
@@ -50,12 +47,12 @@ impl MembershipLine {
     pub fn text(&self) -> String {
         let (previous, config) = (base64(self.previous.0), base64(self.config.0));
         let exempt: Vec<_> = self.exempt.iter().map(|it| format!(" {it}")).collect();
-        format!(
-            "{PREFIX}1 {} {} {previous} {config}{}\n",
+        CommentKind::MEMBERSHIP.line(format_args!(
+            "{} {} {previous} {config}{}",
             self.epoch,
             self.kind.word(),
             exempt.concat()
-        )
+        ))
     }
 
     fn read(text: &str) -> Option<Self> {

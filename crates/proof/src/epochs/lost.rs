@@ -7,16 +7,13 @@
 
 use super::{EpochProof, PolicyChain, PolicyTree};
 use crate::{
-    GroupId,
+    CommentKind, GroupId,
     text::{base64, base64_array},
 };
 use quorate_types::{
     Digest,
     bug::{Bug, seeded},
 };
-
-const CLOSED: &str = "# quorate-closed/1 ";
-const REPLACED: &str = "# quorate-replaced/1 ";
 
 /// What the ordering group's policy says about lost groups.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -31,25 +28,26 @@ impl LostGroups {
     /// Reads the ordering group's policy. Malformed lines say nothing.
     #[must_use]
     pub fn of(ordering_policy: &str) -> Self {
-        let lines = |prefix| ordering_policy.lines().filter_map(move |it| it.strip_prefix(prefix));
         let group = |name| GroupId::parse(name).filter(|it| *it != GroupId::ORDER);
         let replaced = |line| {
             str::split_once(line, ' ')
                 .and_then(|(name, digest)| Some((group(name)?, Digest(base64_array(digest)?))))
         };
         Self {
-            closed: lines(CLOSED).filter_map(group).collect(),
-            replaced: lines(REPLACED).filter_map(replaced).collect(),
+            closed: CommentKind::CLOSED.values(ordering_policy).filter_map(group).collect(),
+            replaced: CommentKind::REPLACED.values(ordering_policy).filter_map(replaced).collect(),
         }
     }
 
     /// The lines that [`Self::of`] reads.
     #[must_use]
     pub fn policy_lines(&self) -> String {
-        let closed = self.closed.iter().map(|it| format!("{CLOSED}{it}\n"));
+        let closed = self.closed.iter().map(|it| CommentKind::CLOSED.line(it));
         closed
             .chain(
-                self.replaced.iter().map(|it| format!("{REPLACED}{} {}\n", it.0, base64(it.1.0))),
+                self.replaced.iter().map(|it| {
+                    CommentKind::REPLACED.line(format_args!("{} {}", it.0, base64(it.1.0)))
+                }),
             )
             .collect()
     }

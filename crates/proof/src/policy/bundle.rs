@@ -13,6 +13,7 @@
 
 use super::{Member, Parser, Policy, PolicyError};
 use crate::{
+    Trust,
     chain_rules::{self, ChainRules},
     shard::{self, GroupId, Shard},
     verify::SentRequest,
@@ -144,10 +145,13 @@ impl Policy {
     /// The fault model as the origin spells it: `bft`, `hybrid` or `ring`.
     #[must_use]
     pub fn model_name(&self) -> &'static str {
-        match self.origin.model {
-            FaultModel::Hybrid if self.parts().iter().any(|it| it.group.is_some()) => "ring",
-            model => model.as_str(),
-        }
+        self.trust().name()
+    }
+
+    /// What the proofs under this policy rely on.
+    #[must_use]
+    pub fn trust(&self) -> Trust {
+        Trust::new(self.origin.model, self.parts().iter().any(|it| it.group.is_some()))
     }
 
     /// Returns the part with this origin.

@@ -13,11 +13,9 @@
 //! counts, so a client may remove a lost site from the last group.
 
 use super::{Member, Policy, key_lines};
-use crate::origin::Origin;
+use crate::{CommentKind, origin::Origin};
 use quorate_types::PublicKey;
 use std::fmt::Write as _;
-
-const SITES_LINE: &str = "# quorate-sites/1 ";
 
 /// The name of the group of all sites.
 const ALL_SITES: &str = "sites";
@@ -31,7 +29,7 @@ pub fn sites_policy(
     names: &[String],
     threshold: usize,
 ) -> String {
-    let mut out = format!("{SITES_LINE}{}\n{}", names.len(), key_lines(origin, members));
+    let mut out = CommentKind::SITES.line(names.len()) + &key_lines(origin, members);
     for (site, name) in names.iter().enumerate() {
         let size = members.len() / names.len();
         let replicas: Vec<_> = (0..size).map(|it| format!("r{}", site * size + it)).collect();
@@ -43,7 +41,7 @@ pub fn sites_policy(
 
 impl Policy {
     pub(super) fn sites_line(&self) -> Option<&str> {
-        self.text.lines().find_map(|line| line.strip_prefix(SITES_LINE))
+        CommentKind::SITES.values(&self.text).next()
     }
 
     /// Returns the lines that begin with a keyword, each with its second word.

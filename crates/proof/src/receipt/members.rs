@@ -10,16 +10,13 @@
 //! so a removed one keeps a line that starts with `# quorate-layer2-removed/1`.
 
 use crate::{
+    Comment, CommentKind,
     strict::is_sound_key,
     text::{base64, base64_array},
 };
 use quorate_types::PublicKey;
 use std::collections::BTreeSet;
 use thiserror::Error;
-
-/// The start of a layer 2 line, in any version.
-const LINE_PREFIX: &str = "# quorate-layer2/";
-const REMOVED_PREFIX: &str = "# quorate-layer2-removed/";
 
 /// The maximum number of sequencers in the life of a chain.
 const SEATS_MAX: usize = 128;
@@ -80,15 +77,18 @@ impl LayerSeats {
     /// [`MembersError`] if they are invalid.
     pub fn parse(policy: &str) -> Result<Self, MembersError> {
         let mut seats = Self::default();
-        for (number, line) in (1..).zip(policy.lines()) {
-            let removed = line.strip_prefix(REMOVED_PREFIX);
-            let Some(rest) = line.strip_prefix(LINE_PREFIX).or(removed) else { continue };
-            let sequencer = parse_sequencer(rest).filter(|_| seats.all.len() < SEATS_MAX);
-            let sequencer = sequencer.ok_or(MembersError::Line(number))?;
+        for comment in Comment::all(policy) {
+            let is_removed = comment.is(CommentKind::LAYER2_REMOVED);
+            if !is_removed && !comment.is(CommentKind::LAYER2) {
+                continue;
+            }
+            let sequencer =
+                comment.value().and_then(parse_sequencer).filter(|_| seats.all.len() < SEATS_MAX);
+            let sequencer = sequencer.ok_or(MembersError::Line(comment.number))?;
             if seats.all.iter().any(|it| it.name == sequencer.name || it.key == sequencer.key) {
                 return Err(MembersError::Twice(sequencer.name));
             }
-            seats.removed.extend(removed.and(u8::try_from(seats.all.len()).ok()));
+            seats.removed.extend(u8::try_from(seats.all.len()).ok().filter(|_| is_removed));
             seats.all.push(sequencer);
             if seats.current().count() > MEMBERS_MAX {
                 return Err(MembersError::Count(MEMBERS_MAX + 1));
@@ -104,8 +104,12 @@ impl LayerSeats {
     #[must_use]
     pub fn lines(&self) -> String {
         let line = |(id, it): (u8, &LayerMember)| {
-            let prefix = if self.removed.contains(&id) { REMOVED_PREFIX } else { LINE_PREFIX };
-            format!("{prefix}1 {} {}\n", it.name, base64(it.key))
+            let kind = if self.removed.contains(&id) {
+                CommentKind::LAYER2_REMOVED
+            } else {
+                CommentKind::LAYER2
+            };
+            kind.line(format_args!("{} {}", it.name, base64(it.key)))
         };
         (0..=u8::MAX).zip(&self.all).map(line).collect()
     }
@@ -144,8 +148,8 @@ pub fn layer_lines(sequencers: &[LayerMember]) -> String {
     LayerSeats::from(sequencers.to_vec()).lines()
 }
 
-fn parse_sequencer(rest: &str) -> Option<LayerMember> {
-    let (name, key) = rest.strip_prefix("1 ")?.split_once(' ')?;
+fn parse_sequencer(value: &str) -> Option<LayerMember> {
+    let (name, key) = value.split_once(' ')?;
     let key = PublicKey(base64_array(key)?);
     (is_name(name) && is_sound_key(&key)).then(|| LayerMember { name: name.to_owned(), key })
 }

@@ -9,7 +9,7 @@
 //! The policy's hash is entry 0 of the log. So all replicas have the same bounds, an existing chain
 //! keeps its bounds, and an audit knows them. A policy without the line has those of its rules.
 
-const MARK: &str = "# quorate-replay-table/1 ";
+use quorate_proof::CommentKind;
 
 /// The bounds that a policy states.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -24,7 +24,7 @@ impl StatedBounds {
     /// Reads the bounds from a policy's text. Returns `None` if it states none.
     #[must_use]
     pub fn parse(policy: &str) -> Option<Self> {
-        let line = policy.lines().find_map(|line| line.strip_prefix(MARK))?;
+        let line = CommentKind::REPLAY_TABLE.values(policy).next()?;
         let (window, signed_max) = line.split_once(' ')?;
         Some(Self { window: window.parse().ok()?, signed_max: signed_max.parse().ok()? })
     }
@@ -32,7 +32,7 @@ impl StatedBounds {
     /// The line for a policy.
     #[must_use]
     pub fn line(self) -> String {
-        format!("{MARK}{} {}\n", self.window, self.signed_max)
+        CommentKind::REPLAY_TABLE.line(format_args!("{} {}", self.window, self.signed_max))
     }
 }
 
@@ -45,7 +45,7 @@ mod tests {
         let bounds = StatedBounds { window: 7, signed_max: 8 };
         assert_eq!(StatedBounds::parse(&format!("log x\n{}", bounds.line())), Some(bounds));
         for rest in ["", "7", "7 ", " 7", "7 8 9", "-1 2", "99999999999999999999 1", "é 1"] {
-            assert_eq!(StatedBounds::parse(&format!("{MARK}{rest}\n")), None, "{rest}");
+            assert_eq!(StatedBounds::parse(&CommentKind::REPLAY_TABLE.line(rest)), None, "{rest}");
         }
     }
 }

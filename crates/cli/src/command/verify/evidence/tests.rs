@@ -32,7 +32,7 @@ impl Cluster {
             groups: Default::default(),
             replicas: 4,
             dir: dir.clone(),
-            engine: "pbft".into(),
+            engine: quorate_protocol::EngineKind::Pbft,
             service: "kv".into(),
             program: None,
             port: 7400,
