@@ -122,11 +122,12 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def running(options, program=()):
+def running(options, program=(), files=("bench/programs/counter.py",)):
     with tempfile.TemporaryDirectory(prefix="quorate-members-") as folder:
         work = Path(folder)
         (work / "app").mkdir()
-        shutil.copy("bench/programs/counter.py", work / "app")
+        for file in files:
+            shutil.copy(file, work / "app")
         cluster = Cluster(options, work, program)
         try:
             cluster.run(f"init --dir cluster --port {options.port}", program)
@@ -137,7 +138,7 @@ def running(options, program=()):
         except (RuntimeError, subprocess.TimeoutExpired) as error:
             for log in sorted(work.glob("*.log")):
                 print(log.name, *log.read_text().splitlines()[-8:], sep="\n  ", file=sys.stderr)
-            sys.exit(f"members.sh: {error}")
+            sys.exit(f"{sys.argv[0]}: {error}")
         finally:
             cluster.stop()
 
