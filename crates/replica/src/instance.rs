@@ -242,6 +242,8 @@ impl InstanceTracker {
     ) -> bool {
         if !self.is_harmless(call, failure) {
             self.fail(failure);
+            // Unless it is lost now, the instance has only missed the remaining calls.
+            served.calls = served.answers.len();
             return false;
         }
         served.calls -= 1;

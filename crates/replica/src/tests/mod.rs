@@ -17,6 +17,7 @@ mod replaying;
 mod shard;
 mod signer;
 mod signing;
+mod tracking;
 mod transfer;
 
 use crate::{

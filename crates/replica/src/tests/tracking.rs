@@ -1,0 +1,51 @@
+//! Tests of the decisions about an instance's state.
+
+use super::{config, digest, put};
+use crate::{
+    ExecutionRules,
+    answers::admit,
+    instance::{CallFailure, CallLog, InstanceTracker},
+};
+use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
+use std::sync::Arc;
+
+/// A log with two requests, which both have the answer 204.
+struct TwoWrites(ExecutionRules);
+
+impl CallLog for TwoWrites {
+    fn rules(&self) -> &ExecutionRules {
+        &self.0
+    }
+
+    fn end(&self) -> Index {
+        Index(3)
+    }
+
+    fn exchange(&self, index: Index) -> Option<Exchange> {
+        let request = call(index).request;
+        Some(Exchange { response: admit(&self.0, &request, Response::new(204)), request })
+    }
+}
+
+fn call(index: Index) -> Call {
+    Call { index, time: UnixMillis(1), seed: digest(1), request: Arc::new(put(1, "a", "b")) }
+}
+
+/// The driver answers an operator's acceptance itself, so an answer does not imply an execution.
+#[test]
+fn an_unreachable_instance_is_lost_only_if_it_has_executed_something() {
+    let (log, calls) = (TwoWrites((&config()).into()), [Index(1), Index(2)].map(call));
+    for has_executed in [false, true] {
+        let mut tracker = InstanceTracker::new(true);
+        let mut served = tracker.begin_slot(Slot(1), &calls);
+        if has_executed {
+            tracker.mark_executed();
+        }
+        tracker.on_answer(&mut served, &calls[0], Response::new(204));
+        assert!(!tracker.on_no_answer(&mut served, &calls[1], CallFailure::Unsent));
+        tracker.end_slot(served);
+        tracker.on_agreed(Slot(1), false, &log);
+        assert_eq!(tracker.is_lost(), has_executed);
+        assert!(tracker.lags_behind(log.end(), &log));
+    }
+}
