@@ -236,7 +236,7 @@ def parse_options():
     add("--port", type=int, default=7400, help="the first of 300 ports")
     add("--only", default=",".join(PARTS), help="the parts to run")
     add("--keys", type=numbers, default="10000", help="the sizes of kv, such as 10000,1000000")
-    add("--seconds", type=int, default=5, help="how long to measure without a change")
+    add("--seconds", type=int, default=10, help="how long to measure without a change")
     add("--changes", type=int, default=20, help="how many changes the part `resources` makes")
     options = parser.parse_args()
     options.only = options.only.split(",")
