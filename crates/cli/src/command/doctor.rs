@@ -206,6 +206,7 @@ impl Determinism {
 fn as_json(first: &Attempt, last: &Attempt) -> Value {
     let (mut json, options) = (first.report.json(), last.settings.options());
     json["survives_checkpoints"] = last.checkpoints.as_ref().map(Result::is_ok).into();
+    json["untested"] = json!(last.untested);
     json["warnings"] = json!(last.settings.warnings());
     (json["command"], json["remaining"]) = match options {
         None => (Value::Null, Value::Null),
@@ -245,12 +246,14 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
     }
     if !has_requests {
         console.note("only a few probes were sent; use --replay to test real requests");
+    } else if let Some(reason) = &last.untested {
+        console.note(format_args!("warning: {reason}; correct the requests, or use --record"));
     }
     match &last.checkpoints {
         Some(Err(it)) => {
             console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
         }
-        Some(Ok(())) if has_requests => console
+        Some(Ok(())) if has_requests && last.untested.is_none() => console
             .note("these answers survive a restart, so --checkpoint-entries may suit the program"),
         _ => {}
     }

@@ -170,6 +170,25 @@ fn a_missing_response_is_a_difference() {
 }
 
 #[test]
+fn equal_errors_pass_with_a_warning() {
+    let instances = Instances::new(|_, request| match request.path.as_str() {
+        "/orders" => plain_response(200, "", "here"),
+        _ => plain_response(404, "", "missing"),
+    });
+    let user = User::new();
+    let notes = |requests: [(&str, &str); 2]| {
+        let lines = requests.map(|(method, path)| {
+            serde_json::json!({ "method": method, "path": path }).to_string()
+        });
+        let file = user.write("requests.jsonl", lines.join("\n").as_str());
+        instances.run_doctor(&["--replay", &file]).1.exits(0).stderr
+    };
+    assert!(notes([("GET", "/a"), ("GET", "/b")]).contains("every request failed with 404"));
+    assert!(notes([("POST", "/a"), ("GET", "/orders")]).contains("every write failed with 404"));
+    assert!(!notes([("POST", "/a"), ("POST", "/orders")]).contains("warning"));
+}
+
+#[test]
 fn a_replay_file_determines_the_requests() {
     let instances = Instances::new(|_, request| json_response(&format!("{:?}", request.path)));
     let user = User::new();

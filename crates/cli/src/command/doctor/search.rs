@@ -11,9 +11,9 @@ use super::{
 };
 use crate::{Console, Failure};
 use quorate_host::{InstanceProblem, program::Mechanism, route};
-use quorate_replica::reads::is_eligible;
+use quorate_replica::{instance::is_read_only, reads::is_eligible};
 use quorate_types::Call;
-use std::{io::IsTerminal as _, time::Duration};
+use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
 
 /// How often the check is repeated with further settings.
 const ATTEMPTS_MAX: usize = 9;
@@ -38,6 +38,8 @@ pub(super) struct Attempt {
     /// Whether the answers survive checkpoints, if that was tested.
     pub(super) checkpoints: Option<Result<(), InstanceProblem>>,
     pub(super) seen: Observations,
+    /// Why equal responses to these requests show little.
+    pub(super) untested: Option<String>,
     /// Whether those ports and times may remove findings.
     has_changed: bool,
 }
@@ -139,8 +141,24 @@ impl Search<'_> {
         if let (Some(Err(_)), Service::Managed(spec)) = (&checkpoints, &mut settings.service) {
             spec.checkpoint_entries = None;
         }
-        Ok(Attempt { settings, report, checkpoints, seen, has_changed })
+        let untested = untested(&calls, &expected);
+        Ok(Attempt { settings, report, checkpoints, seen, untested, has_changed })
     }
+}
+
+/// Equal errors count as equal responses, so this says whether all requests or all writes failed.
+fn untested(calls: &[Call], results: &[CallResult]) -> Option<String> {
+    let has_writes = calls.iter().any(|it| !is_read_only(&it.request));
+    let mut statuses = BTreeSet::new();
+    for (call, result) in calls.iter().zip(results) {
+        if !has_writes || !is_read_only(&call.request) {
+            statuses.extend(result.as_ref().ok().map(|it| it.status));
+        }
+    }
+    statuses.first().filter(|lowest| **lowest >= 400)?;
+    let kind = if has_writes { "write" } else { "request" };
+    let statuses = Vec::from_iter(statuses.iter().map(u16::to_string)).join(" or ");
+    Some(format!("every {kind} failed with {statuses}, so the check covers only errors"))
 }
 
 /// Returns the results of an instance that gets no request to a read route.
