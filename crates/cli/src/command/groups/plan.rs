@@ -3,6 +3,7 @@
 use crate::{
     Console, Exit, Failure, files,
     groups::{
+        print_conditions,
         traffic::{TenantArguments, Traffic},
         warn_of_patterns,
     },
@@ -49,16 +50,34 @@ impl Plan {
         lines.extend(risk.map(|it| {
             format!("the risk that a drawn half is captured: {}", super::size::risk_text(it))
         }));
+        let warning = imbalance(&halves);
         let json = json!({
             "risk": risk,
             "requests": traffic.total,
             "halves": halves,
             "busiest": traffic.busiest().map(|it| json!({ "tenant": it.0, "requests": it.1 })),
             "refused": traffic.refused(),
+        "warnings": warning.as_slice(),
         });
         console.result(&json, lines.join("\n"));
+        if let Some(warning) = warning.filter(|_| !console.is_json()) {
+            console.note(format_args!("warning: {warning}"));
+        }
+        if config.policy().shard().is_none() {
+            print_conditions(console);
+        }
         Ok(Exit::Done)
     }
+}
+
+/// Says why the split would gain little, if one half would serve less than a tenth.
+fn imbalance(halves: &BTreeMap<String, u64>) -> Option<String> {
+    let served: u64 = halves.values().sum();
+    if served == 0 {
+        return Some("no recent request would be served, so this plan shows nothing".to_owned());
+    }
+    let (idle, _) = halves.iter().find(|(_, count)| **count * 10 < served)?;
+    Some(format!("{idle} would be nearly idle; a split helps only if many tenants share the load"))
 }
 
 fn risk_of_draw(group: Committee, faulty: u32) -> Result<f64, Failure> {
@@ -67,4 +86,18 @@ fn risk_of_draw(group: Committee, faulty: u32) -> Result<f64, Failure> {
     members.split_risk(group.model()).ok_or_else(|| {
         Failure::usage("split-too-small", format!("{} members are too few to split", group.n()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_warns_of_a_nearly_idle_half() {
+        let warning = |a, b| imbalance(&[("g0".to_owned(), a), ("g1".to_owned(), b)].into());
+        assert_eq!(warning(1, 9), None);
+        assert!(warning(1, 10).unwrap().starts_with("g0 would be nearly idle"));
+        assert!(warning(5, 0).unwrap().starts_with("g1 would be nearly idle"));
+        assert!(warning(0, 0).unwrap().starts_with("no recent request"));
+    }
 }
