@@ -98,7 +98,7 @@ impl OwnReplica {
         if !console.is_json() {
             warnings.iter().for_each(|it| console.note(format_args!("warning: {it}")));
             console.note(format_args!(
-                "accepted. Epoch {epoch} begins when {needed} operators have accepted this ID, and \
+                "accepted. Epoch {epoch} begins when this ID is accepted at {needed} replicas, and \
                  its members are ready"
             ));
         }

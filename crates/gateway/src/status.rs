@@ -270,6 +270,14 @@ impl ProgramRules {
     pub fn is_traced(&self) -> bool {
         self.agree.iter().any(|it| it == "trace")
     }
+
+    /// Whether the program is known to run without `trace`. A version without any rules is old, and
+    /// has warnings. Without both, the member has no version yet.
+    #[must_use]
+    pub fn lacks_trace(&self) -> bool {
+        let is_known = !self.agree.is_empty() || !self.warnings.is_empty();
+        is_known && !self.is_traced()
+    }
 }
 
 /// A problem of a program that does not keep it from serving.

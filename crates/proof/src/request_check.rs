@@ -59,8 +59,8 @@ pub enum RequestFault {
     KeyTooLong,
     /// An anonymous client's key is so short that others could guess it.
     #[error(
-        "an anonymous client's Idempotency-Key needs at least 22 random characters in double \
-         quotes, as in \"{KEY_EXAMPLE}\""
+        "an anonymous client's Idempotency-Key needs at least 22 random characters, as in \
+         \"{KEY_EXAMPLE}\""
     )]
     KeyTooShort,
     /// The request target is too long for an exchange.

@@ -85,6 +85,14 @@ fn engine_text(status: &Status) -> String {
     format!("{} ({}){}", status.engine, status.fault_model, sites.unwrap_or_default())
 }
 
+/// A learner's number follows those of the members, and changes when it joins.
+fn replica_text(Status { replica, replicas, .. }: &Status) -> String {
+    match replica < replicas {
+        true => format!("r{replica} of {replicas}"),
+        false => format!("not yet a member; the cluster has {replicas}"),
+    }
+}
+
 fn text(status: &Status, groups: &[GroupSummary]) -> String {
     let mut out = String::new();
     let mut line = |name: &str, value: String| {
@@ -92,7 +100,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         let _ = writeln!(out, "{name:<14}{value}");
     };
     let development = if status.development { ", development keys" } else { "" };
-    line("replica", format!("r{} of {}", status.replica, status.replicas));
+    line("replica", replica_text(status));
     line("origin", format!("{}{development}", status.origin));
     line("epoch", crate::status::epoch_text(status));
     line("engine", engine_text(status));
@@ -135,7 +143,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
             line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
         }
-        let untraced = rules.iter().filter(|it| !it.is_traced()).map(|_| CALLS_UNDETECTED);
+        let untraced = rules.iter().filter(|it| it.lacks_trace()).map(|_| CALLS_UNDETECTED);
         for note in reason.iter().flat_map(|reason| reason.lines()).chain(untraced) {
             line("", note.to_owned());
         }

@@ -260,7 +260,7 @@ impl Cluster {
             return Ok(());
         }
         let dead = |(_, child): &(&Replica, &Child)| child.pid().is_none();
-        let last = self.replicas.iter().zip(&self.processes).filter(dead).last();
+        let last = self.replicas.iter().zip(&self.processes).rfind(dead);
         let (log, reason) = match last {
             Some((replica, _)) => (replica.log(), last_error(&replica.log())),
             None => (PathBuf::new(), None),

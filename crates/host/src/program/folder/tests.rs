@@ -179,6 +179,8 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
     };
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
     assert_eq!(versions.status(Some(old), false).warnings[0].code, "program-old-folder-rules");
+    assert!(versions.status(Some(old), false).lacks_trace());
+    assert!(!versions.status(None, false).lacks_trace(), "unknown rules may have it");
     assert_eq!(
         versions.status(Some(deploy("later", &[opted])), false).agree,
         Preamble::NEWEST.names()
