@@ -50,6 +50,11 @@ pub(super) fn draw(panels: &[Panel], footer: &str) -> Result<String, Box<dyn Err
     Ok(svg)
 }
 
+/// Rounds a figure to two significant digits, because runs differ in the third.
+pub(super) fn two_digits(value: f64) -> String {
+    format!("{value:.1e}").parse().unwrap_or(value).to_string()
+}
+
 impl Panel {
     fn height(&self) -> u32 {
         TITLE_HEIGHT + BAR_HEIGHT * self.bars.len() as u32
@@ -76,7 +81,7 @@ impl Panel {
             let top = area.get_base_pixel().1;
             area.draw_text(&bar.label, &style(HPos::Right), (left - 8, middle - top))?;
             let (right, _) = chart.backend_coord(&(bar.value, y));
-            let text = format!("{:.0} ({})", bar.value, bar.note);
+            let text = format!("{} ({})", two_digits(bar.value), bar.note);
             area.draw_text(&text, &style(HPos::Left), (right + 6, middle - top))?;
         }
         Ok(())
@@ -88,6 +93,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn figures_have_two_digits() {
+        let texts = [0.654, 4.0, 9.97, 56.7, 10_868.0].map(two_digits);
+        assert_eq!(texts, ["0.65", "4", "10", "57", "11000"]);
+    }
+
+    #[test]
     fn a_chart_shows_every_bar_with_its_label_and_value() {
         let bar = |label: &str, value| {
             let (label, note) = (label.to_owned(), "1 ms".to_owned());
@@ -95,7 +106,7 @@ mod tests {
         };
         let panel = Panel { title: "title".into(), bars: vec![bar("one", 812.4), bar("two", 0.0)] };
         let svg = draw(&[panel], "footer").unwrap();
-        for text in ["title", "one", "812 (1 ms)", "two", "0 (1 ms)", "footer"] {
+        for text in ["title", "one", "810 (1 ms)", "two", "0 (1 ms)", "footer"] {
             assert!(svg.lines().any(|line| line == text), "{text}: {svg}");
         }
     }

@@ -210,7 +210,7 @@ fn draw(table: &Table, connections: &[u64]) -> Result<String, String> {
             // Errors return at once, so they would look like a low latency.
             let note = match medians[3] > 0.0 {
                 true => format!("{:.0} errors", medians[3]),
-                false => format!("{:.1} ms", medians[1]),
+                false => format!("{} ms", chart::two_digits(medians[1])),
             };
             (peer.kind != PeerKind::Plain).then(|| Bar {
                 label: format!("{}, {nodes}", peer.title),

@@ -62,7 +62,7 @@ fn panel(
     let bars = rows.iter().map(|(count, medians)| Bar {
         label: format!("{count} {unit}"),
         value: medians[0],
-        note: format!("{:.1} ms", medians[1]),
+        note: format!("{} ms", chart::two_digits(medians[1])),
         is_quorate: true,
         is_bold: false,
     });

@@ -40,7 +40,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         connection_rows("1,100,200"),
         PAYLOAD,
         rounds("3"),
-        seconds("5"),
+        seconds("10"),
     ],
     run,
 };

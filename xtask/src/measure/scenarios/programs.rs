@@ -23,7 +23,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
         Flag::new("baseline", Kind::Text, "", "a second `quorate` binary to compare with"),
         connection_rows("1,50"),
         rounds("1"),
-        seconds("5"),
+        seconds("10"),
     ],
     run,
 };
