@@ -6,6 +6,7 @@ use std::{
     os::unix::{fs::chown, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 use tempfile::TempDir;
@@ -37,11 +38,7 @@ impl Postgres {
         if let Some((user, group)) = owner {
             chown(folder.path(), Some(user), Some(group)).unwrap();
         }
-        let data = folder.path().join("data");
-        let mut init = command("initdb", owner);
-        let init = init.args(["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "-D"]);
-        let output = init.arg(&data).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        create_data(folder.path(), owner);
         let reserved = ReservedPort::reserve();
         let port = reserved.address().port();
         let server = serve(folder.path(), port, owner);
@@ -110,6 +107,25 @@ fn serve(folder: &Path, port: u16, owner: Option<(u32, u32)>) -> Child {
         .stderr(fs::File::create(folder.join("server.log")).unwrap())
         .spawn()
         .unwrap()
+}
+
+/// Creates the folder `data`. `initdb` takes a second, so later tests unpack the first one's
+/// result.
+fn create_data(folder: &Path, owner: Option<(u32, u32)>) {
+    static ARCHIVE: OnceLock<Vec<u8>> = OnceLock::new();
+    let run = |command: &mut Command| {
+        let output = command.current_dir(folder).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
+    };
+    let archive = ARCHIVE.get_or_init(|| {
+        let options = ["-A", "trust", "-U", "shop", "-E", "UTF8", "--no-sync", "-D", "data"];
+        run(command("initdb", owner).args(options));
+        run(Command::new("tar").args(["-cf", "-", "data"]))
+    });
+    fs::write(folder.join("data.tar"), archive).unwrap();
+    run(Command::new("tar").args(["-xpf", "data.tar"]));
+    fs::remove_file(folder.join("data.tar")).unwrap();
 }
 
 fn command(name: &str, owner: Option<(u32, u32)>) -> Command {
