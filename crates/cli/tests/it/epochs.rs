@@ -175,7 +175,8 @@ impl Drop for StopOnDrop<'_> {
 }
 
 #[test]
-fn all_members_of_a_program_are_replaced_while_a_client_writes() {
+#[ignore = "slow"]
+fn all_members_of_a_program_are_replaced_while_a_client_writes_slow() {
     let (user, port) = (User::new(), free_ports());
     let mut members = start_program(&user, port, "--read-route /count");
     let urls: Vec<_> = (0..8).map(|it| members.url(it)).collect();
@@ -322,7 +323,8 @@ fn check_copies(members: &mut Consortium<'_>) {
 #[test]
 fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     let (user, port) = (User::new(), free_ports());
-    let mut members = start_program(&user, port, "--checkpoint-entries 100000");
+    let mut members =
+        start_program(&user, port, "--checkpoint-entries 100000 --call-timeout 20000");
     let url = members.url(3);
     let curl =
         |line: &str| user.line(&format!("curl --policy {POLICY} -X POST {line}")).exits(0).stdout;

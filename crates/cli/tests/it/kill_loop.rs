@@ -349,15 +349,25 @@ fn assert_instances_are_equal(victims: &Victims, instances: &mut Instances) {
     assert!(states[0].len() > 1000, "{states:?}");
 }
 
-#[test]
-fn external_instances_stay_equal_despite_misbehaviour_and_kills() {
+fn misbehave_and_kill(misbehaviours_max: usize) {
     let mut run = KillLoop::with_instances(seed());
     let kills = [Round::Instance, Round::ReplicaAndInstance, Round::Instances];
     let mut kills = kills.into_iter();
-    for misbehaviour in shuffled(&mut run.random) {
+    for misbehaviour in shuffled(&mut run.random).into_iter().take(misbehaviours_max) {
         run.round_with(misbehaviour, kills.next());
     }
     assert!(run.finish() >= 5);
+}
+
+#[test]
+fn external_instances_stay_equal_despite_misbehaviour_and_kills() {
+    misbehave_and_kill(3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn external_instances_stay_equal_despite_every_misbehaviour_slow() {
+    misbehave_and_kill(usize::MAX);
 }
 
 #[test]

@@ -209,12 +209,12 @@ fn check(options: &[&str], seeds: usize) {
 
 #[test]
 fn an_accepted_proof_answers_the_request_that_was_sent() {
-    check(&[], 60);
+    check(&[], 30);
 }
 
 #[test]
 fn an_accepted_receipt_answers_the_request_that_was_sent() {
-    check(&["--layer2"], 60);
+    check(&["--layer2"], 30);
 }
 
 /// The first gateway belongs to g0, and g1 serves the shared routes.

@@ -227,7 +227,7 @@ fn a_restart_after_any_effect_contradicts_nothing() {
 
 #[test]
 fn storms_end_in_agreement() {
-    for seed in 0..60 {
+    for seed in 0..24 {
         conformance::survives_storms(&Cluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
     }
 }
@@ -235,7 +235,7 @@ fn storms_end_in_agreement() {
 #[test]
 #[ignore = "slow"]
 fn storms_end_in_agreement_slow() {
-    for seed in 1000..1300 {
+    for seed in 24..324 {
         conformance::survives_storms(&Cluster::new(4 + u16::try_from(seed % 4).unwrap()), seed);
     }
 }

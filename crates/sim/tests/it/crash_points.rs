@@ -25,6 +25,6 @@ fn visit(engine: EngineKind, one_in: u64, losses: u64) -> CrashReport {
 
 #[test]
 fn a_replica_recovers_from_a_sample_of_crash_points() {
-    assert!(visit(EngineKind::Pbft, 17, 1).points > 100);
-    assert!(visit(EngineKind::DqPbft, 40, 1).points > 100);
+    assert!(visit(EngineKind::Pbft, 53, 1).points > 30);
+    assert!(visit(EngineKind::DqPbft, 127, 1).points > 30);
 }

@@ -28,7 +28,8 @@ fn a_group_gets_through_one_block_terms_and_a_crash_before_a_cosignature_leaves(
 }
 
 #[test]
-fn four_groups_of_slow_machines_serve_three_times_as_much_as_one() {
+#[ignore = "slow"]
+fn four_groups_of_slow_machines_serve_three_times_as_much_as_one_slow() {
     for (engine, replicas) in [(EngineKind::Pbft, 4), (EngineKind::Ring, 3)] {
         let [one, four] = [1, 4].map(|count| {
             let mut config = FleetConfig::in_groups(engine, count, replicas);
@@ -41,7 +42,8 @@ fn four_groups_of_slow_machines_serve_three_times_as_much_as_one() {
 }
 
 #[test]
-fn the_model_is_within_a_tenth_of_production_code() {
+#[ignore = "slow"]
+fn the_model_is_within_a_tenth_of_production_code_slow() {
     for (groups, members) in [(4, 3), (1, 15)] {
         let [lone, full] = [1, 3].map(|clients| FleetConfig::in_rings(groups, members, clients));
         let rate = estimate(&full).blocks_per_s / full.run().unwrap().requests_per_s();

@@ -48,7 +48,8 @@ fn deployments_under_load_change_no_receipt_even_if_the_leader_lacks_the_files()
 }
 
 #[test]
-fn a_version_that_does_not_start_is_rolled_back_under_load_and_changes_no_receipt() {
+#[ignore = "slow"]
+fn a_version_that_does_not_start_is_rolled_back_under_load_and_changes_no_receipt_slow() {
     let Some((mut members, line)) = Members::with_counter("50", "") else { return };
     members.under_load(&count(), |members| {
         let broken = "echo no such shop; exit 3";

@@ -181,11 +181,16 @@ fn open_with_kills(service: &str) {
 #[test]
 fn a_released_folder_with_a_checkpoint_and_a_tail_opens_whole() {
     open_with_dev("kv");
-    open_with_kills("kv");
 }
 
 #[test]
 fn a_released_folder_with_a_program_and_a_tail_opens_whole() {
     open_with_dev("program");
+}
+
+#[test]
+#[ignore = "slow"]
+fn kills_during_the_migration_of_a_released_folder_lose_nothing_slow() {
+    open_with_kills("kv");
     open_with_kills("program");
 }

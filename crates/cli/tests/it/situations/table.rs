@@ -33,7 +33,7 @@ pub(super) const SAMPLE: [(&str, &str); 15] = [
     ("hybster-program", "after-pruning"),
     ("destiny-kv", "lose-disk"),
     ("cometbft-kv", "restart-one"),
-    ("steward-program", "cut-site"),
+    ("steward-kv", "cut-site"),
     ("layer2-pbft-kv", "upgrade"),
     ("layer2-pbft-program", "deploy"),
     ("session", "largest-body"),
