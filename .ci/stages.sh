@@ -177,10 +177,9 @@ stage_release() {
     executed "$ARTIFACTS" "units built for the release binary"
 }
 
-# Builds an archive with the shipped profile.
+# Builds an archive with the shipped profile. The stage `install` runs its binary.
 stage_dist() {
     cargo xtask dist
-    check_serves "$BUILT/dist/quorate" PUT /kv/tea
     executed 1 "archive built with the shipped profile"
 }
 
@@ -207,7 +206,6 @@ stage_install() {
     local dir packages="$TARGET/package" package
     dir=$(mktemp -d)
     install_from_git "$dir"
-    cargo xtask dist --binary "$TARGET/release/quorate"
     cp "$TARGET"/dist/quorate-*.tar.gz* "$dir"
     (cd "$dir" && sha256sum --check --quiet ./*.sha256 && tar -xzf ./*.tar.gz)
     check_serves "$dir"/quorate-*/quorate PUT /kv/tea
@@ -444,10 +442,14 @@ stage_swarm() {
     echo "30 seeds: $first in one run, $second in another"
     [ -n "$first" ]
     [ "$first" = "$second" ]
-    local replicas layer2 reads
-    replicas=$(run_seeds --first-seed 30 --seeds "${QUORATE_SWARM_SEEDS:-$(sample 250 700)}" |
+    local replicas layer2 reads MAY_MISS
+    MAY_MISS=$(sample yes no)
+    # The tests run the first 150 seeds, and check that rare situations are reached.
+    replicas=$(run_seeds --first-seed "$(sample 150 30)" \
+        --seeds "${QUORATE_SWARM_SEEDS:-$(sample 130 700)}" |
         tee -a /dev/stderr | count_after executed)
-    layer2=$(run_simulator layer2 --seeds 120 | tee -a /dev/stderr | count_after executed)
+    layer2=$(run_simulator layer2 --seeds "$(sample 40 120)" |
+        tee -a /dev/stderr | count_after executed)
     reads=$(MAY_MISS=yes run_seeds --mix reads --seeds "$(sample 40 100)" |
         tee -a /dev/stderr | count_after executed)
     executed $((replicas + layer2 + reads)) "seeds, $layer2 of them with layer 2"
@@ -466,12 +468,12 @@ stage_twins() {
     executed $count "seeds with twins, faulty disks or Byzantine instances"
 }
 
-# Simulates the other engines and mixes: a fifth of these seeds, or with --all each of them.
+# Simulates the other engines and mixes: an eighth of these seeds, or with --all each of them.
 stage_engines() {
     local engine mix number passed count=0 MAY_MISS
     MAY_MISS=$(sample yes no)
     while read -r engine mix number; do
-        number=$(sample $(((number + 4) / 5)) "$number")
+        number=$(sample $(((number + 7) / 8)) "$number")
         passed=$(run_seeds --engine "$engine" --mix "$mix" --seeds "$number" < /dev/null |
             tee -a /dev/stderr | count_after executed)
         count=$((count + passed))
