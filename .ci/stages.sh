@@ -48,6 +48,7 @@ stage_tools() {
 
 stage_lock() {
     cargo fetch --locked --quiet
+    cargo fetch --locked --quiet --manifest-path .ci/fuzz/Cargo.toml
     executed "$(grep -c '^name = ' Cargo.lock)" "locked packages fetched"
 }
 
@@ -554,10 +555,13 @@ stage_bugs() {
     executed "$(count_after bugs < "$LOGS/bugs-found.log")" "seeded bugs found"
 }
 
+has_target() {
+    rustup target list --installed | grep -x "$1" || flock "$LOGS/rustup.lock" rustup target add "$1"
+}
+
 stage_wasm() {
     local triple=wasm32-unknown-unknown
-    rustup target list --installed | grep -x $triple || rustup target add $triple ||
-        skipped "the target $triple cannot be installed"
+    has_target $triple || skipped "the target $triple cannot be installed"
     CARGO_TARGET_DIR=$LOGS/check run_cargo build --locked --package quorate-proof --target $triple
     executed "$ARTIFACTS" "units built for wasm"
 }
@@ -573,11 +577,12 @@ stage_instructions() {
 }
 
 stage_musl() {
-    local code=0
-    CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off cargo xtask musl || code=$?
-    [ $code -ne 2 ] || skipped "there is no C compiler or no target for musl"
-    [ $code -eq 0 ]
-    "$TARGET/x86_64-unknown-linux-musl/dist/quorate" version
+    local triple=x86_64-unknown-linux-musl
+    has_target $triple || skipped "the target $triple cannot be installed"
+    command -v musl-gcc > /dev/null || install_package musl-tools ||
+        skipped "musl-gcc cannot be installed"
+    CARGO_PROFILE_DIST_OPT_LEVEL=0 CARGO_PROFILE_DIST_LTO=off cargo xtask musl
+    "$TARGET/$triple/dist/quorate" version
     executed 1 "static binary built"
 }
 
@@ -651,7 +656,8 @@ stage_fuzz() {
     # The seed is fixed, so that a failure comes from the change. .ci/fuzz/smoke uses random seeds.
     local seconds=${QUORATE_FUZZ_SECONDS:-2} count=0 target
     local options=(--fuzz-dir .ci/fuzz --codegen-units 16)
-    for target in $(cargo +nightly fuzz list --fuzz-dir .ci/fuzz); do
+    cargo +nightly fuzz run "${options[@]}" seeds # This writes the targets' first inputs.
+    for target in $(cargo +nightly fuzz list --fuzz-dir .ci/fuzz | grep -vx seeds); do
         echo "repeat: cargo +nightly fuzz run ${options[*]} $target --" \
             "-seed=1 -max_total_time=$seconds"
         cargo +nightly fuzz run "${options[@]}" "$target" -- \
