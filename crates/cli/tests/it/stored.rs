@@ -38,10 +38,24 @@ struct KeyedWrite {
     index: Option<u64>,
 }
 
-/// Unpacks a stored cluster into `cluster`, and moves it to free ports.
-fn unpack(user: &User, dir: &str) -> u16 {
+/// A copy of a stored cluster, in its user's folder `cluster`.
+struct Unpacked {
+    user: User,
+    /// The folder with the archive and the expected results.
+    dir: String,
+    first_port: u16,
+    /// All copies have the same keys, and a key may be in use only once on a host.
+    _locked_archive: fs::File,
+}
+
+/// Unpacks a stored cluster once no other test has a copy, and moves it to free ports.
+fn unpack(name: &str) -> Unpacked {
+    let (user, dir) = (User::new(), format!("{STORED}/{name}"));
+    let path = format!("{dir}/cluster.tar.xz");
+    let archive = fs::File::open(&path).unwrap();
+    archive.lock().unwrap();
     let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xJf", &format!("{dir}/cluster.tar.xz")]);
+    tar.args(["--no-same-owner", "-xJf", &path]);
     assert!(tar.current_dir(user.home.path()).status().unwrap().success());
     let folders = fs::read_dir(user.path("cluster")).unwrap().map(|it| it.unwrap().path());
     let configs = folders.map(|it| it.join("quorate.toml")).filter(|it| it.exists());
@@ -49,7 +63,7 @@ fn unpack(user: &User, dir: &str) -> u16 {
     for path in configs {
         fs::write(&path, move_ports(&fs::read_to_string(&path).unwrap(), first_port)).unwrap();
     }
-    first_port
+    Unpacked { user, dir, first_port, _locked_archive: archive }
 }
 
 /// Moves all ports of a configuration by the same distance. `public_urls` cannot change.
@@ -104,7 +118,7 @@ fn audit(user: &User, source: &str) -> Value {
 }
 
 /// Starts an unpacked cluster, checks its values, and returns the audit report from a gateway.
-fn check_cluster(user: &User, dir: &str, arguments: &[&str]) -> Value {
+fn check_cluster(Unpacked { user, dir, .. }: &Unpacked, arguments: &[&str]) -> Value {
     let mut dev = Dev::start(user, &[&["--dir", "cluster"], arguments].concat());
     let ready = dev.event("ready");
     let policy = Arc::new(read_policy(Path::new(&user.path(POLICY))).unwrap());
@@ -127,19 +141,19 @@ fn check_cluster(user: &User, dir: &str, arguments: &[&str]) -> Value {
 /// Starts the stored cluster of a data format, and checks its values, its log and its saved
 /// exchange. Returns the stopped cluster's user, and the audit report from a gateway.
 fn check_format(format: u8) -> (User, Value) {
-    let (user, dir) = (User::new(), format!("{STORED}/format-{format}"));
-    unpack(&user, &dir);
+    let cluster = unpack(&format!("format-{format}"));
+    let Unpacked { user, dir, .. } = &cluster;
     // The header of the log's mark has the format version at offset 6.
     let mark = fs::read(user.path("cluster/r0/data/log/log-mark")).unwrap();
     assert_eq!(mark[6..8], [format, 0]);
 
-    let report = check_cluster(&user, &dir, &[]);
+    let report = check_cluster(&cluster, &[]);
 
     let [policy, request, response] =
         ["policy.txt", "request.http", "response.http"].map(|name| format!("{dir}/{name}"));
     let verify = ["verify", "--policy", &policy, "--request", &request, "--response", &response];
     user.run(&verify).exits(0);
-    (user, report)
+    (cluster.user, report)
 }
 
 #[test]
@@ -160,22 +174,16 @@ fn a_cluster_in_format_3_starts_with_all_its_data() {
 
 #[test]
 fn a_program_of_the_third_release_starts_with_all_its_data() {
-    let (user, dir) = (User::new(), format!("{STORED}/program-0.3.0"));
-    unpack(&user, &dir);
-    check_cluster(&user, &dir, &[]);
+    check_cluster(&unpack("program-0.3.0"), &[]);
 }
 
 #[test]
 fn layer_2_of_the_third_release_starts_with_all_its_data() {
-    let (user, dir) = (User::new(), format!("{STORED}/layer2-0.3.0"));
-    unpack(&user, &dir);
-    check_cluster(&user, &dir, &["--layer2"]);
+    check_cluster(&unpack("layer2-0.3.0"), &["--layer2"]);
 }
 
 fn check_fourth_release(mode: &str) {
-    let (user, dir) = (User::new(), format!("{STORED}/{mode}-0.4.0"));
-    unpack(&user, &dir);
-    check_cluster(&user, &dir, &[]);
+    check_cluster(&unpack(&format!("{mode}-0.4.0")), &[]);
 }
 
 #[test]
@@ -227,8 +235,9 @@ fn the_oldest_stored_chain_replaces_a_dead_member() {
 }
 
 fn replace_dead_member(name: &str) {
-    let (user, dir) = (User::new(), format!("{STORED}/{name}"));
-    let mut members = Consortium::start(&user, unpack(&user, &dir), &[0, 1, 2]);
+    let cluster = unpack(name);
+    let Unpacked { user, dir, .. } = &cluster;
+    let mut members = Consortium::start(user, cluster.first_port, &[0, 1, 2]);
     members.replace(3, 4, &[]);
     members.wait_until_ready(4, 1);
     // Every quorum needs the new member now.
@@ -241,5 +250,5 @@ fn replace_dead_member(name: &str) {
     Runtime::new().unwrap().block_on(async {
         check_responses(Client::new(policy, gateways, options), expected).await
     });
-    audit(&user, &members.url(4));
+    audit(user, &members.url(4));
 }
