@@ -36,7 +36,11 @@ fn split_arguments(arguments: Vec<String>) -> (Vec<String>, Vec<String>) {
 
 /// Runs `cargo test OPTIONS`, and prints how many tests passed. Fails if none ran.
 pub(crate) fn run_tests(kind: &str, options: Vec<String>) -> Result<(), String> {
-    let child = crate::cargo().arg("test").args(options).stdout(Stdio::piped()).spawn();
+    let child = crate::cargo()
+        .args(["test", "--no-fail-fast"])
+        .args(options)
+        .stdout(Stdio::piped())
+        .spawn();
     let mut child = child.map_err(|error| format!("cannot start cargo: {error}"))?;
     let mut passed = 0;
     for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines()) {
