@@ -207,7 +207,9 @@ fn the_model_predicts_saturated_runs() {
 #[ignore = "slow"]
 fn heavy_requests_give_the_rate_of_single_ones_slow() {
     for engine in [EngineKind::Pbft, EngineKind::Destiny] {
-        let heavy = FleetConfig::worldwide(engine, 19).saturated();
+        let mut heavy = FleetConfig::worldwide(engine, 19).saturated();
+        // Responses come in bursts, and one burst can be a tenth of those in the usual 3 s.
+        heavy.time_max = BACKLOG + Duration::from_secs(6);
         let single = FleetConfig { weight: NonZero::<u16>::MIN, ..heavy.clone() };
         let [heavy, single] = [heavy, single].map(|it| it.run().unwrap().requests_per_s());
         println!("{engine:?}: {heavy}, {single}");
