@@ -341,19 +341,15 @@ impl Reporter<ClusterModel> for CheckResult {
     }
 }
 
-/// A seeded bug must violate one of these properties.
-const HARMFUL_VIOLATIONS: [&str; 3] =
-    ["agreement", "a voter holds the proposal", "what is committed was proposed"];
-
-/// Checks every state, or those within a number of bursts. It stops at the first violation or, with
-/// a seeded bug, at the first harmful one.
+/// Checks every state, or those within a number of bursts. It stops at the first violation.
 fn check(setting: Setting) -> CheckResult {
+    check_until(setting, HasDiscoveries::AnyFailures)
+}
+
+fn check_until(setting: Setting, ends: HasDiscoveries) -> CheckResult {
     let what = setting.describe();
     let bursts = setting.bursts;
-    let ends = match setting.bug {
-        None => HasDiscoveries::AnyFailures,
-        Some(_) => HasDiscoveries::AnyOf(BTreeSet::from(HARMFUL_VIOLATIONS)),
-    };
+
     let checker = ClusterModel(Mutex::new(Space::new(setting)))
         .checker()
         .target_max_depth(bursts)
