@@ -224,18 +224,29 @@ fn run_model() -> Result<KindResult, String> {
     Ok(KindResult { count: passed as u64 + failures, failures, ..KindResult::default() })
 }
 
+/// Returns the command that runs a binary of the fuzzers' crate.
+fn fuzz_command(binary: &str) -> Command {
+    // This goes through rustup, because the cargo that started xtask has a fixed toolchain.
+    let mut command = crate::without_package_variables(Command::new("cargo"));
+    command.env_remove("RUSTUP_TOOLCHAIN").env_remove("CARGO");
+    command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ_DIR, binary]);
+    command
+}
+
 /// Runs each fuzz target for an equal share of the time. Counts the executions.
 fn run_fuzzers(budget: Duration) -> Result<KindResult, String> {
     let targets = crate::output("cargo", &["+nightly", "fuzz", "list", "--fuzz-dir", FUZZ_DIR])?;
-    let targets: Vec<&str> = targets.lines().collect();
+    let targets: Vec<&str> = targets.lines().filter(|it| *it != "seeds").collect();
+    if !fuzz_command("seeds").status().map_err(|error| error.to_string())?.success() {
+        return Err("could not write the fuzzers' first inputs".to_owned());
+    }
+
     let seconds = (budget.as_secs() / targets.len().max(1) as u64).max(1);
     let (limit, mut result) = (format!("-max_total_time={seconds}"), KindResult::default());
     for target in targets {
         println!("repeat: cargo +nightly fuzz run --fuzz-dir {FUZZ_DIR} {target} -- {limit}");
-        // This goes through rustup, because the cargo that started xtask has a fixed toolchain.
-        let mut command = crate::without_package_variables(Command::new("cargo"));
-        command.env_remove("RUSTUP_TOOLCHAIN").env_remove("CARGO");
-        command.args(["+nightly", "fuzz", "run", "--fuzz-dir", FUZZ_DIR, target]);
+        let mut command = fuzz_command(target);
+
         command.args(["--", &limit, "-print_final_stats=1"]);
         let output = command.output().map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&output.stderr);
