@@ -61,10 +61,12 @@ impl Fixture {
     async fn wait_until_stopped(&self) -> quorate_gateway::DifferenceStatus {
         let deadline = Instant::now() + TIMEOUT;
         loop {
+                        // Read the state first, or the difference could be that of an earlier attempt.
+            let state = self.state();
             let difference = self.host.metrics().difference();
             match difference.filter(|it| it.checked == self.log.size()) {
-                Some(it) if self.state() == InstanceState::Stopped => return it,
-                _ => assert!(Instant::now() < deadline, "the state is {:?}", self.state()),
+                Some(it) if state == InstanceState::Stopped => return it,
+                _ => assert!(Instant::now() < deadline, "the state is {state:?}"),
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
