@@ -73,6 +73,9 @@ class Shell:
             text=True,
         )
         self.send("set -m")  # Each job gets a process group, so it can be killed as a whole.
+        # The trap also runs if a signal ends the check.
+        self.send("trap 'for job in $(jobs -p); do kill -- -$job; done 2> /dev/null; wait' EXIT")
+
 
     def send(self, command):
         print(command, file=self.bash.stdin, flush=True)
@@ -101,7 +104,7 @@ class Shell:
             time.sleep(0.05)
 
     def close(self):
-        self.send("for job in $(jobs -p); do kill -- -$job; done 2> /dev/null; wait; exit")
+        self.send("exit")
         try:
             self.bash.wait(timeout=30)
         finally:
