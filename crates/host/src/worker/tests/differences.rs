@@ -61,7 +61,7 @@ impl Fixture {
     async fn wait_until_stopped(&self) -> quorate_gateway::DifferenceStatus {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-                        // Read the state first, or the difference could be that of an earlier attempt.
+            // Read the state first, or the difference could be that of an earlier attempt.
             let state = self.state();
             let difference = self.host.metrics().difference();
             match difference.filter(|it| it.checked == self.log.size()) {
