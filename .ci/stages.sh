@@ -230,7 +230,7 @@ stage_install() {
 # Creates a workspace in which the unpacked packages use each other, not a registry's versions. It
 # has this workspace's lock file and profiles, so that the dependencies are not built again.
 packages_as_workspace() {
-    local package name page=docs/guide/rust-service.md
+    local package name version page=docs/guide/rust-service.md
     {
         printf '[workspace]\nresolver = "3"\nmembers = ["quorate*", "shop"]\n\n[patch.crates-io]\n'
         for package in "$1"/quorate*; do
@@ -241,7 +241,8 @@ packages_as_workspace() {
         sed -n '/^\[profile/,$p' Cargo.toml
     } > "$1/Cargo.toml"
     cp Cargo.lock "$1"
-    first_code_block toml $page | sed 's/{ path = .* }/"*"/' > "$1/shop/Cargo.toml"
+    version=$(sed -n 's/^version = //p' Cargo.toml)
+    first_code_block toml $page | sed "s/{ path = .* }/$version/" > "$1/shop/Cargo.toml"
     first_code_block rust $page > "$1/shop/src/main.rs"
 }
 

@@ -190,3 +190,18 @@ fn every_crate_has_a_description_and_a_module_comment() {
     });
     assert_none(violations.collect(), "crates without a description");
 }
+
+#[test]
+fn only_a_release_has_a_released_version_and_all_packages_share_it() {
+    let (version, changelog) = (env!("CARGO_PKG_VERSION"), read("CHANGELOG.md"));
+    let sections: Vec<_> = changelog.lines().filter_map(|line| line.strip_prefix("## ")).collect();
+    match version.strip_suffix("-dev") {
+        Some(next) => assert!(sections[0] == "Unreleased" && !sections.contains(&next)),
+        None => assert_eq!(sections[0], version),
+    }
+    for path in ["package.json", "clients/javascript/package.json"] {
+        assert!(read(path).contains(&format!("\"version\": \"{version}\"")), "{path}");
+    }
+    let python = format!("version = \"{}\"", version.replace("-dev", ".dev0"));
+    assert!(read("clients/python/pyproject.toml").contains(&python));
+}
