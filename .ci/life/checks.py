@@ -1,0 +1,175 @@
+"""What must hold after each step, and at the end.
+
+A function named `..._problem` returns what time may still fix, or None. It raises `Wrong` for what
+must never happen.
+"""
+
+import json
+import random
+import time
+from pathlib import Path
+
+from cluster import ORDERING_GROUP, TRUSTED_POLICY
+from commands import Wrong
+
+
+def wait(cluster, find_problem, *arguments):
+    """Waits until `find_problem(*arguments)` returns nothing."""
+    deadline = time.monotonic() + cluster.timeout_seconds
+    while True:
+        for writer in cluster.writers:
+            if writer.fault:
+                raise Wrong(writer.fault)
+        problem = find_problem(*arguments)
+        if not problem:
+            return
+        if time.monotonic() > deadline:
+            raise Wrong(f"after {cluster.timeout_seconds} s, {problem}")
+        time.sleep(0.5)
+
+
+def retry(cluster, *arguments):
+    """Repeats a command until it succeeds."""
+    wait(cluster, cluster.quorate.error_of, *arguments)
+
+
+def check(cluster):
+    settle(cluster)
+    wait_for_writes(cluster, 4)
+    for writer in cluster.writers:
+        check_repeated_key(writer)
+        wait(cluster, read_problem, cluster, writer)
+    check_charges(cluster)
+    settle(cluster)
+
+
+def settle(cluster, members=None, epoch=0):
+    """Waits until the members are ready and in step, and notes their ids and groups."""
+    members = members or cluster.running()
+
+    def first_problems():
+        problems = []
+        for member in members:
+            if not member.is_alive():
+                raise Wrong(f"{member.name} exited: {Path(member.log).read_text()[-400:]}")
+            status = member.status()
+            supply_missing_version(cluster, member, status)
+            problem = status_problem(member, status, epoch)
+            if problem:
+                problems.append(problem)
+            elif not member.is_sequencer:
+                member.id = f"r{status['replica']}"
+                member.group = status.get("group")
+        return "; ".join(problems[:2])
+
+    wait(cluster, first_problems)
+
+
+def instance_of(status):
+    return status.get("copy") or status.get("instance") or {}
+
+
+def supply_missing_version(cluster, member, status):
+    """Deploys the version that the status asks for, as an operator would."""
+    instance = instance_of(status)
+    if instance.get("code") != "deploy-missing":
+        return
+    for version_hash, options in cluster.deploy_options_by_hash.items():
+        if version_hash[:12] in instance["reason"]:
+            cluster.quorate.attempt("deploy", "--config", member.config, *options)
+
+
+def status_problem(member, status, epoch):
+    if any("charge" in json.dumps(finding) for finding in status.get("divergent", [])):
+        raise Wrong(f"{member.name} accuses a correct replica: {status['divergent']}"[:400])
+    instance = instance_of(status)
+    state = instance.get("standing") or instance.get("state")
+    if state != "in-step" and member.group != ORDERING_GROUP:
+        cause = f"{instance.get('code')}: {instance.get('reason')}"
+        return f"the instance of {member.name} is {state}: {cause}"
+    if member.is_sequencer:
+        if not status.get("paired"):
+            return f"{member.name} is {status.get('role')}, and not paired"
+    elif not status.get("ready") or status["epoch"] < epoch:
+        return f"{member.name} is not ready, in epoch {status.get('epoch')}: {status.get('reason')}"
+    return None
+
+
+def wait_for_writes(cluster, count):
+    goals = [(writer, len(writer.answered) + count) for writer in cluster.writers]
+
+    def progress_problem():
+        for writer, goal in goals:
+            if len(writer.answered) < goal:
+                return f"writes get {writer.last_response}"
+        return None
+
+    wait(cluster, progress_problem)
+
+
+def check_repeated_key(writer):
+    key, first = random.choice(writer.answered)
+    status, again = writer.send(key)
+    if status == 201 and again != first:
+        raise Wrong(f"a repeated key gets {again} instead of {first}")
+
+
+def read_problem(cluster, writer):
+    expected = [[key, answer["code"]] for key, answer in writer.answered]
+    gateways = cluster.gateways()
+    if cluster.has("layer2"):
+        # A standby refuses the read, and `curl` would ask it again until its timeout.
+        gateways = [member for member in gateways if member.status().get("role") == "leading"]
+        if not gateways:
+            return "no sequencer leads"
+    url = random.choice(gateways).url + writer.path
+    options = ["--policy", TRUSTED_POLICY, "--max-time", 20]
+    if cluster.has("reads"):
+        options += ["--read", "current"]
+    if cluster.has("aggregate"):
+        options += ["-H", "Prefer: proof=aggregate"]
+    done = cluster.quorate.attempt("curl", url, *options)
+    if done.returncode != 0 or not done.stdout.startswith("["):
+        return f"no verified read: {done.stderr}"
+    orders = json.loads(done.stdout)
+    has_duplicates = len({key for key, _code in orders}) < len(orders)
+    if orders[: len(expected)] != expected or has_duplicates:
+        raise Wrong(
+            f"{writer.path} has {len(orders)} orders, "
+            f"which are not the {len(expected)} answered ones"
+        )
+    return None
+
+
+def check_charges(cluster):
+    keys_by_order = cluster.bank.keys_by_order
+    due = set()
+    for writer in cluster.writers:
+        due.update(key for key, answer in writer.answered if answer["charged"])
+
+    def delivery_problem():
+        missing = due - set(keys_by_order)
+        return f"{len(missing)} calls were never sent" if missing else None
+
+    wait(cluster, delivery_problem)
+    # The bank's threads may add orders meanwhile.
+    if any(len(keys) > 1 for keys in keys_by_order.copy().values()):
+        raise Wrong("one order was charged under two keys")
+
+
+def audit(cluster, member):
+    """Audits a replica's log, and replays it if its beginning still exists."""
+    command = ["audit", "--policy", member.policy]
+    if member.group:
+        command += ["--group", member.group]
+    retry(cluster, *command, member.url)
+    if cluster.has("pruning"):
+        retry(cluster, *command, member.data)
+        source = Path(member.name, "archive")
+        # Only a founder's archive begins at entry 0.
+        if member not in cluster.created[:4] or not any(source.glob("*")):
+            return
+    else:
+        source = cluster.back_up(member)
+    output = cluster.quorate.run(*command, "--config", member.config, source)
+    print(" ".join(output.split())[:330])

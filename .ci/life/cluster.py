@@ -1,0 +1,165 @@
+"""Creates a cluster, and tracks its members, versions and backups."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+from bank import Bank
+from commands import CLUSTER_NAME
+from members import Member
+from writers import Writer
+
+FEATURES = ["checkpoints", "reads", "outbox", "aggregate", "layer2", "groups", "cookie"]
+# After a split, g0 owns the first shop and g1 the second.
+SHOPS = ["coffee", "tea"]
+BY_TENANT = ["--by", "path:/shops/{tenant}"]
+CHECKPOINTS = ["--checkpoint-entries", 40]
+ORDERING_GROUP = "order"
+TRUSTED_POLICY = "trusted.txt"
+# A member also listens at multiples of 100 above its gateway's port.
+GATEWAY_PORT_OFFSETS = [*range(12), *range(400, 412)]
+BANK_PORT_OFFSET = 900
+
+SHOP_SOURCE = Path(__file__).resolve().with_name("shop.py")
+# The sandbox may hide an interpreter in a home folder, so the system's comes first.
+PYTHON = shutil.which("python3", path=os.defpath) or sys.executable
+# The placeholder gives each instance a different command line for the same version.
+SHOP_COMMAND = f"INSTANCE={{i}} {shlex.quote(PYTHON)} -S shop.py"
+
+
+class Cluster:
+    def __init__(self, quorate, port, engine, features, timeout_seconds):
+        self.quorate = quorate
+        self.port = port
+        self.engine = engine
+        self.features = set(features)
+        self.timeout_seconds = timeout_seconds
+        self.group_size_min = 3 if re.search("hybster|destiny|ring", engine) else 4
+        self.members = []
+        # This list also keeps the members that have left.
+        self.created = []
+        self.absent = None
+        self.backups = []
+        self.version_count = 0
+        self.first_version = []
+        self.deploy_options_by_hash = {}
+        self.bank = Bank(port + BANK_PORT_OFFSET)
+        self.writers = [Writer(shop, self.gateways, self.has("layer2")) for shop in SHOPS]
+
+    def has(self, *features):
+        """Says whether the cluster has any of these features."""
+        return not self.features.isdisjoint(features)
+
+    def create(self):
+        self.add_founders()
+        self.first_version = self.new_version()
+        options = self.init_options()
+        for member in self.members:
+            self.quorate.run("init", "--dir", member.name, *options)
+            self.configure_and_start(member)
+        shutil.copy(self.members[0].policy, TRUSTED_POLICY)
+        self.bank.start()
+
+    def add_founders(self):
+        groups = [None]
+        if self.engine == "ring":
+            groups = ["g0", "g1", ORDERING_GROUP]
+        elif self.has("groups"):
+            groups = ["g0", "g1"]
+        sites = ["a", "b", "c"] if self.engine == "steward" else [None]
+        for group in groups:
+            size = 4 if group == ORDERING_GROUP else self.group_size_min
+            for site in sites:
+                for number in range(size):
+                    self.members.append(self.new_member(f"{site or ''}{number}", group, site))
+        if self.has("layer2"):
+            for organisation in ("s0", "s1"):
+                self.members.append(self.new_member(organisation, is_sequencer=True))
+
+    def init_options(self):
+        options = ["--name", CLUSTER_NAME, "--engine", self.engine, *self.first_version]
+        options += [f"--member={member.file}" for member in self.members]
+        if self.has("checkpoints"):
+            options += CHECKPOINTS
+        if self.has("reads"):
+            options += ["--read-route", "/shops/*"]
+        if self.has("outbox"):
+            options += ["--outbox", *self.bank.destination]
+        if self.has("aggregate"):
+            options.append("--aggregate")
+        if self.has("groups") or self.engine == "ring":
+            options += BY_TENANT
+        return options
+
+    def new_member(self, organisation, group=None, site=None, is_sequencer=False):
+        name = f"m{len(self.created):02}"
+        port = self.least_recently_used_port()
+        member = Member(self.quorate, name, organisation, port, group, site, is_sequencer)
+        member.create_keys()
+        self.created.append(member)
+        return member
+
+    def least_recently_used_port(self):
+        ports = {self.port + offset for offset in GATEWAY_PORT_OFFSETS}
+        free = sorted(ports - {member.port for member in self.members})
+        last_use = {member.port: position for position, member in enumerate(self.created)}
+        return min(free, key=lambda port: last_use.get(port, -1))
+
+    def new_version(self):
+        """Writes the shop's next version, and returns the options that name it."""
+        self.version_count += 1
+        folder = Path(f"v{self.version_count}")
+        folder.mkdir()
+        shutil.copy(SHOP_SOURCE, folder)
+        version = {
+            "number": self.version_count,
+            "outbox": self.has("outbox"),
+            "cookie": self.has("cookie"),
+        }
+        (folder / "version.json").write_text(json.dumps(version))
+        return ["--run", SHOP_COMMAND, "--files", folder]
+
+    def back_up(self, member):
+        folder = f"backup{len(self.backups)}"
+        self.quorate.run("snapshot", "--config", member.config, folder)
+        self.backups.append((folder, member.group))
+        return folder
+
+    def configure_and_start(self, member):
+        # These sizes let minutes stand for months.
+        member.configure("snapshots", every_bytes=65536, install_lag=30)
+        if self.has("pruning") and not member.is_sequencer:
+            # Only a development cluster may keep so few entries.
+            member.configure(development=True)
+            member.configure("log", keep_bytes=65536, keep_entries=30, archive="archive")
+        member.start()
+
+    def running(self):
+        return [member for member in self.members if member.process]
+
+    def serving(self):
+        """Lists the running members that have an instance of the shop."""
+        return [member for member in self.running() if member.group != ORDERING_GROUP]
+
+    def gateways(self):
+        """Lists the members that clients use."""
+        if self.has("layer2"):
+            return [member for member in self.serving() if member.is_sequencer]
+        return self.serving()
+
+    def replicas(self, group):
+        return [
+            member for member in self.running() if member.group == group and not member.is_sequencer
+        ]
+
+    def groups(self):
+        """Lists the running replicas of each group that runs the shop."""
+        names = sorted({member.group for member in self.serving()})
+        return [self.replicas(name) for name in names]
+
+    def answered_count(self):
+        return sum(len(writer.answered) for writer in self.writers)

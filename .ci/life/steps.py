@@ -1,0 +1,305 @@
+"""What happens to a cluster, and what its operators do.
+
+To add a step, name it in `STEPS`, write its `do_` method, and give `allows` its conditions.
+"""
+
+import os
+import random
+import re
+import shutil
+import signal
+import tempfile
+import time
+from pathlib import Path
+
+from checks import check, settle, wait, wait_for_writes
+from cluster import BY_TENANT, CHECKPOINTS, ORDERING_GROUP, TRUSTED_POLICY
+from epochs import agree, join, update_policies
+
+# Seeds draw from this list, so any change to it gives them other steps.
+STEPS = [
+    "kill",
+    "restart",
+    "wipe",
+    "deploy",
+    "rotate",
+    "replace",
+    "add",
+    "remove",
+    "backup",
+    "restore",
+    "prune",
+    "split",
+    "secret",
+    "away",
+    "lose-config",
+    "disaster",
+    "add-checkpoints",
+    "add-outbox",
+    "add-aggregate",
+    "replace-sequencer",
+]
+STEPS_WHILE_AWAY = ["deploy", "rotate", "secret", "backup", "prune", "split", "add-outbox"]
+SPLIT_SIZE = 8
+
+
+class Steps:
+    """Each `do_` method gets the running replicas of one group, in a random order."""
+
+    def __init__(self, cluster, seed):
+        self.cluster = cluster
+        self.quorate = cluster.quorate
+        self.random = random.Random(seed)
+        self.inherited_options = []
+
+    def begin(self):
+        cluster = self.cluster
+        cluster.create()
+        settle(cluster)
+        if cluster.engine == "ring":
+            agree(cluster, cluster.replicas(ORDERING_GROUP), "renew")
+        for writer in cluster.writers:
+            writer.start()
+        check(cluster)
+
+    def allows(self, name):
+        cluster = self.cluster
+        if cluster.absent and name not in STEPS_WHILE_AWAY:
+            return False
+        groups, has = cluster.groups(), cluster.has
+        has_sites = cluster.engine == "steward"
+        has_spare_replica = any(len(group) > cluster.group_size_min for group in groups)
+        can_split = len(groups) == 1 and cluster.engine in ("pbft", "dqpbft")
+        conditions = {
+            "add": not has_sites and len(cluster.members) < SPLIT_SIZE,
+            "remove": not has_sites and has_spare_replica,
+            "restore": bool(cluster.backups),
+            "prune": has("checkpoints") and not has("pruning"),
+            "split": can_split and not has("layer2", "outbox", "aggregate"),
+            "secret": not has("layer2"),
+            "away": cluster.group_size_min == 4,
+            "disaster": not has("layer2") and cluster.engine != "ring",
+            "add-checkpoints": not has("checkpoints", "layer2"),
+            "add-outbox": not has("outbox", "layer2"),
+            "add-aggregate": len(groups) == 1 and not has_sites and not has("aggregate", "layer2"),
+            "replace-sequencer": has("layer2"),
+        }
+        if name == "lose-config":
+            return all(group[0].status().get("epoch", 0) > 0 for group in groups)
+        return conditions.get(name, True)
+
+    def take(self, name):
+        cluster = self.cluster
+        returning = cluster.absent
+        group = self.random.choice(cluster.groups())
+        self.random.shuffle(group)
+        getattr(self, "do_" + name.replace("-", "_"))(group)
+        if returning:
+            wait_for_writes(cluster, 4)
+            cluster.configure_and_start(returning)
+            cluster.absent = None
+            settle(cluster)
+            update_policies(cluster)
+        check(cluster)
+
+    def do_kill(self, _group):
+        member = self.random.choice(self.cluster.members)
+        member.stop()
+        wait_for_writes(self.cluster, self.random.choice([0, 3, 25]))
+        member.start()
+
+    def do_away(self, group):
+        """A member misses the next step."""
+        self.cluster.absent = group[0]
+        group[0].stop()
+
+    def do_restart(self, _group):
+        for member in self.cluster.members:
+            member.process.kill()
+        for member in self.cluster.members:
+            member.stop()
+            member.start()
+
+    def do_wipe(self, _group):
+        member = self.random.choice(self.cluster.members)
+        lose_disk(member)
+        member.start()
+
+    def do_backup(self, group):
+        self.cluster.back_up(group[0])
+
+    def do_restore(self, group):
+        backup, owner = self.random.choice(self.cluster.backups)
+        member = group[0]
+        if owner and owner != member.group:
+            member = self.cluster.replicas(owner)[0]
+        lose_disk(member)
+        self.quorate.run("restore", "--config", member.config, backup)
+        member.start()
+
+    def do_lose_config(self, group):
+        member, peer = group[:2]
+        member.stop()
+        os.remove(member.config)
+        join(self.cluster, member, peer)
+
+    def do_deploy(self, _group, options=()):
+        cluster = self.cluster
+        version = cluster.new_version()
+        if options:
+            self.inherited_options = options
+        sequencers_first = sorted(cluster.serving(), key=lambda member: not member.is_sequencer)
+        for member in sequencers_first:
+            output = self.quorate.run("deploy", "--config", member.config, *version, *options)
+            version_hash = re.search(r"version +(\S+)", output)[1]
+            # A replica that lacks a version needs the inherited options too.
+            cluster.deploy_options_by_hash[version_hash] = [*version, *self.inherited_options]
+        wait(cluster, version_problem, cluster)
+
+    def do_rotate(self, group):
+        agree(self.cluster, group, "rotate")
+
+    def do_secret(self, group):
+        if group[0].status()["epoch"] == 0:
+            agree(self.cluster, group, "renew")
+        agree(self.cluster, group, "renew", "--new-secret")
+
+    def do_replace(self, group):
+        *others, old = group
+        old.stop()
+        new = self.cluster.new_member(old.organisation, old.group, old.site)
+        change = ["replace", old.id, "--member", new.file]
+        agree(self.cluster, others, *change, joining=[new], retiring=[old])
+
+    def do_replace_sequencer(self, group):
+        cluster = self.cluster
+        old = self.random.choice([member for member in cluster.members if member.is_sequencer])
+        number = [member for member in cluster.created if member.is_sequencer].index(old)
+        new = cluster.new_member(old.organisation, is_sequencer=True)
+        change = ["replace-sequencer", f"s{number}", "--member", new.file]
+        agree(cluster, group, *change, joining=[new], retiring=[old])
+
+    def do_add(self, group, count=1):
+        joining = [
+            self.cluster.new_member(str(position % 4), group[0].group)
+            for position in range(len(group), len(group) + count)
+        ]
+        files = [member.file for member in joining]
+        agree(self.cluster, group, "add", "--member", *files, joining=joining)
+
+    def do_remove(self, group):
+        if len(group) <= self.cluster.group_size_min:
+            group = max(self.cluster.groups(), key=len)
+        member = group[-1]
+        agree(self.cluster, group, "remove", member.id, retiring=[member])
+
+    def do_split(self, group):
+        missing_count = SPLIT_SIZE - len(self.cluster.members)
+        if missing_count > 0:
+            self.do_add(group, missing_count)
+        agree(self.cluster, self.cluster.replicas(None), "split", *BY_TENANT)
+
+    def do_prune(self, _group):
+        cluster = self.cluster
+        cluster.features.add("pruning")
+        replicas = [member for group in cluster.groups() for member in group]
+        for member in replicas:
+            member.stop(signal.SIGTERM)
+            cluster.configure_and_start(member)
+            settle(cluster)
+        wait(cluster, pruning_problem, replicas)
+
+    def do_add_checkpoints(self, group):
+        self.do_deploy(group, CHECKPOINTS)
+        self.cluster.features.add("checkpoints")
+
+    def do_add_outbox(self, group):
+        for replicas in self.cluster.groups():
+            agree(self.cluster, replicas, "outbox", *self.cluster.bank.destination)
+        self.cluster.features.add("outbox")
+        self.do_deploy(group)
+
+    def do_add_aggregate(self, group):
+        files = []
+        for member in group[1:]:
+            file = Path(f"{member.name}.key")
+            file.write_text(self.quorate.run("member", "export", "--config", member.config))
+            files.append(file)
+        agree(self.cluster, group, "aggregate", "--member", *files)
+        self.cluster.features.add("aggregate")
+
+    def do_disaster(self, group):
+        """A group loses all its data, after a backup that has every answered write."""
+        cluster = self.cluster
+        for writer in cluster.writers:
+            wait(cluster, try_to_pause, writer)
+        # The replica that takes the backup may lag behind those that answered.
+        time.sleep(3)
+        backup = cluster.back_up(group[0])
+        for member in group:
+            member.stop()
+        for member in group:
+            wait(cluster, try_to_delete, member.data)
+        successors = self.recover(group, backup)
+        others = [member for member in cluster.members if member not in group]
+        cluster.members = others + successors
+        shutil.copy(successors[0].policy, TRUSTED_POLICY)
+        for member in successors:
+            cluster.configure_and_start(member)
+        for member in others:
+            member.stop(signal.SIGTERM)
+            shutil.copy(TRUSTED_POLICY, member.policy)
+            member.start()
+            settle(cluster, [member])
+        for writer in cluster.writers:
+            writer.turn.release()
+
+    def recover(self, group, backup):
+        """Builds new members from a backup, and from one old member's configuration and keys."""
+        cluster = self.cluster
+        successors = [cluster.new_member(old.organisation, old.group, old.site) for old in group]
+        command = ["recover", "--from", backup, "--config", group[0].config, *cluster.first_version]
+        command += ["--member", *(member.file for member in successors)]
+        command += ["--secret", *Path(group[0].name, "keys").rglob("common.key")]
+        for member in successors:
+            self.quorate.run(*command, "--dir", member.name)
+        signatures = [f"{member.name}/recovery.txt" for member in successors]
+        for member in successors:
+            self.quorate.run(*command, "--dir", member.name, "--signed", *signatures)
+        return successors
+
+
+def lose_disk(member):
+    member.stop()
+    os.rename(member.data, tempfile.mkdtemp(prefix="lost-", dir="."))
+
+
+def try_to_delete(folder):
+    # An instance may still write for a moment after its replica was killed.
+    try:
+        shutil.rmtree(folder)
+    except OSError as error:
+        return f"{folder} cannot be deleted: {error}"
+    return None
+
+
+def try_to_pause(writer):
+    if writer.turn.acquire(timeout=1):
+        return None
+    return f"writes get {writer.last_response}"
+
+
+def version_problem(cluster):
+    for writer in cluster.writers:
+        _key, answer = writer.answered[-1]
+        if answer["version"] != cluster.version_count:
+            return f"v{cluster.version_count} does not answer"
+    return None
+
+
+def pruning_problem(replicas):
+    for member in replicas:
+        log = member.status().get("log", {})
+        if log.get("kept_from", 0) < 2:
+            return f"{member.name} prunes nothing: {log}"
+    return None
