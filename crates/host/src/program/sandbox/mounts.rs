@@ -8,7 +8,7 @@
 
 use super::{super::files, AccessList, SHARED};
 use rustix::{
-    fs::Mode,
+    fs::{AtFlags, CWD, Mode, StatxFlags, statx},
     io::Errno,
     mount::{
         MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind_recursive, mount_change,
@@ -191,8 +191,9 @@ fn path_in_new_root(path: &Path) -> io::Result<PathBuf> {
 
 fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
     let table = fs::read(below(OLD, Path::new("/proc/self/mountinfo")))?;
-    for (path, flags) in table.split(|byte| *byte == b'\n').filter_map(parse_mount) {
-        if !path.starts_with(NEW) || writable.contains(&path) {
+    for MountLine { id, path, flags } in table.split(|byte| *byte == b'\n').filter_map(parse_mount)
+    {
+        if !path.starts_with(NEW) || writable.contains(&path) || is_covered(id, &path) {
             continue;
         }
         match mount_remount(&path, flags | MountFlags::BIND | MountFlags::RDONLY, "") {
@@ -204,10 +205,29 @@ fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
     Ok(())
 }
 
-/// Parses a line of `mountinfo` into the mount point and the flags that a remount must repeat.
-fn parse_mount(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
-    let mut columns = line.split(|byte| *byte == b' ').skip(4);
-    let (mut escaped, options) = (columns.next()?, columns.next()?);
+/// Whether a mount's path is known to lead to another mount. A remount would then change that one,
+/// whose flags may differ and be locked.
+fn is_covered(id: u64, path: &Path) -> bool {
+    // These flags trigger no automount, and wait for no file server.
+    let flags = AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    statx(CWD, path, flags, StatxFlags::MNT_ID).is_ok_and(|visible| {
+        visible.stx_mask & StatxFlags::MNT_ID.bits() != 0 && visible.stx_mnt_id != id
+    })
+}
+
+/// A line of `mountinfo`.
+#[derive(Debug, PartialEq)]
+struct MountLine {
+    id: u64,
+    path: PathBuf,
+    /// The flags that a remount must repeat.
+    flags: MountFlags,
+}
+
+fn parse_mount(line: &[u8]) -> Option<MountLine> {
+    let mut columns = line.split(|byte| *byte == b' ');
+    let id = str::from_utf8(columns.next()?).ok()?.parse().ok()?;
+    let (mut escaped, options) = (columns.nth(3)?, columns.next()?);
     let mut path = Vec::new();
     while let Some((byte, rest)) = escaped.split_first() {
         let digits = rest.get(..3).filter(|_| *byte == b'\\');
@@ -222,7 +242,7 @@ fn parse_mount(line: &[u8]) -> Option<(PathBuf, MountFlags)> {
         b"nosymfollow" => MountFlags::NOSYMFOLLOW,
         _ => MountFlags::empty(),
     });
-    Some((OsString::from_vec(path).into(), flags.collect()))
+    Some(MountLine { id, path: OsString::from_vec(path).into(), flags: flags.collect() })
 }
 
 fn bind(source: &Path, target: &Path) -> io::Result<()> {
@@ -287,7 +307,8 @@ mod tests {
             };
             let escaped: Vec<u8> = path.iter().flat_map(escape).collect();
             let line = [b"30 28 0:27 / ", &escaped[..], b" rw,nosuid,nodev - tmpfs t rw"].concat();
-            let (found, flags) = parse_mount(&line).unwrap();
+            let MountLine { id, path: found, flags } = parse_mount(&line).unwrap();
+            assert_eq!(id, 30);
             assert_eq!((found.into_os_string().into_vec(), flags), (path.clone(), safe_flags()));
             assert_eq!(
                 parse_mount(&path.split(|byte| *byte == b' ').collect::<Vec<_>>().concat()),
