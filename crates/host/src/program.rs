@@ -76,7 +76,9 @@ pub use output::ProgramOutput;
 pub use port::Port;
 pub use preamble::{Preamble, PreambleError};
 pub use readiness::Readiness;
-pub use sandbox::{Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, port_range};
+pub use sandbox::{
+    Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders, port_range,
+};
 pub(crate) use saving::SaveAttempts;
 pub use saving::Saving;
 pub use versions::InheritedFiles;
@@ -138,6 +140,8 @@ pub struct ProgramPlan {
     pub home: PathBuf,
     /// The files and folders that the program may not read, even inside an open folder.
     pub closed: Vec<PathBuf>,
+    /// The closed folders whose links lead to further closed paths.
+    pub secret_folders: SecretFolders,
     /// The TCP ports that the program may not connect to.
     pub closed_ports: Vec<u16>,
     /// In the session tier, the loopback port that leads to the gate.

@@ -8,7 +8,7 @@ use quorate_host::{
     agreed::AgreedValues,
     program::{
         NoticeBoard, POSTGRES_SOCKETS, Preamble, Program, ProgramError, ProgramPlan,
-        SandboxExceptions,
+        SandboxExceptions, SecretFolders,
     },
 };
 use quorate_system::Restart;
@@ -154,9 +154,11 @@ pub(super) fn plan(
         inherits: None,
         saving: Default::default(),
         home,
+        secret_folders: SecretFolders { keys: blocked.paths.clone(), data: Vec::new() },
         // The gate is the program's only way to the database.
         closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
         closed_ports: blocked.ports,
+
         gate_port: port.parse().ok(),
         notices: NoticeBoard::default(),
         exceptions: SandboxExceptions::default(),

@@ -7,7 +7,9 @@ use quorate_gateway::SandboxStatus;
 use quorate_host::{
     InstanceSnapshotPlan, ResetMethod,
     agreed::AgreedValues,
-    program::{Allowance, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions, Saving},
+    program::{
+        Allowance, KernelFeatures, ProgramPlan, Readiness, SandboxExceptions, Saving, SecretFolders,
+    },
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -327,7 +329,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     // A cluster without shares has no common secret from which to derive agreed values.
     let has_secret = file.members.iter().all(|member| member.share.is_some());
     let agreed = has_secret.then(|| AgreedValues::at_genesis(keys.clone(), file.genesis_ms));
-    let mut closed = vec![keys, data.clone()];
+    let mut closed = vec![keys.clone(), data.clone()];
     closed.extend(file.tls.iter().map(|tls| folder.join(&tls.key)));
     let others = [&file.log.archive, &file.counter_identity, &file.counter_socket];
     closed.extend(others.into_iter().flatten().map(|path| folder.join(path)));
@@ -337,6 +339,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     let open = table.open.iter().map(|path| folder.join(path)).collect();
     let siblings = sibling_folders(folder);
     let ports: Vec<_> = siblings.iter().filter_map(|other| operations_port(other)).collect();
+    let secret_folders = secret_folders(keys, data.clone(), &siblings);
     closed.extend(siblings);
     Ok(ProgramPlan {
         command,
@@ -345,6 +348,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         inherits: None,
         home: data.join("program"),
         closed,
+        secret_folders,
         closed_ports: [&ports[..], &[file.listen.operations.port()]].concat(),
         gate_port: None,
         notices: Default::default(),
@@ -356,6 +360,11 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         readiness: table.readiness(),
         checkpoint_entries: table.checkpoint_entries,
     })
+}
+
+fn secret_folders(keys: PathBuf, data: PathBuf, siblings: &[PathBuf]) -> SecretFolders {
+    let all = |own, name| siblings.iter().map(|other| other.join(name)).chain([own]).collect();
+    SecretFolders { keys: all(keys, "keys"), data: all(data, "data") }
 }
 
 /// Returns the folders of other replicas and sequencers beside `folder`.

@@ -197,6 +197,7 @@ impl SequencerFile {
         // A missing key is reported when the keys are loaded.
         let key = canonical(&self.key).unwrap_or_else(|_| self.key.clone());
         plan.closed.extend([key, canonical(&self.data)?]);
+        plan.secret_folders.data.push(canonical(&self.data)?);
         let versions_of = config.program().map(|plan| plan.home.clone());
         Ok((config, SequencerProgram { plan, rules, versions_of }))
     }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `kernel` | detects which mechanisms this system offers |
 //! | `access` | builds the list of paths that a program may read |
+//! | `secret_links` | finds the targets of links among keys and data, which stay closed |
 //! | `mounts` | namespaces: builds a read-only root with only those paths, and a private `/tmp` |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
@@ -20,12 +21,14 @@ mod kernel;
 mod mounts;
 mod report;
 mod rules;
+mod secret_links;
 
 pub use access::POSTGRES_SOCKETS;
 pub use exceptions::{Allowance, SandboxExceptions};
 pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;
+pub use secret_links::SecretFolders;
 
 use super::{AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files};
 use access::AccessList;
@@ -110,6 +113,7 @@ impl Sandbox {
         if !kernel.has_landlock() {
             return Ok(None);
         }
+        let linked = plan.secret_folders.link_targets(&plan.home)?;
         let is_equal = plan.rules().has(Mechanism::Namespaces);
         Ok(Some(Self {
             kernel: KernelFeatures { pids: kernel.pids || is_equal, ..kernel.clone() },
@@ -119,7 +123,7 @@ impl Sandbox {
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
             user_temporary: env::temp_dir(),
-            closed: plan.closed.iter().map(absolute).collect::<io::Result<_>>()?,
+            closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
             closed_ports: plan.closed_ports.clone(),
             ports: [ports.spares(), vec![ports.main.number()]].concat(),
             is_offline: plan.rules().has(Mechanism::Offline),

@@ -113,6 +113,7 @@ impl Site {
             saving: Default::default(),
             home: self.path("data/program"),
             closed: vec![self.keys()],
+            secret_folders: Default::default(),
             closed_ports: Vec::new(),
             gate_port: None,
             notices: self.1.clone(),

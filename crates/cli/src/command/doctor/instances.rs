@@ -247,6 +247,7 @@ impl Launcher {
             saving: Default::default(),
             home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),
+            secret_folders: Default::default(),
             closed_ports: Vec::new(),
             gate_port: None,
             notices: settings.notices.clone(),

@@ -70,7 +70,7 @@ const OPEN_MAX: usize = 20_000;
 const SEARCH_MAX: usize = 20_000;
 
 /// The maximum number of links in one path, as in Linux.
-const LINKS_MAX: usize = 40;
+pub(super) const LINKS_MAX: usize = 40;
 
 /// The paths that a program may read.
 #[derive(Debug, Default)]
@@ -243,7 +243,7 @@ fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Resolves the links in a path. Its last components need not exist yet.
-fn resolve(path: impl AsRef<Path>) -> PathBuf {
+pub(super) fn resolve(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let resolved = path.ancestors().find_map(|ancestor| {
         let (resolved, rest) = (ancestor.canonicalize().ok()?, path.strip_prefix(ancestor).ok()?);

@@ -24,6 +24,7 @@ impl Fixture {
             saving: Default::default(),
             home: folder.path().join("data/program"),
             closed: Vec::new(),
+            secret_folders: Default::default(),
             closed_ports: Vec::new(),
             gate_port: None,
             notices: Default::default(),
