@@ -9,7 +9,7 @@ use std::{
 };
 
 /// The crates that each crate may use, besides `types`. ARCHITECTURE.md shows the same table.
-const ALLOWED: [(&str, &[&str]); 21] = [
+const ALLOWED: [(&str, &[&str]); 22] = [
     ("types", &[]),
     ("proof", &[]),
     ("system", &[]),
@@ -41,6 +41,7 @@ const ALLOWED: [(&str, &[&str]); 21] = [
     ("cli", ALL_LIBRARIES),
     ("sim", &["rollup", "replica", "protocol", "service", "ledger", "proof", "crypto", "groups"]),
     ("quorate", &["cli", "service"]),
+    ("testing", &[]),
     ("xtask", &[]),
     ("fuzz", ALL_LIBRARIES),
 ];
@@ -122,7 +123,7 @@ fn every_dependency_between_crates_is_allowed() {
     let edges = edges();
     assert!(edges.len() > 20, "only {} dependencies were seen", edges.len());
     let violations = edges.iter().filter(|(from, to, for_tests)| match for_tests {
-        true => !reaches(from, to),
+        true => *to != "testing" && !reaches(from, to),
         false => forbidden(from, to),
     });
     let violations = violations.map(|(from, to, _)| format!("{from} -> {to}"));

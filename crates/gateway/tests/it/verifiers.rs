@@ -10,6 +10,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::Coverage;
+use quorate_testing::skip;
 use serde_json::{Value, json};
 use std::{
     io::Write as _,
@@ -129,7 +130,7 @@ fn script_path(name: &str) -> String {
 fn the_javascript_module_agrees_on_every_verdict_and_code() {
     let has_ed25519 = "crypto.subtle.generateKey('Ed25519', true, ['sign']).then(() => 0)";
     if !succeeds(Command::new("node").args(["-e", has_ed25519])) {
-        println!("skipped: there is no Node with Ed25519 in WebCrypto");
+        skip("there is no Node with Ed25519 in WebCrypto");
         return;
     }
     assert_same_verdicts(Command::new("node").arg(script_path("run.mjs")));
@@ -140,7 +141,7 @@ fn the_python_module_agrees_on_every_verdict_and_code() {
     if !succeeds(Command::new("python3").args(["-c", "import cryptography"])) {
         let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
         assert!(!required, "python3 with cryptography is required and absent");
-        println!("skipped: python3 has no cryptography");
+        skip("python3 has no cryptography");
         return;
     }
     assert_same_verdicts(Command::new("python3").arg(script_path("run.py")));

@@ -5,11 +5,15 @@ use crate::{
     traced::{SOURCES, rules_with, run},
 };
 use quorate_host::program::{Mechanism, Notice};
+use quorate_testing::skip;
 use std::{collections::BTreeSet, fs, process::Command};
 
 /// Runs a compiler. Returns false if it is not installed.
 fn build(compiler: &mut Command) -> bool {
-    let status = compiler.status().inspect_err(|_| println!("skipped: {compiler:?}"));
+    let status = compiler.status();
+    if status.is_err() {
+        skip(format!("{} is missing", compiler.get_program().display()));
+    }
     status.inspect(|it| assert!(it.success(), "{compiler:?}")).is_ok()
 }
 
@@ -43,7 +47,7 @@ pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told() {
         .map(|it| it.stdout)
         .unwrap_or_default();
     if !(22..=26).any(|minor| version.starts_with(format!("go1.{minor}").as_bytes())) {
-        return println!("skipped: Go 1.22 to 1.26 is missing");
+        return skip("Go 1.22 to 1.26 is missing");
     }
     let site = Site::with_common_secret();
     let binary = site.path("shop/draws");

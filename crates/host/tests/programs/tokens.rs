@@ -6,6 +6,7 @@ use quorate_host::{
     ReplayProgram,
     program::{Mechanism, Preamble, Program, ProgramPlan},
 };
+use quorate_testing::skip;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{
     collections::BTreeSet,
@@ -55,11 +56,11 @@ fn repeats(tokens: &[String]) -> usize {
 
 pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints() {
     if Command::new("node").arg("--version").output().is_err() {
-        println!("skipped: the scripts for Node, which is missing");
+        skip("Node is missing");
     }
     for mechanisms in [&[][..], &Mechanism::DEFAULT] {
-        if let Err(missing) = mechanisms.iter().try_for_each(|it| it.check()) {
-            return println!("skipped: {missing}");
+        if crate::traced::rules_with(mechanisms).is_none() {
+            return;
         }
         crate::block_on(async {
             let site = Site::with_common_secret();
@@ -83,7 +84,7 @@ pub(crate) fn no_token_repeats_across_requests_threads_processes_and_checkpoints
 pub(crate) fn any_node_server_sees_the_requests_time_whatever_its_idle_timers_do() {
     if Command::new("node").arg("--version").output().is_err() || Mechanism::Trace.check().is_err()
     {
-        return println!("skipped: Node or the tracer is missing");
+        return skip("Node or the tracer is missing");
     }
     let site = Site::with_common_secret();
     fs::write(site.path("shop/timers.cjs"), include_str!("timers.cjs")).unwrap();

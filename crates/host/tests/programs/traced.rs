@@ -24,8 +24,12 @@ pub(crate) fn compile(site: &Site, name: &str) {
 
 /// Returns the newest rules with these mechanisms, or reports that a test is skipped.
 pub(crate) fn rules_with(mechanisms: &[Mechanism]) -> Option<Preamble> {
-    let checked = mechanisms.iter().try_for_each(|it| it.check());
-    checked.inspect_err(|missing| println!("skipped: {missing}")).ok()?;
+    for mechanism in mechanisms {
+        if let Err(missing) = mechanism.check() {
+            quorate_testing::skip_for_mechanism(Mechanism::DEFAULT.contains(mechanism), missing);
+            return None;
+        }
+    }
     Some(Preamble::NEWEST.with(mechanisms.iter().copied().collect(), Vec::new()))
 }
 
@@ -55,8 +59,8 @@ pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
 
 pub(crate) fn traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals() {
     for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
-        if let Err(missing) = mechanisms.iter().try_for_each(|it| it.check()) {
-            return println!("skipped: {missing}");
+        if rules_with(mechanisms).is_none() {
+            return;
         }
         let site = Site::with_common_secret();
         let lines = output(&site, mechanisms);

@@ -24,9 +24,10 @@ use std::{
 fn run_script(script: &str, package: &str, cases: &[Value]) -> Option<Vec<Value>> {
     let probe = Command::new("python3").args(["-c", &format!("import {package}")]).output();
     if !probe.is_ok_and(|output| output.status.success()) {
-        let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
-        assert!(!required, "python3 with {package} is required but not installed");
-        println!("skipped: python3 has no {package}");
+        quorate_testing::skip_unless_required(
+            "QUORATE_SECOND_OPINIONS",
+            format!("python3 has no {package}"),
+        );
         return None;
     }
     let path = format!("{}/tests/second_opinion/{script}", env!("CARGO_MANIFEST_DIR"));

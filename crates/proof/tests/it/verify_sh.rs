@@ -7,6 +7,7 @@ use crate::{
     second_opinion::{TestRng, exchanges},
 };
 use quorate_proof::{KeyKind, VerifierKey, write_request, write_response};
+use quorate_testing::skip;
 use std::{
     path::{Path, PathBuf},
     process::Command,
@@ -42,7 +43,7 @@ fn is_runnable() -> bool {
     let required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|how| how == "required");
     assert!(is_installed || !required, "bash 5 and openssl 3 are required but not installed");
     if !is_installed {
-        println!("skipped: no bash 5 with openssl 3");
+        skip("no bash 5 with openssl 3");
     }
     is_installed
 }

@@ -1,6 +1,7 @@
 //! Runs the same steps on three instances with each unchanged driver.
 
 use super::*;
+use quorate_testing::skip;
 use std::{env, process::Stdio};
 use tokio::process::Command;
 
@@ -31,7 +32,7 @@ fn command(driver: &str, url: &str) -> Option<Command> {
     };
     if !probe.is_ok_and(|output| output.status.success()) {
         assert!(env::var("QUORATE_DRIVERS").as_deref() != Ok("required"), "{driver} is required");
-        eprintln!("skipped: {driver} is not installed");
+        skip(format!("{driver} is not installed"));
         return None;
     }
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);

@@ -1,6 +1,7 @@
 //! A PostgreSQL server for tests, in a temporary folder.
 
 use super::{Database, TIMEOUT};
+use quorate_testing::skip;
 use std::{
     env, fs, io,
     os::unix::{fs::chown, process::CommandExt as _},
@@ -29,7 +30,7 @@ impl Postgres {
         let missing = ["initdb", "postgres"].into_iter().find(|name| find_program(name).is_none());
         if let Some(name) = missing {
             assert!(env::var("QUORATE_POSTGRES").as_deref() != Ok(REQUIRED), "{name} is required");
-            eprintln!("skipped: there is no PostgreSQL server ({name}) on this machine");
+            skip(format!("there is no PostgreSQL server ({name}) on this machine"));
             return None;
         }
         let folder = tempfile::Builder::new().prefix("quorate-pg").tempdir().unwrap();
