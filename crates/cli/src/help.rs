@@ -1,4 +1,4 @@
-//! Groups the commands by task in the main help.
+//! Groups the commands by task in the main help, and the options of long commands by topic.
 //!
 //! The list stays one paragraph after `Commands:`, in which only commands are indented by two
 //! spaces, because scripts read it.
@@ -20,6 +20,45 @@ const TASKS: [(&str, &[&str]); 9] = [
     ("Get help", &["explain", "completions", "man", "version"]),
 ];
 
+/// The commands that set a cluster up.
+const WITH_TOPICS: [&str; 4] = ["dev", "init", "join", "recover"];
+
+/// Their options, in order. The first have the heading `Options:`, which scripts look for.
+const TOPICS: [(Option<&str>, &str); 9] = [
+    (None, "run files dir port from config member secret signed policy cacert admission_time"),
+    (
+        Some("Your program"),
+        "checkpoint_entries ready_output start_wait_ms start_time call_timeout read_route \
+         service",
+    ),
+    (
+        Some("Determinism"),
+        "agree edition own_port replace_text replace_json canonical_json volatile_field \
+         request_field response_field",
+    ),
+    (
+        Some("The cluster"),
+        "replicas name host engine aggregate cometbft counter_identity no_restart",
+    ),
+    (Some("Outside calls"), "outbox destination"),
+    (Some("Layer 2"), "layer2 layer2_unsynced"),
+    (Some("Groups"), "groups by shared"),
+    (Some("Sites"), "sites wan_delay wan_rtt"),
+    (Some("The session tier"), "session database sealed save at_once max_time workers"),
+];
+
+fn with_topics(mut command: clap::Command) -> clap::Command {
+    let listed = TOPICS.iter().flat_map(|(heading, ids)| ids.split(' ').map(|id| (*heading, id)));
+    for (position, (heading, id)) in listed.enumerate() {
+        if command.get_arguments().any(|option| option.get_id() == id) {
+            // Headings appear in the order of their options, and this call moves one to the end.
+            command =
+                command.mut_arg(id, |option| option.help_heading(heading).display_order(position));
+        }
+    }
+    command
+}
+
 pub(crate) fn grouped(arguments: clap::Command) -> clap::Command {
     let styles = arguments.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
@@ -36,7 +75,9 @@ pub(crate) fn grouped(arguments: clap::Command) -> clap::Command {
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Commands:{header:#}\n{list}\n\
          {header}Options:{header:#}\n{{options}}{{after-help}}"
     );
-    arguments.help_template(template)
+    arguments.help_template(template).mut_subcommands(|command| {
+        if WITH_TOPICS.contains(&command.get_name()) { with_topics(command) } else { command }
+    })
 }
 
 #[cfg(test)]
@@ -52,5 +93,29 @@ mod tests {
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
+    }
+
+    #[test]
+    fn no_line_of_any_help_exceeds_100_columns() {
+        let mut root = crate::Program::new().arguments();
+        root.build();
+        let mut pending = vec![root];
+        while let Some(mut command) = pending.pop() {
+            let help = format!("{}{}", command.render_help(), command.render_long_help());
+            for line in help.lines().filter(|line| !line.starts_with("Usage:")) {
+                assert!(line.chars().count() <= 100, "{}: {line}", command.get_name());
+            }
+            pending.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn the_help_of_dev_begins_with_what_a_newcomer_needs() {
+        let help =
+            crate::Program::new().arguments().try_get_matches_from(["quorate", "dev", "--help"]);
+        let help = help.unwrap_err().to_string();
+        let lines = help.lines().take_while(|line| *line != "Your program:");
+        let options = lines.filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
+        assert_eq!(Vec::from_iter(options), ["run", "files", "dir", "port", "output"]);
     }
 }

@@ -23,6 +23,7 @@ use std::{path::Path, process::ExitCode};
 struct Arguments {
     /// The format of results; `json` prints one object per line
     #[arg(long, global = true, value_enum, default_value_t = OutputFormat::Text)]
+    #[arg(display_order = 900)]
     output: OutputFormat,
     #[command(subcommand)]
     command: Command,

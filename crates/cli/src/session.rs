@@ -65,14 +65,14 @@ impl TlsArguments {
 #[group(id = "session-limits")]
 pub(crate) struct SessionLimits {
     /// How many requests may be in progress at once. It must not exceed the smallest connection
-    /// pool of any instance, or requests could deadlock
-    #[arg(long, value_name = "N", default_value_t = 4)]
+    /// pool of any instance, or requests could deadlock [default: 4]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
-    at_once: u16,
-    /// How many seconds the instances have to answer a request
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    pub(crate) at_once: Option<u16>,
+    /// How many seconds the instances have to answer a request [default: 30]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
-    max_time: u64,
+    pub(crate) max_time: Option<u64>,
     /// For a program in any language: each instance runs this many traced processes, each with one
     /// request at a time. The client side and all instances need the same number
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -81,14 +81,18 @@ pub(crate) struct SessionLimits {
 }
 
 impl SessionLimits {
+    pub(crate) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.max_time.unwrap_or(30))
+    }
+
     /// Returns the options of a client side that listens on `listen` and calls `replicas`.
     pub(crate) fn options(&self, listen: SocketAddr, replicas: Vec<Endpoint>) -> ClientSideOptions {
         ClientSideOptions {
             listen,
             replicas,
-            concurrency: usize::from(self.at_once),
+            concurrency: usize::from(self.at_once.unwrap_or(4)),
             workers: self.workers.unwrap_or(0).into(),
-            timeout: Duration::from_secs(self.max_time),
+            timeout: self.timeout(),
             body_bytes_max: BODY_BYTES_MAX,
             keys: Vec::new(),
             save: None,

@@ -1,9 +1,11 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
 mod agreement;
+mod late_member;
 mod outbox;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
+pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
@@ -21,6 +23,25 @@ pub(crate) const ENGINE_HELP: &str = "The ordering engine: pbft; dqpbft, in whic
     next to each replica. With trusted counters and 2f+1 replicas: hybster, dqhybster, and for \
     many replicas linear-hybster, destiny. With groups of 2f+1 and one ordering group: ring";
 
+pub(crate) const CHECKPOINTS_OPTION: &str = "--checkpoint-entries";
+
+/// Warns of each option that is marked as ignored. Released command lines must not be refused.
+pub(crate) fn warn_of_ignored<'a>(
+    options: impl IntoIterator<Item = (&'a str, bool)>,
+    reason: &str,
+    console: &Console,
+) {
+    for (option, is_ignored) in options {
+        if is_ignored {
+            console.warning("option-ignored", &format!("{option} has no effect: {reason}"));
+        }
+    }
+}
+
+fn differs<T: PartialEq>(given: &Option<T>, configured: &Option<T>) -> bool {
+    given.is_some() && given != configured
+}
+
 /// A program that the replicas run themselves.
 #[derive(clap::Args)]
 pub(crate) struct ProgramArguments {
@@ -29,7 +50,8 @@ pub(crate) struct ProgramArguments {
     /// replica's number, and `{dir}` by the instance's private folder
     #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
     run: Option<String>,
-    /// The folder with the program's files. Each instance works in a copy of it
+    /// The folder with the program's files. Each instance works in a copy of it [default: the
+    /// current folder for `dev` and `doctor`, otherwise none]
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
@@ -72,21 +94,45 @@ impl ProgramArguments {
         ]
     }
 
-    /// Returns whether a cluster was created with a different program than these arguments name.
-    pub(crate) fn differs(&self, table: &InstanceTable) -> bool {
-        let files = self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default());
-        self.run.is_some() && self.run != table.run
-            || files.is_some() && files != table.files
-            || self.ready_output.is_some() && self.ready_output != table.ready_output
-            || self.start_wait_ms.is_some() && self.start_wait_ms != table.start_wait_ms
+    /// Warns of options that need `--run`. The parser accepts them beside `--service`.
+    pub(crate) fn warn_without_run(&self, console: &Console) {
+        if self.run.is_some() {
+            return;
+        }
+        let given = [
+            ("--files", self.files.is_some()),
+            (CHECKPOINTS_OPTION, self.checkpoint_entries.is_some()),
+            ("--ready-output", self.ready_output.is_some()),
+            ("--start-wait-ms", self.start_wait_ms.is_some()),
+            ("--read-route", !self.read_route.is_empty()),
+        ];
+        warn_of_ignored(given.into_iter().chain(self.agreement.given()), "it needs --run", console);
     }
 
-    /// Returns whether a cluster was created with other rules or timeouts for its program.
-    pub(crate) fn settings_differ(&self, table: &InstanceTable) -> bool {
-        self.agreement.differs(table)
-            || !self.read_route.is_empty() && self.read_route != table.read_routes
-            || self.start_time.is_some_and(|it| it * 1_000 != table.start_timeout_ms)
-            || self.call_timeout.is_some_and(|it| it != table.call_timeout_ms)
+    /// Returns whether a cluster uses the files of another folder.
+    pub(crate) fn files_differ(&self, table: &InstanceTable) -> bool {
+        differs(
+            &self.files.as_ref().map(|path| path.canonicalize().unwrap_or_default()),
+            &table.files,
+        )
+    }
+
+    /// Returns each option but `--files`, and whether a configuration has another value.
+    pub(crate) fn compare(
+        &self,
+        table: &InstanceTable,
+    ) -> Result<Vec<(&'static str, bool)>, Failure> {
+        let start_ms = self.start_time.map(|seconds| seconds * 1_000);
+        let own = [
+            (CHECKPOINTS_OPTION, differs(&self.checkpoint_entries, &table.checkpoint_entries)),
+            ("--run", differs(&self.run, &table.run)),
+            ("--ready-output", differs(&self.ready_output, &table.ready_output)),
+            ("--start-wait-ms", differs(&self.start_wait_ms, &table.start_wait_ms)),
+            ("--start-time", differs(&start_ms, &Some(table.start_timeout_ms))),
+            ("--call-timeout", differs(&self.call_timeout, &Some(table.call_timeout_ms))),
+            ("--read-route", !self.read_route.is_empty() && self.read_route != table.read_routes),
+        ];
+        Ok(own.into_iter().chain(self.agreement.compare(table)?).collect())
     }
 
     /// Like [`Self::spec`], for a new cluster. Its timeouts need a program.
@@ -102,11 +148,6 @@ impl ProgramArguments {
             .hint("for other services, set `call_timeout_ms` in each quorate.toml"));
         }
         self.spec(in_place)
-    }
-
-    /// Returns whether a cluster has other checkpoints than these arguments ask for.
-    pub(crate) fn checkpoints_differ(&self, table: &InstanceTable) -> bool {
-        self.checkpoint_entries.is_some() && self.checkpoint_entries != table.checkpoint_entries
     }
 
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in
@@ -157,6 +198,16 @@ pub(crate) struct AnswerArguments {
 }
 
 impl AnswerArguments {
+    /// Returns each option, and whether it is given.
+    pub(crate) fn given(&self) -> [(&'static str, bool); 4] {
+        [
+            ("--canonical-json", self.canonical_json),
+            ("--volatile-field", !self.volatile_field.is_empty()),
+            ("--request-field", !self.request_field.is_empty()),
+            ("--response-field", !self.response_field.is_empty()),
+        ]
+    }
+
     /// Returns the rules that the arguments describe.
     pub(crate) fn rules(&self) -> AnswerRules {
         AnswerRules {

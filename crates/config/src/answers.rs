@@ -168,7 +168,7 @@ impl From<&AnswerStatus> for AnswerRules {
 impl fmt::Display for AnswerRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rules: Vec<String> = self.rule_texts().collect();
-        f.write_str(if rules.is_empty() { "nothing" } else { "" })?;
+        f.write_str(if rules.is_empty() { "no comparison options" } else { "" })?;
         f.write_str(&rules.join(", "))
     }
 }
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(AnswerRules::from_policy(&policy), Ok(rules()));
         assert_eq!(AnswerRules::from_policy("log x\n"), Ok(AnswerRules::default()));
         assert_eq!(AnswerRules::default().policy_lines(), "");
-        assert_eq!(AnswerRules::default().to_string(), "nothing");
+        assert_eq!(AnswerRules::default().to_string(), "no comparison options");
         assert_eq!(AnswerRules::from(&rules().status()), rules());
         let shown = rules().to_string();
         assert!(shown.starts_with("not-covered json-spelling, not-covered field etag"), "{shown}");

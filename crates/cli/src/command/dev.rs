@@ -28,7 +28,7 @@ use crate::{
     files::{self, create_temp_folder, remove_folder},
     groups,
     runtime::block_on,
-    setup,
+    setup::{self, CHECKPOINTS_OPTION},
 };
 use cluster::{Cluster, ClusterEvent, Replica};
 use quorate_client::{HeldPin, Pins, Url};
@@ -105,8 +105,6 @@ pub(crate) struct Dev {
     session: session::SessionArguments,
 }
 
-const CHECKPOINTS_OPTION: &str = "--checkpoint-entries";
-
 /// The folder that holds the cluster's state.
 struct StateFolder {
     path: PathBuf,
@@ -128,6 +126,8 @@ impl Dev {
         if self.session.limits.workers.is_some() {
             return Err(Failure::usage("dev-session", "--workers needs --session"));
         }
+        setup::warn_of_ignored(self.session.given(), "it needs --session", console);
+        self.program.warn_without_run(console);
         let folder = StateFolder::open(self.dir.as_deref())?;
         let result = self.run_in(&folder, program, console);
         if folder.temporary {
@@ -331,12 +331,7 @@ impl Dev {
             ("--sites or --wan-delay", self.sites.differ(all)),
             ("--groups, --by or --shared", self.groups.differ(config)),
             ("--service", service.is_some_and(|it| it != file.service)),
-            (CHECKPOINTS_OPTION, program.checkpoints_differ(&file.instance)),
-            ("--run", program.differs(&file.instance)),
-            (
-                "--agree, --read-route, body rule or timeout",
-                program.settings_differ(&file.instance),
-            ),
+            ("--files", program.files_differ(&file.instance)),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
             (
                 "option for headers or canonical JSON",
@@ -344,7 +339,11 @@ impl Dev {
             ),
             ("--port", self.port.is_some_and(|port| port != file.listen.gateway.port())),
         ];
-        let Some((option, _)) = differs.iter().find(|(_, differs)| *differs) else { return Ok(()) };
+        let of_program = program.compare(&file.instance)?;
+        let Some((option, _)) = differs.iter().chain(&of_program).find(|(_, differs)| *differs)
+        else {
+            return Ok(());
+        };
         let message =
             format!("the cluster in {} was created with a different {option}", dir.display());
         let hint = match *option == CHECKPOINTS_OPTION && !config.layer2().is_empty() {

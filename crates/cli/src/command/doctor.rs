@@ -117,6 +117,7 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
 
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
+        self.program.warn_without_run(console);
         let mut settings = self.settings()?;
         let has_checkpoints = settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
         let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());

@@ -21,8 +21,8 @@ use std::path::PathBuf;
                         --canonical-json --volatile-field etag\n  \
                         quorate init --replicas 4 --dir cluster --name shop.example \\\n    \
                         --host a.example --host b.example --host c.example --host d.example\n  \
-                        quorate init --name shop.example --dir replica --member a.toml \\\n    \
-                        --member b.toml --member c.toml --member d.toml\n\n\
+                        quorate init --name shop.example --dir replica \\\n    \
+                        --member a.toml b.toml c.toml d.toml\n\n\
                         With --member: see `quorate member new`")]
 pub(crate) struct Init {
     /// The number of replicas. Tolerating f faults takes 3f+1, or 2f+1 with trusted counters or
@@ -61,7 +61,7 @@ pub(crate) struct Init {
     /// The public file of each member, including this one. Creates only this organisation's part of
     /// the cluster: every organisation runs this command with its own folder. The files of two
     /// sequencers add layer 2
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", num_args = 1..)]
     #[arg(conflicts_with_all = ["replicas", "sites", "groups", "host", "port"])]
     member: Vec<PathBuf>,
     #[command(flatten)]
@@ -74,6 +74,7 @@ pub(crate) struct Init {
 
 impl Init {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        self.program.warn_without_run(console);
         let service = service_for(program, self.service)?;
         let engine = setup::engine(&self.engine)?;
         let sites = SitePlan { count: self.sites, round_trip_ms: self.wan_rtt, delay_ms: None };

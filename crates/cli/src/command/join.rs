@@ -5,7 +5,7 @@ use crate::{
     arguments::parse_url,
     policies,
     runtime::block_on,
-    setup::{ProgramArguments, failure, print_tls_advice},
+    setup::{LateMemberArguments, failure, print_tls_advice},
     trust::PolicyArgument,
 };
 use quorate_client::Endpoint;
@@ -38,28 +38,18 @@ pub(crate) struct Join {
     #[arg(long)]
     dir: PathBuf,
     /// How long to wait for a quorum to accept this member
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    max_time: u64,
-    /// The URL of an instance of the service that you run yourself
-    #[arg(long, value_name = "URL")]
-    service: Option<String>,
-    /// The identity key of your trusted counter, if the members have such keys
-    #[arg(long, value_name = "FILE")]
-    counter_identity: Option<PathBuf>,
+    #[arg(long = "max-time", value_name = "SECONDS", default_value_t = 60)]
+    admission_time: u64,
     #[command(flatten)]
-    program: ProgramArguments,
+    own: LateMemberArguments,
 }
 
 impl Join {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
-        let member = LateMember {
-            dir: self.dir.clone(),
-            program: self.program.cluster_spec(None)?,
-            service: self.service.clone(),
-            counter_identity: self.counter_identity.clone(),
-        };
+        let member = self.own.member(&self.dir, console)?;
         let path = member.config_path();
-        if path.exists() {
+        let is_new = !path.exists();
+        if !is_new {
             console.note(format_args!("note: {} exists, and stays as it is", path.display()));
         }
         if member.program.is_some() && self.dir.join("program").exists() {
@@ -72,6 +62,8 @@ impl Join {
             true => self.join_sequencer(&member, console)?,
             false => self.join_replica(&member, console)?,
         };
+        let file = member.config_file().map_err(|error| Failure::config(&path, &error))?;
+        self.own.warn_of_differences(&file, is_new, console)?;
         if !console.is_json() {
             console.note(format_args!(
                 "start it with\n  {} start --config {}",
@@ -183,7 +175,7 @@ impl Join {
                 Err(failure) if failure.exit == Exit::Failed => failure,
                 Err(failure) => return Err(failure),
             };
-            if started.elapsed().as_secs() >= self.max_time {
+            if started.elapsed().as_secs() >= self.admission_time {
                 return Err(obstacle);
             }
             if reported.replace(obstacle.code.clone()) != Some(obstacle.code) && !console.is_json()

@@ -193,7 +193,8 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
-    /// Give the service an outbox with exactly these destinations. Their URLs become public
+    /// Give the service an outbox with exactly these destinations. Their URLs become public. The
+    /// cluster can then never split
     #[command(after_help = "Examples:\n  \
         quorate propose outbox --destination bank https://bank.example/v2 confirmed \\\n    \
         --config replica/quorate.toml")]
@@ -219,7 +220,7 @@ pub(crate) enum Propose {
 
 #[derive(clap::Args)]
 pub(crate) struct Common {
-    /// A member or a site that need not be ready. It rejoins as after a lost disk
+    /// Do not wait for this member or site. It counts as faulty until it has rejoined
     #[arg(long, value_name = "REPLICA")]
     without: Vec<String>,
     /// Your replica's quorate.toml. The replica must be running

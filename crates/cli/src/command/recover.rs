@@ -5,12 +5,9 @@ use crate::{
     backup::{Manifest, check_origin, failure as backup_failure},
     files, policies,
     runtime::block_on,
-    setup::{ProgramArguments, failure, print_tls_advice},
+    setup::{LateMemberArguments, failure, print_tls_advice},
 };
-use quorate_config::{
-    Config,
-    joint::{change::recovery::Recovery, late::LateMember},
-};
+use quorate_config::{Config, joint::change::recovery::Recovery};
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::backup::{self, BackupError, Folders};
 use quorate_types::{ReplicaId, StableCertificate};
@@ -44,14 +41,8 @@ pub(crate) struct Recover {
     /// In the second run: the recovery.txt of every new member
     #[arg(long, value_name = "FILE", num_args = 1..)]
     signed: Vec<PathBuf>,
-    /// The URL of an instance of the service that you run yourself
-    #[arg(long, value_name = "URL")]
-    service: Option<String>,
-    /// The identity key of your trusted counter, if the members have such keys
-    #[arg(long, value_name = "FILE")]
-    counter_identity: Option<PathBuf>,
     #[command(flatten)]
-    program: ProgramArguments,
+    own: LateMemberArguments,
 }
 
 impl Recover {
@@ -103,7 +94,7 @@ impl Recover {
             );
             return Ok(report(&recovery, &last, None, &next, console));
         }
-        let config = self.write_folder(&recovery, &from)?;
+        let config = self.write_folder(&recovery, &from, console)?;
         let whom = match (config.ordering_policy(), config.policy().shard()) {
             (Some(_), _) => "for `propose replace-group`, give the ordering group's operators",
             (None, Some(_)) => "give every client and the other groups' operators",
@@ -126,20 +117,18 @@ impl Recover {
         &self,
         recovery: &Recovery,
         from: &Folders<audit::Overlay>,
+        console: &Console,
     ) -> Result<Config, Failure> {
         let chain =
             recovery.complete(&self.signed).map_err(|error| Failure::usage(error.code(), error))?;
         backup::check_empty(&self.dir.join("data")).map_err(|it| backup_failure(&it))?;
-        let member = LateMember {
-            dir: self.dir.clone(),
-            program: self.program.cluster_spec(None)?,
-            service: self.service.clone(),
-            counter_identity: self.counter_identity.clone(),
-        };
+        let member = self.own.member(&self.dir, console)?;
+        let is_new = !member.config_path().exists();
         let config = member.join(&chain, None).map_err(|it| failure(&it))?;
         let config = config.ok_or_else(|| {
             Failure::usage("recovery-invalid", "the folder's quorate.toml is another member's")
         })?;
+        self.own.warn_of_differences(config.local_file(), is_new, console)?;
         recovery.save_secrets(&config).map_err(|it| failure(&it))?;
         backup::restore(&config, from, &backup::versions_in(&self.from))
             .map_err(|it| backup_failure(&it))?;

@@ -64,7 +64,7 @@ impl Workers {
             bound.map_err(|error| Failure::failed("session-listen", error))?;
         let endpoint =
             Endpoint::parse(&address.to_string()).map_err(|it| Failure::failed(it.code(), &it))?;
-        Ok(Self { plans, listener, endpoint, timeout: Duration::from_secs(limits.max_time) })
+        Ok(Self { plans, listener, endpoint, timeout: limits.timeout() })
     }
 
     pub(super) fn report_to(&mut self, notices: &NoticeBoard) {

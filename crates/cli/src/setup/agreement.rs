@@ -8,6 +8,8 @@ use quorate_host::{
 };
 use std::collections::BTreeSet;
 
+const BODY_RULES: &str = "--replace-text or --replace-json";
+
 #[derive(clap::Args)]
 pub(crate) struct AgreementArguments {
     /// How instances get equal surroundings. `trace`: time, randomness, the port and file
@@ -16,7 +18,7 @@ pub(crate) struct AgreementArguments {
     /// `fixed-addresses`: memory addresses, which makes exploits easier. `offline`: no TCP
     /// connections to other services. Every value includes
     /// `folder`: checkpoints keep deletions, times, modes and hard links [default:
-    /// trace,namespaces; for `deploy`, as before]
+    /// trace,namespaces; `deploy` keeps the running version's]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "run")]
     #[arg(ignore_case = true)]
     #[arg(value_parser = [
@@ -24,14 +26,14 @@ pub(crate) struct AgreementArguments {
     ])]
     agree: Vec<String>,
     /// The edition of the time and randomness that the program gets. Under 0, Python and Node
-    /// scripts can repeat their random values. It includes `folder` [default: the newest; for
-    /// `deploy`, as before]
+    /// scripts can repeat their random values. It includes `folder` [default: the newest;
+    /// `deploy` keeps the running version's]
     #[arg(long, value_name = "N", requires = "run")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,
     /// A loopback port of a server that the program starts, such as its database. Connections to it
-    /// never reach a server of the machine. It may be repeated; 0 names none [default for `deploy`:
-    /// as before]
+    /// never reach a server of the machine. It may be repeated; 0 names none [default: none;
+    /// `deploy` keeps the running version's]
     #[arg(long, value_name = "PORT", requires = "run")]
     own_port: Vec<u16>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
@@ -86,14 +88,30 @@ impl AgreementArguments {
         })
     }
 
-    /// Returns whether the options name other rules than a cluster's first version has.
-    pub(super) fn differs(&self, table: &InstanceTable) -> bool {
-        let Ok(asked) = self.asked() else { return true };
-        let stored = Preamble::of_names(&table.agree).unwrap_or_default();
-        asked.mechanisms.is_some_and(|it| it != stored.mechanisms.unwrap_or_default())
-            || self.edition.is_some_and(|it| it != stored.edition)
-            || asked.own_ports.is_some_and(|it| it != stored.own_ports.unwrap_or_default())
-            || asked.replace.is_some_and(|it| it != table.replace)
+    /// Returns each option, and whether it is given.
+    pub(super) fn given(&self) -> [(&'static str, bool); 4] {
+        [
+            ("--agree", !self.agree.is_empty()),
+            ("--edition", self.edition.is_some()),
+            ("--own-port", !self.own_port.is_empty()),
+            (BODY_RULES, self.has_body_rules()),
+        ]
+    }
+
+    /// Returns each option, and whether it differs from the rules of a cluster's first version.
+    pub(super) fn compare(
+        &self,
+        table: &InstanceTable,
+    ) -> Result<[(&'static str, bool); 4], Failure> {
+        let (asked, stored) = (self.asked()?, Preamble::of_names(&table.agree).unwrap_or_default());
+        let (mechanisms, ports) =
+            (stored.mechanisms.unwrap_or_default(), stored.own_ports.unwrap_or_default());
+        Ok([
+            ("--agree", asked.mechanisms.is_some_and(|asked| asked != mechanisms)),
+            ("--edition", self.edition.is_some_and(|asked| asked != stored.edition)),
+            ("--own-port", asked.own_ports.is_some_and(|asked| asked != ports)),
+            (BODY_RULES, asked.replace.is_some_and(|asked| asked != table.replace)),
+        ])
     }
 }
 

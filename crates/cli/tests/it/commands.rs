@@ -179,3 +179,16 @@ fn a_retry_gets_the_first_response_with_a_quoted_or_bare_key() {
     }
     assert_eq!(dev.stop(), Some(0));
 }
+
+#[test]
+fn an_option_of_another_mode_gets_a_warning() {
+    for (line, option) in [
+        ("init --dir c --service kv --checkpoint-entries 10", "--checkpoint-entries"),
+        ("dev --engine unknown --service kv --agree trace", "--agree"),
+        ("dev --engine unknown --max-time 5", "--max-time"),
+        ("dev --session --run true --database invalid --canonical-json", "--canonical-json"),
+    ] {
+        let run = User::new().line(line);
+        assert!(run.stderr.contains(&format!("warning: {option} has no effect")), "{run:?}");
+    }
+}

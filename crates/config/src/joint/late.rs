@@ -46,6 +46,11 @@ impl LateMember {
         self.dir.join("quorate.toml")
     }
 
+    /// Reads that configuration.
+    pub fn config_file(&self) -> Result<ConfigFile, ConfigError> {
+        ConfigFile::parse(&read_text(&self.config_path())?)
+    }
+
     /// Writes the member's files, if the newest epoch of a verified chain lists its keys, or if a
     /// proposal that a quorum accepts makes it a learner. An existing `quorate.toml` stays as it
     /// is.
@@ -145,7 +150,10 @@ impl LateMember {
         number: u16,
         own: &Contact,
     ) -> Result<(ClusterPlan, ConfigFile), ConfigError> {
-        let MembershipConfig { settings, members, layer2, group, .. } = membership;
+        let MembershipConfig { mut settings, members, layer2, group, .. } = membership;
+        if let Some(program) = &self.program {
+            prefer_own_choices(&mut settings, program);
+        }
         let origin = tree.root().origin();
         let plan = self.plan(&origin.name, &settings)?;
         let aliases = contact::aliases([own].into_iter(), &plan.name);
@@ -245,10 +253,23 @@ impl LateMember {
     }
 }
 
+/// Overrides the settings that the chain only suggests.
+fn prefer_own_choices(settings: &mut Settings, program: &ProgramSpec) {
+    if let Some(timeout_ms) = program.call_timeout_ms {
+        let timeout_ms = i64::try_from(timeout_ms).unwrap_or(i64::MAX);
+        settings.insert("copy.call_timeout_ms".to_owned(), timeout_ms.into());
+    }
+    if !program.read_routes.is_empty() {
+        settings.insert("copy.read_routes".to_owned(), program.read_routes.clone().into());
+    }
+}
+
 /// Replaces this build's defaults with what the chain was created with.
 fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile, ConfigError> {
     (file.request_rules, file.hardening) = (None, None);
     file.instance.agree.clear();
+    file.instance.replace.clear();
+    file.instance.checkpoint_entries = None;
     let mut table = Table::try_from(&file).map_err(mismatch)?;
     for (field, value) in settings.iter().filter(|(field, _)| *field != "service") {
         insert_nested(&mut table, field, value);

@@ -12,6 +12,7 @@ use crate::{
         print_incidents,
         workers::Workers,
     },
+    setup::{CHECKPOINTS_OPTION, warn_of_ignored},
 };
 use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
@@ -57,6 +58,19 @@ pub(crate) struct SessionArguments {
     save: Option<PathBuf>,
     #[command(flatten)]
     pub(super) limits: SessionLimits,
+}
+
+impl SessionArguments {
+    /// Returns the options that need `--session`, and whether each is given.
+    pub(super) fn given(&self) -> [(&'static str, bool); 5] {
+        [
+            ("--database", self.database.is_some()),
+            ("--sealed", self.sealed),
+            ("--save", self.save.is_some()),
+            ("--at-once", self.limits.at_once.is_some()),
+            ("--max-time", self.limits.max_time.is_some()),
+        ]
+    }
 }
 
 /// Runs the session tier until a signal stops it.
@@ -118,6 +132,17 @@ fn gate_options(port: u16, upstream: Database, replicas: u16, folder: &Path) -> 
 
 fn program_spec(dev: &Dev, console: &Console) -> Result<ProgramSpec, Failure> {
     let mut spec = dev.program.spec(Some(Path::new(".")))?.unwrap_or_default();
+    let others = [
+        ("--cometbft", dev.cometbft.is_some()),
+        (CHECKPOINTS_OPTION, spec.checkpoint_entries.is_some()),
+    ];
+    warn_of_ignored(
+        dev.answers.given().into_iter().chain(others),
+        "the session tier lacks it",
+        console,
+    );
+    let ignores_edition = spec.edition.is_some() && dev.session.limits.workers.is_none();
+    warn_of_ignored([("--edition", ignores_edition)], "it needs --workers", console);
     if dev.session.limits.workers.is_some() {
         crate::setup::drop_missing_mechanisms(&mut spec, console)?;
     } else if spec.mechanisms.as_ref().is_some_and(|it| !it.is_empty())

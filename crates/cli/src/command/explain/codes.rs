@@ -139,6 +139,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          shown another replica's. `quorate evidence list` shows what this one has. When you accuse \
          a sequencer, this code means that the given receipts prove no misbehaviour. For \
          `verify`, it means that the status accuses nobody.";
+    "option-ignored":
+        "The command went on without this option. It belongs to another mode, or the cluster or \
+         an existing quorate.toml has another value. Omit it.";
     "program-options":
         "An option for the program is invalid, or does not fit the others. The message names it. \
          A body rule has a route that may end with `*`, a regular expression with a group or a \

@@ -1,0 +1,56 @@
+//! The options with which a new member of an existing chain describes its own machine.
+
+use super::{ProgramArguments, warn_of_ignored};
+use crate::{Console, Failure};
+use quorate_config::{ConfigFile, joint::late::LateMember};
+use std::path::{Path, PathBuf};
+
+#[derive(clap::Args)]
+pub(crate) struct LateMemberArguments {
+    /// The URL of an instance of the service that you run yourself
+    #[arg(long, value_name = "URL")]
+    service: Option<String>,
+    /// The identity key of your trusted counter, if the members have such keys
+    #[arg(long, value_name = "FILE")]
+    counter_identity: Option<PathBuf>,
+    #[command(flatten)]
+    program: ProgramArguments,
+}
+
+impl LateMemberArguments {
+    pub(crate) fn member(&self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
+        self.program.warn_without_run(console);
+        Ok(LateMember {
+            dir: dir.to_owned(),
+            program: self.program.cluster_spec(None)?,
+            service: self.service.clone(),
+            counter_identity: self.counter_identity.clone(),
+        })
+    }
+
+    /// Names the options that the member's configuration does not follow.
+    pub(crate) fn warn_of_differences(
+        &self,
+        file: &ConfigFile,
+        is_new: bool,
+        console: &Console,
+    ) -> Result<(), Failure> {
+        let mut options = vec![
+            (
+                "--counter-identity",
+                self.counter_identity.is_some() && file.counter_identity.is_none(),
+            ),
+            ("--service", !is_new && self.service.as_ref().is_some_and(|url| *url != file.service)),
+        ];
+        if self.program.run.is_some() {
+            options.extend(self.program.compare(&file.instance)?);
+        }
+        let reason = if is_new {
+            "the cluster fixes another value"
+        } else {
+            "the existing quorate.toml has another value"
+        };
+        warn_of_ignored(options, reason, console);
+        Ok(())
+    }
+}
