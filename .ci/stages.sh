@@ -125,11 +125,24 @@ stage_scripts() {
 }
 
 stage_tests() {
-    export QUORATE_SECOND_OPINIONS=required
+    export QUORATE_SECOND_OPINIONS=required QUORATE_MECHANISMS=required
     ! has_postgres || export QUORATE_POSTGRES=required
     # This is the command that the README gives.
     cargo test --workspace 2>&1 | tee "$LOGS/passed.log"
+    list_skips "$LOGS/passed.log"
     executed "$(count_passed "$LOGS/passed.log")" "tests passed"
+}
+
+list_skips() { sed -n 's/^skipped tests: /left out: /p' "$1" | sort -u; }
+
+# Imitates an older kernel that forbids user namespaces. Only `cli` and `host` run programs.
+stage_limited() {
+    QUORATE_SANDBOX_LIMIT=landlock=2,no-namespaces \
+        cargo test --workspace --no-fail-fast --test it --test programs \
+        --config "target.'cfg(unix)'.runner='$PWD/.ci/with-programs'" 2>&1 |
+        tee "$LOGS/limited-passed.log"
+    list_skips "$LOGS/limited-passed.log"
+    executed "$(count_passed "$LOGS/limited-passed.log")" "tests passed with a limited sandbox"
 }
 
 # Runs the tests that start no cluster. A runner selects them, because selecting packages would
@@ -212,7 +225,8 @@ stage_install() {
     check_serves "$dir"/quorate-*/quorate PUT /kv/tea
 
     rm -rf "$packages"
-    cargo package --locked --allow-dirty --no-verify --workspace --exclude xtask
+    cargo package --locked --allow-dirty --no-verify --workspace --exclude xtask \
+        --exclude quorate-testing
     mkdir -p "$dir/packages/shop/src"
     # `-m` gives the files the current time. Otherwise cargo would reuse builds of earlier packages.
     for package in "$packages"/*.crate; do tar -xmzf "$package" -C "$dir/packages"; done

@@ -6,6 +6,7 @@ use crate::{
     binary::User,
     running::{Dev, free_ports, gateway, wait_for},
 };
+use quorate_testing::skip;
 use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../host/agreed/tests");
@@ -25,7 +26,7 @@ fn interpreter_path(command: &[&str]) -> Option<String> {
     let output = Command::new(command[0]).args(&command[1..]).output();
     let path = output.ok().filter(|output| output.status.success());
     if path.is_none() {
-        println!("skipped: `{}` fails on this machine", command.join(" "));
+        skip(format!("`{}` fails on this machine", command.join(" ")));
     }
     path.map(|output| String::from_utf8(output.stdout).unwrap().trim().to_owned())
 }

@@ -53,6 +53,7 @@ impl User {
             .args(arguments)
             .current_dir(self.home.path())
             .env_clear()
+            .envs(crate::machine::limit())
             .env("HOME", self.home.path())
             .envs(environment.iter().copied())
             .stdin(Stdio::piped())

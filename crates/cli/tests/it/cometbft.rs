@@ -12,16 +12,14 @@ use crate::{
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
 use rustix::process::{Pid, Signal, kill_process};
-use std::{env, fs, path::Path};
+use std::{fs, path::Path};
 
 /// Returns the path of CometBFT, if it is installed.
 pub(crate) fn program() -> Option<String> {
     match quorate_node::cometbft::find(None) {
         Ok(path) => Some(path.to_str().unwrap().to_owned()),
         Err(error) => {
-            let is_required = env::var("QUORATE_COMETBFT_TESTS").as_deref() == Ok("required");
-            assert!(!is_required, "{error}");
-            eprintln!("skipped: {error}");
+            quorate_testing::skip_unless_required("QUORATE_COMETBFT_TESTS", error);
             None
         }
     }

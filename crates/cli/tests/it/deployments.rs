@@ -7,6 +7,7 @@ use crate::{
     binary::{Run, User},
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
+use quorate_testing::skip;
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command, thread};
@@ -41,7 +42,7 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Counter).serve_forever()
 pub(crate) fn run_line() -> Option<String> {
     let python = Command::new("python3").args(["-c", "import sys; print(sys.executable)"]).output();
     let Ok(python) = python.map(|python| String::from_utf8(python.stdout).unwrap()) else {
-        eprintln!("skipped: the program needs python3");
+        skip("the program needs python3");
         return None;
     };
     Some(format!("exec {} counter.py {{port}}", python.trim()))

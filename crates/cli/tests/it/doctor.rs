@@ -8,6 +8,7 @@ use crate::{
     running::wait_for,
 };
 use quorate_proof::SentRequest;
+use quorate_testing::skip;
 use serde_json::{Value, json};
 use std::{
     net::{TcpListener, TcpStream},
@@ -270,7 +271,7 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
 #[test]
 fn a_program_runs_in_two_different_environments_and_exits_with_all_its_children() {
     if Command::new("python3").arg("--version").output().is_err() {
-        println!("skipped: python3 is missing");
+        skip("python3 is missing");
         return;
     }
     let user = User::new();

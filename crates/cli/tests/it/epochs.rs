@@ -8,9 +8,12 @@ mod split;
 
 use crate::{
     binary::{Run, User},
+    layer2::clients::forward,
+    machine,
     proxy::Proxy,
     running::{free_ports, wait_for},
 };
+use quorate_proof::{ReceivedResponse, SentRequest};
 use std::{
     collections::BTreeMap,
     fs,
@@ -58,7 +61,9 @@ impl<'a> Consortium<'a> {
     pub(crate) fn wait_until_ready(&self, folder: u16, epoch: u16) {
         wait_for(&format!("r{folder} in epoch {epoch}"), || {
             let status = self.status(folder);
-            status["ready"] == true && status["epoch"] == epoch
+            // A replica is ready before its program has started, and calls wait only 10 s for that.
+            let is_in_step = status["copy"].is_null() || status["copy"]["standing"] == "in-step";
+            status["ready"] == true && status["epoch"] == epoch && is_in_step
         });
     }
 
@@ -147,7 +152,18 @@ fn replacement(id: u16, folder: u16) -> String {
     format!("replace r{id} --member cluster/r{folder}/member.toml --without r{id}")
 }
 
-const PROGRAM: [&str; 4] = ["--files", "app", "--run", "python3 app.py {port}"];
+/// These tests are not about timeouts, and may run on a busy machine.
+const PROGRAM: [&str; 6] = [
+    "--files",
+    "app",
+    "--run",
+    "python3 app.py {port}",
+    "--start-time=170",
+    "--call-timeout=60000",
+];
+
+/// The part of [`PROGRAM`] that `deploy` takes.
+const VERSION: &[&str] = PROGRAM.split_at(4).0;
 
 fn start_program<'a>(user: &'a User, port: u16, options: &str) -> Consortium<'a> {
     init_program(user, port, options);
@@ -161,8 +177,24 @@ fn write_program(user: &User) {
 
 fn init_program(user: &User, port: u16, options: &str) {
     write_program(user);
-    let init = format!("init --dir cluster --name shop.example --port {port} {options}");
+    let init = format!(
+        "init --dir cluster --name shop.example --port {port} {options} {}",
+        machine::agree()
+    );
     user.run(&[&init.split(' ').collect::<Vec<_>>(), &PROGRAM[..]].concat()).exits(0);
+}
+
+/// Sends a request as a client that adds no key, and never retries.
+fn send_once(
+    url: &str,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &'static str,
+) -> ReceivedResponse {
+    let fields = headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+    let (method, path, query) = (method.into(), path.into(), "?".into());
+    forward(url, &SentRequest { method, path, query, fields, body: body.into() })
 }
 
 /// Ends a writer's loop, also if the test fails.
@@ -323,14 +355,11 @@ fn check_copies(members: &mut Consortium<'_>) {
 #[test]
 fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     let (user, port) = (User::new(), free_ports());
-    let mut members =
-        start_program(&user, port, "--checkpoint-entries 100000 --call-timeout 20000");
+    let mut members = start_program(&user, port, "--checkpoint-entries 100000");
     let url = members.url(3);
     let curl =
         |line: &str| user.line(&format!("curl --policy {POLICY} -X POST {line}")).exits(0).stdout;
     let (session, stop) = (curl(&format!("{url}/login")), AtomicBool::new(false));
-    // The others may have answered the login while this instance was still starting.
-    wait_for("the instance", || members.status(3)["copy"]["next"].as_u64() > Some(1));
     let instance = members.status(3)["copy"]["url"].clone();
     let old_key = fs::read(user.path("cluster/r0/keys/vote.key")).unwrap();
     for change in ["remove r1", "renew --new-secret"] {
@@ -339,10 +368,8 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     // This client has no keys, and repeats nothing.
     let write = || {
         (1..).take_while(|_| !stop.load(Relaxed)).for_each(|count| {
-            let answer = Command::new("curl")
-                .args(["-sd", "", "-b", &session, &format!("{url}/count")])
-                .output();
-            assert_eq!(String::from_utf8(answer.unwrap().stdout).unwrap(), count.to_string());
+            let answer = send_once(&url, "POST", "/count", &[("cookie", &session)], "");
+            assert_eq!(answer.body, count.to_string());
         })
     };
     std::thread::scope(|scope| {
@@ -366,13 +393,13 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     members.new_member(9);
     fs::copy(user.path("cluster/r9/member.toml"), user.path("cluster/r0/member.toml")).unwrap();
     fs::rename(user.path(&config(0)), user.path("lost.toml")).unwrap();
-    members.run_with(&format!("join {url} --policy {POLICY} --dir cluster/r0"), &PROGRAM).exits(0);
+    check_own_options(&members, &url);
     fs::rename(user.path("lost.toml"), user.path(&config(0))).unwrap();
 
     // The new secret counts from this deployment on, so a replay with the old one differs.
     user.write("app/version", "2");
     for folder in [0, 2, 3, 4] {
-        members.run_with(&format!("deploy --config {}", config(folder)), &PROGRAM).exits(0);
+        members.run_with(&format!("deploy --config {}", config(folder)), VERSION).exits(0);
     }
     curl(&format!("{url}/login"));
     let audit = format!("audit --policy {POLICY} cluster/r4/data");
@@ -389,6 +416,21 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
     wait_for("the difference", || members.status(4)["copy"]["difference"].is_object());
 }
 
+/// Lets r0 join with options that it may choose, and with one that the cluster fixes.
+fn check_own_options(members: &Consortium<'_>, url: &str) {
+    let options = "--call-timeout 70000 --read-route /count --edition 0";
+    let join = format!("join {url} --policy {POLICY} --dir cluster/r0 {options}");
+    let notes = members.run_with(&join, VERSION).exits(0).stderr;
+    assert!(
+        notes.contains("--edition has no effect") && notes.matches("option-ignored").count() == 1,
+        "{notes}"
+    );
+    let written = fs::read_to_string(members.user.path(&config(0))).unwrap();
+    for text in ["call_timeout_ms = 70000", "certify_timeout_ms = 75000", "/count", "edition-1"] {
+        assert!(written.contains(text), "{written}");
+    }
+}
+
 #[test]
 fn new_members_continue_from_a_backup_once_clients_trust_them() {
     let (user, port) = (User::new(), free_ports());
@@ -396,6 +438,7 @@ fn new_members_continue_from_a_backup_once_clients_trust_them() {
     let curl =
         |policy: &str, line: &str| user.line(&format!("curl --policy {policy} -X POST {line}"));
     let session = curl(POLICY, &format!("{}/login", members.url(0))).exits(0).stdout;
+    assert!(session.starts_with("session="), "{session}");
     let [old, new] = [0, 4].map(|it| format!("-H Cookie:{session} {}/count", members.url(it)));
     curl(POLICY, &old).exits(0);
     members.operate(0, "snapshot backup").exits(0);

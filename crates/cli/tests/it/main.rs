@@ -23,6 +23,7 @@ mod health;
 mod instances;
 mod kill_loop;
 mod layer2;
+mod machine;
 mod metrics;
 mod mounts;
 mod mutating;

@@ -15,6 +15,7 @@ use quorate_client::{Call, Client, Options, RequestSigner, Url, read_policy};
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::SentRequest;
 use quorate_sim::world::rng::Rng;
+use quorate_testing::skip;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -123,7 +124,7 @@ fn foreign(
     if !Command::new(program).args(probe).output().is_ok_and(|it| it.status.success()) {
         let is_required = std::env::var("QUORATE_SECOND_OPINIONS").is_ok_and(|it| it == "required");
         assert!(!is_required || program == "node", "{program} lacks a package");
-        eprintln!("skipped: {file}, because {program} or a package is missing");
+        skip(format!("{program}, or a package for {file}, is missing"));
         return None;
     }
     let mut command = Command::new(program);

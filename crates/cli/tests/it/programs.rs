@@ -5,8 +5,10 @@ mod sandbox;
 use crate::{
     binary::User,
     layer2::clients::forward,
+    machine,
     running::{Dev, free_ports, gateway, pid, wait_for},
 };
+use quorate_host::program::Mechanism;
 use quorate_proof::SentRequest;
 use rustix::process::{Signal, kill_process, test_kill_process};
 use serde_json::Value;
@@ -65,7 +67,9 @@ http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Shop).serve_forever()
 "#;
 
 /// Without namespaces, a shop writes the pid by which a test can signal it.
-pub(crate) const REAL_PIDS: [&str; 2] = ["--agree", "trace"];
+pub(crate) fn real_pids() -> String {
+    machine::agree_on(&[Mechanism::Trace])
+}
 
 /// Returns the command line that starts [`SHOP`]. Its path is absolute, as tests run without PATH.
 pub(crate) fn run_line() -> String {
@@ -86,7 +90,7 @@ impl Fixture {
     fn start() -> Self {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base, "--run", &run, "--files", "shop"];
-        let dev = Dev::start(&user, &[&arguments[..], &REAL_PIDS].concat());
+        let dev = Dev::start(&user, &[&arguments[..], &[&real_pids()]].concat());
         let ready = dev.event("ready");
         Self { user, base, dev, ready }
     }
@@ -96,7 +100,7 @@ impl Fixture {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base];
         let program = ["--run", &run, "--files", "shop"];
-        user.run(&[&["init"], &arguments[..], &program, &REAL_PIDS].concat()).exits(0);
+        user.run(&[&["init"], &arguments[..], &program, &[&real_pids()]].concat()).exits(0);
         for i in 0..4 {
             let name = format!("cluster/r{i}/quorate.toml");
             let config = fs::read_to_string(user.path(&name)).unwrap();
@@ -197,6 +201,9 @@ fn a_program_is_started_supervised_and_restored_automatically() {
 
 #[test]
 fn a_program_can_reach_neither_keys_nor_operations_listeners() {
+    if !machine::require_sandbox() {
+        return;
+    }
     let fixture = Fixture::start();
     assert_eq!(fixture.send(0, "GET", "/read/shop.py"), SHOP);
     let cluster = fixture.user.home.path().join("cluster");
@@ -207,6 +214,10 @@ fn a_program_can_reach_neither_keys_nor_operations_listeners() {
         // Instance 1 can read its own files, but the other three outvote it.
         let body = fixture.send(0, "GET", &format!("/read/%2F{}", &path.to_str().unwrap()[1..]));
         assert!(["PermissionError", "FileNotFoundError"].contains(&&body[..]), "{secret}: {body}");
+    }
+    // Closed ports need the same version of Landlock as this mechanism.
+    if !machine::require(&[Mechanism::Offline]) {
+        return;
     }
     for operations in fixture.ready["operations"].as_array().unwrap() {
         let port = operations.as_str().unwrap().rsplit(':').next().unwrap();
@@ -253,7 +264,8 @@ fn the_doctor_starts_a_program_as_replicas_do() {
     user.run(&[&doctor[..], &["requests.jsonl"]].concat()).exits(0);
     // Each instance has a different pid.
     user.write("requests.jsonl", "{\"path\": \"/\"}\n{\"path\": \"/read/pid\"}\n");
-    user.run(&[&doctor[..], &["requests.jsonl"], &REAL_PIDS].concat()).fails(1, "answers-differ");
+    user.run(&[&doctor[..], &["requests.jsonl"], &[&real_pids()]].concat())
+        .fails(1, "answers-differ");
 }
 
 #[test]
@@ -294,7 +306,8 @@ fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_g
     fs::create_dir_all(user.path("new/node_modules")).unwrap();
     user.write("new/shop.py", SHOP);
     user.write("new/node_modules/part", "linked");
-    let rules = ["--agree=trace", "--replace-text", "/*", "([0-9]+)ms", "0"];
+    let rules =
+        [&machine::agree_on(&[Mechanism::Trace]), "--replace-text", "/*", "([0-9]+)ms", "0"];
     user.run(&[&["deploy", "--run", &run, "--files", "new", &url][..], &rules].concat()).exits(0);
     fs::remove_dir_all(user.path("new")).unwrap();
     user.line("snapshot --config cluster/r0/quorate.toml backup").exits(0);
@@ -312,7 +325,8 @@ fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router
     let (user, _, run) = Fixture::prepare();
     let (port, run) = (crate::layer2::free_ports(), format!("[ ! -e shop.db ] || sleep 7; {run}"));
     let groups = ["--port", &port, "--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
-    let program = ["--run", &run, "--files", "shop", "--checkpoint-entries", "10"];
+    let program =
+        ["--run", &run, "--files", "shop", "--checkpoint-entries", "10", machine::agree()];
     user.run(&[&["init", "--dir", "cluster"][..], &groups, &program].concat()).exits(0);
     for name in (0..8).map(|it| format!("cluster/g{}-r{}/quorate.toml", it / 4, it % 4)) {
         let config = fs::read_to_string(user.path(&name)).unwrap();

@@ -6,6 +6,7 @@ use serde_json::Value;
 use std::{
     io::{BufRead as _, BufReader},
     net::TcpListener,
+    ops::Range,
     path::Path,
     process::{Child, Command, Stdio},
     sync::{
@@ -19,6 +20,9 @@ use std::{
 /// How long a test waits for an event. It only guards against a hang, so it is long enough for a
 /// slow machine that also compiles.
 pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// The ports of stored clusters that cannot move, because their policy chains name them.
+pub(crate) const STORED_PORTS: Range<u16> = 18_500..19_000;
 
 /// A running `quorate dev`.
 pub(crate) struct Dev {
@@ -36,7 +40,9 @@ pub(crate) fn free_ports() -> u16 {
         let sequence = NEXT.fetch_add(1, Ordering::Relaxed);
         let base = 11_000 + (process + sequence / 10) % 40 * 500 + sequence % 10 * 10;
         let mut ports = (0..4).flat_map(|step| (0..4).map(move |i| base + 100 * step + i));
-        if ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+        if !STORED_PORTS.contains(&base)
+            && ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
+        {
             return base;
         }
     }
@@ -104,6 +110,7 @@ impl Dev {
             .args(arguments)
             .current_dir(user.home.path())
             .env_clear()
+            .envs(crate::machine::limit())
             .env("HOME", user.home.path())
             .env("TMPDIR", user.home.path())
             .stdin(Stdio::null())

@@ -37,6 +37,7 @@ pub(crate) use process::{Process, command_in};
 pub(crate) use route::{Outcome, Route, Servers, header, keyed};
 
 use modes::MODES;
+use quorate_testing::skip;
 use serde_json::json;
 use site::Options;
 use table::{SAMPLE, SITUATIONS, cell_of_each_mode};
@@ -66,7 +67,7 @@ fn the_cells_are_listed() {
 #[ignore = "cargo xtask situations runs it"]
 fn one_cell_holds() {
     let Ok(cell) = std::env::var("QUORATE_CELL") else {
-        return eprintln!("skipped: `cargo xtask situations` names the cell");
+        return skip("`cargo xtask situations` names the cell");
     };
     let (mode, situation) = cell.split_once('/').expect("MODE/SITUATION");
     let mode = MODES.iter().find(|it| it.name == mode).expect("a mode of the table");

@@ -5,6 +5,7 @@ use crate::{
     proxy::Proxy,
     running::{Dev, free_ports, wait_for},
 };
+use quorate_testing::skip;
 use rustls::{
     ClientConfig, ClientConnection, RootCertStore, Stream,
     crypto::ring,
@@ -201,7 +202,7 @@ fn clients_reach_a_gateway_over_tls_if_they_trust_its_issuer() {
     assert!(run.stderr.contains("--cacert"), "{run:?}");
     let elsewhere = format!("https://127.0.0.2:{base}/kv/tea");
     if user.run(&["curl", "--cacert", one, &elsewhere]).stderr.contains("connect") {
-        eprintln!("skipped: the gateway does not listen on 127.0.0.2");
+        skip("the gateway does not listen on 127.0.0.2");
     } else {
         user.run(&["curl", "--cacert", one, &elsewhere]).fails(1, "tls-untrusted");
     }

@@ -2,6 +2,7 @@
 
 use super::{processes, program};
 use crate::{binary::User, running::free_ports};
+use quorate_testing::skip;
 use std::{
     fs::{self, File},
     io::{self, Read as _, Write as _},
@@ -51,7 +52,7 @@ impl Replicas {
     pub(super) fn with_relay(mut self) -> Option<Self> {
         let code = "import sys; print(sys.executable)";
         let Ok(python) = Command::new("python3").args(["-c", code]).output() else {
-            eprintln!("skipped: the relay needs python3");
+            skip("the relay needs python3");
             return None;
         };
         let python = String::from_utf8(python.stdout).unwrap();

@@ -161,7 +161,8 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
     fs::create_dir(user.home.path().join("app")).unwrap();
     user.write("app/counter.py", COUNTER);
     let base = free_ports().to_string();
-    let program = ["--run", &line, "--files", "app", "--checkpoint-entries", "10"];
+    let program =
+        ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
     user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
     // The last attempt of this replica outlasts the test.
     let text = fs::read_to_string(user.path("cluster/r3/quorate.toml")).unwrap();
@@ -201,7 +202,8 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() 
     user.write("app/counter.py", COUNTER);
     user.write("app/form", "{}");
     let base = free_ports().to_string();
-    let program = ["--run", &line, "--files", "app", "--checkpoint-entries", "10"];
+    let program =
+        ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
     user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
     for name in (0..4).map(|i| format!("cluster/r{i}/quorate.toml")) {
         let text = fs::read_to_string(user.path(&name)).unwrap();

@@ -1,11 +1,15 @@
 //! The settings that the doctor finds, and the programs that it must not approve.
 
 use crate::{agreed::python, binary::User};
+use quorate_host::program::Mechanism;
 use serde_json::{Value, json};
 use std::net::TcpListener;
 
 /// Posts to these routes of `program.py`. Returns `None` if the machine lacks the tracer.
 fn check(variables: &str, routes: &[&str], pause: &str) -> Option<Value> {
+    if !crate::machine::require(&[Mechanism::Trace]) {
+        return None;
+    }
     let (user, run) = (User::new(), format!("{variables} {} program.py", python()?));
     let requests = routes.iter().map(|it| format!("{}\n", json!({ "method": "POST", "path": it })));
     user.write("requests", requests.collect::<String>());
@@ -14,8 +18,7 @@ fn check(variables: &str, routes: &[&str], pause: &str) -> Option<Value> {
     let doctor = ["doctor", "determinism", "--output=json", "--files=app", "--replay=requests"];
     let run =
         user.run(&[&doctor[..], &["--agree=trace", "--run", &run, "--pause", pause]].concat());
-    (!run.stderr.contains("program-mechanism-missing"))
-        .then(|| run.fails_in_json("answers-differ").json())
+    Some(run.fails_in_json("answers-differ").json())
 }
 
 #[test]

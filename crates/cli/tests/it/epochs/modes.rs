@@ -139,9 +139,8 @@ fn a_replica_and_both_sequencers_are_replaced_slow() {
     (4..8).for_each(|it| members.new_member_with(it, " --sequencer"));
     let files: String = (0..6).map(|it| format!(" --member cluster/r{it}/member.toml")).collect();
     for folder in 0..6 {
-        members
-            .run_with(&format!("init --name shop.example --dir cluster/r{folder}{files}"), &PROGRAM)
-            .exits(0);
+        let init = format!("init --name shop.example --dir cluster/r{folder}{files}");
+        members.run_with(&format!("{init} {}", machine::agree()), &PROGRAM).exits(0);
     }
     fs::copy(user.path("cluster/r0/policy.txt"), user.path(POLICY)).unwrap();
     (0..4).for_each(|it| members.launch(it));

@@ -5,6 +5,7 @@ use crate::{
     cluster::{MockGateway, plain_response, request_header},
     running::{Dev, gateway},
 };
+use quorate_host::program::Mechanism;
 use quorate_proof::write_request;
 use serde_json::Value;
 
@@ -32,8 +33,10 @@ fn calls_reach_only_agreed_destinations_with_a_proof_and_credentials() {
     let to = format!("{}/v1", bank.url);
     fs::create_dir(user.path("app")).unwrap();
     user.write("app/app.py", include_str!("../../../testdata/outbox.py"));
-    let init =
-        format!("init --dir cluster --port {port} --outbox --destination bank {to} confirmed");
+    let agree = machine::agree_on(&[Mechanism::Trace, Mechanism::Namespaces, Mechanism::Offline]);
+    let init = format!(
+        "init --dir cluster --port {port} --outbox --destination bank {to} confirmed {agree}"
+    );
     user.run(&[&Vec::from_iter(init.split(' ')), &PROGRAM[..]].concat()).exits(0);
     for folder in 0..4 {
         let text = fs::read_to_string(user.path(&config(folder))).unwrap();

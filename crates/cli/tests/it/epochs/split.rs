@@ -17,14 +17,12 @@ pub(super) fn number_folders(user: &User, groups: &[(&str, u16)]) {
 fn create_keys(url: &str, name: &str, has_key: bool, stop: &AtomicBool) -> Vec<String> {
     let mut created = Vec::new();
     for number in (0..).take_while(|_| !stop.load(Relaxed)) {
-        let (path, key) =
-            (format!("/kv/{name}-{number}"), format!("Idempotency-Key: \"{name}-{number:032}\""));
-        let mut curl = Command::new("curl");
-        curl.args(["-sXPUT", "-dx", "-w%{http_code}", &format!("{url}{path}")]);
-        let output = curl.args(["-H", &key].iter().filter(|_| has_key)).output().unwrap();
-        match String::from_utf8(output.stdout).unwrap() {
-            status if status == "201" => created.push(path),
-            refusal => assert!(!has_key && refusal.ends_with("504"), "{path}: {refusal}"),
+        let (path, key) = (format!("/kv/{name}-{number}"), format!("\"{name}-{number:032}\""));
+        let header = has_key.then_some(("idempotency-key", &*key));
+        let response = send_once(url, "PUT", &path, header.as_slice(), "x");
+        match response.status {
+            201 => created.push(path),
+            status => assert!(!has_key && status == 504, "{path}: {response:?}"),
         }
     }
     created
@@ -68,11 +66,9 @@ fn a_group_splits_while_requests_wait_with_and_without_keys() {
         drop(stopping);
         writers.into_iter().flat_map(|it| it.join().unwrap()).collect()
     });
-    let values = Command::new("curl")
-        .arg("-s")
-        .args(created.iter().map(|it| format!("{}{it}", urls[0])))
-        .output();
-    assert_eq!(String::from_utf8(values.unwrap().stdout).unwrap(), "x".repeat(created.len()));
+    for path in &created {
+        assert_eq!(send_once(&urls[0], "GET", path, &[], "").body, "x", "{path}");
+    }
     let retried = put(&urls[0], "");
     assert!(retried.contains(" 201") && retried.contains("quorate-group: g1"), "{retried}");
     members.launch(7);
@@ -159,7 +155,7 @@ fn a_plain_program_grows_and_splits_slow() {
     second.wait_for_epoch(3);
     user.write("app/version", "2");
     for folder in [0, 1, 2, 3, 5, 6, 7, 8] {
-        members.run_with(&format!("deploy --config {}", config(folder)), &PROGRAM).exits(0);
+        members.run_with(&format!("deploy --config {}", config(folder)), VERSION).exits(0);
     }
     for (tenant, folder) in [("a", 2), ("b", 8)] {
         let curl = format!("curl --policy {POLICY} -H Tenant:{tenant} {}", members.url(folder));

@@ -74,8 +74,15 @@ impl Members {
             fs::create_dir(user.path(folder)).unwrap();
         }
         user.write("app/counter.py", COUNTER);
-        let options =
-            ["--run", &line, "--files", "../app", "--checkpoint-entries", checkpoint_entries];
+        let options = [
+            "--run",
+            &line,
+            "--files",
+            "../app",
+            "--checkpoint-entries",
+            checkpoint_entries,
+            crate::machine::agree(),
+        ];
         // An instance on a busy machine must not count as silent.
         let settings =
             format!("copy = {{ open = [{switches:?}], call_timeout_ms = 60000 }}\n{settings}");

@@ -56,7 +56,11 @@ impl Chain {
     fn start(&mut self, member: &'static str, environment: &[(&str, &Path)]) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(["start", "--config", &self.user.path(&format!("{member}/quorate.toml"))]);
-        command.env_clear().envs(environment.iter().copied()).stdin(Stdio::null());
+        command
+            .env_clear()
+            .envs(crate::machine::limit())
+            .envs(environment.iter().copied())
+            .stdin(Stdio::null());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         capture_stderr(&mut child);
         self.running.insert(member, child);
@@ -188,7 +192,8 @@ fn a_sequencer_audits_and_restores_only_its_own_intact_backup() {
 #[test]
 fn deploy_at_a_sequencer_tells_what_the_version_does_and_a_backup_keeps_it() {
     let line = run_line();
-    let options = ["--run", &line, "--files", "shop", "--checkpoint-entries", "10"];
+    let options =
+        ["--run", &line, "--files", "shop", "--checkpoint-entries", "10", crate::machine::agree()];
     let mut chain = Chain::create(user_with_shops(), "http", &options);
     chain.start_all();
     assert_eq!(chain.send("POST", "/order/tea", ""), "tea");

@@ -35,7 +35,7 @@ fn the_quorum_executes_batches_with_a_program_that_crashes_differs_and_is_killed
     std::fs::create_dir(user.path("shop")).unwrap();
     user.write("shop/shop.py", SHOP);
     let arguments = ["--layer2", "--dir", "c", "--port", &port, "--run", &line, "--files", "shop"];
-    let dev = Dev::start(&user, &[&arguments[..], &crate::programs::REAL_PIDS].concat());
+    let dev = Dev::start(&user, &[&arguments[..], &[&crate::programs::real_pids()]].concat());
     let ready = dev.event("ready");
     let run = post(&user, &ready, "order/tea").exits(0);
     assert!(run.stderr.starts_with("verified: ") && run.stdout == "tea", "{run:?}");

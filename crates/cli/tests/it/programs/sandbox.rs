@@ -3,7 +3,15 @@
 //! One replica runs `probe.py`, which touches only files, sockets and processes of its test. If the
 //! tests run as root, each also runs as an unprivileged user.
 
-use crate::running::{free_ports, pid, wait_for};
+mod linked_keys;
+mod stacked_mounts;
+
+use crate::{
+    machine,
+    running::{free_ports, pid, wait_for},
+};
+use quorate_host::program::Mechanism;
+use quorate_testing::skip;
 use rustix::process::{Signal, geteuid, kill_process};
 use serde_json::{Value, json};
 use std::{
@@ -71,7 +79,11 @@ impl Fixture {
 
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(self.folder.path()).env_clear().env("HOME", self.folder.path());
+        command
+            .current_dir(self.folder.path())
+            .env_clear()
+            .envs(machine::limit())
+            .env("HOME", self.folder.path());
         if let Some(user) = self.user {
             chown_recursively(self.folder.path(), user);
             command.uid(user).gid(user);
@@ -106,6 +118,25 @@ impl Fixture {
     fn configure(&self, change: impl FnOnce(String) -> String) {
         let path = self.path("cluster/r0/quorate.toml");
         fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
+    }
+
+    /// Whether this fixture's user gets namespaces, which a machine may allow only to root.
+    fn has_namespaces(&self) -> bool {
+        let probe = self.command("unshare").args(["-Urpfu", "--mount-proc", "true"]).output();
+        probe.is_ok_and(|output| output.status.success())
+    }
+
+    /// Waits until the program has printed a text, and returns all its output.
+    fn wait_for_output(&self, text: &str) -> String {
+        let path = self.path("cluster/r0/data/program/output.log");
+        let output = || fs::read_to_string(&path).unwrap_or_default();
+        wait_for("the program's output", || {
+            let log = self.log();
+            let failures = ["error[", "program-ended", "program-mechanism-missing"];
+            assert!(!failures.iter().any(|failure| log.contains(failure)), "{log}");
+            output().contains(text)
+        });
+        output()
     }
 
     fn log(&self) -> String {
@@ -170,18 +201,17 @@ impl ProbedReplica {
         fixture.write("files/probe.py", include_str!("probe.py"));
         let (named, database) = (&facts["named"], &facts["database"]);
         let line = format!("DATABASE={database} {PYTHON} probe.py {{port}} {named}");
-        let has_namespaces = fixture
-            .command("unshare")
-            .args(["-Urpfu", "--mount-proc", "true"])
-            .status()
-            .is_ok_and(|it| it.success());
-        let agree = if limit.is_empty() && has_namespaces { "trace,namespaces" } else { "trace" };
-        fixture.init(&["--files", "files", "--run", &line, "--agree", agree]);
+        let agree = if limit.is_empty() && fixture.has_namespaces() {
+            machine::agree().to_owned()
+        } else {
+            machine::agree_on(&[Mechanism::Trace])
+        };
+        fixture.init(&["--files", "files", "--run", &line, &agree]);
         let tables = "[log]\narchive = \"../../opened/archive\"\nkeep_days = 9\n\
                       [copy]\nopen = [\"../../opened\", \"/tmp\"]\n";
         fixture.configure(|text| text.replace("[copy]\n", &format!("{tables}{settings}\n")));
         let mut start = fixture.quorate("start --config cluster/r0/quorate.toml");
-        let replica = fixture.spawn(start.env("QUORATE_SANDBOX_LIMIT", limit));
+        let replica = fixture.spawn(start.env(machine::LIMIT, machine::limit_with(limit)));
         let result = fixture.path("cluster/r0/data/program/work/result.json");
         wait_for("the program's result", || {
             let log = fixture.log();
@@ -257,18 +287,20 @@ fn kill(process: u32) {
     kill_process(pid(process.into()), Signal::KILL).unwrap();
 }
 
-fn fixtures_with_python() -> impl Iterator<Item = Fixture> {
+/// Returns no fixture if the machine cannot run the probe in a sandbox.
+fn confining_fixtures() -> impl Iterator<Item = Fixture> {
     let has_python = Path::new(PYTHON).exists();
     if !has_python {
-        eprintln!("skipped: {PYTHON} is missing");
+        skip(format!("{PYTHON} is missing"));
     }
-    Fixture::for_each_user().filter(move |_| has_python)
+    let can_probe = has_python && machine::require_sandbox();
+    can_probe.then(Fixture::for_each_user).into_iter().flatten()
 }
 
 /// Checks the sandbox under each limit, and that no process of the program outlives its replica.
 fn check_sandbox(limits: &[&str], settings: &str, more: impl Fn(&ProbedReplica)) {
     for limit in limits {
-        for fixture in fixtures_with_python() {
+        for fixture in confining_fixtures() {
             let probed = ProbedReplica::start(fixture, limit, settings);
             probed.check();
             more(&probed);
@@ -283,8 +315,7 @@ fn check_sandbox(limits: &[&str], settings: &str, more: impl Fn(&ProbedReplica))
 fn the_sandbox_enforces_what_the_status_reports_on_this_kernel_and_older_ones() {
     check_sandbox(&["", "landlock=6", "landlock=1"], "", |probed| {
         assert!(probed.enforces("file-modes") && probed.enforces("unix-sockets"));
-        let has_namespaces = probed.fixture.command("unshare").args(["-Urm", "true"]).status();
-        if has_namespaces.is_ok_and(|status| status.success()) {
+        if machine::require(&[Mechanism::Namespaces]) && probed.fixture.has_namespaces() {
             assert!(probed.enforces("private-tmp"), "{}", probed.sandbox);
             assert_eq!(probed.sandbox["restrictions"], json!([]));
         }
@@ -311,7 +342,7 @@ fn a_program_that_may_use_all_sockets_still_gets_nothing_from_the_counter() {
 #[test]
 fn a_detached_worker_exits_whichever_ancestor_is_killed() {
     for generations in 1..=2 {
-        let Some(fixture) = fixtures_with_python().last() else { return };
+        let Some(fixture) = confining_fixtures().last() else { return };
         let probed = ProbedReplica::start(fixture, "", "");
         wait_for("the worker to run", || probed.worker().is_some());
         // The worker's parent is init, and init's parent is the guard.

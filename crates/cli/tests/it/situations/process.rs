@@ -154,7 +154,12 @@ impl Descendant {
 /// Returns a command that runs in a site's directory, without the developer's own settings.
 pub(crate) fn command_in(program: &Path, folder: &Path) -> Command {
     let mut command = Command::new(program);
-    command.current_dir(folder).env_clear().env("HOME", folder).env("TMPDIR", folder);
+    command
+        .current_dir(folder)
+        .env_clear()
+        .envs(crate::machine::limit())
+        .env("HOME", folder)
+        .env("TMPDIR", folder);
     command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
     command.envs(std::env::var_os("QUORATE_LOG").map(|filter| ("QUORATE_LOG", filter)));
     command.envs(COMETBFT.as_ref().map(|path| ("QUORATE_COMETBFT", path)));

@@ -15,6 +15,7 @@ use crate::{
     running::free_ports,
 };
 use quorate_proof::SentRequest;
+use quorate_testing::skip;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -118,7 +119,7 @@ fn tar(site: &Site, arguments: &[&str]) {
 fn a_stored_cluster_with_trusted_counters_and_program_checkpoints_starts_with_all_its_data() {
     let mode = MODES.iter().find(|mode| mode.name == "hybster-program").unwrap();
     if let Some(missing) = mode.missing() {
-        return eprintln!("skipped: {missing}");
+        return skip(missing);
     }
     let options = Options { port: free_ports(), older: None, ..Options::from_environment() };
     upgraded(mode, options).stop_all();

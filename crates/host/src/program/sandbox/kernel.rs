@@ -189,7 +189,7 @@ impl Limit {
         let mut limit = Self { landlock: u8::MAX, namespaces: true };
         for word in text.split(',').map(str::trim).filter(|word| !word.is_empty()) {
             match word.strip_prefix("landlock=").map(str::parse) {
-                Some(Ok(abi)) => limit.landlock = abi,
+                Some(Ok(abi)) => limit.landlock = limit.landlock.min(abi),
                 None if word == "no-namespaces" => limit.namespaces = false,
                 _ => Err(format!("{LIMIT}: `{word}` is not `landlock=N` or `no-namespaces`"))?,
             }
