@@ -3,7 +3,8 @@
 use crate::{
     binary::User,
     epochs::Consortium,
-    running::{Dev, EVENT_TIMEOUT, gateway, many_free_ports},
+    machine,
+    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, gateway, many_free_ports},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
 use quorate_host::program::Mechanism;
@@ -71,6 +72,9 @@ fn move_ports(config: &str, first_port: u16) -> String {
     let address = Regex::new(r"(127\.0\.0\.1|localhost):([0-9]+)").unwrap();
     let port_of = |found: &Captures<'_>| found[2].parse::<u16>().unwrap();
     let lowest = address.captures_iter(config).map(|it| port_of(&it)).min().unwrap();
+    if STORED_PORTS.contains(&lowest) {
+        return config.to_owned();
+    }
     let moved = |it: &Captures<'_>| format!("{}:{}", &it[1], port_of(it) - lowest + first_port);
     let lines = config.split_inclusive('\n').map(|line| match line.starts_with("public_urls") {
         true => line.into(),
@@ -205,10 +209,33 @@ fn ring_of_the_fourth_release_starts_with_all_its_data() {
 /// a write differently serves nothing.
 #[test]
 fn a_traced_program_of_the_fourth_release_replays_with_the_same_values() {
-    match Mechanism::DEFAULT.iter().try_for_each(|it| it.check()) {
-        Ok(()) => check_fourth_release("traced"),
-        Err(missing) => eprintln!("skipped: {missing}"),
+    if machine::require(&Mechanism::DEFAULT) {
+        check_fourth_release("traced");
     }
+}
+
+#[test]
+fn checkpoints_of_the_fifth_release_start_with_all_their_data() {
+    if machine::require(&Mechanism::DEFAULT) {
+        check_cluster(&unpack("checkpoints-0.5.0"), &[]);
+    }
+}
+
+#[test]
+fn epochs_of_the_fifth_release_replay_with_the_same_values() {
+    if machine::require(&Mechanism::DEFAULT) {
+        check_cluster(&unpack("epochs-0.5.0"), &[]);
+    }
+}
+
+#[test]
+fn a_linear_engine_of_the_fifth_release_starts_with_all_its_data() {
+    check_cluster(&unpack("linear-0.5.0"), &[]);
+}
+
+#[test]
+fn a_split_of_the_fifth_release_starts_with_all_its_data() {
+    check_cluster(&unpack("split-0.5.0"), &[]);
 }
 
 #[test]
