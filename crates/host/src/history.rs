@@ -4,7 +4,7 @@ use super::state_loss::StateLoss;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::Entry;
 use quorate_replica::{
-    ExecutionRules, entries::lacks_exchange, execute, instance::CallLog, was_called,
+    ExecutionRules, entries::is_stripped, execute, instance::CallLog, was_called,
 };
 use quorate_types::{Call, Exchange, Index, LogItem};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ impl<D: Disk> CallHistory<D> {
     pub(super) fn item(&self, index: Index) -> Result<LogItem, StateLoss> {
         let item = self.reader.item(index).map_err(|error| StateLoss::Log(error.to_string()))?;
         let item = item.ok_or_else(|| StateLoss::Log("the entry is missing".to_owned()))?;
-        if lacks_exchange(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
+        if is_stripped(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
     }
 
     /// Returns the call that the instances executed for an entry, if any, and its logged exchange.

@@ -12,6 +12,10 @@
 //!
 //! A restore that is interrupted leaves an empty data folder, and can be run again.
 
+mod items;
+#[cfg(test)]
+mod tests;
+
 use super::notes;
 use crate::{error::RunError, storage::keys::load_keys};
 use quorate_config::{
@@ -22,10 +26,10 @@ use quorate_host::program::versions::ProgramVersions;
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
-use quorate_proof::{Entry, GroupId, PolicyChain, PolicyTree, Strict, state_digest, verify_stable};
-use quorate_replica::{Signatures, Snapshot, entries::lacks_exchange, signatures::record_of};
+use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict, verify_stable};
+use quorate_replica::Snapshot;
 use quorate_system::files::Staging;
-use quorate_types::{Index, LogItem, Opening, Slot, StableCertificate, UnixMillis};
+use quorate_types::{Head, Index, LogItem, Opening, Slot, StableCertificate};
 use std::{fs, io, path::Path};
 
 /// How many items are read before they are written.
@@ -141,7 +145,7 @@ pub fn copy<S: Disk, T: Disk>(
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
     let policies = with_stored(policies, &from.log)?;
     let certificate = last_usable(&reader, &policies, &from.log)?;
-    copy_log(&reader, &certificate, to)?;
+    copy_log(&reader, &certificate.head, to)?;
     quorate_ledger::policies::update(&to.log, &policies)?;
     let within = |snapshot: &Snapshot| snapshot.frontier.size() <= certificate.head.size;
     let snapshot = snapshot.filter(|(_, _, read)| within(read));
@@ -187,7 +191,7 @@ pub fn newest_certificate<D: Disk>(
 /// Copies the log up to a certified head, and each certificate right after its entries.
 fn copy_log<S: Disk, T: Disk>(
     reader: &LogReader<S>,
-    newest: &StableCertificate,
+    head: &Head,
     to: &Folders<T>,
 ) -> Result<(), BackupError> {
     let mut log = Log::open(to.log.clone(), to.owner)?.log;
@@ -197,18 +201,12 @@ fn copy_log<S: Disk, T: Disk>(
     let mut items = reader.items(Index(0))?;
     let mut next = reader.certificate_from(Slot(0))?;
     let mut batch: Vec<LogItem> = Vec::with_capacity(BATCH_ITEMS);
-    let is_complete = reader.pruned_below() == 0;
-    let mut chain =
-        SignatureChain { signatures: is_complete.then_some(Signatures::NONE), open_slot: None };
-    let seal = |index: Index| {
-        let seal = reader.seal_up_to(index.0).filter(|seal| seal.size == index.0)?;
-        Some(Signatures::from_digest(seal.signatures))
-    };
-    while log.size() < newest.head.size {
-        let left = usize::try_from(newest.head.size - log.size()).unwrap_or(usize::MAX);
+    let mut check = items::ItemCheck::new(reader);
+    while log.size() < head.size {
+        let left = usize::try_from(head.size - log.size()).unwrap_or(usize::MAX);
         for item in items.by_ref().take(left.min(BATCH_ITEMS)) {
             let item = item?;
-            chain.add(&item, seal)?;
+            check.add(&item)?;
             batch.push(item);
         }
         if batch.is_empty() {
@@ -221,69 +219,17 @@ fn copy_log<S: Disk, T: Disk>(
             next = reader.certificate_from(certificate.slot().next())?;
         }
     }
-    chain.finish()?;
+    let complete_from = check.finish(log.size())?;
     let mut size = 0;
     while let Some(seal) = reader.seal_after(size).filter(|seal| seal.size <= log.size()) {
         log.put_seal(seal)?;
         size = seal.size;
     }
     log.sync()?;
-    if reader.pruned_below() > 0 {
-        log.prune_point().prune(reader.pruned_below())?;
+    if complete_from > 0 {
+        log.prune_point().prune(complete_from)?;
     }
     Ok(())
-}
-
-/// Verifies the clients' signatures, which no exchange's hash covers. With a slot's opening they
-/// must produce the state digest in its entries. Peers would blame this replica for wrong ones.
-struct SignatureChain {
-    /// `None` after pruned exchanges, until the next seal.
-    signatures: Option<Signatures>,
-    /// The time of the slot whose opening is still missing. All entries of a slot share one time.
-    open_slot: Option<UnixMillis>,
-}
-
-impl SignatureChain {
-    /// Adds the next item. `seal` returns the signatures before an entry, if they are known.
-    fn add(
-        &mut self,
-        item: &LogItem,
-        seal: impl Fn(Index) -> Option<Signatures>,
-    ) -> Result<(), BackupError> {
-        let entry = Entry::parse(&item.entry)
-            .map_err(|error| BackupError::NotCertified(format!("an entry: {error}")))?;
-        if lacks_exchange(item) {
-            *self = Self { signatures: None, open_slot: None };
-            return Ok(());
-        }
-        self.signatures = self.signatures.or_else(|| seal(entry.index));
-        let Some(signatures) = &mut self.signatures else { return Ok(()) };
-        let wrong = |what| Err(BackupError::NotCertified(format!("entry {}: {what}", entry.index)));
-        if self.open_slot.is_some_and(|time| time != entry.time) {
-            return wrong("the slot before it has no opening");
-        }
-        let signature = item.exchange.as_ref().and_then(|it| it.request.signature.as_ref());
-        if let Some(signature) = signature {
-            signatures.add(entry.index, signature);
-        }
-        let Some(opening) = item.opening else {
-            // The genesis entry belongs to no slot.
-            self.open_slot = (entry.index > Index(0)).then_some(entry.time);
-            return Ok(());
-        };
-        self.open_slot = None;
-        if state_digest(&record_of(&entry, &opening, *signatures)) != entry.state {
-            return wrong("the clients' signatures and the opening are not those of its state");
-        }
-        Ok(())
-    }
-
-    fn finish(&self) -> Result<(), BackupError> {
-        match self.open_slot {
-            None => Ok(()),
-            Some(_) => Err(BackupError::NotCertified("the last slot has no opening".to_owned())),
-        }
-    }
 }
 
 /// Creates a replica's data folder from a backup. It gets no vote log, so the replica rejoins at
@@ -411,95 +357,4 @@ pub fn check_empty(folder: &Path) -> Result<(), BackupError> {
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use quorate_proof::EntryKind;
-    use quorate_types::{
-        ClientSignature, Digest, Epoch, Exchange, Opening, PublicKey, Request, Response, Salt,
-        Signature, StateRecord,
-    };
-    use std::sync::Arc;
-
-    /// Builds a slot with one signed request, and its opening.
-    fn slot(before: &mut Signatures, number: u64) -> LogItem {
-        let signature = ClientSignature {
-            key: PublicKey([7; 32]),
-            params: format!("params {number}"),
-            signature: Signature([9; 64]),
-        };
-        let index = Index(number);
-        before.add(index, &signature);
-        let digest = Digest([1; 32]);
-        let slot = Slot(number);
-        let opening = Opening { slot, service: digest, table: digest, engine: digest };
-        let record = StateRecord {
-            slot,
-            next_index: index.next(),
-            epoch: Epoch(0),
-            time: UnixMillis(1000 + number),
-            service: digest,
-            replay: before.seal(&digest),
-            engine: digest,
-        };
-        let entry = Entry {
-            index,
-            epoch: Epoch(0),
-            time: record.time,
-            state: state_digest(&record),
-            kind: EntryKind::Exchange(digest),
-        };
-        let request = Request {
-            method: "PUT".to_owned(),
-            path: "/".to_owned(),
-            query: "?".to_owned(),
-            fields: Vec::new(),
-            body: Default::default(),
-            salt: Salt([0; 16]),
-            signature: Some(signature),
-        };
-        let exchange = Exchange { request: Arc::new(request), response: Response::new(204) };
-        LogItem { entry: entry.text(), exchange: Some(exchange), opening: Some(opening) }
-    }
-
-    fn check(items: &[LogItem]) -> Result<(), BackupError> {
-        let mut chain = SignatureChain { signatures: Some(Signatures::NONE), open_slot: None };
-        items.iter().try_for_each(|item| chain.add(item, |_| None))?;
-        chain.finish()
-    }
-
-    #[test]
-    fn signatures_that_do_not_lead_to_the_certified_state_are_refused() {
-        let mut signatures = Signatures::NONE;
-        let valid = [slot(&mut signatures, 1), slot(&mut signatures, 2)];
-        assert!(check(&valid).is_ok());
-        for position in 0..2 {
-            let mut unsigned = valid.clone();
-            let exchange = unsigned[position].exchange.as_mut().unwrap();
-            Arc::make_mut(&mut exchange.request).signature = None;
-            assert_eq!(check(&unsigned).unwrap_err().code(), "backup-not-certified", "{position}");
-            let mut closed = valid.clone();
-            closed[position].opening = None;
-            assert!(check(&closed).unwrap_err().is_damage(), "{position}");
-            let mut other = valid.clone();
-            other[position].opening.as_mut().unwrap().table = Digest([2; 32]);
-            assert!(check(&other).unwrap_err().is_damage(), "{position}");
-        }
-    }
-
-    #[test]
-    fn a_folder_with_only_lost_and_found_counts_as_empty() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("data");
-        assert!(check_empty(&folder).is_ok(), "it need not exist");
-        fs::create_dir_all(folder.join(LOST_AND_FOUND)).unwrap();
-        assert!(check_empty(&folder).is_ok());
-        fs::create_dir(folder.join("wal")).unwrap();
-        assert_eq!(check_empty(&folder).unwrap_err().code(), "restore-exists");
-        let file = dir.path().join("file");
-        fs::write(&file, b"").unwrap();
-        assert_eq!(check_empty(&file).unwrap_err().code(), "disk-failed");
-    }
 }

@@ -19,7 +19,7 @@ use quorate_ledger::{
     archive::{self, ArchiveError, ArchiveReader},
 };
 use quorate_proof::{Entry, PolicyChain};
-use quorate_replica::{Limits, Snapshot, entries::lacks_exchange, replay::SIGNED_KEPT};
+use quorate_replica::{Limits, Snapshot, entries::is_stripped, replay::SIGNED_KEPT};
 use quorate_system::{clock::since_epoch, locked};
 use quorate_types::{FaultModel, Index, UnixMillis};
 use std::{
@@ -252,14 +252,19 @@ impl Pruner {
 
     /// Returns where exchanges begin, if the log's first entries were fetched without them.
     fn fetched_without_exchanges(&self, pruned: u64) -> Result<Option<u64>, LogError> {
-        let lacks = |index: u64| -> Result<bool, LogError> {
-            Ok(self.reader.item(Index(index))?.is_some_and(|item| lacks_exchange(&item)))
-        };
-        let first = pruned.max(1);
-        let Some(seal) = self.reader.seal_after(first).filter(|seal| seal.size > pruned) else {
-            return Ok(None);
-        };
-        Ok((lacks(first)? && lacks(seal.size - 1)?).then_some(seal.size))
+        let (first, mut has_gap) = (pruned.max(1), false);
+        for index in first..self.reader.size() {
+            let Some(item) = self.reader.item(Index(index))? else { break };
+            let Some(seal) = self.reader.seal_after(index) else { break };
+            if item.exchange.is_some() {
+                break;
+            }
+            has_gap |= is_stripped(&item);
+            if has_gap && seal.size == index + 1 {
+                return Ok(Some(seal.size));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the index below which exchanges exceed the limits and are no longer needed.

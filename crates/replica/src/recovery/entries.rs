@@ -63,12 +63,22 @@ pub fn lacks_exchange(item: &LogItem) -> bool {
     item.exchange.is_none() && item.entry.starts_with("quorate-exchange/1\n")
 }
 
+/// Whether an item lacks something that a replay needs. A mark is the only entry of its slot, so it
+/// needs its opening.
+#[must_use]
+pub fn is_stripped(item: &LogItem) -> bool {
+    let is_mark = || {
+        Entry::parse(&item.entry).is_ok_and(|entry| entry.kind == quorate_proof::EntryKind::Mark)
+    };
+    lacks_exchange(item) || item.exchange.is_none() && item.opening.is_none() && is_mark()
+}
+
 /// The number of items before the first slot that lacks an exchange. `items` must begin with a
 /// slot.
 #[must_use]
 pub fn executable(items: &[LogItem]) -> usize {
     let time = |item: &LogItem| Entry::parse(&item.entry).ok().map(|entry| entry.time);
-    let Some(lacking) = items.iter().position(lacks_exchange) else { return items.len() };
+    let Some(lacking) = items.iter().position(is_stripped) else { return items.len() };
     let slot = items.get(lacking).and_then(time);
     let before = items.iter().take(lacking).rev().take_while(|item| time(item) == slot);
     lacking - before.count()
