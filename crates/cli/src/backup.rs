@@ -3,7 +3,9 @@
 //! A replica's manifest is not signed. It quickly detects, file by file, what was damaged or lost.
 //! Deliberate changes are detected by the audit of the log and the snapshot.
 
+pub(crate) mod capture;
 pub(crate) mod sequencer;
+pub(crate) mod states;
 
 use crate::Failure;
 use quorate_node::backup::BackupError;
@@ -235,6 +237,9 @@ fn hash_file(location: PathBuf, path: String) -> Result<ManifestFile, Failure> {
 pub(crate) fn failure(error: &BackupError) -> Failure {
     match error {
         BackupError::Exists(_) => Failure::usage(error.code(), error),
+        BackupError::LacksState { .. } => {
+            Failure::failed(error.code(), error).hint(states::NEW_BACKUP_HINT)
+        }
         _ if error.is_damage() => Failure::not_verified(error.code(), error),
         _ => Failure::failed(error.code(), error),
     }

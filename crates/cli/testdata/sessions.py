@@ -15,6 +15,7 @@ class Handler(BaseHTTPRequestHandler):
         self.respond(sessions.get(self.headers["Cookie"]))
 
     def do_POST(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if self.path == "/login":
             result = "session=" + secrets.token_hex(8)
             sessions[result] = 0

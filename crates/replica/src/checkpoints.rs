@@ -4,6 +4,7 @@
 //! with a [`Fetcher`], as a sequencer does. The driver runs both beside the replica.
 
 mod fetch;
+pub mod signatures;
 mod sync;
 #[cfg(test)]
 mod tests;

@@ -9,11 +9,13 @@ use super::{
 };
 use crate::{
     Failure,
+    backup::states::BackupStates,
     files::{NO_LOG_HINT, read_text},
 };
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
+use quorate_node::backup::Contents;
 use quorate_proof::{Policy, PolicyChain, Strict, Witnessed, verify_stable};
 use quorate_replica::Snapshot;
 use quorate_types::{Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate};
@@ -84,6 +86,17 @@ impl DataFolder {
                 Err(error) => return Err(log_error(error)),
             }
         }
+    }
+
+    /// Reads what this folder, which is the backup `dir`, offers to a recovery.
+    pub(crate) fn backup_states(
+        &self,
+        dir: &Path,
+        policies: &PolicyChain,
+    ) -> Result<BackupStates, Failure> {
+        let read = || Contents::read(&super::open_read_only(dir, self.reader.owner())?, policies);
+        let contents = read().map_err(|error| crate::backup::failure(&error))?;
+        Ok(BackupStates::new(dir, contents, self.service.as_deref().unwrap_or_default()))
     }
 
     /// Returns the newest certified head.

@@ -147,6 +147,12 @@ impl Audit {
                 .hint("run it again")
                 .into());
         }
+        if result.is_ok()
+            && let LogSource::Folder(folder) = &source
+            && Manifest::exists_in(Path::new(&self.source))
+        {
+            folder.backup_states(Path::new(&self.source), &policies)?.warn_of_gaps(console);
+        }
         result
     }
 

@@ -2,14 +2,16 @@
 
 use crate::{
     Console, Exit, Failure, Program, audit,
-    backup::{Manifest, check_origin, failure as backup_failure},
+    backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
     files, policies,
     runtime::block_on,
     setup::{LateMemberArguments, failure, print_tls_advice},
 };
 use quorate_config::{Config, joint::change::recovery::Recovery};
+use quorate_host::program::states::StateFile;
 use quorate_ledger::{FileDisk, Log, Owner};
-use quorate_node::backup::{self, BackupError, Folders};
+use quorate_node::backup::{self, BackupError, Contents, Folders};
+use quorate_proof::PolicyChain;
 use quorate_types::{ReplicaId, StableCertificate};
 use serde_json::json;
 use std::path::PathBuf;
@@ -41,12 +43,68 @@ pub(crate) struct Recover {
     /// In the second run: the recovery.txt of every new member
     #[arg(long, value_name = "FILE", num_args = 1..)]
     signed: Vec<PathBuf>,
+    /// Replay the whole log, instead of starting the program from the backup's signed state
+    #[arg(long, conflicts_with = "trust_state")]
+    replay: bool,
+    /// Start the program from this packed state, without checking signatures. Compare its digest
+    /// with other members' states first
+    #[arg(long, value_name = "FILE")]
+    trust_state: Option<PathBuf>,
     #[command(flatten)]
     own: LateMemberArguments,
 }
 
+/// An audited backup.
+struct Source {
+    from: Folders<audit::Overlay>,
+    /// The old configuration's chain, with what the backup adds.
+    chain: PolicyChain,
+    last: StableCertificate,
+    states: BackupStates,
+    /// The state from which the program starts, unless it replays the whole log.
+    state: Option<StateFile>,
+}
+
 impl Recover {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        let (old, source) = self.open(program, console)?;
+        let state = source.state.as_ref().map(|file| file.state);
+        let recovery =
+            Recovery::new(old, &source.chain, &source.last, state, &self.member, &self.secret)
+                .map_err(|it| failure(&it))?;
+        let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;
+        if self.signed.is_empty() {
+            let path = self.dir.join("recovery.txt");
+            quorate_system::files::write(&path, signed)
+                .map_err(|error| Failure::file(&path, &error))?;
+            let next = format!(
+                "compare the ID with the others, and send them {}\nthen run this again, with all \
+                 such files after --signed",
+                path.display()
+            );
+            return Ok(report(&recovery, &source, None, &next, console));
+        }
+        let config = self.write_folder(&recovery, &source, console)?;
+        let whom = match (config.ordering_policy(), config.policy().shard()) {
+            (Some(_), _) => "for `propose replace-group`, give the ordering group's operators",
+            (None, Some(_)) => "give every client and the other groups' operators",
+            (None, None) => "give every client",
+        };
+        let next = format!(
+            "all members must now run\n  {} start --config {}\n{whom} {}",
+            program.name(),
+            self.dir.join("quorate.toml").display(),
+            self.dir.join("policy.txt").display()
+        );
+        let exit = report(&recovery, &source, Some(config.me()), &next, console);
+        if config.is_exposed() && !console.is_json() {
+            print_tls_advice(program, console);
+        }
+        Ok(exit)
+    }
+
+    /// Returns the old configuration and the backup, if that can serve a recovery.
+    fn open(&self, program: &Program, console: &Console) -> Result<(Config, Source), Failure> {
         let old = files::load_config(&self.config)?;
         files::check_exists(&self.from)?;
         let manifest = Manifest::read_and_check(&self.from)?;
@@ -80,43 +138,24 @@ impl Recover {
                 chain.first_index()
             ));
         }
-        let recovery = Recovery::new(old, &chain, &last, &self.member, &self.secret)
-            .map_err(|it| failure(&it))?;
-        let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;
-        if self.signed.is_empty() {
-            let path = self.dir.join("recovery.txt");
-            quorate_system::files::write(&path, signed)
-                .map_err(|error| Failure::file(&path, &error))?;
-            let next = format!(
-                "compare the ID with the others, and send them {}\nthen run this again, with all \
-                 such files after --signed",
-                path.display()
-            );
-            return Ok(report(&recovery, &last, None, &next, console));
-        }
-        let config = self.write_folder(&recovery, &from, console)?;
-        let whom = match (config.ordering_policy(), config.policy().shard()) {
-            (Some(_), _) => "for `propose replace-group`, give the ordering group's operators",
-            (None, Some(_)) => "give every client and the other groups' operators",
-            (None, None) => "give every client",
+        let contents = Contents::read(&from, &chain).map_err(unreadable)?;
+        contents.check_reach(None).map_err(unreadable)?;
+        let states = BackupStates::new(&self.from, contents, &old.file().service);
+        let state = match &self.trust_state {
+            Some(path) => Some(states.trusted(path, &old, &from, console)?),
+            None if self.replay || !self.own.has_program() => {
+                states.check_replayable("state that suits --replay or --service").map(|()| None)?
+            }
+            None => states.proven()?,
         };
-        let next = format!(
-            "all members must now run\n  {} start --config {}\n{whom} {}",
-            program.name(),
-            self.dir.join("quorate.toml").display(),
-            self.dir.join("policy.txt").display()
-        );
-        let exit = report(&recovery, &last, Some(config.me()), &next, console);
-        if config.is_exposed() && !console.is_json() {
-            print_tls_advice(program, console);
-        }
-        Ok(exit)
+        states.warn_of_missing_versions(state.as_ref(), console);
+        Ok((old, Source { from, chain, last, states, state }))
     }
 
     fn write_folder(
         &self,
         recovery: &Recovery,
-        from: &Folders<audit::Overlay>,
+        source: &Source,
         console: &Console,
     ) -> Result<Config, Failure> {
         let chain =
@@ -130,7 +169,7 @@ impl Recover {
         })?;
         self.own.warn_of_differences(config.local_file(), is_new, console)?;
         recovery.save_secrets(&config).map_err(|it| failure(&it))?;
-        backup::restore(&config, from, &backup::versions_in(&self.from))
+        backup::restore(&config, &source.from, &source.states.store, source.state.as_ref())
             .map_err(|it| backup_failure(&it))?;
         Ok(config)
     }
@@ -138,17 +177,22 @@ impl Recover {
 
 fn report(
     recovery: &Recovery,
-    last: &StableCertificate,
+    Source { last, states, state, .. }: &Source,
     replica: Option<ReplicaId>,
     next: &str,
     console: &Console,
 ) -> Exit {
     let (id, entry) = (recovery.id(), last.head.size - 1);
+    let state = state.as_ref().map(|file| states.report(&file.state));
     let json = json!({
         "recovery": id, "last_entry": entry, "time": last.record.time.0,
-        "replica": replica.map(|it| it.0),
+        "replica": replica.map(|it| it.0), "state": state,
     });
-    console.result(&json, format_args!("recovery {id}\nentry {entry} is the last that survives"));
+    let state = state.map(|state| format!("\n{state}")).unwrap_or_default();
+    console.result(
+        &json,
+        format_args!("recovery {id}\nentry {entry} is the last that survives{state}"),
+    );
     if !console.is_json() {
         console.note(next);
     }

@@ -2,11 +2,11 @@
 
 use crate::{
     Console, Exit, Failure, Program, audit,
-    backup::{Manifest, check_origin, failure, sequencer::SequencerManifest},
+    backup::{Manifest, check_origin, failure, sequencer::SequencerManifest, states::BackupStates},
     files,
     runtime::block_on,
 };
-use quorate_config::SequencerConfig;
+use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::Owner;
 use quorate_node::{backup, sequencer_backup};
 use quorate_types::ReplicaId;
@@ -37,6 +37,10 @@ pub(crate) struct Restore {
     /// This repairs an epoch whose end state only a removed member has
     #[arg(long)]
     keep_votes: bool,
+    /// Start the program from this packed state, without checking signatures. Otherwise the replica
+    /// replays its log, or fetches a state from its peers
+    #[arg(long, value_name = "FILE", conflicts_with = "keep_votes")]
+    trust_state: Option<PathBuf>,
 }
 
 impl Restore {
@@ -69,13 +73,7 @@ impl Restore {
         block_on(audit::audit_folder(&self.backup, &shared, services, service, console))?
             .map_err(|failure| failure.blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
-        let copied = audit::open_read_only(&self.backup, owner)
-            .map_err(backup::BackupError::from)
-            .and_then(|from| match self.keep_votes {
-                true => backup::extend(&config, &from),
-                false => backup::restore(&config, &from, &backup::versions_in(&self.backup)),
-            })
-            .map_err(|error| failure(&error))?;
+        let copied = self.write_data(&config, owner, console)?;
         self.note_owner(&data, &data.join("log"), "replica", console);
         let (size, replica) = (copied.certificate.head.size, config.me());
         if console.is_json() {
@@ -100,11 +98,38 @@ impl Restore {
         Ok(Exit::Done)
     }
 
+    fn write_data(
+        &self,
+        config: &Config,
+        owner: Owner,
+        console: &Console,
+    ) -> Result<backup::Copied, Failure> {
+        let failed = |error: backup::BackupError| failure(&error);
+        let from =
+            audit::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
+        let contents = backup::Contents::read(&from, config.policies()).map_err(failed)?;
+        if self.keep_votes {
+            return backup::extend(config, &from).map_err(failed);
+        }
+        let states = BackupStates::new(&self.backup, contents, &config.file().service);
+        let state = match &self.trust_state {
+            Some(path) => Some(states.trusted(path, config, &from, console)?),
+            None => {
+                states.warn_of_gaps(console);
+                None
+            }
+        };
+        backup::restore(config, &from, &states.store, state.as_ref()).map_err(failed)
+    }
+
     fn restore_sequencer(
         &self,
         config: &SequencerConfig,
         console: &Console,
     ) -> Result<Exit, Failure> {
+        let options =
+            [("--keep-votes", self.keep_votes), ("--trust-state", self.trust_state.is_some())];
+        crate::setup::warn_of_ignored(options, "this is a sequencer", console);
         sequencer_backup::check_no_data(config).map_err(|error| failure(&error))?;
         self.check_backup_exists()?;
         let manifest = SequencerManifest::read_and_check(&self.backup, config)?;

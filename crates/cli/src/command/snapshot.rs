@@ -3,7 +3,7 @@
 //! ```text
 //! BACKUP/log/           the log up to a certified head, and its certificates
 //! BACKUP/snapshots/     the newest snapshot, if there is one
-//! BACKUP/versions/      the versions of the program, if the replica runs one
+//! BACKUP/versions/      a program's versions, and its newest packed states with their signatures
 //! BACKUP/policy.txt     the policy of the cluster
 //! BACKUP/manifest.json  the replica, and every file with its SHA-256; written last
 //! ```
@@ -13,27 +13,24 @@
 
 use crate::{
     Console, Exit, Failure, Program, audit,
-    backup::{FORMAT, Manifest, failure, list_files, sequencer::SequencerManifest},
+    backup::{
+        FORMAT, Manifest,
+        capture::capture,
+        failure, list_files,
+        sequencer::SequencerManifest,
+        states::{BackupStates, StateReport},
+    },
     files,
     runtime::block_on,
 };
 use quorate_config::{Config, SequencerConfig};
-use quorate_ledger::FileDisk;
-use quorate_node::{
-    backup::{self, BackupError, Folders, versions_in},
-    changed_settings, sequencer_backup,
-};
+use quorate_node::{backup::versions_in, changed_settings, sequencer_backup};
 use serde::Serialize;
 use std::{
     fs,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    thread,
-    time::Duration,
 };
-
-/// How many attempts are made to copy a folder that is changing.
-const ATTEMPTS_MAX: u32 = 3;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -41,7 +38,8 @@ const ATTEMPTS_MAX: u32 = 3;
     quorate audit --policy policy.txt backup-r3\n  \
     quorate restore --config cluster/r3/quorate.toml backup-r3\n\n\
     Copies the log up to its newest certified head, its certificates, the newest snapshot,\n\
-    a program's versions and the policy, but no keys or votes. The replica may be running.\n\
+    a program's versions and newest states, and the policy, but no keys or votes. The replica\n\
+    may be running. The command fails if `quorate recover` could not use the backup.\n\
     The backup gets its name only after it has passed an audit, which runs no HTTP program.\n\n\
     A sequencer's backup holds its newest snapshot, and a program's versions and kept files. No\n\
     quorum certifies those, so the sequencer's key signs the backup.")]
@@ -49,7 +47,8 @@ pub(crate) struct Snapshot {
     /// The quorate.toml of a replica or a sequencer
     #[arg(long)]
     config: PathBuf,
-    /// Do not execute the requests again; check only the format and the newest head
+    /// Do not execute the requests again; check only the format and the newest head. Also keep a
+    /// backup that lacks a state
     #[arg(long)]
     no_audit: bool,
     /// The folder to create. It must not exist
@@ -64,6 +63,7 @@ struct BackupReport<'a, M> {
     #[serde(flatten)]
     manifest: &'a M,
     audited: bool,
+    states: &'a [StateReport],
 }
 
 impl Snapshot {
@@ -72,12 +72,17 @@ impl Snapshot {
             return self.back_up_sequencer(&config, console);
         }
         let config = files::load_config(&self.config)?;
-        let manifest =
+        let (manifest, states) =
             self.create(&config.data(), |dir| self.write_backup(&config, dir, program, console))?;
-        let report =
-            BackupReport { backup: &self.backup, manifest: &manifest, audited: !self.no_audit };
+        let report = BackupReport {
+            backup: &self.backup,
+            manifest: &manifest,
+            audited: !self.no_audit,
+            states: &states,
+        };
         let audited = if self.no_audit { "not audited" } else { "audited" };
-        console.result(&report, format_args!("backed up: {manifest}; {audited}"));
+        let lines: String = states.iter().map(|state| format!("\n{state}")).collect();
+        console.result(&report, format_args!("backed up: {manifest}; {audited}{lines}"));
         Ok(Exit::Done)
     }
 
@@ -94,7 +99,8 @@ impl Snapshot {
             files::write(&dir.join("policy.txt"), config.policy.text())?;
             SequencerManifest::write(dir, config, &seal, copied)
         })?;
-        let report = BackupReport { backup: &self.backup, manifest: &manifest, audited: false };
+        let report =
+            BackupReport { backup: &self.backup, manifest: &manifest, audited: false, states: &[] };
         console.result(&report, format_args!("backed up: {manifest}"));
         Ok(Exit::Done)
     }
@@ -126,10 +132,16 @@ impl Snapshot {
         dir: &Path,
         program: &Program,
         console: &Console,
-    ) -> Result<Manifest, Failure> {
-        let copied = copy(config, dir)?;
-        let copied_versions = versions_in(&config.data()).copy_versions_to(&versions_in(dir));
-        copied_versions.map_err(|error| Failure::failed(error.code(), error))?;
+    ) -> Result<(Manifest, Vec<StateReport>), Failure> {
+        let (copied, contents) = capture(config, dir, console)?;
+        let states = BackupStates::new(dir, contents, &config.file().service);
+        if !self.no_audit {
+            states.check_reach().map_err(|error| {
+                failure(&error)
+                    .hint("back up another replica; --no-audit keeps this log all the same")
+            })?;
+        }
+        states.warn_of_gaps(console);
         warn_of_outside_paths(dir, console);
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);
@@ -153,7 +165,7 @@ impl Snapshot {
             audited.map_err(|failure| failure.blame_setting(changed_settings(config)))?;
         }
         manifest.write(dir)?;
-        Ok(manifest)
+        Ok((manifest, states.reports()))
     }
 }
 
@@ -164,32 +176,4 @@ fn warn_of_outside_paths(backup: &Path, console: &Console) {
             path.display()
         ));
     }
-}
-
-/// Copies the certified data. Retries after apparent damage, because a running replica replaces the
-/// log's mark file and deletes old snapshots.
-fn copy(config: &Config, dir: &Path) -> Result<backup::Copied, Failure> {
-    let mut attempts = 1;
-    loop {
-        match copy_once(config, dir) {
-            Err(error) if error.is_damage() && attempts < ATTEMPTS_MAX => {
-                attempts += 1;
-                for part in ["log", "snapshots"] {
-                    let part = dir.join(part);
-                    fs::remove_dir_all(&part).map_err(|error| Failure::file(&part, &error))?;
-                }
-                thread::sleep(Duration::from_millis(300));
-            }
-            copied => return copied.map_err(|error| failure(&error)),
-        }
-    }
-}
-
-fn copy_once(config: &Config, dir: &Path) -> Result<backup::Copied, BackupError> {
-    let to = Folders {
-        log: FileDisk::open(dir.join("log"))?,
-        snapshots: FileDisk::open(dir.join("snapshots"))?,
-        owner: config.owner(),
-    };
-    backup::copy(&audit::open_read_only(&config.data(), config.owner())?, &to, config.policies())
 }

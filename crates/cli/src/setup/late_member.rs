@@ -18,6 +18,10 @@ pub(crate) struct LateMemberArguments {
 }
 
 impl LateMemberArguments {
+    pub(crate) fn has_program(&self) -> bool {
+        self.program.run.is_some()
+    }
+
     pub(crate) fn member(&self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
         self.program.warn_without_run(console);
         Ok(LateMember {

@@ -3,6 +3,7 @@
 mod aggregate;
 mod modes;
 mod outbox;
+mod recovery;
 mod ring;
 mod split;
 

@@ -23,7 +23,8 @@ pub struct MembershipConfig {
     pub public_urls: Vec<String>,
     /// The hash of the common secret, if the chain has one.
     pub secret: Option<String>,
-    /// In a recovery: the size and the root of the last head that survives.
+    /// In a recovery: the size and the root of the last head that survives, and then the entry and
+    /// the hash of the program's state, if the members install one.
     pub recovers: Option<String>,
     /// The seed that has assigned the new members, or drawn the halves.
     pub draw: Option<Seed>,

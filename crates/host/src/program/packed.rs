@@ -182,8 +182,12 @@ pub(super) fn unpack(from: &Path, folder: &Path) -> Result<Manifest, FilesError>
     read_all(&mut from, folder).map_err(to_error)
 }
 
-fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
-    let malformed = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
+fn malformed(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_owned())
+}
+
+/// Reads a packed state's manifest, and whether the state has an index.
+pub(super) fn read_head(from: &mut impl Read) -> io::Result<(Manifest, bool)> {
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic)?;
     let has_index = magic == TIMED_MAGIC;
@@ -192,7 +196,11 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
     } else if magic != *MAGIC {
         return Err(malformed("the file is not a packed state"));
     }
-    let manifest = Manifest::deserialize_reader(from)?;
+    Ok((Manifest::deserialize_reader(from)?, has_index))
+}
+
+fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
+    let (manifest, has_index) = read_head(from)?;
     for root in ROOTS {
         fs::create_dir_all(folder.join(root))?;
     }

@@ -6,6 +6,10 @@
 //!
 //! A sequencer fetches such files too. It only unpacks them, because nobody trusts its states.
 
+mod backup;
+
+pub use backup::{OpenState, StateFile};
+
 use super::{
     FilesError,
     kept_layer::{self, KeptLayer},
@@ -52,11 +56,15 @@ impl ProgramVersions {
     /// # Errors
     /// [`FilesError`], also if another state is kept meanwhile.
     pub fn pack_newest(&self) -> Result<(), FilesError> {
+        self.pack_newest_into(self)
+    }
+
+    fn pack_newest_into(&self, to: &Self) -> Result<(), FilesError> {
         let Some((manifest, folder)) = self.newest() else { return Ok(()) };
         if self.states().iter().any(|state| state.next >= manifest.next) {
             return Ok(());
         }
-        let unfinished = self.0.join(format!("{UNFINISHED_PREFIX}pack"));
+        let unfinished = to.0.join(format!("{UNFINISHED_PREFIX}pack"));
         let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
         let digest = pack(&folder, &manifest, shipped.as_deref(), &unfinished)?;
         // A switch removes the older state, so the file may lack a part of it.
@@ -64,7 +72,7 @@ impl ProgramVersions {
             let replaced = io::Error::other("a newer state replaced it while it was packed");
             return Err(FilesError::at(&folder)(replaced));
         }
-        self.commit_file(&unfinished, manifest.next, &digest)
+        to.commit_file(&unfinished, manifest.next, &digest)
     }
 
     /// Packs the newest state, and adopts the result in its place.
@@ -79,7 +87,8 @@ impl ProgramVersions {
         self.adopt_fetched(&state).map(drop)
     }
 
-    fn state_path(&self, next: Index, digest: &Digest) -> PathBuf {
+    /// Returns the path of a packed state.
+    pub fn state_path(&self, next: Index, digest: &Digest) -> PathBuf {
         self.0.join(format!("{STATE_PREFIX}{next}-{digest}"))
     }
 
@@ -94,6 +103,8 @@ impl ProgramVersions {
         let newest = states.last().copied();
         for old in states.iter().filter(|it| it.next < from && Some(**it) != newest) {
             let state_path = self.state_path(old.next, &old.digest);
+            // A leftover only wastes space.
+            let _ = fs::remove_file(self.signatures_path(old));
             fs::remove_file(&state_path).map_err(FilesError::at(&state_path))?;
         }
         Ok(())

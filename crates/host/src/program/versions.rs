@@ -13,6 +13,7 @@
 //!     index, times               under the rule `folder`: what else there is to know of them
 //!     note                       the manifest: the next version, and whose files `work/` has
 //! DATA/versions/state-ENTRY-HASH the same state in one file, which other replicas can fetch
+//! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on that file
 //! ```
 //!
 //! Every version is kept forever, so that each request can be replayed by its original version. A
@@ -282,7 +283,8 @@ impl ProgramVersions {
         }
     }
 
-    pub(crate) fn contains(&self, version: &Digest) -> bool {
+    /// Whether a version is stored.
+    pub fn contains(&self, version: &Digest) -> bool {
         self.folder(version).exists()
     }
 
@@ -421,7 +423,7 @@ impl ProgramVersions {
 
     /// Returns the version that the configuration names. Once another version exists, the first one
     /// is fixed, and only deployments change the program.
-    fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+    pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
         let known = self.stored_first();
         if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
             return Ok(known);
@@ -432,7 +434,7 @@ impl ProgramVersions {
         // A kept state needs its version's files, to tell them from those that the program wrote.
         let is_fixed = known.is_some() && self.newest().is_some();
         if known != Some(version) && !is_fixed {
-            fs::write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
+            write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
             if let Some(known) = known {
                 remove(&self.folder(&known))?;
             }
@@ -456,7 +458,8 @@ impl ProgramVersions {
         versions
     }
 
-    fn stored_first(&self) -> Option<Digest> {
+    /// Returns the version that executed the start of the log, if the store names it.
+    pub fn stored_first(&self) -> Option<Digest> {
         Digest::from_wire(&fs::read(self.0.join(FIRST_FILE)).ok()?, 32).ok()
     }
 

@@ -7,7 +7,7 @@ use quorate_host::{InstanceMetrics, ResetMethod, program::versions::ProgramVersi
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
     CheckpointSync, FetchEffect, PART_BYTES, PERIOD_MS, PackedState, StateMessage, SyncEffect,
-    SyncInput, Vouched,
+    SyncInput, Vouched, signatures::SignatureCollector,
 };
 use quorate_system::locked;
 use quorate_types::{Committee, Index, ReplicaId};
@@ -24,7 +24,7 @@ use tokio::{
 use tracing::{info, warn};
 
 /// How many frames may wait. Further ones are dropped, and their senders repeat them.
-const WAITING_MAX: usize = 16;
+const WAITING_MAX: usize = 32;
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
@@ -98,10 +98,11 @@ impl Checkpoints {
         links: Links,
         log: LogReader<FileDisk>,
         status: Arc<NodeStatus>,
+        signatures: SignatureCollector,
     ) {
         let waiting = locked(&self.waiting).take();
         let Some(mut waiting) = waiting else { return };
-        let mut sync = SyncDriver::new(self);
+        let mut sync = SyncDriver::new(self, signatures);
         let mut period = interval(Duration::from_millis(PERIOD_MS));
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -129,25 +130,50 @@ impl Checkpoints {
 struct SyncDriver {
     checkpoints: Arc<Checkpoints>,
     sync: CheckpointSync,
+    signatures: SignatureCollector,
+    /// The states whose signatures were stored in this epoch.
+    signed: Vec<PackedState>,
     started_at: Instant,
 }
 
 type Outgoing = Vec<(ReplicaId, StateMessage)>;
 
 impl SyncDriver {
-    fn new(checkpoints: Arc<Checkpoints>) -> Self {
+    fn new(checkpoints: Arc<Checkpoints>, signatures: SignatureCollector) -> Self {
         let sync = CheckpointSync::new(checkpoints.me, checkpoints.committee);
-        Self { checkpoints, sync, started_at: Instant::now() }
+        Self { checkpoints, sync, signatures, signed: Vec::new(), started_at: Instant::now() }
     }
 
     /// Packs the newest state, and begins a period. `needed` is as in [`SyncInput::Tick`].
     async fn tick(&mut self, up: Vec<ReplicaId>, needed: u64) -> Outgoing {
         let own = self.in_background(|versions| versions.pack_newest().map(|()| versions.states()));
         let own = own.await.unwrap_or_default();
-        self.handle(SyncInput::Tick { own, up, needed: Index(needed) }).await
+        // Signatures come first, so that a state is signed before it replaces an older one.
+        let mut outgoing = self.signatures.tick(&own, &up);
+        self.store_signatures(&own).await;
+        outgoing.extend(self.handle(SyncInput::Tick { own, up, needed: Index(needed) }).await);
+        outgoing
+    }
+
+    async fn store_signatures(&mut self, own: &[PackedState]) {
+        for state in own.iter().copied() {
+            if !self.signed.contains(&state)
+                && let Some(signatures) = self.signatures.collect(&state)
+            {
+                let stored =
+                    self.in_background(move |store| store.put_signatures(&state, &signatures));
+                if stored.await.is_some() {
+                    self.signed.retain(|signed| own.contains(signed));
+                    self.signed.push(state);
+                }
+            }
+        }
     }
 
     async fn handle(&mut self, input: SyncInput) -> Outgoing {
+        if let SyncInput::Message(peer, StateMessage::Signed(signed)) = &input {
+            self.signatures.on_signed(*peer, signed);
+        }
         let (mut next, mut outgoing) = (Some(input), Vec::new());
         while let Some(input) = next.take() {
             let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -226,111 +252,4 @@ impl SyncDriver {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use quorate_proof::sha256;
-    use quorate_types::FaultModel;
-
-    struct Cluster {
-        folders: Vec<tempfile::TempDir>,
-        replicas: Vec<SyncDriver>,
-    }
-
-    impl Cluster {
-        /// Creates `n` replicas, of which the first hold the states `texts` and the others nothing.
-        fn new(texts: &[&str], n: usize) -> Self {
-            let folders: Vec<_> = (0..n).map(|_| tempfile::tempdir().unwrap()).collect();
-            let committee = Committee::new(4, FaultModel::Bft).unwrap();
-            let replicas = folders.iter().enumerate().map(|(i, folder)| {
-                let home = folder.path().join("program");
-                let versions = match texts.get(i) {
-                    Some(text) => ProgramVersions::kept_for_test(&home, 9, text),
-                    None => ProgramVersions::beside(&home),
-                };
-                std::fs::create_dir_all(folder.path().join("versions")).unwrap();
-                SyncDriver::new(Checkpoints::new(
-                    versions,
-                    ReplicaId(i.try_into().unwrap()),
-                    committee,
-                    10,
-                ))
-            });
-            Self { replicas: replicas.collect(), folders }
-        }
-
-        /// Ticks every replica and delivers all messages. `forge` may change each message.
-        async fn run_round(&mut self, pruned: &[u64], forge: impl Fn(u16, &mut StateMessage)) {
-            let all: Vec<_> = (0..).map(ReplicaId).take(self.replicas.len()).collect();
-            let mut outgoing = Vec::new();
-            for (i, sync) in self.replicas.iter_mut().enumerate() {
-                let me = all[i];
-                let up = all.iter().copied().filter(|it| *it != me).collect();
-                let messages = sync.tick(up, pruned[i]).await;
-                outgoing.extend(messages.into_iter().map(|(to, message)| (me, to, message)));
-            }
-            while let Some((from, to, mut message)) = outgoing.pop() {
-                forge(from.0, &mut message);
-                let answers =
-                    self.replicas[to.position()].handle(SyncInput::Message(from, message)).await;
-                outgoing.extend(answers.into_iter().map(|(next, message)| (to, next, message)));
-            }
-        }
-
-        fn vouched(&self) -> Vec<u64> {
-            self.replicas.iter().map(|sync| sync.checkpoints.vouched()).collect()
-        }
-    }
-
-    #[tokio::test]
-    async fn requests_are_needed_until_a_correct_replica_holds_their_checkpoint() {
-        let mut cluster = Cluster::new(&["tea", "coffee", "tea"], 4);
-        assert_eq!(cluster.vouched(), [0; 4]);
-        cluster.run_round(&[0; 4], |_, _| {}).await;
-        cluster.run_round(&[0; 4], |_, _| {}).await;
-        assert_eq!(cluster.vouched(), [9, 0, 9, 0], "one state is unique, and one is missing");
-    }
-
-    #[tokio::test]
-    async fn no_checkpoint_is_overdue_before_the_states_of_a_quorum_were_compared() {
-        let mut cluster = Cluster::new(&["tea", "coffee", "milk"], 4);
-        for expected in [None, None, Some(5)] {
-            for sync in &cluster.replicas {
-                assert_eq!(sync.checkpoints.overdue_since(5, 36), expected);
-                assert_eq!(sync.checkpoints.overdue_since(5, 35), None, "it is not late yet");
-            }
-            // The first round announces the states, and the second compares them.
-            cluster.run_round(&[0; 4], |_, _| {}).await;
-        }
-        assert_eq!(cluster.vouched(), [0; 4], "all states differ");
-    }
-
-    #[tokio::test]
-    async fn a_replica_without_its_disk_fetches_a_checkpoint_despite_a_byzantine_peer() {
-        let mut cluster = Cluster::new(&["tea", "tea", "tea"], 4);
-        let pruned = [9, 9, 9, 9];
-        let forge = |from: u16, message: &mut StateMessage| match message {
-            StateMessage::Part { bytes, .. } if from == 0 => bytes[30] ^= 1,
-            _ => {}
-        };
-        for _ in 0..3 {
-            cluster.run_round(&pruned, forge).await;
-        }
-        let versions = &cluster.replicas[3].checkpoints.versions;
-        let state = versions.states();
-        assert_eq!(state, cluster.replicas[1].checkpoints.versions.states());
-        let kept = cluster.folders[3].path().join("versions/kept-9/work/shop.db");
-        assert_eq!(std::fs::read_to_string(kept).unwrap(), "tea");
-    }
-
-    #[test]
-    fn other_frames_are_left_alone_and_malformed_ones_are_dropped() {
-        let cluster = Cluster::new(&[], 1);
-        let checkpoints = &cluster.replicas[0].checkpoints;
-        assert!(!checkpoints.receive(ReplicaId(1), b"quorate-share/1 ?"));
-        assert!(checkpoints.receive(ReplicaId(1), b"quorate-state/1 ?"));
-        let state = PackedState { next: Index(9), digest: sha256(b""), bytes: 7 };
-        for message in [StateMessage::Holds(vec![state]), StateMessage::Ask { state, from: 3 }] {
-            assert!(checkpoints.receive(ReplicaId(1), &message.frame()));
-        }
-    }
-}
+mod tests;

@@ -20,6 +20,7 @@ use crate::{
 use quorate_config::{Config, settings::SharedSettings};
 use quorate_proof::ChainRules;
 use quorate_replica::Message;
+use quorate_replica::checkpoints::signatures::SignatureCollector;
 use std::sync::{Arc, mpsc::Receiver};
 
 /// The links to the peers, and the services that use them besides the replicas' protocol.
@@ -79,7 +80,9 @@ pub(super) fn start_links(
         tasks::spawn(shares.gather(links.clone()));
     }
     if let Some(checkpoints) = checkpoints {
-        tasks::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status)));
+        let signatures =
+            SignatureCollector::new(config.me(), config.policy().clone(), keys.cosigner());
+        tasks::spawn(checkpoints.run(links.clone(), log.clone(), Arc::clone(status), signatures));
     }
     let faults = Arc::new(Faults::new(links.clone(), config));
     let sender = Arc::clone(&faults);

@@ -12,9 +12,12 @@
 //!
 //! A restore that is interrupted leaves an empty data folder, and can be run again.
 
+mod contents;
 mod items;
 #[cfg(test)]
 mod tests;
+
+pub use contents::Contents;
 
 use super::notes;
 use crate::{error::RunError, storage::keys::load_keys};
@@ -22,7 +25,7 @@ use quorate_config::{
     Config,
     data::{DataFolder, RESTORE_LABEL},
 };
-use quorate_host::program::versions::ProgramVersions;
+use quorate_host::program::{FilesError, states::StateFile, versions::ProgramVersions};
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
@@ -76,6 +79,19 @@ pub enum BackupError {
     /// The snapshot is malformed.
     #[error("the snapshot is damaged: {0}")]
     SnapshotMalformed(String),
+    /// The log is pruned, and nothing replaces its first requests.
+    #[error(
+        "the log is pruned before entry {from}, and the backup has no {missing} from there to its end"
+    )]
+    LacksState {
+        /// The first entry with its request.
+        from: u64,
+        /// What would replace the earlier ones.
+        missing: &'static str,
+    },
+    /// A program's version or state cannot be copied.
+    #[error(transparent)]
+    Program(#[from] FilesError),
     /// The destination is not empty.
     #[error("{0} already exists; restore never overwrites, so move it away first")]
     Exists(String),
@@ -101,6 +117,8 @@ impl BackupError {
             Self::NotCertified(_) => "backup-not-certified",
             Self::SnapshotMalformed(_) => "corrupt-snapshot",
             Self::Exists(_) | Self::NoContinuation(_) => "restore-exists",
+            Self::LacksState { .. } => "backup-lacks-state",
+            Self::Program(error) => error.code(),
             Self::Replica(error) => error.code,
             Self::Disk(error) => error.code(),
         }
@@ -132,16 +150,7 @@ pub fn copy<S: Disk, T: Disk>(
     policies: &PolicyChain,
 ) -> Result<Copied, BackupError> {
     // The snapshot is read first, because the log only grows and must reach the snapshot.
-    let newest = Snapshots::new(from.snapshots.clone(), from.owner).newest()?.snapshot;
-    let snapshot = match newest {
-        None => None,
-        Some(stored) => {
-            let chunks = stored.all_chunks()?;
-            let wrong = |error: &dyn ToString| BackupError::SnapshotMalformed(error.to_string());
-            let read = Snapshot::read(stored.manifest(), &chunks).map_err(|e| wrong(&e))?;
-            Some((stored.manifest().to_vec(), chunks, read))
-        }
-    };
+    let snapshot = newest_snapshot(from)?;
     let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
     let policies = with_stored(policies, &from.log)?;
     let certificate = last_usable(&reader, &policies, &from.log)?;
@@ -155,6 +164,18 @@ pub fn copy<S: Disk, T: Disk>(
         snapshots.save(read.slot(), &manifest, chunks)?;
     }
     Ok(Copied { certificate, snapshot: slot })
+}
+
+/// A snapshot's manifest and chunks, and what they hold.
+type StoredSnapshot = (Vec<u8>, Vec<Vec<u8>>, Snapshot);
+
+fn newest_snapshot<D: Disk>(from: &Folders<D>) -> Result<Option<StoredSnapshot>, BackupError> {
+    let newest = Snapshots::new(from.snapshots.clone(), from.owner).newest()?.snapshot;
+    let Some(stored) = newest else { return Ok(None) };
+    let chunks = stored.all_chunks()?;
+    let read = Snapshot::read(stored.manifest(), &chunks)
+        .map_err(|error| BackupError::SnapshotMalformed(error.to_string()))?;
+    Ok(Some((stored.manifest().to_vec(), chunks, read)))
 }
 
 /// Adds the later epochs that a log's folder can prove.
@@ -233,7 +254,8 @@ fn copy_log<S: Disk, T: Disk>(
 }
 
 /// Creates a replica's data folder from a backup. It gets no vote log, so the replica rejoins at
-/// its next start as after a lost disk.
+/// its next start as after a lost disk. Its program starts from `state`, which the caller vouches
+/// for.
 ///
 /// # Errors
 /// [`BackupError::Exists`] if the folder has any data, and [`BackupError::Replica`] while the
@@ -242,6 +264,7 @@ pub fn restore<S: Disk>(
     config: &Config,
     from: &Folders<S>,
     versions: &ProgramVersions,
+    state: Option<&StateFile>,
 ) -> Result<Copied, BackupError> {
     // The lock is held until the end, so that nobody starts the replica meanwhile.
     let (_, _lock) = load_keys(config)?;
@@ -256,10 +279,17 @@ pub fn restore<S: Disk>(
     let to = Folders { log, snapshots, owner: config.owner() };
     let copied = copy(from, &to, config.policies())?;
     append_recovery(&to, config.policies(), &copied.certificate)?;
-    versions
-        .copy_versions_to(&versions_in(staging.path()))
-        .map_err(io::Error::other)
-        .map_err(unwritable)?;
+    let store = versions_in(staging.path());
+    if let Some(plan) = config.program() {
+        // The member's own copy has its own unhashed parts. A plain restore may precede those files.
+        if state.is_some() || plan.files.as_ref().is_none_or(|files| files.exists()) {
+            store.first_version(plan)?;
+        }
+    }
+    versions.copy_versions_to(&store)?;
+    if let Some(state) = state {
+        store.install(state)?;
+    }
     staging.commit().map_err(unwritable)?;
     Ok(copied)
 }

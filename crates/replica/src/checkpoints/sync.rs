@@ -12,7 +12,7 @@
 use super::{ANNOUNCED_MAX, FetchEffect, FetchInput, Fetcher, PackedState};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
-use quorate_types::{Committee, Index, ReplicaId, Tally, Wire as _, WireError};
+use quorate_types::{Committee, Index, ReplicaId, Signature, Tally, Wire as _, WireError};
 
 /// How often [`SyncInput::Tick`] is due.
 pub const PERIOD_MS: u64 = 2_000;
@@ -47,6 +47,8 @@ pub enum StateMessage {
         /// The part.
         bytes: Vec<u8>,
     },
+    /// The sender's [signatures](super::signatures) on the states that it holds.
+    Signed(Vec<(PackedState, Signature)>),
 }
 
 impl StateMessage {
@@ -156,6 +158,8 @@ impl CheckpointSync {
                 }
                 FetchInput::Need { needed, up }
             }
+            // Pruning and fetching do not depend on signatures.
+            SyncInput::Message(_, StateMessage::Signed(_)) => return,
             // A learner vouches for nothing.
             SyncInput::Message(peer, StateMessage::Holds(_) | StateMessage::Part { .. })
                 if !self.committee.contains(peer) =>

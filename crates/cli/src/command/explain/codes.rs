@@ -276,6 +276,14 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "join-settings":
         "The options of `quorate join` do not fit the cluster. For a program, pass the files and \
          the command line of its first version. All shared settings come from the policy chain.";
+    "backup-lacks-state":
+        "The log is pruned, so a recovery needs a snapshot and a program's state that the log \
+         continues. f+1 members must have signed that state. Take a new backup at a survivor. \
+         Without signatures, pass a member's data/versions/state-ENTRY-HASH with --trust-state. \
+         Such a backup can still restore one replica, whose peers supply the state.";
+    "state-unsigned":
+        "With --trust-state, whoever wrote the file chooses the program's data. Compare its \
+         digest with the names of the states in other members' data/versions or backups.";
     "recovery-invalid":
         "`quorate recover` has changed nothing. All new members need the same backup, the same \
          old quorate.toml with its policy.txt, and the same member files, with keys that the \

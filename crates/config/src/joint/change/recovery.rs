@@ -13,7 +13,7 @@ use quorate_proof::{
     EpochProof, GroupId, NextEpoch, PolicyChain, PolicyTree, SignatureCheck as _, Strict,
     cosignature_message, epochs::EpochKind, head_text,
 };
-use quorate_replica::epochs::forced::end_after;
+use quorate_replica::{checkpoints::PackedState, epochs::forced::end_after};
 use quorate_types::{Cosignature, Signature, StableCertificate};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -47,6 +47,7 @@ impl Recovery {
         old: Config,
         chain: &PolicyChain,
         last: &StableCertificate,
+        state: Option<PackedState>,
         members: &[PathBuf],
         secrets: &[PathBuf],
     ) -> Result<Self, InitError> {
@@ -87,7 +88,7 @@ impl Recovery {
         let membership = MembershipConfig {
             public_urls: extended_urls(&old, &members)?,
             secret: secrets.last().map(|it| it.hash().to_string()),
-            recovers: Some(format!("{} {}", last.head.size, last.head.root)),
+            recovers: Some(starting_point(last, state)),
             settings: settings::of(old.local_file()),
             members,
             previous: listed(&old),
@@ -175,7 +176,8 @@ impl Recovery {
         }
         if file.recovery != self.id() {
             return Err(
-                "it has another ID; all must use the same --config, --member and --secret files"
+                "it has another ID; all must use the same state, and the same --config, --member \
+                 and --secret files"
                     .to_owned(),
             );
         }
@@ -203,6 +205,12 @@ impl Recovery {
             self.end.record.time.seconds(),
         )
     }
+}
+
+/// Names the head and the program's state, so that the recovery's ID covers both.
+fn starting_point(last: &StableCertificate, state: Option<PackedState>) -> String {
+    let state = state.map(|state| format!(" {} {}", state.next, state.digest));
+    format!("{} {}{}", last.head.size, last.head.root, state.unwrap_or_default())
 }
 
 /// Returns all secrets of a program, oldest first. No backup holds them.

@@ -4,8 +4,8 @@
 //! only with a newer manifest. So a copy is consistent if the newest manifest stayed the same.
 
 use super::{
-    FIRST_FILE, KEPT_PREFIX, ProgramVersions, READY_FILE, copy_all, copy_entry, remove,
-    version_digest,
+    FIRST_FILE, KEPT_PREFIX, PYTHON_CACHE, ProgramVersions, READY_FILE, copy_all, copy_entry,
+    list_entries, remove, version_digest,
 };
 use crate::program::{FilesError, linked, states::parse_digest};
 use quorate_rollup::units::Position;
@@ -44,10 +44,24 @@ impl ProgramVersions {
         make_folder(&to.0).map_err(FilesError::at(&to.0))?;
         // The versions come second, so that they include those that the kept state names.
         let kept = self.copy_kept(to)?;
-        let first = self.0.join(FIRST_FILE);
-        ignore_not_found(copy_entry(&first, &to.0.join(FIRST_FILE)))
-            .map_err(FilesError::at(&first))?;
+        self.copy_first_to(to)?;
         Ok(CopiedVersions { versions: self.copy_versions_to(to)?, kept })
+    }
+
+    /// Copies the name of the first version. A replica must never take that from a backup.
+    pub fn copy_first_to(&self, to: &Self) -> Result<(), FilesError> {
+        let first = self.0.join(FIRST_FILE);
+        ignore_not_found(copy_entry(&first, &to.0.join(FIRST_FILE))).map_err(FilesError::at(&first))
+    }
+
+    /// Returns the stored versions.
+    pub fn all(&self) -> Vec<Digest> {
+        self.names().filter_map(|name| parse_digest(&name)).collect()
+    }
+
+    /// Lists the links of a version. Its hash covers their targets only in part, or not at all.
+    pub fn unhashed_parts(&self, version: &Digest) -> Vec<PathBuf> {
+        linked::outward_links(&self.folder(version).join("files")).unwrap_or_default()
     }
 
     /// Lists the paths outside the store that its versions need, and that a backup therefore lacks.
@@ -67,8 +81,8 @@ impl ProgramVersions {
 
     /// Copies only the versions, which their hashes identify. Returns their number.
     pub fn copy_versions_to(&self, to: &Self) -> Result<usize, FilesError> {
-        let versions: Vec<_> = self.names().filter_map(|name| parse_digest(&name)).collect();
-        for version in &versions {
+        let versions = self.all();
+        for version in versions.iter().filter(|version| !to.contains(version)) {
             let from = self.folder(version);
             copy_version(&from, &to.folder(version), version).map_err(FilesError::at(&from))?;
         }
@@ -100,6 +114,14 @@ impl ProgramVersions {
 fn copy_version(from: &Path, to: &Path, version: &Digest) -> io::Result<()> {
     let (original, files) = (from.join("files"), to.join("files"));
     copy_all(&original, &files)?;
+    // No hash covers compiled files, and Python may run them instead of their sources.
+    let entries = list_entries(&files, true)?.into_iter().map(|entry| files.join(entry));
+    for folder in entries.chain([files.clone()]).filter(|path| !path.is_symlink()) {
+        let cache = folder.join(PYTHON_CACHE);
+        if cache.symlink_metadata().is_ok_and(|metadata| metadata.is_dir()) {
+            fs::remove_dir_all(cache)?;
+        }
+    }
     if linked::folder_of(&original).exists() {
         copy_all(&linked::folder_of(&original), &linked::folder_of(&files))?;
     }
@@ -147,8 +169,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let [source, copy, other] = ["a", "b", "c"].map(|name| store(folder.path(), name));
         let (version, _) = source.add("run", None).unwrap();
+        fs::create_dir(source.folder(&version).join("files/__pycache__")).unwrap();
         source.set_readiness(&version, Some("up".to_owned()), None).unwrap();
         assert_eq!(source.copy_to(&copy), Ok(CopiedVersions { versions: 1, kept: None }));
+        assert!(!copy.folder(&version).join("files/__pycache__").exists());
         assert_eq!(copy.stored_readiness(&version), (Some("up".to_owned()), None));
         fs::write(source.folder(&version).join("files/added"), "").unwrap();
         assert!(source.copy_to(&other).unwrap_err().to_string().contains("changed after"));

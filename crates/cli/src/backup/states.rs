@@ -1,0 +1,193 @@
+//! Judges the program's states in a backup. Whoever supplies a backup must not choose the state.
+
+#[cfg(test)]
+mod tests;
+
+use super::failure;
+use crate::{Console, Failure, audit};
+use quorate_config::{Config, is_external};
+use quorate_host::{
+    DEPLOY_MISSING,
+    program::{
+        states::{PackedState, StateFile},
+        versions::ProgramVersions,
+    },
+};
+use quorate_ledger::Log;
+use quorate_node::backup::{BackupError, Contents, Folders, versions_in};
+use quorate_proof::Entry;
+use quorate_types::{Digest, Index, ReplicaId, UnixMillis};
+use serde::Serialize;
+use std::{fmt, path::Path};
+
+pub(super) const NEW_BACKUP_HINT: &str = "run `quorate snapshot` again at a survivor, or pass a \
+    member's data/versions/state-ENTRY-HASH to `quorate recover` with --trust-state";
+
+/// A backup's log, with the states beside it.
+pub(crate) struct BackupStates {
+    pub(crate) contents: Contents,
+    pub(crate) store: ProgramVersions,
+    has_instance: bool,
+}
+
+/// What a command prints about a state.
+#[derive(Serialize)]
+pub(crate) struct StateReport {
+    /// The state replaces everything before this entry.
+    entry: u64,
+    digest: String,
+    /// Empty unless f + 1 members have signed it.
+    signers: Vec<u16>,
+}
+
+impl fmt::Display for StateReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "state before entry {}: {}, ", self.entry, self.digest)?;
+        let names: Vec<_> = self.signers.iter().map(|id| format!("r{id}")).collect();
+        if names.is_empty() {
+            f.write_str("not signed")
+        } else {
+            write!(f, "signed by {}", names.join(", "))
+        }
+    }
+}
+
+impl BackupStates {
+    pub(crate) fn new(dir: &Path, contents: Contents, service: &str) -> Self {
+        Self { contents, store: versions_in(dir), has_instance: is_external(service) }
+    }
+
+    fn signers(&self, state: &PackedState) -> Option<Vec<ReplicaId>> {
+        self.store.signatures(state).verify(state, &self.contents.policy)
+    }
+
+    pub(crate) fn report(&self, state: &PackedState) -> StateReport {
+        let signers = self.signers(state).into_iter().flatten().map(|signer| signer.0).collect();
+        StateReport { entry: state.next.0, digest: state.digest.to_string(), signers }
+    }
+
+    pub(crate) fn reports(&self) -> Vec<StateReport> {
+        self.store.states().iter().map(|state| self.report(state)).collect()
+    }
+
+    /// Checks that the last head can be reached, if need be from a state without signatures.
+    pub(crate) fn check_reach(&self) -> Result<(), BackupError> {
+        self.contents.check_reach(self.has_instance.then_some(&self.store.states()))
+    }
+
+    /// Returns the newest signed state, or `None` if a recovery can do without a state.
+    pub(crate) fn proven(&self) -> Result<Option<StateFile>, Failure> {
+        self.check_reach().map_err(|error| failure(&error))?;
+        let is_usable = |state: &PackedState| {
+            self.contents.continues(state.next.0) && self.signers(state).is_some()
+        };
+        let Some(state) = self.store.states().into_iter().rfind(is_usable) else {
+            return self.check_replayable("signed state of the program").map(|()| None);
+        };
+        let path = self.store.state_path(state.next, &state.digest);
+        let reason = match StateFile::read(&path) {
+            Ok(file) if file.state == state => return Ok(Some(file)),
+            Ok(_) => format!("{} is not the state that the members signed", path.display()),
+            Err(error) => error.to_string(),
+        };
+        Err(Failure::not_verified("backup-damaged", reason).hint("use another member's backup"))
+    }
+
+    /// Checks that an instance needs no state. `missing` says which one it lacks.
+    pub(crate) fn check_replayable(&self, missing: &'static str) -> Result<(), Failure> {
+        if self.has_instance && !self.contents.is_whole() {
+            return Err(failure(&BackupError::LacksState {
+                from: self.contents.complete_from,
+                missing,
+            }));
+        }
+        self.contents.check_reach(None).map_err(|error| failure(&error))
+    }
+
+    /// Reads the state for which an operator vouches.
+    pub(crate) fn trusted(
+        &self,
+        path: &Path,
+        config: &Config,
+        from: &Folders<audit::Overlay>,
+        console: &Console,
+    ) -> Result<StateFile, Failure> {
+        if config.program().is_none() {
+            return Err(Failure::usage(
+                "arguments",
+                "--trust-state needs a replica with a program",
+            ));
+        }
+        let file = StateFile::read(path).map_err(|error| Failure::usage(error.code(), error))?;
+        // Layer 2 gives a state the time of a record, which no entry shows.
+        let time = if config.layer2().is_empty() {
+            time_before(file.state.next, from)
+        } else {
+            Some(file.time)
+        };
+        self.check_fit(&file, time)?;
+        let PackedState { next, digest, .. } = file.state;
+        let advice = format!(
+            "no signature is checked; make sure that other members have state-{next}-{digest} \
+             too, or that you trust its source"
+        );
+        console.warning("state-unsigned", &advice);
+        Ok(file)
+    }
+
+    fn check_fit(&self, file: &StateFile, logged_time: Option<UnixMillis>) -> Result<(), Failure> {
+        let (next, Contents { complete_from, size, .. }) = (file.state.next, &self.contents);
+        let reason = if !self.contents.continues(next.0) {
+            format!("the backup needs one from entry {complete_from} to {size}")
+        } else if logged_time != Some(file.time) {
+            "it belongs to another log".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(
+            "backup-lacks-state",
+            format!("the state is that before entry {next}, but {reason}"),
+        ))
+    }
+
+    /// Warns of everything that a recovery from this backup would lack.
+    pub(crate) fn warn_of_gaps(&self, console: &Console) {
+        match self.proven() {
+            Ok(state) => self.warn_of_missing_versions(state.as_ref(), console),
+            Err(Failure { code, message, .. }) => {
+                let warning = format!(
+                    "this backup alone cannot serve a recovery: {message}; {NEW_BACKUP_HINT}"
+                );
+                console.warning(&code, &warning);
+            }
+        }
+    }
+
+    /// Returns the versions that a recovery runs, apart from the first one of a whole replay.
+    pub(crate) fn needed_versions(&self, state: Option<&StateFile>) -> Vec<Digest> {
+        let start = state.map_or(Index(0), |file| file.state.next);
+        let later = self.contents.deployed.iter().filter(|(entry, _)| *entry >= start);
+        state
+            .map(|file| file.version)
+            .into_iter()
+            .chain(later.map(|(_, version)| *version))
+            .collect()
+    }
+
+    pub(crate) fn warn_of_missing_versions(&self, state: Option<&StateFile>, console: &Console) {
+        for version in self.needed_versions(state) {
+            if !self.store.contains(&version) {
+                let warning = format!(
+                    "the backup lacks the version {version}; `quorate deploy` can supply it"
+                );
+                console.warning(DEPLOY_MISSING, &warning);
+            }
+        }
+    }
+}
+
+fn time_before(next: Index, from: &Folders<audit::Overlay>) -> Option<UnixMillis> {
+    let reader = Log::open(from.log.clone(), from.owner).ok()?.log.reader();
+    let entry = reader.entry(Index(next.0.checked_sub(1)?)).ok()??;
+    Some(Entry::parse(&entry).ok()?.time)
+}

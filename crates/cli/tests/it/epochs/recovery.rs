@@ -1,0 +1,68 @@
+//! A program's recovery from one backup, after all data folders are lost.
+
+use super::*;
+
+const PRUNING: &str = "[snapshots]\nevery_bytes = 65536\ninstall_lag = 10\n\
+                       [log]\nkeep_bytes = 65536\nkeep_entries = 10\n";
+
+fn recover(members: &Consortium<'_>, folder: u16, options: &str) -> Run {
+    let sources =
+        format!("--from backup --config {} --secret cluster/r0/keys/common.key", config(0));
+    let all = new_files("member.toml");
+    members.run_with(
+        &format!("recover {sources} --member {all} --dir cluster/r{folder}{options}"),
+        &PROGRAM,
+    )
+}
+
+fn new_files(name: &str) -> String {
+    Vec::from_iter((4..8).map(|folder| format!("cluster/r{folder}/{name}"))).join(" ")
+}
+
+#[test]
+fn new_members_continue_from_the_backup_of_a_pruned_log() {
+    let (user, port) = (User::new(), free_ports());
+    write_program(&user);
+    let init =
+        format!("init --dir cluster --port {port} --checkpoint-entries 15 {}", machine::agree());
+    user.run(&[&Vec::from_iter(init.split(' ')), &PROGRAM[..]].concat()).exits(0);
+    for name in (0..4).map(config) {
+        user.write(&name, fs::read_to_string(user.path(&name)).unwrap() + PRUNING);
+    }
+    let mut members = Consortium::start(&user, port, &[0, 1, 2, 3]);
+    let session = user.line(&format!("curl -X POST {}/login", members.url(0))).exits(0).stdout;
+    user.write("body", "x".repeat(20_000));
+    let count = |members: &Consortium<'_>, folder: u16| {
+        let (policy, url) = (format!("cluster/r{folder}/policy.txt"), members.url(folder));
+        let line = format!(
+            "curl --policy {policy} --max-time 170 -H Cookie:{session} -d @body {url}/count"
+        );
+        user.line(&line).exits(0).stdout.parse::<u64>().unwrap()
+    };
+    let mut answered = count(&members, 0);
+    wait_for("a pruned log", || {
+        answered = count(&members, 0);
+        members.status(0)["log"]["kept_from"].as_u64() > Some(1)
+    });
+    assert!(members.operate(0, "snapshot backup").exits(0).stdout.contains("signed by"));
+    for folder in 0..4 {
+        members.kill(folder);
+        fs::rename(
+            user.path(&format!("cluster/r{folder}/data")),
+            user.path(&format!("lost-{folder}")),
+        )
+        .unwrap();
+        members.new_member(folder + 4);
+    }
+
+    recover(&members, 4, " --replay").fails(1, "backup-lacks-state");
+    assert!(!fs::exists(user.path("cluster/r4/recovery.txt")).unwrap());
+    for options in [String::new(), format!(" --signed {}", new_files("recovery.txt"))] {
+        (4..8).for_each(|folder| drop(recover(&members, folder, &options).exits(0)));
+    }
+    (4..8).for_each(|folder| members.launch(folder));
+    members.wait_for_epoch(1);
+    assert_eq!(count(&members, 4), answered + 1);
+    // The new members sign the state again.
+    assert!(members.operate(5, "snapshot later").exits(0).stdout.contains("signed by"));
+}

@@ -1,0 +1,145 @@
+//! Moves packed states into a backup and out of one, with the signatures that prove them.
+
+use super::{FETCH_FILE, PackedState};
+use crate::program::{
+    FilesError,
+    packed::{hash_packed, read_head},
+    versions::{ProgramVersions, remove},
+};
+use quorate_replica::checkpoints::signatures::StateSignatures;
+use quorate_system::files::{make_folder, write};
+use quorate_types::{Digest, UnixMillis, Wire as _};
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+/// More than the signatures of the largest cluster take.
+const SIGNATURES_BYTES_MAX: usize = 1 << 17;
+
+/// How many of the newest states are opened although they have no signatures.
+const UNSIGNED_MAX: usize = 2;
+
+/// A packed state that stays readable, even if its replica removes it.
+#[derive(Debug)]
+pub struct OpenState {
+    /// What its name says.
+    pub state: PackedState,
+    /// The signatures beside it. They are not verified.
+    pub signatures: StateSignatures,
+    file: File,
+}
+
+/// A file with a packed state, described by its own bytes.
+#[derive(Clone, Debug)]
+pub struct StateFile {
+    /// The state.
+    pub state: PackedState,
+    /// The version that continues from it.
+    pub version: Digest,
+    /// The agreed time at which it was kept.
+    pub time: UnixMillis,
+    path: PathBuf,
+}
+
+impl StateFile {
+    /// Reads and hashes a file.
+    pub fn read(path: &Path) -> Result<Self, FilesError> {
+        let read = || {
+            if !path.metadata()?.is_file() {
+                return Err(io::Error::other("a packed state is one file, named state-ENTRY-HASH"));
+            }
+            let (manifest, _) = read_head(&mut File::open(path)?)?;
+            let (digest, bytes) = (hash_packed(path)?, path.metadata()?.len());
+            let state = PackedState { next: manifest.next, digest, bytes };
+            Ok(Self { state, version: manifest.version, time: manifest.time, path: path.into() })
+        };
+        read().map_err(FilesError::at(path))
+    }
+}
+
+impl ProgramVersions {
+    pub(super) fn signatures_path(&self, state: &PackedState) -> PathBuf {
+        self.path().join(format!("signed-{}-{}", state.next, state.digest))
+    }
+
+    /// Reads the signatures beside a state, without verifying them. A damaged file has none.
+    pub fn signatures(&self, state: &PackedState) -> StateSignatures {
+        let read = || {
+            let (file, mut bytes) = (File::open(self.signatures_path(state)).ok()?, Vec::new());
+            file.take(SIGNATURES_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
+            StateSignatures::from_wire(&bytes, SIGNATURES_BYTES_MAX).ok()
+        };
+        read().unwrap_or_default()
+    }
+
+    /// Replaces the signatures beside a state.
+    pub fn put_signatures(
+        &self,
+        state: &PackedState,
+        signatures: &StateSignatures,
+    ) -> Result<(), FilesError> {
+        let path = self.signatures_path(state);
+        write(&path, signatures.to_wire()).map_err(FilesError::at(&path))
+    }
+
+    /// Whether the program has passed a checkpoint or a deployment.
+    pub fn has_kept_state(&self) -> bool {
+        self.newest().is_some()
+    }
+
+    /// Opens the newest packed states, and those with signatures.
+    pub fn open_states(&self) -> Vec<OpenState> {
+        let mut open = Vec::new();
+        for state in self.states().into_iter().rev() {
+            let signatures = self.signatures(&state);
+            if (open.len() < UNSIGNED_MAX || !signatures.0.is_empty())
+                && let Ok(file) = File::open(self.state_path(state.next, &state.digest))
+            {
+                open.push(OpenState { state, signatures, file });
+            }
+        }
+        open
+    }
+
+    /// Packs and opens the newest kept state, unless its replica has packed it. This writes only to
+    /// the new folder `scratch`, and removes that again.
+    pub fn open_unpacked(&self, scratch: &Path) -> Result<Option<OpenState>, FilesError> {
+        make_folder(scratch).map_err(FilesError::at(scratch))?;
+        let store = Self(scratch.to_owned());
+        let packed = self.pack_newest_into(&store).map(|()| store.open_states().pop());
+        remove(scratch).and(packed)
+    }
+
+    /// Copies a state into a backup's store, and checks the copy.
+    pub fn put_state(
+        &self,
+        OpenState { state, signatures, file }: &OpenState,
+    ) -> Result<(), FilesError> {
+        let path = self.state_path(state.next, &state.digest);
+        let copy = || {
+            make_folder(self.path())?;
+            let mut copy = File::create_new(&path)?;
+            io::copy(&mut &*file, &mut copy)?;
+            if hash_packed(&path)? != state.digest {
+                return Err(io::Error::other(
+                    "the replica's state is damaged; back up another one",
+                ));
+            }
+            copy.sync_all()
+        };
+        copy().map_err(FilesError::at(&path))?;
+        if signatures.0.is_empty() { Ok(()) } else { self.put_signatures(state, signatures) }
+    }
+
+    /// Makes a file the start point of a new store, as if it had been fetched.
+    pub fn install(&self, StateFile { state, path, .. }: &StateFile) -> Result<(), FilesError> {
+        make_folder(self.path()).map_err(FilesError::at(self.path()))?;
+        let bytes = fs::copy(path, self.path().join(FETCH_FILE)).map_err(FilesError::at(path))?;
+        if bytes != state.bytes || !self.adopt_fetched(state)? {
+            return Err(FilesError::at(path)(io::Error::other("it changed while it was read")));
+        }
+        Ok(())
+    }
+}

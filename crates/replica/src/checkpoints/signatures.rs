@@ -1,0 +1,112 @@
+//! Collects members' signatures on checkpoints, so that a backup can prove its state.
+//!
+//! A member signs each state that it announces, with the key that its epoch's policy lists. A state
+//! is *signed* once f + 1 members have done so, because one of them is correct. The signatures count
+//! only under that policy: earlier members' keys may have leaked, and another group has other data.
+
+use super::{ANNOUNCED_MAX, PackedState, StateMessage};
+use crate::epochs::committee_of;
+use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_crypto::{Cosigner, Domain};
+use quorate_proof::{Policy, SignatureCheck as _, Strict};
+use quorate_types::{ReplicaId, Signature};
+use std::collections::BTreeMap;
+
+/// The most periods between two messages to a peer that has sent no signatures.
+const PAUSE_MAX: u32 = 2_048;
+
+/// Members' signatures on one state.
+#[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Default, Eq, PartialEq)]
+pub struct StateSignatures(pub BTreeMap<ReplicaId, Signature>);
+
+impl StateSignatures {
+    /// Returns the signers, if f + 1 members of the policy have signed this state.
+    #[must_use]
+    pub fn verify(&self, state: &PackedState, policy: &Policy) -> Option<Vec<ReplicaId>> {
+        let (needed, statement) = (committee_of(policy)?.one_correct(), statement(state, policy));
+        if self.0.len() < needed {
+            return None;
+        }
+        let valid = self.0.iter().filter(|(signer, signature)| {
+            let member = policy.witnesses().get(signer.position());
+            member.is_some_and(|member| Strict.check(&member.key, &statement, signature))
+        });
+        let signers: Vec<_> = valid.map(|(signer, _)| *signer).take(needed).collect();
+        (signers.len() == needed).then_some(signers)
+    }
+}
+
+/// Returns the bytes that a member signs.
+#[must_use]
+pub fn statement(state: &PackedState, policy: &Policy) -> Vec<u8> {
+    Domain::of(policy).statement("quorate-program-state/1", &(policy.digest(), state))
+}
+
+/// One replica's side of the exchange, for one epoch.
+#[derive(Debug)]
+pub struct SignatureCollector {
+    me: ReplicaId,
+    policy: Policy,
+    cosigner: Cosigner,
+    /// Each member's last message, and this replica's. The signatures are not verified.
+    announced: BTreeMap<ReplicaId, Vec<(PackedState, Signature)>>,
+    /// The periods since each link came up, or since the last new state.
+    periods: BTreeMap<ReplicaId, u32>,
+}
+
+impl SignatureCollector {
+    /// Creates a collector without any signatures.
+    #[must_use]
+    pub fn new(me: ReplicaId, policy: Policy, cosigner: Cosigner) -> Self {
+        Self { me, policy, cosigner, announced: BTreeMap::new(), periods: BTreeMap::new() }
+    }
+
+    /// Takes a peer's [`StateMessage::Signed`].
+    pub fn on_signed(&mut self, peer: ReplicaId, signed: &[(PackedState, Signature)]) {
+        if peer.position() < self.policy.witnesses().len() {
+            self.announced.insert(peer, signed.iter().take(ANNOUNCED_MAX).copied().collect());
+        }
+    }
+
+    /// Begins a period, and returns its messages. `own` has the oldest state first.
+    pub fn tick(
+        &mut self,
+        own: &[PackedState],
+        up: &[ReplicaId],
+    ) -> Vec<(ReplicaId, StateMessage)> {
+        let sign =
+            |state: &PackedState| (*state, self.cosigner.cosign(&statement(state, &self.policy)));
+        // The oldest state is the last one that peers shared, so a backup may need it.
+        let newest = own.iter().skip(1).rev().take(ANNOUNCED_MAX - 1);
+        let signed: Vec<_> = newest.chain(own.first()).map(sign).collect();
+        if self.announced.insert(self.me, signed.clone()).as_ref() != Some(&signed) {
+            self.periods.clear();
+        }
+        self.periods.retain(|peer, _| up.contains(peer));
+        self.announced.retain(|peer, _| *peer == self.me || up.contains(peer));
+        let mut messages = Vec::new();
+        for peer in up {
+            let periods = self.periods.entry(*peer).or_default();
+            *periods = periods.wrapping_add(1);
+            // Release 0.5.0 logs a warning for each such message.
+            let is_due = periods.is_power_of_two() || periods.is_multiple_of(PAUSE_MAX);
+            if !signed.is_empty() && (is_due || self.announced.contains_key(peer)) {
+                messages.push((*peer, StateMessage::Signed(signed.clone())));
+            }
+        }
+        messages
+    }
+
+    /// Returns f + 1 verified signatures on a state, if that many have arrived.
+    #[must_use]
+    pub fn collect(&self, state: &PackedState) -> Option<StateSignatures> {
+        let offered = self.announced.iter().filter_map(|(signer, signed)| {
+            let (_, signature) = signed.iter().find(|(other, _)| other == state)?;
+            Some((*signer, *signature))
+        });
+        let mut signatures = StateSignatures(offered.collect());
+        let signers = signatures.verify(state, &self.policy)?;
+        signatures.0.retain(|signer, _| signers.contains(signer));
+        Some(signatures)
+    }
+}
