@@ -29,7 +29,7 @@ const TOPICS: [(Option<&str>, &str); 9] = [
     (
         Some("Your program"),
         "checkpoint_entries ready_output start_wait_ms start_time call_timeout read_route \
-         replay trust_state service",
+         other_first_version replay trust_state service",
     ),
     (
         Some("Determinism"),

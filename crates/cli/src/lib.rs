@@ -33,6 +33,7 @@ mod command;
 mod console;
 mod failure;
 mod files;
+mod first_version;
 mod groups;
 pub mod help;
 mod http;

@@ -260,6 +260,12 @@ pub struct ProgramRules {
     /// What is replaced in response bodies, as options of `quorate deploy`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replace: Vec<String>,
+    /// The hash of the version that executed the start of the log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_version: Option<String>,
+    /// The hash of that version's files alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_files: Option<String>,
     /// What the operator should fix.
     pub warnings: Vec<ProgramWarning>,
 }

@@ -28,6 +28,7 @@ use quorate_replica::{deploy, instance::CallLog as _, was_called};
 use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, LogItem, UnixMillis};
 use tokio::task::spawn_blocking;
+use tracing::warn;
 
 /// Scans the log for the positions at which the program switches.
 #[derive(Debug)]
@@ -168,7 +169,22 @@ impl VersionSchedule {
         (self.decided, self.due) = (None, None);
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let previous = self.start.clone();
-        let start = run_blocking(move || versions.refresh_start_point(previous, &plan)).await?;
+        let first = versions.stored_first();
+        let start = run_blocking(move || {
+            let start = versions.refresh_start_point(previous, &plan);
+            // The note only feeds the status.
+            let _ = versions.note_first_hashes();
+            start
+        })
+        .await?;
+        if let Some((before, now)) = first.zip(self.versions.stored_first())
+            && before != now
+            && history.end() > FIRST_INDEX
+        {
+            let (code, advice) =
+                ("first-version-differs", "undo the edit, and use `quorate deploy`");
+            warn!(%before, %now, code, advice, "an edited program now replays the old requests");
+        }
         self.scanned = start.next;
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.

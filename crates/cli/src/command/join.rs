@@ -3,13 +3,13 @@
 use crate::{
     Console, Exit, Failure, Program,
     arguments::parse_url,
-    policies,
+    first_version, policies,
     runtime::block_on,
     setup::{LateMemberArguments, failure, print_tls_advice},
     trust::PolicyArgument,
 };
 use quorate_client::Endpoint;
-use quorate_config::{InitError, joint::late::LateMember};
+use quorate_config::{ConfigError, InitError, joint::late::LateMember};
 use quorate_host::program::Preamble;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree, Strict};
 use serde_json::json;
@@ -53,10 +53,10 @@ impl Join {
             console.note(format_args!("note: {} exists, and stays as it is", path.display()));
         }
         if member.program.is_some() && self.dir.join("program").exists() {
-            console.note(
-                "note: the program's files stay too; to correct them before this member has voted, \
-                 stop it, delete quorate.toml, program, program.linked and data, and join again",
-            );
+            console.note(format_args!(
+                "note: {} exists, and counts instead of --files",
+                self.dir.join("program").display()
+            ));
         }
         let exposed = match member.is_sequencer() {
             true => self.join_sequencer(&member, console)?,
@@ -79,7 +79,9 @@ impl Join {
 
     /// Returns whether the gateway is exposed.
     fn join_sequencer(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
-        let config = self.wait_until_listed(console, |chain, _| member.join_sequencer(chain))?;
+        let check = |command: &str| self.check_first_version(member, command, console);
+        let config =
+            self.wait_until_listed(console, |chain, _| member.join_sequencer(chain, &check))?;
         if config.is_removed() {
             return Err(Failure::failed("retired", "this sequencer was removed from the cluster"));
         }
@@ -95,7 +97,9 @@ impl Join {
     /// Returns whether the gateway is exposed.
     fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         let path = member.config_path();
-        let config = self.wait_until_listed(console, |chain, next| member.join(chain, next))?;
+        let check = |command: &str| self.check_first_version(member, command, console);
+        let config =
+            self.wait_until_listed(console, |chain, next| member.join(chain, next, &check))?;
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
         }
@@ -126,6 +130,27 @@ impl Join {
             );
         }
         Ok(exposed)
+    }
+
+    fn check_first_version(
+        &self,
+        member: &LateMember,
+        command: &str,
+        console: &Console,
+    ) -> Result<(), ConfigError> {
+        let check = || {
+            let own = first_version::hash(command, member.first_files().as_deref())?;
+            let (authorities, endpoint) =
+                (self.policy.authorities(), parse_url(&self.url)?.endpoint);
+            let status = block_on(crate::status::fetch(&authorities, &endpoint))??;
+            let rules = status.instance.and_then(|instance| instance.rules);
+            first_version::with_gateway(own, rules).enforce(self.own.other_first_version, console)
+        };
+        check().map_err(|Failure { code, message, .. }| {
+            let code =
+                if code == first_version::CODE { first_version::CODE } else { "join-settings" };
+            ConfigError::Referenced { code, message }
+        })
     }
 
     /// Extends the chain, and returns the proposal that a quorum of its newest members accepts.

@@ -3,11 +3,14 @@
 use crate::{
     Console, Exit, Failure, Program, audit,
     backup::{Manifest, check_origin, failure as backup_failure, states::BackupStates},
-    files, policies,
+    files, first_version, policies,
     runtime::block_on,
     setup::{LateMemberArguments, failure, print_tls_advice},
 };
-use quorate_config::{Config, joint::change::recovery::Recovery};
+use quorate_config::{
+    Config,
+    joint::{change::recovery::Recovery, late::LateMember},
+};
 use quorate_host::program::states::StateFile;
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::backup::{self, BackupError, Contents, Folders};
@@ -67,7 +70,9 @@ struct Source {
 
 impl Recover {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        let member = self.own.member(&self.dir, console)?;
         let (old, source) = self.open(program, console)?;
+        self.check_program(&old, &member, &source, console)?;
         let state = source.state.as_ref().map(|file| file.state);
         let recovery =
             Recovery::new(old, &source.chain, &source.last, state, &self.member, &self.secret)
@@ -84,7 +89,7 @@ impl Recover {
             );
             return Ok(report(&recovery, &source, None, &next, console));
         }
-        let config = self.write_folder(&recovery, &source, console)?;
+        let config = self.write_folder(&recovery, &member, &source, console)?;
         let whom = match (config.ordering_policy(), config.policy().shard()) {
             (Some(_), _) => "for `propose replace-group`, give the ordering group's operators",
             (None, Some(_)) => "give every client and the other groups' operators",
@@ -143,7 +148,7 @@ impl Recover {
         let states = BackupStates::new(&self.from, contents, &old.file().service);
         let state = match &self.trust_state {
             Some(path) => Some(states.trusted(path, &old, &from, console)?),
-            None if self.replay || !self.own.has_program() => {
+            None if self.replay || self.own.has_own_instance() => {
                 states.check_replayable("state that suits --replay or --service").map(|()| None)?
             }
             None => states.proven()?,
@@ -152,18 +157,48 @@ impl Recover {
         Ok((old, Source { from, chain, last, states, state }))
     }
 
+    /// Compares the first version with the backup's, and names what rests on the backup's supplier.
+    fn check_program(
+        &self,
+        old: &Config,
+        member: &LateMember,
+        Source { states, state, .. }: &Source,
+        console: &Console,
+    ) -> Result<(), Failure> {
+        let Some((plan, given)) = old.program().zip(member.program.as_ref()) else { return Ok(()) };
+        // A configuration that an earlier run has written stays as it is.
+        let line = member.config_file().ok().and_then(|file| file.instance.run);
+        let command = plan.rules().join(line.as_ref().unwrap_or(&given.run));
+        let own = first_version::hash(&command, member.first_files().as_deref())?.version;
+        first_version::with_backup(own, &states.store, &states.contents.deployed)
+            .enforce(self.own.other_first_version, console)?;
+        for version in states.needed_versions(state.as_ref()) {
+            let parts = states.store.unhashed_parts(&version);
+            if version != own && !parts.is_empty() {
+                let folder = states.store.folder(&version);
+                console.warning(
+                    "version-unhashed",
+                    &format!("no hash covers all of {parts:?} in {}", folder.display()),
+                );
+            }
+        }
+        Ok(())
+    }
+
     fn write_folder(
         &self,
         recovery: &Recovery,
+        member: &LateMember,
         source: &Source,
         console: &Console,
     ) -> Result<Config, Failure> {
         let chain =
             recovery.complete(&self.signed).map_err(|error| Failure::usage(error.code(), error))?;
         backup::check_empty(&self.dir.join("data")).map_err(|it| backup_failure(&it))?;
-        let member = self.own.member(&self.dir, console)?;
+
         let is_new = !member.config_path().exists();
-        let config = member.join(&chain, None).map_err(|it| failure(&it))?;
+        // The program was compared with the backup already.
+        let config = member.join(&chain, None, &|_| Ok(())).map_err(|it| failure(&it))?;
         let config = config.ok_or_else(|| {
             Failure::usage("recovery-invalid", "the folder's quorate.toml is another member's")
         })?;

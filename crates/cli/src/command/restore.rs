@@ -3,7 +3,7 @@
 use crate::{
     Console, Exit, Failure, Program, audit,
     backup::{Manifest, check_origin, failure, sequencer::SequencerManifest, states::BackupStates},
-    files,
+    files, first_version,
     runtime::block_on,
 };
 use quorate_config::{Config, SequencerConfig};
@@ -112,6 +112,13 @@ impl Restore {
             return backup::extend(config, &from).map_err(failed);
         }
         let states = BackupStates::new(&self.backup, contents, &config.file().service);
+        if let Some(plan) = config.program()
+            && let Ok(own) = first_version::hash(&plan.command, plan.files.as_deref())
+        {
+            // Another member's backup may name another interpreter, so this only warns.
+            first_version::with_backup(own.version, &states.store, &states.contents.deployed)
+                .enforce(true, console)?;
+        }
         let state = match &self.trust_state {
             Some(path) => Some(states.trusted(path, config, &from, console)?),
             None => {

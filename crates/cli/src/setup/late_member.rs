@@ -13,13 +13,18 @@ pub(crate) struct LateMemberArguments {
     /// The identity key of your trusted counter, if the members have such keys
     #[arg(long, value_name = "FILE")]
     counter_identity: Option<PathBuf>,
+    /// Go on although --run and --files are not the cluster's first version. A replay may then
+    /// store other data
+    #[arg(long)]
+    pub(crate) other_first_version: bool,
     #[command(flatten)]
     program: ProgramArguments,
 }
 
 impl LateMemberArguments {
-    pub(crate) fn has_program(&self) -> bool {
-        self.program.run.is_some()
+    /// Whether the operator runs the instance, which then cannot start from a packed state.
+    pub(crate) fn has_own_instance(&self) -> bool {
+        self.service.is_some()
     }
 
     pub(crate) fn member(&self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {

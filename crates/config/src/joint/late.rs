@@ -26,6 +26,9 @@ use quorate_system::files;
 use std::path::PathBuf;
 use toml::{Table, Value};
 
+/// Decides whether a member may begin with this command line and [`LateMember::first_files`].
+pub type ProgramCheck<'a> = &'a dyn Fn(&str) -> Result<(), ConfigError>;
+
 /// What a new member's operator supplies. All else comes from the chain.
 #[derive(Clone, Debug)]
 pub struct LateMember {
@@ -46,6 +49,13 @@ impl LateMember {
         self.dir.join("quorate.toml")
     }
 
+    /// The files of the member's first version. Those that its folder has already take precedence.
+    #[must_use]
+    pub fn first_files(&self) -> Option<PathBuf> {
+        let (given, own) = (self.program.as_ref()?.files.clone()?, self.dir.join(PROGRAM_DIR));
+        Some(own.canonicalize().unwrap_or(given))
+    }
+
     /// Reads that configuration.
     pub fn config_file(&self) -> Result<ConfigFile, ConfigError> {
         ConfigFile::parse(&read_text(&self.config_path())?)
@@ -53,11 +63,12 @@ impl LateMember {
 
     /// Writes the member's files, if the newest epoch of a verified chain lists its keys, or if a
     /// proposal that a quorum accepts makes it a learner. An existing `quorate.toml` stays as it
-    /// is.
+    /// is. Before a new one is written, `check` gets the stored command line of its program.
     pub fn join(
         &self,
         tree: &PolicyTree,
         accepted: Option<&NextEpoch>,
+        check: ProgramCheck<'_>,
     ) -> Result<Option<Config>, InitError> {
         let path = self.config_path();
         if path.exists() {
@@ -102,7 +113,7 @@ impl LateMember {
         if *config.participation() == Participation::Unlisted {
             return Ok(None);
         }
-        self.write(&plan, &config, &text)?;
+        self.write(&plan, &config, &text, check)?;
         Ok(Some(config))
     }
 
@@ -116,7 +127,11 @@ impl LateMember {
     ///
     /// # Errors
     /// [`InitError`] if the folder does not fit the chain, or cannot be written.
-    pub fn join_sequencer(&self, tree: &PolicyTree) -> Result<Option<SequencerConfig>, InitError> {
+    pub fn join_sequencer(
+        &self,
+        tree: &PolicyTree,
+        check: ProgramCheck<'_>,
+    ) -> Result<Option<SequencerConfig>, InitError> {
         let path = self.config_path();
         if path.exists() {
             self.update(tree.clone(), None)?;
@@ -139,7 +154,7 @@ impl LateMember {
         let text =
             config_text_with(&ConfigFile { replica: None, sequencer: Some(id), ..file }, true);
         let config = self.parse(&text)?.with_tree(tree.clone(), None)?;
-        self.write(&plan, &config, &text)?;
+        self.write(&plan, &config, &text, check)?;
         Ok(Some(SequencerConfig::from_config(&config)?))
     }
 
@@ -169,7 +184,16 @@ impl LateMember {
         Config::check_either(ConfigFile::parse(text)?, folder_of(&self.config_path())?)
     }
 
-    fn write(&self, plan: &ClusterPlan, config: &Config, text: &str) -> Result<(), InitError> {
+    fn write(
+        &self,
+        plan: &ClusterPlan,
+        config: &Config,
+        text: &str,
+        check: ProgramCheck<'_>,
+    ) -> Result<(), InitError> {
+        if let Some(program) = config.program() {
+            check(&program.command)?;
+        }
         let staging = begin_staging(&self.dir)?;
         if self.dir.join(PROGRAM_DIR).symlink_metadata().is_err() {
             copy_program(plan, staging.path())?;

@@ -6,6 +6,7 @@
 //! DATA/versions/VERSION/files.linked/   under the rule `contained`: what they link to
 //! DATA/versions/VERSION/ready    its readiness settings, if its deployment had any
 //! DATA/versions/VERSION/notices  what the tracer has noticed about it
+//! DATA/versions/VERSION/files-hash   of the first version: the hash without the command line
 //! DATA/versions/first            the version that `quorate.toml` names
 //! DATA/versions/kept-ENTRY/      the instance's state before that entry
 //!     work/, home/               the program's folders; absent if it executed nothing
@@ -27,9 +28,11 @@
 //! A sequencer has the same store. Where a replica has an entry, it has a position.
 
 mod backup;
+mod first;
 mod rules;
 
 pub use backup::CopiedVersions;
+pub use first::VersionHashes;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness, copy_files, files,
@@ -348,14 +351,6 @@ impl ProgramVersions {
         Some(ProgramPlan { command, files, inherits, agreed, readiness, notices, ..plan.clone() })
     }
 
-    /// Returns the plan of the version that executed the start of the log, as far as this replica
-    /// knows it. Writes nothing, because the replica may be running.
-    pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
-        let first = self.stored_first().filter(|first| self.has_others(first));
-        let first = first.and_then(|version| self.plan(&StartPoint::genesis(version), plan));
-        first.unwrap_or_else(|| plan.clone())
-    }
-
     /// Keeps a state. `has_executed` says whether the program has executed a request since `start`.
     /// If so, its folder is moved into the kept state. Otherwise it leaves nothing, and the files
     /// of `start` carry over. The program must have exited.
@@ -421,27 +416,6 @@ impl ProgramVersions {
         folders.iter().filter(|other| **other != newest).try_for_each(|other| remove(other))
     }
 
-    /// Returns the version that the configuration names. Once another version exists, the first one
-    /// is fixed, and only deployments change the program.
-    pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
-        let known = self.stored_first();
-        if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
-            return Ok(known);
-        }
-        let path = self.0.join(FIRST_FILE);
-        let (version, _) =
-            self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
-        // A kept state needs its version's files, to tell them from those that the program wrote.
-        let is_fixed = known.is_some() && self.newest().is_some();
-        if known != Some(version) && !is_fixed {
-            write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
-            if let Some(known) = known {
-                remove(&self.folder(&known))?;
-            }
-        }
-        Ok(version)
-    }
-
     /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
     #[cfg(any(test, feature = "fixtures"))]
     pub fn kept_for_test(home: &Path, next: u64, text: &str) -> Self {
@@ -456,16 +430,6 @@ impl ProgramVersions {
         versions.switch(home, &start, true, &state).unwrap();
         versions.pack_newest().unwrap();
         versions
-    }
-
-    /// Returns the version that executed the start of the log, if the store names it.
-    pub fn stored_first(&self) -> Option<Digest> {
-        Digest::from_wire(&fs::read(self.0.join(FIRST_FILE)).ok()?, 32).ok()
-    }
-
-    fn has_others(&self, version: &Digest) -> bool {
-        let version = version.to_string();
-        self.names().any(|name| name.len() == version.len() && name != version)
     }
 
     /// Returns the manifest and the folder of the newest kept state.
@@ -486,7 +450,8 @@ impl ProgramVersions {
         entries.filter_map(|entry| entry.file_name().into_string().ok())
     }
 
-    pub(super) fn folder(&self, version: &Digest) -> PathBuf {
+    /// Returns a version's folder.
+    pub fn folder(&self, version: &Digest) -> PathBuf {
         self.0.join(version.to_string())
     }
 }

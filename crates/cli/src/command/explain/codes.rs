@@ -281,6 +281,15 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          continues. f+1 members must have signed that state. Take a new backup at a survivor. \
          Without signatures, pass a member's data/versions/state-ENTRY-HASH with --trust-state. \
          Such a backup can still restore one replica, whose peers supply the state.";
+    "first-version-differs":
+        "Old requests must be replayed by the program that first executed them, or they may store \
+         other data with the same responses. Use the command line and the files with which the \
+         cluster was created, and change them only with `quorate deploy`. Each member has them in \
+         `copy.run` and in its folder `program`. --other-first-version overrides the refusal.";
+    "version-unhashed":
+        "A version's hash does not cover virtual environments, linked folders, or what a package \
+         manager has built for one machine. The backup's supplier could have changed those. They \
+         are in `files.linked`: compare them with your own copy before you start.";
     "state-unsigned":
         "With --trust-state, whoever wrote the file chooses the program's data. Compare its \
          digest with the names of the states in other members' data/versions or backups.";

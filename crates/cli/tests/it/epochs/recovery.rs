@@ -56,6 +56,9 @@ fn new_members_continue_from_the_backup_of_a_pruned_log() {
     }
 
     recover(&members, 4, " --replay").fails(1, "backup-lacks-state");
+    user.write("app/price", "120");
+    recover(&members, 4, "").fails(2, "first-version-differs");
+    fs::remove_file(user.path("app/price")).unwrap();
     assert!(!fs::exists(user.path("cluster/r4/recovery.txt")).unwrap());
     for options in [String::new(), format!(" --signed {}", new_files("recovery.txt"))] {
         (4..8).for_each(|folder| drop(recover(&members, folder, &options).exits(0)));

@@ -95,7 +95,10 @@ impl ProgramVersions {
         warnings.dedup();
         let rules = rules.unwrap_or_default();
         let replace = rules.replace.iter().flatten().map(ToString::to_string).collect();
+        let first = self.first_hashes();
         ProgramRules {
+            first_version: first.map(|first| first.version.to_string()),
+            first_files: first.map(|first| first.files.to_string()),
             agree: rules.names(),
             edition_max: Preamble::NEWEST.edition,
             replace,

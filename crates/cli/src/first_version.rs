@@ -1,0 +1,141 @@
+//! Compares a new member's first version with the cluster's. A replay compares only responses, so
+//! another program could store other data unnoticed.
+
+use crate::{Console, Failure, files};
+use quorate_gateway::ProgramRules;
+use quorate_host::program::versions::{ProgramVersions, VersionHashes};
+use quorate_types::{Digest, Index};
+use std::path::Path;
+
+pub(crate) const CODE: &str = "first-version-differs";
+
+/// The result of a comparison.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) enum Comparison {
+    Equal,
+    /// The version may be right, for all that is known.
+    Unclear(String),
+    Different(String),
+}
+
+impl Comparison {
+    /// Refuses a different version, unless it `is_allowed`.
+    pub(crate) fn enforce(self, is_allowed: bool, console: &Console) -> Result<(), Failure> {
+        match self {
+            Self::Equal => {}
+            Self::Different(reason) if !is_allowed => {
+                let advice = "Pass --run and --files as they were when the cluster was created. \
+                              --other-first-version overrides this, and may change stored data";
+                return Err(Failure::usage(CODE, format!("{reason}. {advice}")));
+            }
+            Self::Different(reason) | Self::Unclear(reason) => console.warning(CODE, &reason),
+        }
+        Ok(())
+    }
+}
+
+pub(crate) fn hash(command: &str, files: Option<&Path>) -> Result<VersionHashes, Failure> {
+    let scratch = files::create_temp_folder("quorate-version")?;
+    let hashes = VersionHashes::of(command, files, &scratch);
+    files::remove_folder(&scratch);
+    hashes.map_err(|error| Failure::failed(error.code(), error))
+}
+
+/// Compares with what a gateway's status says. That is unproven, so it only prevents accidents.
+pub(crate) fn with_gateway(own: VersionHashes, rules: Option<ProgramRules>) -> Comparison {
+    let parse = |text: Option<String>| quorate_host::program::states::parse_digest(&text?);
+    let named = rules.and_then(|rules| parse(rules.first_version).zip(parse(rules.first_files)));
+    let Some((version, files)) = named else {
+        return Comparison::Unclear(format!(
+            "the gateway names no first version to compare with yours, {}",
+            own.version
+        ));
+    };
+    let both = format!("the cluster's first version is {version}, but yours is {}", own.version);
+    if version == own.version {
+        Comparison::Equal
+    } else if files == own.files {
+        Comparison::Unclear(format!("{both}, with the same files and another command line"))
+    } else {
+        Comparison::Different(format!("{both}, with other files"))
+    }
+}
+
+/// Compares with a backup, whose log has `deployed` some versions.
+pub(crate) fn with_backup(
+    own: Digest,
+    store: &ProgramVersions,
+    deployed: &[(Index, Digest)],
+) -> Comparison {
+    // Backups up to 0.5.0 do not name the first version.
+    let mut candidates = store.stored_first().map_or_else(|| store.all(), |first| vec![first]);
+    let is_deployed = |version: &Digest| deployed.iter().any(|(_, other)| other == version);
+    if !candidates.iter().all(is_deployed) {
+        candidates.retain(|version| !is_deployed(version));
+    }
+    if candidates == [own] {
+        return Comparison::Equal;
+    }
+    if candidates.is_empty() || candidates.contains(&own) {
+        return Comparison::Unclear(format!("the backup does not show whether {own} came first"));
+    }
+    let folders = candidates.iter().map(|version| store.folder(version).display().to_string());
+    Comparison::Different(format!(
+        "your first version is {own}, but the backup's is {}, which has its `line` and its `files`",
+        Vec::from_iter(folders).join(" or ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Comparison::*, *};
+    use crate::console::OutputFormat;
+    use quorate_types::Wire as _;
+    use std::fs;
+
+    #[test]
+    fn a_backup_shows_other_files_another_argument_and_a_later_version() {
+        let (home, app) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let store = ProgramVersions::beside(&home.path().join("program"));
+        let own = |line| hash(line, Some(app.path())).unwrap().version;
+        assert!(matches!(with_backup(own("run"), &store, &[]), Unclear(_)));
+        let [first, later] =
+            ["run", "run 2"].map(|line| store.add(line, Some(app.path())).unwrap().0);
+        let deployed = [(Index(5), later)];
+        assert_eq!(with_backup(own("run"), &store, &deployed), Equal);
+        for line in ["run 2", "run 3"] {
+            assert!(matches!(with_backup(own(line), &store, &deployed), Different(_)));
+        }
+        assert!(matches!(with_backup(later, &store, &[]), Unclear(_)));
+        fs::write(store.path().join("first"), first.to_wire()).unwrap();
+        assert!(matches!(with_backup(later, &store, &[]), Different(_)));
+        fs::write(app.path().join("price"), "120").unwrap();
+        for is_allowed in [false, true] {
+            let result = with_backup(own("run"), &store, &[])
+                .enforce(is_allowed, &Console::new(OutputFormat::Text));
+            assert_eq!(result.is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn a_gateway_shows_other_files_and_only_warns_of_another_command_line() {
+        let (first, app) = (hash("run", None).unwrap(), tempfile::tempdir().unwrap());
+        let (version, files) = (first.version.to_string(), first.files.to_string());
+        let status = serde_json::json!({
+            "agree": [], "warnings": [], "first_version": version, "first_files": files,
+        });
+        let compare = |line| {
+            with_gateway(
+                hash(line, Some(app.path())).unwrap(),
+                serde_json::from_value(status.clone()).ok(),
+            )
+        };
+        assert_eq!(compare("run"), Equal);
+        assert!(matches!(
+            (compare("/bin/run"), with_gateway(first, None)),
+            (Unclear(_), Unclear(_))
+        ));
+        fs::write(app.path().join("price"), "120").unwrap();
+        assert!(matches!(compare("run"), Different(_)));
+    }
+}

@@ -1,0 +1,96 @@
+//! The first version of a program. No entry of the log names it, so members must compare it.
+
+use super::{FIRST_FILE, ProgramVersions, StartPoint, Unhashed, hash_files, hash_version, remove};
+use crate::program::{FilesError, Preamble, ProgramPlan, copy_files};
+use quorate_system::files::{make_folder, write};
+use quorate_types::{Digest, Wire as _};
+use std::{fs, io, path::Path};
+
+const FILES_HASH_FILE: &str = "files-hash";
+
+/// What identifies a version.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct VersionHashes {
+    /// The hash of its command line and its files.
+    pub version: Digest,
+    /// The hash of its files alone.
+    pub files: Digest,
+}
+
+impl VersionHashes {
+    /// Hashes a version without storing it. The files are copied into the empty folder `scratch`.
+    pub fn of(command: &str, files: Option<&Path>, scratch: &Path) -> Result<Self, FilesError> {
+        let copy = scratch.join("files");
+        make_folder(&copy).map_err(FilesError::at(&copy))?;
+        if let Some(files) = files {
+            copy_files(files, &copy)?;
+        }
+        Self::of_copy(command, &copy, files.unwrap_or(&copy)).map_err(FilesError::at(&copy))
+    }
+
+    fn of_copy(command: &str, copy: &Path, from: &Path) -> io::Result<Self> {
+        let listed = hash_files(&Preamble::of(command), copy, from)?;
+        Ok(Self { version: hash_version(command, &listed)?, files: hash_version("", &listed)? })
+    }
+}
+
+impl ProgramVersions {
+    /// Returns the version that the configuration names. Once another version exists, the first one
+    /// is fixed, and only deployments change the program.
+    pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+        let known = self.stored_first();
+        if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
+            return Ok(known);
+        }
+        let path = self.0.join(FIRST_FILE);
+        let (version, _) =
+            self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
+        // A kept state needs its version's files, to tell them from those that the program wrote.
+        let is_fixed = known.is_some() && self.newest().is_some();
+        if known != Some(version) && !is_fixed {
+            write(&path, version.to_wire()).map_err(FilesError::at(&path))?;
+            if let Some(known) = known {
+                remove(&self.folder(&known))?;
+            }
+        }
+        Ok(version)
+    }
+
+    /// Returns the plan of the version that executed the start of the log, as far as this replica
+    /// knows it. Writes nothing, because the replica may be running.
+    pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
+        let first = self.stored_first().filter(|first| self.has_others(first));
+        let first = first.and_then(|version| self.plan(&StartPoint::genesis(version), plan));
+        first.unwrap_or_else(|| plan.clone())
+    }
+
+    /// Returns the version that executed the start of the log, if the store names it.
+    pub fn stored_first(&self) -> Option<Digest> {
+        Digest::from_wire(&fs::read(self.0.join(FIRST_FILE)).ok()?, 32).ok()
+    }
+
+    fn has_others(&self, version: &Digest) -> bool {
+        let version = version.to_string();
+        self.names().any(|name| name.len() == version.len() && name != version)
+    }
+
+    /// Returns the hashes of the first version, once they are noted.
+    pub(super) fn first_hashes(&self) -> Option<VersionHashes> {
+        let version = self.stored_first()?;
+        let bytes = fs::read(self.folder(&version).join(FILES_HASH_FILE)).ok()?;
+        Some(VersionHashes { version, files: Digest::from_wire(&bytes, 32).ok()? })
+    }
+
+    /// Notes those hashes, unless that was done before.
+    pub(crate) fn note_first_hashes(&self) -> io::Result<()> {
+        let (None, Some(version)) = (self.first_hashes(), self.stored_first()) else {
+            return Ok(());
+        };
+        let folder = self.folder(&version);
+        let (command, files) = (fs::read_to_string(folder.join("line"))?, folder.join("files"));
+        write(
+            &folder.join(FILES_HASH_FILE),
+            VersionHashes::of_copy(&command, &files, &files)?.files.to_wire(),
+        )
+    }
+}
