@@ -34,12 +34,15 @@ pub(super) struct ReplayFindings {
     pub(super) others_answer: bool,
     /// Whether the program has checkpoints, so that its peers' files can replace the entry.
     pub(super) has_checkpoints: bool,
+    /// The folder in `data/program` with the last files that served.
+    pub(super) served_folder: Option<String>,
 }
 
 /// The differences that follow the first one.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct LaterDifferences {
     count: u64,
+    lost_writes: u64,
     parts: Parts,
     methods: BTreeSet<String>,
     details: Vec<String>,
@@ -48,6 +51,7 @@ pub(super) struct LaterDifferences {
 impl LaterDifferences {
     pub(super) fn add(&mut self, difference: Difference) {
         self.count = self.count.saturating_add(1);
+        self.lost_writes = self.lost_writes.saturating_add(difference.loses_write.into());
         self.parts = self.parts | difference.parts;
         if self.details.len() < DETAILS_MAX {
             self.details.push(detail_line(&difference));
@@ -76,6 +80,7 @@ impl ReplayFindings {
             quorum,
             others_answer: false,
             has_checkpoints: false,
+            served_folder: None,
         }
     }
 
@@ -125,7 +130,10 @@ impl fmt::Display for ReplayFindings {
             1 => writeln!(f, "1 later entry differs too.")?,
             count => writeln!(f, "{count} later entries differ too.")?,
         }
-        if self.later.methods.iter().any(|it| !matches!(it.as_str(), "GET" | "HEAD")) {
+        let lost = self.later.lost_writes.saturating_add(self.first.loses_write.into());
+        if lost > 0 {
+            writeln!(f, "Accepting loses the answered writes that now fail: at least {lost}.")?;
+        } else if self.later.methods.iter().any(|it| !matches!(it.as_str(), "GET" | "HEAD")) {
             writeln!(f, "Later writes that differ often mean that the instance has lost one.")?;
         }
         match self.is_stopped {
@@ -133,6 +141,9 @@ impl fmt::Display for ReplayFindings {
             false => write!(f, "It does not serve, and the replica retries")?,
         }
         writeln!(f, "; {DETAILS_FILE} in the replica's data folder has the details.")?;
+        if let Some(folder) = &self.served_folder {
+            writeln!(f, "The last files that served are in program/{folder} in that folder.")?;
+        }
         if self.has_checkpoints {
             let fetch = "it fetches its peers' files at their next checkpoint";
             writeln!(f, "If other replicas serve, wait: {fetch}.")?;
@@ -147,5 +158,31 @@ impl fmt::Display for ReplayFindings {
         write!(f, "; this cannot be undone")?;
         let names: Vec<_> = self.accepted_by.iter().map(ToString::to_string).collect();
         if names.is_empty() { Ok(()) } else { write!(f, "; accepted by {}", names.join(", ")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn findings() -> ReplayFindings {
+        let write = |loses_write| Difference {
+            entry: Index(3),
+            method: "POST".to_owned(),
+            parts: Parts::STATUS,
+            summary: String::new(),
+            detail: String::new(),
+            loses_write,
+        };
+        let mut later = LaterDifferences::default();
+        [true, false].into_iter().for_each(|is_lost| later.add(write(is_lost)));
+        ReplayFindings::new(write(true), later, 3)
+    }
+
+    #[test]
+    fn the_findings_count_lost_writes_and_name_the_files_that_have_them() {
+        let text =
+            ReplayFindings { served_folder: Some("previous".into()), ..findings() }.to_string();
+        assert!(text.contains("at least 2.") && text.contains("program/previous "), "{text}");
     }
 }

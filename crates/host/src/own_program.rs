@@ -10,9 +10,9 @@ use super::{
     instance::ServiceInstance,
     layer2::Unbatcher,
     metrics::{InstanceMetrics, InstanceProblem},
-    program::{Program, ProgramError, ProgramPlan, versions::StartPoint},
+    program::{Program, ProgramError, ProgramPlan, ServedFiles, versions::StartPoint},
     state_loss::StateLoss,
-    version_schedule::VersionSchedule,
+    version_schedule::{VersionSchedule, run_blocking},
 };
 use quorate_client::Endpoint;
 use quorate_ledger::Disk;
@@ -36,6 +36,7 @@ const START_WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) struct OwnProgram {
     pub(super) schedule: VersionSchedule,
     pub(super) process: Program,
+    pub(super) served: ServedFiles,
     has_layer2: bool,
     /// Whether the program got a call since its start. Only then a switch keeps its files.
     was_called: bool,
@@ -61,6 +62,7 @@ impl OwnProgram {
     pub(super) fn new(plan: ProgramPlan, has_layer2: bool, metrics: Arc<InstanceMetrics>) -> Self {
         Self {
             schedule: VersionSchedule::new(plan.clone()),
+            served: ServedFiles::of(&plan.home),
             process: Program::new(plan),
             has_layer2,
             was_called: false,
@@ -92,6 +94,8 @@ impl OwnProgram {
             return Ok(());
         }
         self.stop().await;
+        let served = self.served.clone();
+        run_blocking(move || served.set_aside()).await?;
         let plan = self.schedule.program_plan();
         let started = match plan.clone() {
             Ok(plan) => {
@@ -128,6 +132,12 @@ impl OwnProgram {
         self.schedule.stop_for_switch(&mut self.process).await?;
         self.has_exited_unused = false;
         self.schedule.switch(self.was_called, layer2).await
+    }
+
+    /// Records that the program's files match the log up to its end.
+    pub(super) async fn confirm_files(&mut self) -> Result<(), StateLoss> {
+        let served = self.served.clone();
+        run_blocking(move || served.confirm()).await
     }
 
     /// Records that the program has state to keep.

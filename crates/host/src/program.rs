@@ -14,6 +14,7 @@
 //! | `port` | claims a port that no other program gets |
 //! | `environment` | lists the program's environment variables |
 //! | `files` | recreates the program's folder for each start |
+//! | `served` | keeps the last files that served, until a replay has matched |
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
 //! | `preamble` | names the rules under which a version runs |
 //! | `folder` | keeps deletions, times, modes and hard links across a switch |
@@ -57,6 +58,7 @@ mod readiness;
 mod request_starts;
 mod sandbox;
 mod saving;
+mod served;
 pub mod states;
 mod supervisor;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
@@ -81,6 +83,7 @@ pub use sandbox::{
 };
 pub(crate) use saving::SaveAttempts;
 pub use saving::Saving;
+pub(crate) use served::ServedFiles;
 pub use versions::InheritedFiles;
 
 use super::{

@@ -310,6 +310,9 @@ impl<D: Disk> Restorer<D> {
             self.catch_up_in_version().await?;
             let Some(program) = self.program.as_mut().filter(|it| it.schedule.is_switch_due())
             else {
+                if let Some(program) = &mut self.program {
+                    program.confirm_files().await?;
+                }
                 self.review.caught_up();
                 self.metrics.switch.on_restarted();
                 self.tracker.on_caught_up(began.elapsed());
@@ -404,6 +407,7 @@ impl<D: Disk> Restorer<D> {
                 return self.check_may_skip(index, origin).map(|()| None);
             }
             if self.review.is_accepted(index, logged, Parts::NO_ANSWER, &self.history).await {
+                self.keep_served_files(index, true)?;
                 self.note_passed(index, None);
                 return Ok(None);
             }
@@ -433,6 +437,7 @@ impl<D: Disk> Restorer<D> {
             locked(&self.metrics.first.lessons).pacing.note_difference(index);
             return Ok(Some(difference));
         }
+        self.keep_served_files(index, difference.loses_write)?;
         self.note_passed(index, Some(difference.parts));
         // A program that is not ready may drop a write. An accepted difference could hide that, in
         // the write or in a later read. Only a read whose path operators named needs no check.
@@ -440,6 +445,14 @@ impl<D: Disk> Restorer<D> {
             self.check_may_skip(index, origin)?;
         }
         Ok(None)
+    }
+
+    fn keep_served_files(&self, accepted: Index, loses_write: bool) -> Result<(), StateLoss> {
+        let Some(program) = &self.program else { return Ok(()) };
+        program
+            .served
+            .pass_difference(accepted, loses_write)
+            .map_err(|error| StateLoss::Program(error.into()))
     }
 
     /// Lets the read instance pass an entry in the same way: with differing parts, or unexecuted.
@@ -511,7 +524,8 @@ impl<D: Disk> Restorer<D> {
                 }
             }
         }
-        self.review.attempt_failed(&self.history).await;
+        let served = self.program.as_ref().and_then(|program| program.served.note_difference());
+        self.review.attempt_failed(served, &self.history).await;
         if self.review.is_stopped() {
             self.stop().await;
         }

@@ -228,8 +228,15 @@ impl ReplayReview {
     }
 
     /// Ends a failed attempt, and writes its differences to the details file.
-    pub(super) async fn attempt_failed<D: Disk>(&mut self, history: &CallHistory<D>) {
+    pub(super) async fn attempt_failed<D: Disk>(
+        &mut self,
+        served_folder: Option<String>,
+        history: &CallHistory<D>,
+    ) {
         self.retries.fail();
+        if let Some((findings, _)) = &mut self.unaccepted {
+            findings.served_folder = served_folder;
+        }
         let details = self.unaccepted.as_ref().map(|(findings, _)| findings.details());
         // The file quotes requests and answers, so only the operator may read it.
         let mut options = fs::OpenOptions::new();

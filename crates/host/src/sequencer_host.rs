@@ -7,7 +7,7 @@
 use super::{
     instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
-        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
+        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, ServedFiles,
         kept_layer::KeptLayer,
         states::PackedState,
         versions::{NextState, ProgramVersions, StartPoint},
@@ -62,6 +62,7 @@ enum Work {
     Job(InstanceJob),
     Part(Part),
     Adopt(PackedState),
+    Confirm(Option<Position>),
 }
 
 struct Part {
@@ -135,6 +136,12 @@ impl SequencerHost {
         self.send(Work::Adopt(state));
     }
 
+    /// Reports that the program has matched all records, so its earlier files can go. They stay if
+    /// its replay has `differed` at a position.
+    pub fn confirm_files(&self, differed: Option<Position>) {
+        self.send(Work::Confirm(differed));
+    }
+
     /// Returns the store to which a deployment adds its version.
     pub fn versions(&self) -> ProgramVersions {
         self.versions.clone()
@@ -175,6 +182,7 @@ async fn serve(
         match work {
             None => return,
             Some(Work::Part(part)) => write_part(&versions, part),
+            Some(Work::Confirm(differed)) => instance.confirm_files(differed).await,
             Some(Work::Adopt(state)) => {
                 let adopted = adopt(&versions, state).await;
                 // The program may have started from files that were just replaced. A switch must
@@ -280,6 +288,19 @@ impl SequencerInstance {
         }
     }
 
+    async fn confirm_files(&mut self, differed: Option<Position>) {
+        let served = ServedFiles::of(&self.plan.home);
+        let confirmed = run_blocking(move || {
+            if let Some(position) = differed {
+                served.pass_difference(Index(position.0), true)?;
+            }
+            served.confirm()
+        });
+        if let Err(reason) = confirmed.await {
+            warn!(%reason, code = reason.code(), "the program's files were not marked as checked");
+        }
+    }
+
     /// Waits until a program that could take calls exits. It is safe to cancel this.
     async fn watch(&mut self) {
         if self.client.is_none() {
@@ -308,6 +329,8 @@ impl SequencerInstance {
     async fn restart(&mut self) -> Result<(), StateLoss> {
         (self.client, self.files) = (None, Files::Unknown);
         self.process.stop().await;
+        let served = ServedFiles::of(&self.plan.home);
+        run_blocking(move || served.set_aside()).await?;
         sleep_until(self.next_start).await;
         self.next_start = Instant::now() + START_INTERVAL;
         let (versions, source) = (self.versions.clone(), self.source.clone());

@@ -18,6 +18,7 @@ mod disk;
 mod events;
 mod front;
 mod links;
+mod replay_watch;
 mod report;
 mod thread;
 mod waiters;

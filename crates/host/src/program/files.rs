@@ -124,13 +124,18 @@ pub(super) fn recreate(
     fs::create_dir_all(home).map_err(FilesError::at(home))?;
     wait_for_previous(home)?;
     for folder in writable(home).into_iter().chain([private(home)]) {
-        let removed = remove_all(&folder).or_else(|_| {
-            restore_folder_permissions(&folder);
-            remove_all(&folder)
-        });
+        let removed = remove_written(&folder);
         removed.and_then(|()| fs::create_dir_all(&folder)).map_err(FilesError::at(&folder))?;
     }
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
+}
+
+/// Like [`remove_all`], for a folder in which a program may have changed permissions.
+pub(super) fn remove_written(folder: &Path) -> io::Result<()> {
+    remove_all(folder).or_else(|_| {
+        restore_folder_permissions(folder);
+        remove_all(folder)
+    })
 }
 
 /// Removes a folder with everything in it, if it exists.

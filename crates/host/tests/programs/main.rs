@@ -65,6 +65,7 @@ fn main() {
         the_layer_goes_on_until_the_secret_arrives
         a_sequencer_copies_a_missing_version_from_a_replica
         a_sequencer_keeps_no_files_of_a_program_that_exited
+        a_sequencer_keeps_its_served_files_until_a_replay_has_matched
         a_stop_waits_for_the_program_even_if_an_earlier_stop_was_cancelled
     };
     let filters: Vec<_> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
@@ -247,4 +248,19 @@ fn a_daemon_gets_its_signal_after_the_program_has_exited() {
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+fn a_sequencer_keeps_its_served_files_until_a_replay_has_matched() {
+    let sequencer = Sequencer::start(Site::with_common_secret(), None);
+    let home = sequencer.site.plan().home;
+    sequencer.restart();
+    sequencer.host.confirm_files(None);
+    fs::write(home.join("work/sale"), "").unwrap();
+    for _ in 0..2 {
+        sequencer.restart();
+        assert!(home.join("previous/work/sale").exists() && !home.join("work/sale").exists());
+    }
+    sequencer.host.confirm_files(None);
+    sequencer.call("/");
+    assert!(!home.join("previous").exists());
 }

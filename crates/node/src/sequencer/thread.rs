@@ -8,6 +8,7 @@
 use super::{
     disk::{DiskWriter, Job},
     events::{Answer, Event, NodeStatus, Query},
+    replay_watch::ReplayWatch,
     waiters::Waiters,
 };
 use crate::{
@@ -16,6 +17,7 @@ use crate::{
 };
 use quorate_host::{SequencerHost, agreed::save_program_secret};
 use quorate_replica::checkpoints::ProgramSecret;
+use quorate_rollup::port::InstanceJob;
 use quorate_rollup::{
     base::wire::{FromReplica, ToReplica},
     message::Evidence,
@@ -62,6 +64,7 @@ pub(super) struct DriverParts {
 pub(super) struct Driver {
     parts: DriverParts,
     runtime: Handle,
+    replay: ReplayWatch,
     started: Instant,
     /// The connections of the links that are up.
     replicas: Vec<Option<Outbox<ToReplica>>>,
@@ -79,6 +82,7 @@ impl Driver {
     pub(super) fn new(parts: DriverParts) -> Self {
         Self {
             runtime: Handle::current(),
+            replay: ReplayWatch::default(),
             started: Instant::now(),
             replicas: (0..parts.replicas).map(|_| None).collect(),
             peer: None,
@@ -109,6 +113,9 @@ impl Driver {
                 sweep = now + SWEEP_PERIOD;
                 self.tickets.retain(|_, reply| !reply.is_closed());
                 self.check_waiters(u64::MAX);
+            }
+            if let Some(host) = &self.parts.host {
+                self.replay.check(self.parts.node.sequencer(), host);
             }
             self.parts.disk.write(take(&mut self.jobs), take(&mut self.charges));
             if flow.is_break() {
@@ -232,7 +239,12 @@ impl Driver {
                     outbox.send(message);
                 }
             }
-            NodeEffect::Instance(job) => self.with_host(|host| host.submit(job)),
+            NodeEffect::Instance(job) => {
+                if matches!(job, InstanceJob::Restart) {
+                    self.replay.on_restart();
+                }
+                self.with_host(|host| host.submit(job));
+            }
             NodeEffect::WriteCheckpointPart { from, bytes } => {
                 // The newest charge is that of the part's message. The host keeps it until the
                 // part is written, so a slow disk pauses that link.

@@ -90,6 +90,8 @@ pub struct Difference {
     pub summary: String,
     /// The request's path and excerpts of both answers, which only operators may read.
     pub detail: String,
+    /// Whether a write that succeeded in the log has failed in the replay.
+    pub loses_write: bool,
 }
 
 impl Difference {
@@ -116,7 +118,8 @@ impl Difference {
             summary.push(format!("a body that differs from byte {offset} on"));
             detail.push(format!("body {shown}"));
         }
-        Self::new(entry, logged, parts, summary.join(", "), &detail.join("; "))
+        let difference = Self::new(entry, logged, parts, summary.join(", "), &detail.join("; "));
+        Self { loses_write: difference.loses_write && answer.status >= 400, ..difference }
     }
 
     /// The instance gives no answer to a request that the log has an answer to.
@@ -129,7 +132,16 @@ impl Difference {
     fn new(entry: Index, logged: &Exchange, parts: Parts, summary: String, detail: &str) -> Self {
         let method = logged.request.method.clone();
         let path: String = logged.request.path.chars().take(PATH_CHARS_MAX).collect();
-        Self { entry, parts, summary, detail: format!("{method} {path}: {detail}"), method }
+        let loses_write =
+            !crate::instance::is_read_only(&logged.request) && logged.response.status < 400;
+        Self {
+            entry,
+            parts,
+            summary,
+            loses_write,
+            detail: format!("{method} {path}: {detail}"),
+            method,
+        }
     }
 }
 

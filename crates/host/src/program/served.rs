@@ -1,0 +1,184 @@
+//! Keeps the last files that served until a replay has matched the log, because they may be the
+//! only copy of answered writes.
+//!
+//! ```text
+//! HOME/unchecked        `work` and `home` belong to a replay that has not matched yet
+//! HOME/previous/        the `work` and `home` that served last
+//! HOME/previous-ENTRY/  the same, from before an accepted difference; only operators delete it
+//! HOME/accepted         the last entry at which a replay has passed such a difference
+//! ```
+//!
+//! No instance ever starts from these files. No quorum vouches for them, and they may be torn.
+
+use super::{FilesError, files, packed::ROOTS, versions::sync_all};
+use quorate_system::files::{make_folder, rename, sync_parent, write};
+use quorate_types::Index;
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+use tracing::warn;
+
+const UNCHECKED: &str = "unchecked";
+const PREVIOUS: &str = "previous";
+const ACCEPTED: &str = "accepted";
+
+/// This file in [`PREVIOUS`] says that a replay has differed since those files served.
+const DIFFERED: &str = "differed";
+
+/// The served files in a program's private folder.
+#[derive(Clone, Debug)]
+pub(crate) struct ServedFiles {
+    home: PathBuf,
+}
+
+impl ServedFiles {
+    pub(crate) fn of(home: &Path) -> Self {
+        Self { home: home.to_owned() }
+    }
+
+    /// Moves files that served out of the way of the next start. The program must have been stopped.
+    pub(crate) fn set_aside(&self) -> Result<(), FilesError> {
+        make_folder(&self.home).map_err(FilesError::at(&self.home))?;
+        files::wait_for_previous(&self.home)?;
+        self.move_and_mark().map_err(FilesError::at(&self.home))
+    }
+
+    fn move_and_mark(&self) -> io::Result<()> {
+        let (mark, previous) = (self.home.join(UNCHECKED), self.home.join(PREVIOUS));
+        if mark.try_exists()? {
+            return Ok(());
+        }
+        for name in ROOTS {
+            let (from, to) = (self.home.join(name), previous.join(name));
+            if from.try_exists()? {
+                make_folder(&previous)?;
+                files::remove_written(&to)?;
+                files::restore_permissions(&from, 0o700);
+                fs::rename(from, to)?;
+            }
+        }
+        if previous.exists() {
+            sync_all(&previous)?;
+        }
+        write(&mark, "")
+    }
+
+    /// Records that the instance has matched the log up to its end, and deletes the older files.
+    pub(crate) fn confirm(&self) -> Result<(), FilesError> {
+        let mark = self.home.join(UNCHECKED);
+        match fs::remove_file(&mark) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            removed => removed.and_then(|()| sync_parent(&mark)).map_err(FilesError::at(&mark))?,
+        }
+        if let Err(error) = files::remove_written(&self.home.join(PREVIOUS)) {
+            warn!(%error, code = "program-files", "the program's previous files were not deleted");
+        }
+        Ok(())
+    }
+
+    /// Records that a replay has differed. Returns the folder with the last files that served.
+    pub(crate) fn note_difference(&self) -> Option<String> {
+        let previous = self.home.join(PREVIOUS);
+        if previous.exists() {
+            // On a full disk, the other reasons to keep the files remain.
+            let _ = fs::write(previous.join(DIFFERED), "");
+            return Some(PREVIOUS.to_owned());
+        }
+        let entry_of = |name: &str| name.strip_prefix("previous-")?.parse::<u64>().ok();
+        let all = fs::read_dir(&self.home).ok()?.flatten();
+        let newest = all.filter_map(|folder| entry_of(folder.file_name().to_str()?)).max()?;
+        Some(format!("{PREVIOUS}-{newest}"))
+    }
+
+    /// Keeps the older files for good, if no earlier replay has passed this accepted difference.
+    pub(crate) fn pass_difference(
+        &self,
+        entry: Index,
+        loses_write: bool,
+    ) -> Result<(), FilesError> {
+        let (note, previous) = (self.home.join(ACCEPTED), self.home.join(PREVIOUS));
+        let passed = fs::read_to_string(&note).ok().and_then(|text| text.parse::<u64>().ok());
+        let has_differed = previous.join(DIFFERED).exists();
+        // An acceptance may cover all later entries, and must not cost a copy for each restart.
+        let is_new = passed.is_none() || loses_write && passed < Some(entry.0);
+        let kept = self.home.join(format!("{PREVIOUS}-{entry}"));
+        if (is_new || has_differed) && previous.exists() && !kept.exists() {
+            rename(&previous, &kept).map_err(FilesError::at(&kept))?;
+            warn!(folder = %kept.display(), "kept the files from before an accepted difference");
+        }
+        if is_new {
+            fs::write(&note, entry.to_string()).map_err(FilesError::at(&note))?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl ServedFiles {
+        fn start_and_write(&self, text: &str) {
+            self.set_aside().unwrap();
+            files::recreate(&self.home, None, None).unwrap();
+            for root in ROOTS {
+                fs::write(self.home.join(root).join("rows"), text).unwrap();
+            }
+        }
+
+        fn read(&self, folder: &str) -> [String; 2] {
+            ROOTS.map(|root| {
+                fs::read_to_string(self.home.join(folder).join(root).join("rows"))
+                    .unwrap_or_default()
+            })
+        }
+    }
+
+    fn served() -> (tempfile::TempDir, ServedFiles) {
+        let home = tempfile::tempdir().unwrap();
+        let files = ServedFiles::of(home.path());
+        files.start_and_write("sold");
+        files.confirm().unwrap();
+        (home, files)
+    }
+
+    #[test]
+    fn served_files_outlast_failed_replays_and_a_kill_between_the_renames() {
+        for is_killed in [false, true] {
+            let (home, files) = served();
+            if is_killed {
+                fs::create_dir(home.path().join(PREVIOUS)).unwrap();
+                fs::rename(home.path().join("work"), home.path().join("previous/work")).unwrap();
+            }
+            for _ in 0..3 {
+                files.start_and_write("wrong");
+                assert_eq!(files.read(&files.note_difference().unwrap()), ["sold"; 2]);
+            }
+            files.confirm().unwrap();
+            assert_eq!(files.note_difference(), None);
+        }
+    }
+
+    #[test]
+    fn each_accepted_difference_keeps_the_files_once() {
+        let (home, files) = served();
+        for later in [8, 9] {
+            files.start_and_write("accepted");
+            files.pass_difference(Index(7), true).unwrap();
+            files.pass_difference(Index(later), false).unwrap();
+            files.confirm().unwrap();
+            assert_eq!(files.note_difference().unwrap(), "previous-7");
+        }
+        files.start_and_write("another");
+        files.note_difference();
+        for entry in [7, 20] {
+            files.pass_difference(Index(entry), false).unwrap();
+        }
+        assert_eq!(
+            [files.read("previous-7"), files.read("previous-20")],
+            [["sold"; 2], ["accepted"; 2]]
+        );
+        assert!(!home.path().join(PREVIOUS).exists());
+    }
+}
