@@ -36,7 +36,7 @@ services:
     ulimits:
       nofile: 16384
     healthcheck:
-      test: ["CMD", "/quorate", "status", "http://127.0.0.1:7500"]
+      test: ["CMD", "/quorate", "status", "--check", "http://127.0.0.1:7500"]
       interval: 10s
       timeout: 5s
       start_period: 30s
@@ -62,7 +62,7 @@ services:
     ulimits:
       nofile: 16384
     healthcheck:
-      test: ["CMD", "/quorate", "status", "http://127.0.0.1:7501"]
+      test: ["CMD", "/quorate", "status", "--check", "http://127.0.0.1:7501"]
       interval: 10s
       timeout: 5s
       start_period: 30s
@@ -88,7 +88,7 @@ services:
     ulimits:
       nofile: 16384
     healthcheck:
-      test: ["CMD", "/quorate", "status", "http://127.0.0.1:7502"]
+      test: ["CMD", "/quorate", "status", "--check", "http://127.0.0.1:7502"]
       interval: 10s
       timeout: 5s
       start_period: 30s
@@ -114,7 +114,7 @@ services:
     ulimits:
       nofile: 16384
     healthcheck:
-      test: ["CMD", "/quorate", "status", "http://127.0.0.1:7503"]
+      test: ["CMD", "/quorate", "status", "--check", "http://127.0.0.1:7503"]
       interval: 10s
       timeout: 5s
       start_period: 30s

@@ -124,7 +124,8 @@ impl ReplayFindings {
 /// One sentence per line. Gateways publish the text, so it quotes no request and no answer.
 impl fmt::Display for ReplayFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "the instance's replay differs from the log: it answers {}.", self.first)?;
+        let start = if self.others_answer { "Restart no other replica.\nThe" } else { "the" };
+        writeln!(f, "{start} instance's replay differs from the log: it answers {}.", self.first)?;
         match self.later.count {
             0 => {}
             1 => writeln!(f, "1 later entry differs too.")?,
@@ -143,6 +144,13 @@ impl fmt::Display for ReplayFindings {
         writeln!(f, "; {DETAILS_FILE} in the replica's data folder has the details.")?;
         if let Some(folder) = &self.served_folder {
             writeln!(f, "The last files that served are in program/{folder} in that folder.")?;
+        }
+        if !self.others_answer {
+            writeln!(f, "If other instances still serve, restart no other replica.")?;
+        }
+        if self.served_folder.is_some() {
+            let deploy = "Deploy the same files and one more, to save the serving instances' files";
+            writeln!(f, "{deploy}; state in memory is lost.")?;
         }
         if self.has_checkpoints {
             let fetch = "it fetches its peers' files at their next checkpoint";
@@ -184,5 +192,11 @@ mod tests {
         let text =
             ReplayFindings { served_folder: Some("previous".into()), ..findings() }.to_string();
         assert!(text.contains("at least 2.") && text.contains("program/previous "), "{text}");
+    }
+
+    #[test]
+    fn the_findings_first_protect_the_instances_that_still_serve() {
+        let text = ReplayFindings { others_answer: true, ..findings() }.to_string();
+        assert!(text.starts_with("Restart no other replica."), "{text}");
     }
 }

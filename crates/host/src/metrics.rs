@@ -213,7 +213,7 @@ impl InstanceMetrics {
         let findings = is_unanswered(response).then(|| self.findings())??;
         let detail = format!(
             "too few instances answered, and the request counts as not executed \
-             (copies-silent). At this replica {findings}"
+             (copies-silent). At this replica: {findings}"
         );
         Some(Refusal::new(502, REPLAY_DIFFERS, detail.replace('\n', " ")))
     }

@@ -1,5 +1,6 @@
 //! `quorate status URL`: shows the status of a replica or a sequencer.
 
+mod check;
 mod outbox;
 mod sandbox;
 mod sequencer;
@@ -38,6 +39,10 @@ pub(crate) struct StatusCommand {
     /// A gateway, an operations listener, or a sequencer
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
+    /// Fail unless the member is ready, and its instance is in step. Wait for this before you
+    /// restart the next member
+    #[arg(long)]
+    check: bool,
 }
 
 impl StatusCommand {
@@ -50,12 +55,19 @@ impl StatusCommand {
         if !groups.is_empty() {
             document["groups"] = serde_json::json!(groups);
         }
+        let obstacle = check::obstacle(&document);
         if console.is_json() {
             console.json(&document);
         } else if is_sequencer(&document) {
             console.line(sequencer::text(&parse(document, &endpoint)?).trim_end());
         } else {
             console.line(text(&parse(document, &endpoint)?, &groups).trim_end());
+        }
+        if self.check
+            && let Some(obstacle) = obstacle
+        {
+            return Err(Failure::failed("check-failed", obstacle)
+                .hint("restart no other member until this check passes"));
         }
         Ok(Exit::Done)
     }

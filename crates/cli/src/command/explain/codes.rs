@@ -290,6 +290,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "A version's hash does not cover virtual environments, linked folders, or what a package \
          manager has built for one machine. The backup's supplier could have changed those. They \
          are in `files.linked`: compare them with your own copy before you start.";
+    "check-failed":
+        "`quorate status --check` found a member that is not ready, or whose instance is not in \
+         step. That is normal during a replay or a checkpoint, so try again. If it lasts, restart \
+         no other member: its replay could fail in the same way. The status says what to do.";
     "state-unsigned":
         "With --trust-state, whoever wrote the file chooses the program's data. Compare its \
          digest with the names of the states in other members' data/versions or backups.";

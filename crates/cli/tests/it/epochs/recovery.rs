@@ -65,6 +65,7 @@ fn new_members_continue_from_the_backup_of_a_pruned_log() {
     }
     (4..8).for_each(|folder| members.launch(folder));
     members.wait_for_epoch(1);
+    wait_for("the check", || user.line(&format!("status --check {}", members.url(4))).exit == 0);
     assert_eq!(count(&members, 4), answered + 1);
     // The new members sign the state again.
     assert!(members.operate(5, "snapshot later").exits(0).stdout.contains("signed by"));
