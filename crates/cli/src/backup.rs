@@ -7,8 +7,13 @@ pub(crate) mod capture;
 pub(crate) mod sequencer;
 pub(crate) mod states;
 
-use crate::Failure;
-use quorate_node::backup::BackupError;
+use crate::{Console, Failure, audit::Overlay};
+use quorate_config::Config;
+use quorate_ledger::Log;
+use quorate_node::{
+    ReplaySettings,
+    backup::{BackupError, Folders},
+};
 use quorate_proof::Policy;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
@@ -181,6 +186,21 @@ fn check_files(all: &[ManifestFile], found: &[ManifestFile]) -> Result<(), Failu
     match unlisted {
         Some(file) => Err(damaged(format!("{} does not belong to the backup", file.path))),
         None => Ok(()),
+    }
+}
+
+/// Warns if a configuration would replay a backup's requests differently than its replica did.
+pub(crate) fn warn_of_other_settings(
+    dir: &Path,
+    from: &Folders<Overlay>,
+    config: &Config,
+    console: &Console,
+) {
+    if let Some(noted) = ReplaySettings::read(dir)
+        && let Ok(opened) = Log::open(from.log.clone(), from.owner)
+        && let Err(error) = noted.check(config, &opened.log.reader())
+    {
+        console.warning(error.code, &format!("--config differs from the backup: {error}"));
     }
 }
 

@@ -48,7 +48,8 @@ impl LaterEpochs {
     }
 
     /// The first entry in which a URL counts, if a later epoch has added it.
-    pub(crate) fn first_use(&self, url: &PublicUrl) -> Option<Index> {
+    #[must_use]
+    pub fn first_use(&self, url: &PublicUrl) -> Option<Index> {
         locked(&self.0).iter().find(|it| it.new_urls.contains(url)).map(|it| it.first)
     }
 }

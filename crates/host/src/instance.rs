@@ -77,13 +77,8 @@ impl CallRules {
         if self.chain == ChainRules::V1 {
             return None;
         }
-        let used = request.field(FORWARDED).and_then(PublicUrl::of_forwarded);
-        let known = |url: &PublicUrl| match self.epochs.first_use(url) {
-            Some(first) => first <= *index,
-            None => self.public_urls.is_empty() || self.public_urls.contains(url),
-        };
-        let default_url = || self.public_urls.first().cloned();
-        used.filter(known).or_else(default_url).or_else(|| PublicUrl::new(false, &self.authority))
+        crate::client_url(request, *index, &self.public_urls, |url| self.epochs.first_use(url))
+            .or_else(|| PublicUrl::new(false, &self.authority))
     }
 }
 

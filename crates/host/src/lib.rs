@@ -31,6 +31,7 @@
 //! | `own_program` | starts and switches the program, if the replica runs it itself |
 //! | `replay_program` | runs a program with checkpoints for `audit` and `doctor` |
 //! | `version_schedule` | knows which version of the program executes which entries |
+//! | `urls` | chooses the URL under which an instance sees a request |
 //! | `epochs` | tells what later members have changed |
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
@@ -83,6 +84,7 @@ mod snapshot_store;
 mod snapshots;
 mod state_loss;
 mod switch_time;
+mod urls;
 mod version_schedule;
 mod worker;
 
@@ -102,6 +104,7 @@ pub use sequencer_host::{HostEvent, SequencerHost};
 pub use snapshots::{InstanceSnapshotPlan, InstanceSnapshots};
 pub use state_loss::DEPLOY_MISSING;
 pub use switch_time::SwitchTime;
+pub use urls::client_url;
 pub use worker::{AnswerCallback, Host, HostParts};
 
 use quorate_replica::instance::FIRST_INDEX;

@@ -422,7 +422,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          lost, rename the old folder if it exists, and create the new one empty.";
     "config-data-differs":
         "The data is intact, but was written with different settings than quorate.toml has now, \
-         such as another `service` or `engine`. Restore the setting. Do not remove the data.";
+         such as another `service`, `engine`, `public_urls` or `copy.checkpoint_entries`. A replay \
+         would change what old requests did. Restore the setting. Do not remove the data.";
     "disk-lost":
         "The vote log is gone. The replica neither votes nor leads until it has rejoined. It \
          fetches the state from the others by itself, so keep a quorum of them running. See \

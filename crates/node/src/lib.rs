@@ -60,4 +60,6 @@ pub use other_groups::followed::Followed;
 pub use run::{Ended, RunOptions, run};
 pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};
-pub use storage::{backup, notes::changed_settings, sequencer_backup};
+pub use storage::{
+    backup, notes::changed_settings, replay_settings::ReplaySettings, sequencer_backup,
+};

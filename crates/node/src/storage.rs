@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `recovery` | reads the data folder at the start |
 //! | `notes` | distinguishes a changed setting from a lost disk |
+//! | `replay_settings` | refuses an edit that would change what old requests did |
 //! | `keys` | loads and locks keys |
 //! | `log_writer` | shares the log between threads |
 //! | `full_disk` | retries a write until the disk accepts it |
@@ -19,5 +20,6 @@ pub(crate) mod log_writer;
 pub(crate) mod notes;
 pub(crate) mod pruning;
 pub(crate) mod recovery;
+pub(crate) mod replay_settings;
 pub mod sequencer_backup;
 pub(crate) mod snapshots;

@@ -207,12 +207,16 @@ pub(crate) enum Propose {
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
-    /// Begin a new epoch with the same members, as a rehearsal or for a new secret
+    /// Begin a new epoch with the same members, as a rehearsal or for a new secret or URL
     #[command(after_help = "Examples:\n  quorate propose renew --config replica/quorate.toml")]
     Renew {
         /// Give programs a new common secret, from their next checkpoint or deployment on
         #[arg(long)]
         new_secret: bool,
+        /// Also serve this URL, such as `https://www.shop.example`. All members must run a release
+        /// after 0.5.0. Not with groups or layer 2
+        #[arg(long, value_name = "URL")]
+        public_url: Vec<String>,
         #[command(flatten)]
         common: Common,
     },
@@ -303,8 +307,8 @@ impl Propose {
                 (Change::Outbox(destinations.tables()?), common)
             }
             Self::Rotate(common) => (Change::Rotate, common),
-            Self::Renew { new_secret, common } => {
-                (Change::Renew { has_new_secret: new_secret }, common)
+            Self::Renew { new_secret, public_url, common } => {
+                (Change::Renew { has_new_secret: new_secret, public_urls: public_url }, common)
             }
         })
     }

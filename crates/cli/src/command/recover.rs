@@ -13,6 +13,7 @@ use quorate_config::{
 };
 use quorate_host::program::states::StateFile;
 use quorate_ledger::{FileDisk, Log, Owner};
+use quorate_node::ReplaySettings;
 use quorate_node::backup::{self, BackupError, Contents, Folders};
 use quorate_proof::PolicyChain;
 use quorate_types::{ReplicaId, StableCertificate};
@@ -77,6 +78,10 @@ impl Recover {
         let recovery =
             Recovery::new(old, &source.chain, &source.last, state, &self.member, &self.secret)
                 .map_err(|it| failure(&it))?;
+        crate::backup::warn_of_other_settings(&self.from, &source.from, recovery.before(), console);
+        if let Some(hash) = ReplaySettings::read(&self.from).and_then(|noted| noted.secret) {
+            recovery.check_first_secret(&hash).map_err(|error| failure(&error.into()))?;
+        }
         let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;
         if self.signed.is_empty() {
             let path = self.dir.join("recovery.txt");

@@ -111,6 +111,7 @@ impl Restore {
         if self.keep_votes {
             return backup::extend(config, &from).map_err(failed);
         }
+        crate::backup::warn_of_other_settings(&self.backup, &from, config, console);
         let states = BackupStates::new(&self.backup, contents, &config.file().service);
         if let Some(plan) = config.program()
             && let Ok(own) = first_version::hash(&plan.command, plan.files.as_deref())

@@ -4,6 +4,7 @@
 //! BACKUP/log/           the log up to a certified head, and its certificates
 //! BACKUP/snapshots/     the newest snapshot, if there is one
 //! BACKUP/versions/      a program's versions, and its newest packed states with their signatures
+//! BACKUP/replay.toml    the settings under which an instance executed the log
 //! BACKUP/policy.txt     the policy of the cluster
 //! BACKUP/manifest.json  the replica, and every file with its SHA-256; written last
 //! ```
@@ -24,7 +25,7 @@ use crate::{
     runtime::block_on,
 };
 use quorate_config::{Config, SequencerConfig};
-use quorate_node::{backup::versions_in, changed_settings, sequencer_backup};
+use quorate_node::{ReplaySettings, backup::versions_in, changed_settings, sequencer_backup};
 use serde::Serialize;
 use std::{
     fs,
@@ -142,6 +143,7 @@ impl Snapshot {
             })?;
         }
         states.warn_of_gaps(console);
+        ReplaySettings::back_up(config, dir);
         warn_of_outside_paths(dir, console);
         files::write(&dir.join("policy.txt"), config.pinned_policy().text())?;
         let (head, record) = (copied.certificate.head, copied.certificate.record);

@@ -384,7 +384,9 @@ fn members_come_go_and_rotate_without_a_failed_write_or_a_restart() {
         members.agree("remove r1");
         members.wait_until_retired(1);
         members.wait_for_epoch(2);
-        for (change, epoch) in [("rotate", 3), ("renew --new-secret", 4)] {
+        for (change, epoch) in
+            [("rotate", 3), ("renew --new-secret --public-url http://www.shop.example", 4)]
+        {
             members.agree(change);
             members.wait_for_epoch(epoch);
         }

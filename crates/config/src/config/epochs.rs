@@ -21,6 +21,9 @@ use std::{collections::BTreeMap, path::Path, sync::Arc};
 pub struct MembershipConfig {
     /// The URLs of all gateways so far. Programs see them, so the list only grows.
     pub public_urls: Vec<String>,
+    /// The URLs that proposals have added so far. They also extend a configured list.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub added_urls: Vec<String>,
     /// The hash of the common secret, if the chain has one.
     pub secret: Option<String>,
     /// In a recovery: the size and the root of the last head that survives, and then the entry and
@@ -103,9 +106,10 @@ impl Config {
                     ..local.clone()
                 })?;
             }
-            let urls = config.public_urls.iter().filter_map(|it| PublicUrl::parse(it));
             let may_grow = local.public_urls.is_empty() && local.layer2.is_empty();
-            let new_urls: Vec<_> = urls.filter(|it| may_grow && !known.contains(it)).collect();
+            let urls = if may_grow { &config.public_urls } else { &config.added_urls };
+            let urls = urls.iter().filter_map(|url| PublicUrl::parse(url));
+            let new_urls: Vec<_> = urls.filter(|url| !known.contains(url)).collect();
             known.extend_from_slice(&new_urls);
             let first = Index(proof.certificate.head.size);
             let policy = chain.covering(first.next().0).clone();
@@ -178,7 +182,9 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let local = self.local_file().clone();
         let mut file = ConfigFile { members: members.to_vec(), ..local.clone() };
-        if let Some(MembershipConfig { public_urls, layer2, group, outbox, .. }) = membership {
+        if let Some(MembershipConfig { public_urls, added_urls, layer2, group, outbox, .. }) =
+            membership
+        {
             if outbox.is_some() {
                 file.outbox.destinations.clone_from(outbox);
             }
@@ -186,6 +192,8 @@ impl Config {
             group.iter().for_each(|it| it.apply(&mut file));
             if file.public_urls.is_empty() {
                 file.public_urls.clone_from(public_urls);
+            } else {
+                file.public_urls.extend_from_slice(added_urls);
             }
         }
         for member in &mut file.members {

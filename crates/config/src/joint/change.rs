@@ -12,6 +12,7 @@ pub mod recovery;
 mod sequencers;
 pub(super) mod settings;
 mod split;
+mod urls;
 
 pub use accepted::Accepted;
 pub use check::check_next;
@@ -37,6 +38,8 @@ pub enum Change {
     Renew {
         /// Whether programs get another common secret, from their next start on.
         has_new_secret: bool,
+        /// Further URLs under which clients reach the service.
+        public_urls: Vec<String>,
     },
     /// New members, by their public files.
     Add(Vec<PathBuf>),
@@ -100,15 +103,17 @@ pub fn propose(
         })
     };
     let without: &BTreeSet<_> = &without.iter().map(next_id).collect::<Result<_, _>>()?;
+    let new_urls = urls::proposed(change)?;
     let secret = match change {
-        Change::Renew { has_new_secret: true } => Some(draw_secret(config)?),
+        Change::Renew { has_new_secret: true, .. } => Some(draw_secret(config)?),
         _ => secret_hash(config)?,
     };
     let (lost, replacement) = lost::apply(config, change)?;
     let membership = MembershipConfig {
         lost,
         replacement,
-        public_urls: extended_urls(config, &members)?,
+        added_urls: [urls::added(config), &new_urls].concat(),
+        public_urls: [extended_urls(config, &members)?, new_urls].concat(),
         secret,
         recovers: None,
         draw,

@@ -16,6 +16,7 @@ use crate::{
         log_writer::LogWriter,
         pruning::{PrunedEpoch, Pruner, PruningStatus},
         recovery::{self, OpenedLedger},
+        replay_settings::ReplaySettings,
         snapshots::SnapshotSaver,
     },
 };
@@ -119,6 +120,7 @@ impl Lasting {
         ));
         let base = config.policies().end().map(StableCertificate::slot).unwrap_or_default();
         self.answers_to.send_replace(Some((base, Arc::clone(&inbox))));
+        ReplaySettings::note(config);
         self.epochs.set(config.later_epochs().get());
         self.pruned_epoch.send_replace(PrunedEpoch::of(config));
         inbox

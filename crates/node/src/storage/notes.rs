@@ -105,7 +105,7 @@ fn has_vote_log(data: &Path) -> bool {
     fs::read_dir(data.join("wal")).is_ok_and(|mut entries| entries.next().is_some())
 }
 
-fn write(path: &Path, text: &str) {
+pub(super) fn write(path: &Path, text: &str) {
     if fs::read_to_string(path).is_ok_and(|noted| noted == text) {
         return;
     }

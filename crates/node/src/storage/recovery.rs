@@ -1,6 +1,7 @@
 //! Reads the data folder at the start.
 
 use super::notes;
+use super::replay_settings::ReplaySettings;
 use crate::error::RunError;
 use quorate_config::{Config, data::DataFolder};
 use quorate_ledger::{
@@ -52,7 +53,7 @@ pub(crate) fn open<R: Wire>(config: &Config) -> Result<OpenedLedger<R>, RunError
     }
     let reader = log.reader();
     check_genesis(config, &reader)?;
-    check_settings(config, reader.size())?;
+    check_settings(config, &reader)?;
     if config.policies().end().is_some() {
         // The policy file may know more, and backups take the chain from here.
         log.put_policies(config.policies())?;
@@ -111,9 +112,12 @@ pub(crate) fn reopen<R: Wire>(
 }
 
 /// Records the settings while nothing depends on them yet, and compares them from then on.
-fn check_settings(config: &Config, log_size: u64) -> Result<(), RunError> {
-    if log_size > 1 {
+fn check_settings(config: &Config, log: &LogReader<FileDisk>) -> Result<(), RunError> {
+    if log.size() > 1 {
         notes::check_engine(config)?;
+        if let Some(noted) = ReplaySettings::read(&config.data()) {
+            noted.check(config, log)?;
+        }
     } else {
         notes::note_settings(config);
     }

@@ -59,6 +59,14 @@ fn new_members_continue_from_the_backup_of_a_pruned_log() {
     user.write("app/price", "120");
     recover(&members, 4, "").fails(2, "first-version-differs");
     fs::remove_file(user.path("app/price")).unwrap();
+    let secret = fs::read(user.path("cluster/r0/keys/common.key")).unwrap();
+    user.line("init --dir other").exits(0);
+    user.write(
+        "cluster/r0/keys/common.key",
+        fs::read(user.path("other/r0/keys/common.key")).unwrap(),
+    );
+    recover(&members, 4, "").fails(2, "recovery-invalid");
+    user.write("cluster/r0/keys/common.key", secret);
     assert!(!fs::exists(user.path("cluster/r4/recovery.txt")).unwrap());
     for options in [String::new(), format!(" --signed {}", new_files("recovery.txt"))] {
         (4..8).for_each(|folder| drop(recover(&members, folder, &options).exits(0)));

@@ -89,6 +89,7 @@ fn check_successor(
     if config.membership().is_none() && public_urls::resolve(&first)? != config.public_urls() {
         return Err(refused("it lists other gateways for the current members"));
     }
+    super::urls::check(config, &after)?;
     if after.policy().group().is_some() && after.public_urls() != config.public_urls() {
         return Err(refused("groups must keep their public URLs"));
     }

@@ -25,6 +25,7 @@ use std::{
 pub struct Recovery {
     tree: PolicyTree,
     chain: PolicyChain,
+    before: Config,
     after: Config,
     next: NextEpoch,
     end: StableCertificate,
@@ -87,6 +88,7 @@ impl Recovery {
             read_secrets(&old, secrets, configs.first().and_then(|it| it.secret.clone()))?;
         let membership = MembershipConfig {
             public_urls: extended_urls(&old, &members)?,
+            added_urls: super::urls::added(&old).to_vec(),
             secret: secrets.last().map(|it| it.hash().to_string()),
             recovers: Some(starting_point(last, state)),
             settings: settings::of(old.local_file()),
@@ -110,7 +112,23 @@ impl Recovery {
         }
         let end = end_after(last, chain.epoch(), &next)
             .ok_or_else(|| invalid("the backup's certificate is malformed"))?;
-        Ok(Self { tree, chain, after, next, end, secrets })
+        Ok(Self { tree, chain, before: old, after, next, end, secrets })
+    }
+
+    /// The old members' configuration at the backup's last head.
+    #[must_use]
+    pub fn before(&self) -> &Config {
+        &self.before
+    }
+
+    /// Compares the first secret with a backup's note, because no policy of epoch 0 names it.
+    pub fn check_first_secret(&self, hash: &str) -> Result<(), ConfigError> {
+        if self.before.membership().is_none()
+            && self.secrets.first().is_some_and(|secret| secret.hash().to_string() != hash)
+        {
+            return Err(invalid("--secret is not the common.key of the backup's cluster"));
+        }
+        Ok(())
     }
 
     /// The name under which operators compare it.

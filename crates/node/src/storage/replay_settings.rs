@@ -1,0 +1,142 @@
+//! Refuses edited settings under which a replay would give old requests another effect.
+//!
+//! A replay compares only responses. So if all operators made the same edit, stored data would
+//! change, and get valid proofs. `DATA/replay.toml` has the values of the last start or epoch.
+//! Folders of earlier releases lack it, and adopt the current values.
+
+#[cfg(test)]
+mod tests;
+
+use crate::error::RunError;
+use quorate_config::Config;
+use quorate_crypto::CommonSecret;
+use quorate_ledger::{Disk, LogReader};
+use quorate_proof::{ChainRules, PublicUrl};
+use quorate_rollup::{
+    message::{BATCH_BYTES_MAX, Batch, PREFIX},
+    record::{Record, RecordRequest},
+};
+use quorate_types::{Index, Request, Wire as _};
+use serde::{Deserialize, Serialize};
+use std::{fs, path::Path};
+
+const FILE: &str = "replay.toml";
+
+/// The settings that a replay applies to old requests, and that no policy fixes.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ReplaySettings {
+    checkpoint_entries: Option<u64>,
+    /// Whether the program gets agreed time and randomness.
+    has_shares: bool,
+    /// Each public URL, with the first entry in which it counts.
+    urls: Vec<(String, u64)>,
+    /// In a backup: the hash of the program's first common secret.
+    pub secret: Option<String>,
+}
+
+impl ReplaySettings {
+    fn of(config: &Config) -> Self {
+        let describe = |url: &PublicUrl| {
+            let first = config.later_epochs().first_use(url).unwrap_or_default();
+            (format!("{}://{}", url.scheme(), url.authority), first.0)
+        };
+        let urls = if config.rules() == ChainRules::V1 { &[] } else { config.public_urls() };
+        Self {
+            checkpoint_entries: config.file().instance.checkpoint_entries,
+            has_shares: config.members().iter().all(|member| member.share.is_some()),
+            urls: urls.iter().map(describe).collect(),
+            secret: None,
+        }
+    }
+
+    /// Reads the note in a data folder or a backup.
+    #[must_use]
+    pub fn read(folder: &Path) -> Option<Self> {
+        toml::from_str(&fs::read_to_string(folder.join(FILE)).ok()?).ok()
+    }
+
+    fn write(&self, folder: &Path) {
+        super::notes::write(&folder.join(FILE), &toml::to_string(self).unwrap_or_default());
+    }
+
+    /// Copies a replica's note into its backup.
+    pub fn back_up(config: &Config, backup: &Path) {
+        if config.instance().is_some() {
+            let noted = Self::read(&config.data()).unwrap_or_else(|| Self::of(config));
+            let secret = config.program().and_then(|_| CommonSecret::read(&config.keys()).ok());
+            Self { secret: secret.map(|secret| secret.hash().to_string()), ..noted }.write(backup);
+        }
+    }
+
+    /// Records the settings under which a replica executes from now on.
+    pub(crate) fn note(config: &Config) {
+        if config.instance().is_some() {
+            Self::of(config).write(&config.data());
+        }
+    }
+
+    /// Checks that a configuration replays a log as these settings do.
+    pub fn check<D: Disk>(&self, config: &Config, log: &LogReader<D>) -> Result<(), RunError> {
+        let now = Self { secret: self.secret.clone(), ..Self::of(config) };
+        if config.instance().is_none() || now == *self {
+            return Ok(());
+        }
+        let refuse = |message| Err(RunError::new("config-data-differs", message));
+        let (old, new, edit) = (self.url_chooser(), now.url_chooser(), self.edit_of_program(&now));
+        let (first, has_layer2) = (log.pruned_below(), !config.layer2().is_empty());
+        for (index, item) in (first..).map(Index).zip(log.items(Index(first))?) {
+            let exchange = item?.exchange;
+            if let Some(edit) = &edit
+                && (exchange.is_some() || first > 0)
+            {
+                return refuse(edit.clone());
+            }
+            let differs = |request: &Request| old(request, index) != new(request, index);
+            if exchange.is_some_and(|exchange| any_call(&exchange.request, has_layer2, differs)) {
+                let urls: Vec<_> = self.urls.iter().map(|(url, _)| url).collect();
+                return refuse(format!(
+                    "`public_urls`, or a `gateway` from which it follows, would give entry {index} \
+                     another URL. The list was {urls:?}. Undo the edit. Add a URL with `quorate \
+                     propose renew --public-url URL`, or with groups or layer 2 at that list's end"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes an edit that may affect every request.
+    fn edit_of_program(&self, now: &Self) -> Option<String> {
+        if self.has_shares != now.has_shares {
+            return Some("a `share` in `members` was added or removed; undo the edit".to_owned());
+        }
+        let [old, new] = [self, now].map(|settings| {
+            settings.checkpoint_entries.map_or("not set".to_owned(), |entries| entries.to_string())
+        });
+        (old != new).then(|| {
+            format!(
+                "`copy.checkpoint_entries` is {new}, but was {old} when the log was written. Undo \
+                 the edit, and use `quorate deploy --checkpoint-entries N`"
+            )
+        })
+    }
+
+    fn url_chooser(&self) -> impl Fn(&Request, Index) -> Option<PublicUrl> {
+        let parse = |(url, first): &(String, u64)| Some((PublicUrl::parse(url)?, Index(*first)));
+        let (urls, firsts): (Vec<_>, Vec<_>) = self.urls.iter().filter_map(parse).unzip();
+        move |request, index| {
+            let first_use =
+                |url: &PublicUrl| firsts.get(urls.iter().position(|other| other == url)?).copied();
+            quorate_host::client_url(request, index, &urls, first_use)
+        }
+    }
+}
+
+/// Tests a logged request, or the clients' requests in a batch of layer 2.
+fn any_call(request: &Request, has_layer2: bool, test: impl Fn(&Request) -> bool) -> bool {
+    if !has_layer2 || !request.path.starts_with(PREFIX) {
+        return test(request);
+    }
+    let Ok(batch) = Batch::from_wire(&request.body, BATCH_BYTES_MAX) else { return false };
+    let mut records = batch.records.iter().filter_map(|bytes| Record::decode_claimed(bytes));
+    records.any(|(record, _)| matches!(&record.request, RecordRequest::Inline(own) if test(own)))
+}
