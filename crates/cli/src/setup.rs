@@ -55,7 +55,8 @@ pub(crate) struct ProgramArguments {
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
-    /// log entries, or requests with layer 2. The files then replace the earlier requests
+    /// log entries, or requests with layer 2. The files then replace the earlier requests. 0 means
+    /// never
     #[arg(long, value_name = "ENTRIES", requires = "run")]
     checkpoint_entries: Option<u64>,
     /// For a program that listens before it is ready: the text that it prints once it is ready
@@ -109,6 +110,16 @@ impl ProgramArguments {
         warn_of_ignored(given.into_iter().chain(self.agreement.given()), "it needs --run", console);
     }
 
+    /// Warns if nobody has decided whether the program has checkpoints.
+    pub(crate) fn warn_without_checkpoints(&self, console: &Console) {
+        if self.run.is_some() && self.checkpoint_entries.is_none() {
+            let warning = "without checkpoints, one crashing request stops the service until it \
+                           has replayed its whole history. If all its state is in files, use \
+                           --checkpoint-entries 100000; otherwise 0 silences this";
+            console.warning("replay-long", warning);
+        }
+    }
+
     /// Returns whether a cluster uses the files of another folder.
     pub(crate) fn files_differ(&self, table: &InstanceTable) -> bool {
         differs(
@@ -124,7 +135,10 @@ impl ProgramArguments {
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
         let own = [
-            (CHECKPOINTS_OPTION, differs(&self.checkpoint_entries, &table.checkpoint_entries)),
+            (
+                CHECKPOINTS_OPTION,
+                differs(&self.checkpoint_entries, &table.checkpoint_entries.or(Some(0))),
+            ),
             ("--run", differs(&self.run, &table.run)),
             ("--ready-output", differs(&self.ready_output, &table.ready_output)),
             ("--start-wait-ms", differs(&self.start_wait_ms, &table.start_wait_ms)),
@@ -155,7 +169,8 @@ impl ProgramArguments {
     pub(crate) fn spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
         let files = self.files.as_deref().or(in_place).map(canonical_folder).transpose()?;
-        let (copies_files, checkpoint_entries) = (in_place.is_none(), self.checkpoint_entries);
+        let (copies_files, checkpoint_entries) =
+            (in_place.is_none(), self.checkpoint_entries.filter(|entries| *entries > 0));
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
         let asked = self.agreement.asked()?;

@@ -266,6 +266,9 @@ pub struct ProgramRules {
     /// The hash of that version's files alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_files: Option<String>,
+    /// At a replica: the entries between the running version's checkpoints, or 0 for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint_entries: Option<u64>,
     /// What the operator should fix.
     pub warnings: Vec<ProgramWarning>,
 }

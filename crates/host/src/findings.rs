@@ -149,8 +149,10 @@ impl fmt::Display for ReplayFindings {
             writeln!(f, "If other instances still serve, restart no other replica.")?;
         }
         if self.served_folder.is_some() {
-            let deploy = "Deploy the same files and one more, to save the serving instances' files";
-            writeln!(f, "{deploy}; state in memory is lost.")?;
+            let change =
+                if self.has_checkpoints { "one more file" } else { "--checkpoint-entries 0" };
+            writeln!(f, "To save the serving instances' files, deploy the program with {change}.")?;
+            writeln!(f, "That loses state in memory, and lets this replica fetch those files.")?;
         }
         if self.has_checkpoints {
             let fetch = "it fetches its peers' files at their next checkpoint";

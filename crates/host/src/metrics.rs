@@ -6,7 +6,7 @@ use super::{
 };
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
-use quorate_gateway::{DifferenceStatus, codes};
+use quorate_gateway::{DifferenceStatus, ProgramWarning, codes};
 use quorate_replica::answers::is_unanswered;
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Digest, Index, Refusal, Response, Slot};
@@ -14,6 +14,9 @@ use std::{
     sync::Mutex,
     time::{Duration, Instant},
 };
+
+/// A longer replay deserves a warning.
+const REPLAY_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The state of an instance. The crate's documentation describes each state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -90,6 +93,8 @@ struct Published {
     /// The last slot in which a read timed out without harm to the instance.
     late_slot: Option<Slot>,
     progress: Option<ReplayProgress>,
+    /// The time that the calls since the start point took, and that a restore would take again.
+    replay_time: Duration,
 }
 
 impl InstanceMetrics {
@@ -197,6 +202,23 @@ impl InstanceMetrics {
         progress.get_or_insert_with(|| ReplayProgress::new(next, now)).advance(next, end, now);
     }
 
+    pub(super) fn add_replay_time(&self, call: Duration) {
+        locked(&self.published).replay_time += call;
+    }
+
+    pub(super) fn reset_replay_time(&self) {
+        locked(&self.published).replay_time = Duration::ZERO;
+    }
+
+    /// Returns a warning if a restart of the program would take long.
+    pub fn replay_warning(&self) -> Option<ProgramWarning> {
+        let reason = "a restart or a crashing request costs a replay of over a minute; if all state \
+                      is in files, set or lower the interval with `deploy --checkpoint-entries`";
+        let is_long = locked(&self.published).replay_time > REPLAY_TIME_MAX;
+        is_long
+            .then(|| ProgramWarning { code: "replay-long".to_owned(), reason: reason.to_owned() })
+    }
+
     /// Returns about how long the current replay will still take.
     pub fn replay_time_left(&self) -> Option<Duration> {
         locked(&self.published).progress.as_ref()?.time_left()
@@ -233,8 +255,27 @@ impl InstanceMetrics {
 pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Exposition) {
     let help = "1 if this replica has an instance of the service, running or not";
     metrics.gauge("has_instance", help, u8::from(instance.is_some()));
+    let time = instance.map(|instance| locked(&instance.published).replay_time).unwrap_or_default();
+    let help = "The time that the instance took for the requests that a restore would replay";
+    metrics.gauge("replay_seconds", help, time.as_secs_f64());
     let findings = instance.and_then(InstanceMetrics::findings);
     let (entry, parts) = findings.map(|it| (it.first.entry.0, it.first.parts)).unwrap_or_default();
     let help = "The first entry at which the instance's replay differs from the log, or 0";
     metrics.labelled_gauge("replay_differs_entry", help, ("differs", &parts.to_string()), entry);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_replay_has_a_warning_until_the_next_start_point() {
+        let metrics = InstanceMetrics::default();
+        for is_long in [false, true] {
+            metrics.add_replay_time(Duration::from_secs(40));
+            assert_eq!(metrics.replay_warning().is_some(), is_long);
+        }
+        metrics.reset_replay_time();
+        assert_eq!(metrics.replay_warning(), None);
+    }
 }

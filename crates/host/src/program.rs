@@ -165,7 +165,7 @@ pub struct ProgramPlan {
     pub readiness: Readiness,
     /// The number of log entries between checkpoints, at which the program restarts with the files
     /// that it wrote. `None` for a program that keeps any state in memory. With a layer 2, the
-    /// layer decides on checkpoints instead.
+    /// layer decides on checkpoints instead. A version's own interval overrides this one.
     pub checkpoint_entries: Option<u64>,
 }
 
@@ -199,12 +199,6 @@ impl ProgramPlan {
             prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;
         }
         Ok(prepared)
-    }
-
-    /// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
-    pub(crate) fn has_checkpoint(&self, since: Index, next: Index) -> bool {
-        let period = |at: Index| self.checkpoint_entries.map(|every| at.0 / every.max(1));
-        period(next) > period(since)
     }
 
     /// Returns how long the program may take to save and to start again.
@@ -591,6 +585,12 @@ impl RunningProgram {
     fn exit_error(&self) -> ProgramError {
         ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
     }
+}
+
+/// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
+pub(crate) fn has_checkpoint(interval: Option<u64>, since: Index, next: Index) -> bool {
+    let period = |at: Index| at.0.checked_div(interval?);
+    period(next) > period(since)
 }
 
 /// Quotes a text for the shell. A plain one stays unquoted, because it may be inside quotes.

@@ -29,8 +29,9 @@ fn problem(error: FilesError) -> InstanceProblem {
 
 impl ReplayProgram {
     /// Stores the program's files, without starting it.
-    pub fn new(plan: ProgramPlan) -> Result<Self, InstanceProblem> {
+    pub fn new(mut plan: ProgramPlan) -> Result<Self, InstanceProblem> {
         let versions = ProgramVersions::beside(&plan.home);
+        plan.checkpoint_entries = plan.rules().checkpoint_entries.or(plan.checkpoint_entries);
         Ok(Self {
             start: versions.start_point(&plan).map_err(problem)?,
             plan,
@@ -54,7 +55,7 @@ impl ReplayProgram {
 
     /// Whether a replica without layer 2 takes a checkpoint if a slot ends before this entry.
     pub fn has_checkpoint(&self, next: Index) -> bool {
-        self.plan.has_checkpoint(self.start.next, next)
+        crate::program::has_checkpoint(self.plan.checkpoint_entries, self.start.next, next)
     }
 
     /// Stops the program and keeps its files, as a replica does before the entry `next`.

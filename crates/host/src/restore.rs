@@ -535,6 +535,7 @@ impl<D: Disk> Restorer<D> {
     /// Loads the instance's snapshot, or else resets it.
     async fn restore_base(&mut self) -> Result<(), StateLoss> {
         self.instance.disconnect();
+        self.metrics.reset_replay_time();
         self.review.begin_attempt(&self.history).await;
         // Remember the sockets: a process that replaces this one lacks the state loaded below.
         let listeners = if self.program.is_none() { self.instance.listeners() } else { None };
@@ -584,6 +585,7 @@ impl<D: Disk> Restorer<D> {
         }
         if let (Some(snapshots), Some(snapshot)) = (&mut self.snapshots, fetched) {
             snapshots.keep(&snapshot);
+            self.metrics.reset_replay_time();
         }
     }
 
@@ -658,6 +660,7 @@ impl<D: Disk> Restorer<D> {
             return Err(StateLoss::Replaced);
         }
         self.metrics.calls.inc();
+        let began = Instant::now();
         let result = match &mut self.layer2 {
             None => self.instance.call_scaled(call, factor).await,
             Some(layer2) => {
@@ -679,6 +682,7 @@ impl<D: Disk> Restorer<D> {
         match result {
             Ok(answer) => {
                 self.tracker.mark_executed();
+                self.metrics.add_replay_time(began.elapsed());
                 if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
                     program.mark_called();
                 }

@@ -77,8 +77,9 @@ pub(super) struct ReplayReview {
     /// The path of the last difference that operators named.
     named_path: Option<String>,
     quorum: usize,
-    /// The store of the program's states, if the program has checkpoints.
+    /// The store of the program's states, if the replica runs one.
     checkpoints: Option<ProgramVersions>,
+    configured_interval: Option<u64>,
     details_path: PathBuf,
     metrics: Arc<InstanceMetrics>,
 }
@@ -90,7 +91,6 @@ impl ReplayReview {
         started: Index,
         metrics: Arc<InstanceMetrics>,
     ) -> Self {
-        let with_checkpoints = program.filter(|it| it.checkpoint_entries.is_some());
         let details_path = plan.data_dir.join(DETAILS_FILE);
         // The file may be left from before the restart.
         let _ = fs::remove_file(&details_path);
@@ -107,7 +107,8 @@ impl ReplayReview {
             named_path: None,
             next_tick: Instant::now(),
             quorum: plan.quorum,
-            checkpoints: with_checkpoints.map(|it| ProgramVersions::beside(&it.home)),
+            checkpoints: program.map(|plan| ProgramVersions::beside(&plan.home)),
+            configured_interval: program.and_then(|plan| plan.checkpoint_entries),
             details_path,
             metrics,
         }
@@ -264,7 +265,11 @@ impl ReplayReview {
         findings.accepted_by = self.acceptances.accepted_by(entry, request, parts);
         (findings.attempts, findings.is_stopped) = (self.retries.failed(), self.retries.is_over());
         (findings.checked_before, findings.others_answer) = (self.searched.end, self.others_answer);
-        findings.has_checkpoints = self.checkpoints.is_some();
+        let interval = self
+            .checkpoints
+            .as_ref()
+            .and_then(|store| store.stated_interval(self.configured_interval));
+        findings.has_checkpoints = interval > Some(0);
         self.metrics.publish_findings(Some(findings.clone()));
     }
 

@@ -5,7 +5,7 @@
 //! starts with them. So all replicas execute each request with the same version, and a restored
 //! instance starts with the newest version.
 //!
-//! A program that keeps its state only in files also has checkpoints. After a configured number of
+//! A program that keeps its state only in files also has checkpoints. After its version's number of
 //! entries, at the end of that slot, it switches to its own version.
 //!
 //! With a layer 2, sequencers have promised answers beyond the end of the log. So the layer decides
@@ -17,7 +17,7 @@ use super::{
     history::CallHistory,
     layer2::Unbatcher,
     program::{
-        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
+        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, has_checkpoint,
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
@@ -38,6 +38,8 @@ pub(super) struct VersionSchedule {
     versions: ProgramVersions,
     /// The point from which the instance was started.
     start: Option<StartPoint>,
+    /// The entries between that version's checkpoints. While it is missing, none is taken.
+    interval: Option<u64>,
     /// Every entry before this one has been scanned.
     scanned: Index,
     /// The version that the slot being scanned has approved.
@@ -64,6 +66,7 @@ impl VersionSchedule {
             plan,
             versions,
             start: None,
+            interval: None,
             scanned: FIRST_INDEX,
             decided: None,
             due: None,
@@ -100,7 +103,7 @@ impl VersionSchedule {
     /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
         let since = self.start.as_ref().map_or(FIRST_INDEX, |start| start.next);
-        self.plan.has_checkpoint(since, at)
+        has_checkpoint(self.interval, since, at)
     }
 
     /// Skips an entry that the instance executes before it is logged. Such an entry approves no
@@ -186,6 +189,7 @@ impl VersionSchedule {
             warn!(%before, %now, code, advice, "an edited program now replays the old requests");
         }
         self.scanned = start.next;
+        self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
             let reason = format!("it ends before the kept state at entry {}", start.next);
@@ -204,7 +208,11 @@ impl VersionSchedule {
             self.switch(false, None).await?;
             self.scan_ahead(history)?;
         }
-        Ok(())
+        // If the version has arrived meanwhile, the scan may have passed one of its checkpoints.
+        match (self.interval, self.version()) {
+            (None, Some(version)) => Err(StateLoss::MissingVersion(version)),
+            _ => Ok(()),
+        }
     }
 
     /// Stops the program for the switch that is due. After an error, it must replay up to there.
@@ -228,6 +236,7 @@ impl VersionSchedule {
         run_blocking(move || versions.switch(&home, &start, has_executed, &state)).await?;
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let start = self.start.insert(run_blocking(move || versions.start_point(&plan)).await?);
+        self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
         if start.next == self.scanned { Ok(()) } else { Err(StateLoss::Superseded) }
     }
 }

@@ -428,11 +428,16 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The vote log is gone. The replica neither votes nor leads until it has rejoined. It \
          fetches the state from the others by itself, so keep a quorum of them running. See \
          docs/operate/recover.md.";
+    "replay-long":
+        "After a restart or a crash, a program executes all requests since its last checkpoint or \
+         deployment again. If one request crashes all instances, the service is down for that \
+         long. If the program keeps all its state in files, use `--checkpoint-entries N` with \
+         `quorate init` or `quorate deploy`. `quorate doctor determinism` tests that.";
     "log-needed":
         "`[log]` limits how long requests and responses are kept, but nothing is pruned: a fresh \
          instance of an external service replays the log from its beginning. `quorate archive` \
          still writes them to files. A program that keeps all its state in files can use \
-         checkpoints instead (`checkpoint_entries` in `[copy]`). If it does and this message still \
+         checkpoints instead (`deploy --checkpoint-entries`). If it does and this message still \
          appears, its files differ between replicas, for example by times, ids or ports that were \
          not agreed.";
     "state-missing":

@@ -52,6 +52,11 @@ pub(crate) struct Deploy {
     /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
+    /// For a program that keeps all its state in files: restart it from those files after this many
+    /// log entries, or never with 0. All members must first run a release after 0.5.0. Not with
+    /// layer 2 [default: the running version's]
+    #[arg(long, value_name = "ENTRIES")]
+    checkpoint_entries: Option<u64>,
     #[command(flatten)]
     agreement: crate::setup::AgreementArguments,
     /// Remove the body rules. Otherwise a version without rules keeps those of the last one
@@ -172,6 +177,11 @@ impl Deploy {
         let mut asked = self.agreement.asked()?;
         if self.replace_nothing {
             asked = Preamble { folder: true, replace: Some(Vec::new()), ..asked };
+        }
+        if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
+            let alone = Preamble { checkpoint_entries, ..Preamble::default() };
+            alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
+            asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
         Ok(NewVersion {
             run: asked.join(&self.run),

@@ -128,7 +128,7 @@ impl Determinism {
         if let Some(path) = &self.record {
             block_on(record::record(path, settings.clone(), adds_runtimes, console))??;
         }
-        let (given, file) = (settings.options(), self.replay.as_ref().or(self.record.as_ref()));
+        let file = self.replay.as_ref().or(self.record.as_ref());
         let replay =
             file.map_or(Ok(replay::probes()), |it| replay::read(it, &settings.rules.coverage))?;
         if let Some(recording) = &replay.recording {
@@ -150,12 +150,7 @@ impl Determinism {
             console.json(&as_json(&first, last));
         } else {
             console.line(first.report.text().trim_end());
-            if replay.recording.is_some()
-                || !first.report.is_clean()
-                || last.settings.options() != given
-            {
-                print_settings(last, best.is_some(), console);
-            }
+            print_settings(last, best.is_some(), console);
             print_notes(last, file.is_some(), console);
         }
         match (&last.checkpoints, first.report.failure_reason()) {
@@ -254,8 +249,10 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
         Some(Err(it)) => {
             console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
         }
-        Some(Ok(())) if has_requests && last.untested.is_none() => console
-            .note("these answers survive a restart, so --checkpoint-entries may suit the program"),
+        Some(Ok(())) if has_requests && last.untested.is_none() => console.note(
+            "these answers survive checkpoints, but the test covers only these requests; omit \
+             --checkpoint-entries if others keep state in memory",
+        ),
         _ => {}
     }
 }

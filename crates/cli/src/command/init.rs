@@ -102,6 +102,7 @@ impl Init {
             quorate_config::join(&plan, &self.member).map(|it| print_joined(program, console, &it))
         };
         printed.map_err(|error| failure(&error))?;
+        self.program.warn_without_checkpoints(console);
         // The replicas may run on other machines, so this is no error.
         let mechanisms = plan.program.and_then(|it| it.rules().mechanisms).unwrap_or_default();
         for error in mechanisms.iter().filter_map(|it| it.check().err()) {

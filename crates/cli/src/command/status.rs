@@ -146,20 +146,8 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     if let Some(ahead) = status.agreed_time_ahead_ms.filter(|ahead| *ahead > AHEAD_MS_MIN) {
         line("agreed time", ahead_text(status.replica, ahead));
     }
-    if let Some(InstanceStatus { url, state, next, seconds_left, reason, rules, .. }) =
-        &status.instance
-    {
-        let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
-        let left = seconds_left.map_or(String::new(), |it| format!(", about {it} s left"));
-        line("instance", format!("{url}, {state}{next}{left}"));
-        if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
-            line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
-        }
-        let untraced = rules.iter().filter(|it| it.lacks_trace()).map(|_| CALLS_UNDETECTED);
-        for note in reason.iter().flat_map(|reason| reason.lines()).chain(untraced) {
-            line("", note.to_owned());
-        }
-        rules.iter().flat_map(|it| &it.warnings).for_each(|it| line("warning", it.to_string()));
+    if let Some(instance) = &status.instance {
+        write_instance(instance, &mut line);
     }
     sandbox::lines(status).into_iter().for_each(|(name, value)| line(name, value));
     let layer2 = status.layer2.iter().flat_map(layer2_lines);
@@ -176,6 +164,28 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     status.outbox.iter().flat_map(outbox::lines).for_each(|it| line("outbox", it));
     line("version", status.version.clone());
     out
+}
+
+fn write_instance(instance: &InstanceStatus, mut line: impl FnMut(&str, String)) {
+    let InstanceStatus { url, state, next, seconds_left, reason, rules, .. } = instance;
+    let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
+    let left = seconds_left.map_or(String::new(), |it| format!(", about {it} s left"));
+    line("instance", format!("{url}, {state}{next}{left}"));
+    if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
+        line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
+    }
+    let untraced = rules.iter().filter(|it| it.lacks_trace()).map(|_| CALLS_UNDETECTED);
+    for note in reason.iter().flat_map(|reason| reason.lines()).chain(untraced) {
+        line("", note.to_owned());
+    }
+    rules.iter().flat_map(|it| &it.warnings).for_each(|it| line("warning", it.to_string()));
+    match rules.as_ref().and_then(|rules| rules.checkpoint_entries) {
+        Some(0) => {
+            line("checkpoints", "NONE, so each restart takes longer as the log grows".to_owned())
+        }
+        Some(entries) => line("checkpoints", format!("every {entries} entries")),
+        None => {}
+    }
 }
 
 /// Returns the lines about replicas and instances that differ from the others, or did not answer.

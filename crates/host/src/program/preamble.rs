@@ -44,6 +44,10 @@ pub struct Preamble {
     /// deployment without them keeps the earlier ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub own_ports: Option<BTreeSet<u16>>,
+    /// The entries between checkpoints, or 0 for none. A deployment without it keeps the earlier
+    /// value, and the configured one holds until a deployment has set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_entries: Option<u64>,
 }
 
 fn is_zero(edition: &u8) -> bool {
@@ -64,6 +68,7 @@ impl Preamble {
         mechanisms: None,
         replace: None,
         own_ports: None,
+        checkpoint_entries: None,
     };
 
     /// The most [`Self::own_ports`].
@@ -112,6 +117,12 @@ impl Preamble {
         let runtime = Mechanism::RUNTIMES.into_iter().find(|it| self.has(*it));
         if let Some(name) = runtime.filter(|_| !self.has(Mechanism::Trace)).map(Mechanism::name) {
             return Err(format!("`{name}` needs the tracer: use --agree trace,namespaces,{name}"));
+        }
+        if self
+            .checkpoint_entries
+            .is_some_and(|entries| entries != 0 && !(10..=1 << 40).contains(&entries))
+        {
+            return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
         }
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {

@@ -369,9 +369,14 @@ impl Node {
         let version = instance.version().map(|version| version.to_string());
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();
-        let versions = self.config.program().map(|plan| ProgramVersions::beside(&plan.home));
-        let mut rules =
-            versions.map(|it| it.status(instance.version(), self.config.file().development));
+        let mut rules = self.config.program().map(|plan| {
+            let (store, version) = (ProgramVersions::beside(&plan.home), instance.version());
+            let mut rules = store.status(version, self.config.file().development);
+            rules.checkpoint_entries =
+                version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
+            rules.warnings.extend(instance.replay_warning());
+            rules
+        });
         if let Some((rules, reason)) = rules.as_mut().zip(instance.read_routes_problem()) {
             rules
                 .warnings

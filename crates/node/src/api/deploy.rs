@@ -49,9 +49,13 @@ pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) 
 }
 
 /// Checks that a version could be started.
-pub(crate) fn check_form(new: &NewVersion) -> Result<(), Refusal> {
+pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refusal> {
     let (rules, line) = Preamble::split(&new.run)
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
+    if has_layer2 && rules.checkpoint_entries.is_some() {
+        let detail = "with layer 2, the policy fixes the interval; omit --checkpoint-entries";
+        return Err(Refusal::new(400, "deploy-malformed", detail));
+    }
     quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
     for mechanism in rules.mechanisms.unwrap_or_default() {
@@ -219,7 +223,7 @@ impl Node {
             let detail = "deploying a program needs the replica's keys";
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }
-        check_form(new)?;
+        check_form(new, !self.config.layer2().is_empty())?;
         Ok(plan)
     }
 
@@ -248,5 +252,19 @@ mod tests {
             let signature = Some(malformed.to_owned());
             assert!(!is_signed(&NewVersion { signature, ..new.clone() }));
         }
+    }
+
+    #[test]
+    fn layer_2_refuses_a_version_with_its_own_interval() {
+        let run = Preamble { checkpoint_entries: Some(0), ..Preamble::NEWEST }.join("shop");
+        let new = NewVersion {
+            run,
+            files: None,
+            ready_output: None,
+            start_wait_ms: None,
+            accept: false,
+            signature: None,
+        };
+        assert!(check_form(&new, false).is_ok() && check_form(&new, true).is_err());
     }
 }

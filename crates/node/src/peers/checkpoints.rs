@@ -3,7 +3,7 @@
 
 use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
-use quorate_host::{InstanceMetrics, ResetMethod, program::versions::ProgramVersions};
+use quorate_host::{InstanceMetrics, program::versions::ProgramVersions};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
     CheckpointSync, FetchEffect, PART_BYTES, PERIOD_MS, PackedState, StateMessage, SyncEffect,
@@ -31,28 +31,34 @@ pub(crate) struct Checkpoints {
     versions: ProgramVersions,
     me: ReplicaId,
     committee: Committee,
-    /// The number of entries between two checkpoints, or 0 with layer 2, which counts requests.
-    spacing: u64,
+    configured_interval: Option<u64>,
+    has_layer2: bool,
     vouched: Mutex<Vouched>,
     messages: Sender<(ReplicaId, StateMessage)>,
     waiting: Mutex<Option<Receiver<(ReplicaId, StateMessage)>>>,
 }
 
 impl Checkpoints {
-    /// Returns `None` unless the replica runs a program with checkpoints.
+    /// Returns `None` unless the replica runs a program. One that has lost its disk may need a state
+    /// before it knows that the program has checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
-        let Some(ResetMethod::Program(plan)) = &config.instance()?.reset else { return None };
+        let (plan, has_layer2) = (config.program()?, !config.layer2().is_empty());
         let versions = ProgramVersions::beside(&plan.home);
-        let spacing =
-            plan.checkpoint_entries.map(|it| if config.layer2().is_empty() { it } else { 0 })?;
-        Some(Self::new(versions, config.me(), config.committee(), spacing))
+        Some(Self::new(
+            versions,
+            config.me(),
+            config.committee(),
+            plan.checkpoint_entries,
+            has_layer2,
+        ))
     }
 
     fn new(
         versions: ProgramVersions,
         me: ReplicaId,
         committee: Committee,
-        spacing: u64,
+        configured_interval: Option<u64>,
+        has_layer2: bool,
     ) -> Arc<Self> {
         let (messages, waiting) = channel(WAITING_MAX);
         let waiting = Mutex::new(Some(waiting));
@@ -60,11 +66,17 @@ impl Checkpoints {
             me,
             versions,
             committee,
-            spacing,
+            configured_interval,
+            has_layer2,
             vouched: Mutex::default(),
             messages,
             waiting,
         })
+    }
+
+    /// As [`ProgramVersions::stated_interval`].
+    pub(crate) fn interval(&self) -> Option<u64> {
+        self.versions.stated_interval(self.configured_interval)
     }
 
     /// Returns the entry before which no request is needed any more.
@@ -75,10 +87,12 @@ impl Checkpoints {
     /// Returns the entry from which requests are needed, if a log of this size should have a later
     /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
     pub(crate) fn overdue_since(&self, pruned: u64, size: u64) -> Option<u64> {
-        let since = locked(&self.vouched).overdue_since(self.spacing, pruned, size)?;
+        // Layer 2 counts requests instead of entries.
+        let spacing = if self.has_layer2 { 0 } else { self.interval()? };
+        let since = locked(&self.vouched).overdue_since(spacing, pruned, size)?;
         // The newest state may not have been compared yet.
         let later = || self.versions.states().iter().filter(|it| it.next.0 > since).count();
-        (self.spacing > 0 || later() > 1).then_some(since)
+        (spacing > 0 || later() > 1).then_some(since)
     }
 
     /// Handles a frame about checkpoints. Returns `false` for any other frame.
@@ -146,6 +160,14 @@ impl SyncDriver {
 
     /// Packs the newest state, and begins a period. `needed` is as in [`SyncInput::Tick`].
     async fn tick(&mut self, up: Vec<ReplicaId>, needed: u64) -> Outgoing {
+        if self.checkpoints.interval().is_none() {
+            // Peers may not understand announcements, but one that has sent any can be asked.
+            let own = self.checkpoints.versions.states();
+            let mut outgoing =
+                self.handle(SyncInput::Tick { own, up, needed: Index(needed) }).await;
+            outgoing.retain(|(_, message)| matches!(message, StateMessage::Ask { .. }));
+            return outgoing;
+        }
         let own = self.in_background(|versions| versions.pack_newest().map(|()| versions.states()));
         let own = own.await.unwrap_or_default();
         // Signatures come first, so that a state is signed before it replaces an older one.

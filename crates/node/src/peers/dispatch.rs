@@ -29,7 +29,7 @@ pub(crate) struct Dispatcher<M> {
     /// `None` in clusters that were created without shares.
     pub(crate) shares: Option<Arc<SecretShares>>,
     pub(crate) secret: Option<Arc<SecretCopies>>,
-    /// `None` if the service has no checkpoints.
+    /// `None` if the replica runs no program.
     pub(crate) checkpoints: Option<Arc<Checkpoints>>,
 }
 

@@ -167,7 +167,7 @@ impl SequencerOperations for Front {
             let detail = "deploying a program needs the sequencer's keys";
             return Err(Refusal::new(403, "deploy-not-signed", detail));
         }
-        deploy::check_form(&new)?;
+        deploy::check_form(&new, true)?;
         // This is the version that runs, or the one that the log names and the sequencer lacks.
         let required = self.status().await?.sequencer.instance.and_then(|it| it.version);
         let (version, is_new) =

@@ -131,8 +131,7 @@ impl Pruner {
         if table.has_limit() && config.instance().is_some() && epoch.borrow().checkpoints.is_none()
         {
             (age_max, bytes_max) = (None, None);
-            let reason = "a fresh instance of the service replays the log from its beginning; \
-                          a program can avoid that with `checkpoint_entries`";
+            let reason = "a fresh instance of the service replays the log from its beginning";
             status.set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
         }
         Self {
@@ -225,6 +224,13 @@ impl Pruner {
         else {
             return;
         };
+        if checkpoints.interval().unwrap_or(0) == 0 {
+            let reason = "the program has no checkpoints, so a restart replays its requests; add \
+                          them with `quorate deploy --checkpoint-entries N`";
+            return self
+                .status
+                .set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
+        }
         let since = checkpoints.overdue_since(self.reader.pruned_below(), self.reader.size());
         self.status.set(since.map(|since| Obstacle {
             code: "log-needed",

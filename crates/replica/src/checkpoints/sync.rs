@@ -6,8 +6,8 @@
 //! holders if its instance cannot reach that state from the log: it lacks the requests after a lost
 //! disk or a long absence, or its replay differs.
 //!
-//! These messages have their own kind of frame, which the replicas' protocol never sees. Replicas
-//! without the checkpoint setting do not link with replicas that have it.
+//! These messages have their own kind of frame, which the replicas' protocol never sees. Up to
+//! 0.5.0, a replica without checkpoints closes its link at such a frame.
 
 use super::{ANNOUNCED_MAX, FetchEffect, FetchInput, Fetcher, PackedState};
 use borsh::{BorshDeserialize, BorshSerialize};

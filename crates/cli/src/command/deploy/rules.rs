@@ -29,6 +29,10 @@ pub(super) async fn check_replicas(
     {
         notes.extend(check_sequencer(&url.endpoint, authorities, asked).await?);
     }
+    if asked.checkpoint_entries.is_some() {
+        let note = "note: all members must run a release after 0.5.0 before a quorum accepts this";
+        notes.insert(note.to_owned());
+    }
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
     }

@@ -21,6 +21,9 @@ const ATTEMPTS_MAX: usize = 9;
 /// How often a guess that removed all findings has to do so again.
 const CONFIRMATIONS: usize = 2;
 
+/// The interval that the command gets if the program survives checkpoints.
+const CHECKPOINT_ENTRIES: u64 = 100_000;
+
 /// A setting that no finding calls for. It stays only if it helps.
 #[derive(Clone, Copy)]
 enum Guess {
@@ -138,10 +141,16 @@ impl Search<'_> {
                     Some(checked).filter(|it| it.is_err() || checkpoint::is_meaningful(&calls));
             }
         }
-        if let (Some(Err(_)), Service::Managed(spec)) = (&checkpoints, &mut settings.service) {
-            spec.checkpoint_entries = None;
-        }
         let untested = untested(&calls, &expected);
+        if let Service::Managed(spec) = &mut settings.service {
+            match checkpoints {
+                Some(Err(_)) => spec.checkpoint_entries = None,
+                Some(Ok(())) if untested.is_none() => {
+                    _ = spec.checkpoint_entries.get_or_insert(CHECKPOINT_ENTRIES)
+                }
+                _ => {}
+            }
+        }
         Ok(Attempt { settings, report, checkpoints, seen, untested, has_changed })
     }
 }

@@ -19,12 +19,18 @@ fn new_files(name: &str) -> String {
     Vec::from_iter((4..8).map(|folder| format!("cluster/r{folder}/{name}"))).join(" ")
 }
 
+fn set_interval(members: &Consortium<'_>, entries: u64) {
+    for folder in members.running.keys() {
+        let deploy = format!("deploy --config {} --checkpoint-entries {entries}", config(*folder));
+        members.run_with(&deploy, VERSION).exits(0);
+    }
+}
+
 #[test]
-fn new_members_continue_from_the_backup_of_a_pruned_log() {
+fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     let (user, port) = (User::new(), free_ports());
     write_program(&user);
-    let init =
-        format!("init --dir cluster --port {port} --checkpoint-entries 15 {}", machine::agree());
+    let init = format!("init --dir cluster --port {port} {}", machine::agree());
     user.run(&[&Vec::from_iter(init.split(' ')), &PROGRAM[..]].concat()).exits(0);
     for name in (0..4).map(config) {
         user.write(&name, fs::read_to_string(user.path(&name)).unwrap() + PRUNING);
@@ -40,6 +46,7 @@ fn new_members_continue_from_the_backup_of_a_pruned_log() {
         user.line(&line).exits(0).stdout.parse::<u64>().unwrap()
     };
     let mut answered = count(&members, 0);
+    set_interval(&members, 15);
     wait_for("a pruned log", || {
         answered = count(&members, 0);
         members.status(0)["log"]["kept_from"].as_u64() > Some(1)
@@ -77,4 +84,19 @@ fn new_members_continue_from_the_backup_of_a_pruned_log() {
     assert_eq!(count(&members, 4), answered + 1);
     // The new members sign the state again.
     assert!(members.operate(5, "snapshot later").exits(0).stdout.contains("signed by"));
+
+    // Without an interval, peers must still supply the state that the pruned log needs.
+    set_interval(&members, 0);
+    members.kill(7);
+    fs::rename(user.path("cluster/r7/data"), user.path("lost-7")).unwrap();
+    members.launch(7);
+    wait_for("a fetched state", || members.status(7)["copy"]["code"] == "deploy-missing");
+    wait_for("the version", || {
+        members
+            .run_with(&format!("deploy --config {} --checkpoint-entries 0", config(7)), VERSION)
+            .exit
+            == 0
+    });
+    members.wait_for_epoch(1);
+    assert_eq!(count(&members, 7), answered + 2);
 }

@@ -26,6 +26,18 @@ impl ProgramVersions {
         fs::read_to_string(self.folder(version).join("line")).ok().map(|it| Preamble::of(&it))
     }
 
+    /// Returns a version's entries between checkpoints: 0 for none, or `None` if it is missing.
+    pub fn interval_of(&self, version: &Digest, configured: Option<u64>) -> Option<u64> {
+        Some(self.rules_of(version)?.checkpoint_entries.or(configured).unwrap_or(0))
+    }
+
+    /// Returns the running version's interval, if it or the configuration has one, even 0. Only
+    /// then do all peers understand messages about states.
+    pub fn stated_interval(&self, configured: Option<u64>) -> Option<u64> {
+        let rules = self.newest().and_then(|(manifest, _)| self.rules_of(&manifest.version));
+        rules.and_then(|rules| rules.checkpoint_entries).or(configured)
+    }
+
     /// Like [`Self::add`], but the version inherits the rules of the first one and of those that
     /// the log has `decided`, oldest first. If it is one of the latter and is missing, it gets its
     /// own rules.
@@ -55,7 +67,8 @@ impl ProgramVersions {
             let last = earlier.last().cloned().unwrap_or_default();
             let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
             let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
-            let rules = base
+            let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
+            let rules = Preamble { checkpoint_entries, ..base }
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
@@ -100,6 +113,7 @@ impl ProgramVersions {
             first_version: first.map(|first| first.version.to_string()),
             first_files: first.map(|first| first.files.to_string()),
             agree: rules.names(),
+            checkpoint_entries: None,
             edition_max: Preamble::NEWEST.edition,
             replace,
             warnings,
@@ -128,6 +142,8 @@ fn find_missing<'a>(
 ) -> io::Result<Option<String>> {
     let own_ports: BTreeSet<_> =
         known.clone().map(|it| it.own_ports.clone()).chain([None]).collect();
+    let intervals: BTreeSet<_> =
+        known.clone().map(|rules| rules.checkpoint_entries).chain([None]).collect();
     let mut body_rules: Vec<_> =
         known.filter_map(|it| it.replace.clone()).chain([Vec::new()]).collect();
     body_rules.dedup();
@@ -141,6 +157,12 @@ fn find_missing<'a>(
                 let rules = base.clone().with(mechanisms.clone(), replace.clone());
                 let all =
                     own_ports.iter().map(|it| Preamble { own_ports: it.clone(), ..rules.clone() });
+                let all = all.flat_map(|rules| {
+                    intervals.iter().map(move |entries| Preamble {
+                        checkpoint_entries: *entries,
+                        ..rules.clone()
+                    })
+                });
                 for command in all.filter(|it| it.check().is_ok()).map(|it| it.join(line)) {
                     if missing.contains(&&hash_version(&command, &files)?) {
                         return Ok(Some(command));

@@ -202,3 +202,26 @@ fn a_missing_version_that_the_configuration_supplies_replaces_the_old_files() {
     assert_eq!(fixture.start().0.version, missing);
     assert_eq!(fixture.work(), owned(&[("app", "two"), ("data", "1")]));
 }
+
+#[test]
+fn a_deployment_sets_the_interval_and_later_ones_inherit_it() {
+    let Fixture { versions, folder: _folder, .. } = Fixture::new(&[]);
+    let deploy = |line: &str, checkpoint_entries, decided: &[Digest]| {
+        let command = Preamble { checkpoint_entries, ..Preamble::NEWEST }.join(line);
+        versions.add_deployed(&command, None, decided).map(|(version, _)| version)
+    };
+    let mut decided = Vec::new();
+    for (line, given, interval) in
+        [("a", None, 50), ("b", Some(20), 20), ("c", None, 20), ("d", Some(0), 0), ("e", None, 0)]
+    {
+        let version = deploy(line, given, &decided).unwrap();
+        assert_eq!(versions.interval_of(&version, Some(50)), Some(interval));
+        decided.push(version);
+    }
+    for (line, version) in [("a", decided[0]), ("c", decided[2])] {
+        remove(&versions.folder(&version)).unwrap();
+        assert_eq!(versions.interval_of(&version, Some(50)), None);
+        assert_eq!(deploy(line, None, &decided), Ok(version), "a missing one gets its own value");
+    }
+    assert!(deploy("f", Some(9), &decided).is_err());
+}

@@ -34,7 +34,7 @@ impl Cluster {
             std::fs::create_dir_all(folder.path().join("versions")).unwrap();
             let me = ReplicaId(i.try_into().unwrap());
             let signatures = SignatureCollector::new(me, policy.clone(), keys[i].clone());
-            SyncDriver::new(Checkpoints::new(versions, me, committee, 10), signatures)
+            SyncDriver::new(Checkpoints::new(versions, me, committee, Some(10), false), signatures)
         });
         Self { replicas: replicas.collect(), folders, policy }
     }
@@ -168,4 +168,17 @@ fn a_peer_that_never_signs_gets_signatures_ever_more_rarely() {
     assert_eq!(count(&mut own), 5, "the link is new");
     own.on_signed(up[0], &[]);
     assert_eq!(count(&mut own), 20);
+}
+
+#[tokio::test]
+async fn a_replica_that_knows_no_interval_announces_nothing_but_can_fetch() {
+    let mut cluster = Cluster::new(&["tea", "tea", "tea"], 4);
+    Arc::get_mut(&mut cluster.replicas[3].checkpoints).unwrap().configured_interval = None;
+    let only_asks = |from: u16, message: &mut StateMessage| {
+        assert!(from != 3 || matches!(message, StateMessage::Ask { .. }))
+    };
+    for _ in 0..3 {
+        cluster.run_round(&[9; 4], only_asks).await;
+    }
+    assert_eq!(cluster.replicas[3].checkpoints.versions.states().len(), 1);
 }
