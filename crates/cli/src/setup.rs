@@ -213,6 +213,16 @@ pub(crate) struct AnswerArguments {
 }
 
 impl AnswerArguments {
+    pub(crate) fn warn_of_conflicts(&self, console: &Console) {
+        for name in self.response_field.iter().filter(|name| self.volatile_field.contains(name)) {
+            warn_of_ignored(
+                [("--response-field", true)],
+                &format!("--volatile-field drops {name}"),
+                console,
+            );
+        }
+    }
+
     /// Returns each option, and whether it is given.
     pub(crate) fn given(&self) -> [(&'static str, bool); 4] {
         [

@@ -128,6 +128,10 @@ impl Dev {
         }
         setup::warn_of_ignored(self.session.given(), "it needs --session", console);
         self.program.warn_without_run(console);
+        self.answers.warn_of_conflicts(console);
+        if self.service.is_some() {
+            self.program.cluster_spec(None)?;
+        }
         let folder = StateFolder::open(self.dir.as_deref())?;
         let result = self.run_in(&folder, program, console);
         if folder.temporary {
@@ -331,7 +335,6 @@ impl Dev {
             ("--sites or --wan-delay", self.sites.differ(all)),
             ("--groups, --by or --shared", self.groups.differ(config)),
             ("--service", service.is_some_and(|it| it != file.service)),
-            ("--files", program.files_differ(&file.instance)),
             ("--name", self.name.as_ref().is_some_and(|name| *name != file.name)),
             (
                 "option for headers or canonical JSON",
@@ -339,7 +342,12 @@ impl Dev {
             ),
             ("--port", self.port.is_some_and(|port| port != file.listen.gateway.port())),
         ];
-        let of_program = program.compare(&file.instance)?;
+        let mut of_program = Vec::new();
+        // Beside --service, these options have only got a warning.
+        if self.service.is_none() {
+            of_program = program.compare(&file.instance)?;
+            of_program.push(("--files", program.files_differ(&file.instance)));
+        }
         let Some((option, _)) = differs.iter().chain(&of_program).find(|(_, differs)| *differs)
         else {
             return Ok(());

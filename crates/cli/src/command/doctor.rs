@@ -34,7 +34,7 @@ use crate::{
     files::{load_config, load_sequencer},
     notices::note_if_untraced,
     runtime::{block_on, stop_signal},
-    setup::{ProgramArguments, drop_missing_mechanisms},
+    setup::{ProgramArguments, drop_missing_mechanisms, warn_of_ignored},
 };
 use instances::Service;
 use quorate_host::{
@@ -95,10 +95,10 @@ pub(crate) struct Determinism {
     #[arg(long, value_name = "FILE", requires = "run", conflicts_with = "replay")]
     record: Option<PathBuf>,
     /// With --run, also check that a pause this long, or a start this much slower, changes no
-    /// response. That sends the last requests a second time. 0 skips it
-    #[arg(long, value_name = "SECONDS", default_value_t = 35)]
+    /// response. That sends the last requests a second time. 0 skips it [default: 35]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(..=3_600))]
-    pause: u64,
+    pause: Option<u64>,
 }
 
 impl Doctor {
@@ -117,8 +117,8 @@ fn configured_rules(path: &Path) -> Result<Option<CallRules>, Failure> {
 
 impl Determinism {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
-        self.program.warn_without_run(console);
         let mut settings = self.settings()?;
+        self.warn_of_other_options(&settings.service, console);
         let has_checkpoints = settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
         let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
         if let Service::Managed(spec) = &mut settings.service {
@@ -135,7 +135,11 @@ impl Determinism {
             settings.rules = record::at_host(&settings.rules, recording.host.clone());
             settings.add_mechanisms(&recording.runtimes);
         }
-        let search = Search { replay: &replay, pause: Duration::from_secs(self.pause), console };
+        let search = Search {
+            replay: &replay,
+            pause: Duration::from_secs(self.pause.unwrap_or(35)),
+            console,
+        };
         let (first, best) = block_on(async {
             let stop = stop_signal()?;
             tokio::select! {
@@ -166,6 +170,15 @@ impl Determinism {
             (_, Some(reason)) => Err(Failure::failed("answers-differ", reason)),
             (_, None) => Ok(Exit::Done),
         }
+    }
+
+    fn warn_of_other_options(&self, service: &Service, console: &Console) {
+        self.program.warn_without_run(console);
+        let ignores_pause = self.pause > Some(0) && self.service.is_some();
+        warn_of_ignored([("--pause", ignores_pause)], "it needs --run", console);
+        let ignores_start =
+            self.program.start_time.is_some() && matches!(service, Service::Running(_));
+        warn_of_ignored([("--start-time", ignores_start)], "the instances run already", console);
     }
 
     fn settings(&self) -> Result<Settings, Failure> {

@@ -185,6 +185,7 @@ fn an_option_of_another_mode_gets_a_warning() {
     for (line, option) in [
         ("init --dir c --service kv --checkpoint-entries 10", "--checkpoint-entries"),
         ("dev --engine unknown --service kv --agree trace", "--agree"),
+        ("doctor determinism --service false{port} --pause 5", "--pause"),
         ("dev --engine unknown --max-time 5", "--max-time"),
         ("dev --session --run true --database invalid --canonical-json", "--canonical-json"),
     ] {

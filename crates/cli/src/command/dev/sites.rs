@@ -10,7 +10,7 @@ pub(super) struct SiteArguments {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=25))]
     #[arg(conflicts_with = "session")]
     sites: Option<u16>,
-    /// Delay each message between sites by this many milliseconds, one way
+    /// Delay each message between sites by this many milliseconds, one way. It implies --sites
     #[arg(long, value_name = "MS", conflicts_with = "session")]
     #[arg(value_parser = clap::value_parser!(u64).range(..=WAN_DELAY_MS_MAX))]
     wan_delay: Option<u64>,
