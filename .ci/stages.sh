@@ -449,6 +449,15 @@ stage_situations() {
     executed "$(count_after situations < "$LOGS/situations-passed.log")" "matrix cells passed"
 }
 
+# Lets operators follow the manual in a random order, while clients write.
+stage_life() {
+    local life=(.ci/life/life.py --binary "$BINARY" --port 9000)
+    "${life[@]}" --with checkpoints,reads
+    "${life[@]}" --with layer2
+    "${life[@]}" --with outbox --engine dqpbft
+    executed 3 "clusters lost no write in their whole life"
+}
+
 # Checks that the same seeds give the same runs, with --all in two builds, and that more seeds pass.
 # These seeds are fixed, so they do not replace `cargo xtask campaign`, which tries others.
 stage_swarm() {
