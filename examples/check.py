@@ -21,8 +21,8 @@ EXIT_CODES = {"not verified": 3, "refused": 1}  # by the start of a command's la
 DEFAULT_CLUSTER = ("quorate dev --dir cluster &", ["ready: 4 replicas of kv under pbft"])
 TIMEOUT_S = 120
 JOB_NOTICE = re.compile(r"\[[0-9]+\][-+ ]+(Terminated|Killed|Done|Exit)\b")  # printed by bash
-# On a slow machine, the doctor also suggests longer timeouts.
-TIMEOUT_ADVICE = re.compile(r"\nall responses were equal with:\n\n.* --(start|call)-time.*\n\n")
+# The doctor's command depends on the machine's speed and mechanisms.
+DOCTORS_COMMAND = re.compile(r"\nall responses were equal with:\n\n.*\n\n")
 
 
 def parse_commands(readme):
@@ -95,7 +95,7 @@ class Shell:
             sys.exit(f"did not finish within {TIMEOUT_S} s: {command}")
         code = int(self.bash.stdout.readline())
         while True:
-            results = TIMEOUT_ADVICE.sub("", out.read_text())
+            results = DOCTORS_COMMAND.sub("", out.read_text())
             output = [*results.splitlines(), *err.read_text().splitlines()]
             output = [line for line in output if not JOB_NOTICE.match(line)]
             is_waiting = is_background(command) and missing_lines(output, expected)

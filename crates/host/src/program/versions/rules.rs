@@ -53,7 +53,12 @@ impl ProgramVersions {
             let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
             let missing: Vec<_> = decided.iter().filter(|it| !self.contains(it)).collect();
             let known = || earlier.iter().chain([&asked]);
-            if let Some(command) = find_missing(&missing, known(), line, copy, files)? {
+            // A missing version may have inherited its rules from any stored one.
+            let stored: Vec<_> =
+                self.all().iter().filter_map(|other| self.rules_of(other)).collect();
+            if let Some(command) =
+                find_missing(&missing, stored.iter().chain([&asked]), line, copy, files)?
+            {
                 return Ok(command);
             }
             // Every release that knows `folder` knows `contained` too.

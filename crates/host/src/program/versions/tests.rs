@@ -221,7 +221,7 @@ fn a_deployment_sets_the_interval_and_later_ones_inherit_it() {
     for (line, version) in [("a", decided[0]), ("c", decided[2])] {
         remove(&versions.folder(&version)).unwrap();
         assert_eq!(versions.interval_of(&version, Some(50)), None);
-        assert_eq!(deploy(line, None, &decided), Ok(version), "a missing one gets its own value");
+        assert_eq!(deploy(line, None, &[version]), Ok(version), "a missing one gets its own value");
     }
     assert!(deploy("f", Some(9), &decided).is_err());
 }
