@@ -149,10 +149,12 @@ impl fmt::Display for ReplayFindings {
             writeln!(f, "If other instances still serve, restart no other replica.")?;
         }
         if self.served_folder.is_some() {
-            let change =
-                if self.has_checkpoints { "one more file" } else { "--checkpoint-entries 0" };
-            writeln!(f, "To save the serving instances' files, deploy the program with {change}.")?;
-            writeln!(f, "That loses state in memory, and lets this replica fetch those files.")?;
+            let deploy = "deploy the program with one more file, which loses state in memory";
+            writeln!(f, "To save the serving instances' files, {deploy}.")?;
+            if !self.has_checkpoints {
+                let condition = "Without layer 2 and releases up to 0.5.0";
+                writeln!(f, "{condition}, --checkpoint-entries 0 lets this replica fetch them.")?;
+            }
         }
         if self.has_checkpoints {
             let fetch = "it fetches its peers' files at their next checkpoint";

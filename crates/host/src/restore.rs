@@ -449,9 +449,11 @@ impl<D: Disk> Restorer<D> {
 
     fn keep_served_files(&self, accepted: Index, loses_write: bool) -> Result<(), StateLoss> {
         let Some(program) = &self.program else { return Ok(()) };
+        let newest = self.review.newest_acceptance();
+        let reason = if loses_write { newest.max(accepted) } else { newest };
         program
             .served
-            .pass_difference(accepted, loses_write)
+            .pass_difference(accepted, reason)
             .map_err(|error| StateLoss::Program(error.into()))
     }
 
@@ -524,7 +526,7 @@ impl<D: Disk> Restorer<D> {
                 }
             }
         }
-        let served = self.program.as_ref().and_then(|program| program.served.note_difference());
+        let served = self.program.as_ref().and_then(|program| program.served.folder());
         self.review.attempt_failed(served, &self.history).await;
         if self.review.is_stopped() {
             self.stop().await;

@@ -199,6 +199,11 @@ impl ReplayReview {
         self.acceptances.is_accepted(entry, &logged.request, parts)
     }
 
+    /// Returns the entry of the newest acceptance that was read.
+    pub(super) fn newest_acceptance(&self) -> Index {
+        self.acceptances.all().map(|(_, entry, _)| entry).max().unwrap_or_default()
+    }
+
     /// Returns whether operators named the path of an accepted difference, by a prefix or by an
     /// entry. A scope for all paths also covers pages that they never saw differ.
     pub(super) fn is_named(&mut self, entry: Index, logged: &Exchange) -> bool {

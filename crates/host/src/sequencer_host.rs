@@ -62,7 +62,7 @@ enum Work {
     Job(InstanceJob),
     Part(Part),
     Adopt(PackedState),
-    Confirm(Option<Position>),
+    Confirm(Option<Index>),
 }
 
 struct Part {
@@ -137,9 +137,9 @@ impl SequencerHost {
     }
 
     /// Reports that the program has matched all records, so its earlier files can go. They stay if
-    /// its replay has `differed` at a position.
-    pub fn confirm_files(&self, differed: Option<Position>) {
-        self.send(Work::Confirm(differed));
+    /// its replay has passed an `accepted` difference in an entry.
+    pub fn confirm_files(&self, accepted: Option<Index>) {
+        self.send(Work::Confirm(accepted));
     }
 
     /// Returns the store to which a deployment adds its version.
@@ -182,7 +182,7 @@ async fn serve(
         match work {
             None => return,
             Some(Work::Part(part)) => write_part(&versions, part),
-            Some(Work::Confirm(differed)) => instance.confirm_files(differed).await,
+            Some(Work::Confirm(accepted)) => instance.confirm_files(accepted).await,
             Some(Work::Adopt(state)) => {
                 let adopted = adopt(&versions, state).await;
                 // The program may have started from files that were just replaced. A switch must
@@ -288,11 +288,11 @@ impl SequencerInstance {
         }
     }
 
-    async fn confirm_files(&mut self, differed: Option<Position>) {
+    async fn confirm_files(&mut self, accepted: Option<Index>) {
         let served = ServedFiles::of(&self.plan.home);
         let confirmed = run_blocking(move || {
-            if let Some(position) = differed {
-                served.pass_difference(Index(position.0), true)?;
+            if let Some(entry) = accepted {
+                served.pass_difference(entry, entry)?;
             }
             served.confirm()
         });

@@ -5,7 +5,7 @@
 //! HOME/unchecked        `work` and `home` belong to a replay that has not matched yet
 //! HOME/previous/        the `work` and `home` that served last
 //! HOME/previous-ENTRY/  the same, from before an accepted difference; only operators delete it
-//! HOME/accepted         the last entry at which a replay has passed such a difference
+//! HOME/accepted         the newest entry that was a reason to keep such a folder
 //! ```
 //!
 //! No instance ever starts from these files. No quorum vouches for them, and they may be torn.
@@ -22,9 +22,6 @@ use tracing::warn;
 const UNCHECKED: &str = "unchecked";
 const PREVIOUS: &str = "previous";
 const ACCEPTED: &str = "accepted";
-
-/// This file in [`PREVIOUS`] says that a replay has differed since those files served.
-const DIFFERED: &str = "differed";
 
 /// The served files in a program's private folder.
 #[derive(Clone, Debug)]
@@ -77,12 +74,10 @@ impl ServedFiles {
         Ok(())
     }
 
-    /// Records that a replay has differed. Returns the folder with the last files that served.
-    pub(crate) fn note_difference(&self) -> Option<String> {
+    /// Returns the folder with the last files that served.
+    pub(crate) fn folder(&self) -> Option<String> {
         let previous = self.home.join(PREVIOUS);
         if previous.exists() {
-            // On a full disk, the other reasons to keep the files remain.
-            let _ = fs::write(previous.join(DIFFERED), "");
             return Some(PREVIOUS.to_owned());
         }
         let entry_of = |name: &str| name.strip_prefix("previous-")?.parse::<u64>().ok();
@@ -91,26 +86,26 @@ impl ServedFiles {
         Some(format!("{PREVIOUS}-{newest}"))
     }
 
-    /// Keeps the older files for good, if no earlier replay has passed this accepted difference.
-    pub(crate) fn pass_difference(
-        &self,
-        entry: Index,
-        loses_write: bool,
-    ) -> Result<(), FilesError> {
+    /// Keeps the older files for good, once for each `reason`. That is the entry of the newest
+    /// acceptance, or of a later write that it loses. An acceptance may cover all later reads, and
+    /// must not cost a copy for each restart.
+    pub(crate) fn pass_difference(&self, entry: Index, reason: Index) -> Result<(), FilesError> {
         let (note, previous) = (self.home.join(ACCEPTED), self.home.join(PREVIOUS));
-        let passed = fs::read_to_string(&note).ok().and_then(|text| text.parse::<u64>().ok());
-        let has_differed = previous.join(DIFFERED).exists();
-        // An acceptance may cover all later entries, and must not cost a copy for each restart.
-        let is_new = passed.is_none() || loses_write && passed < Some(entry.0);
-        let kept = self.home.join(format!("{PREVIOUS}-{entry}"));
-        if (is_new || has_differed) && previous.exists() && !kept.exists() {
+        let noted = fs::read_to_string(&note).ok().and_then(|text| text.parse::<u64>().ok());
+        if noted >= Some(reason.0) {
+            return Ok(());
+        }
+        let mut names = [entry.0]
+            .into_iter()
+            .chain(reason.0..)
+            .map(|number| self.home.join(format!("{PREVIOUS}-{number}")));
+        if previous.exists()
+            && let Some(kept) = names.find(|path| !path.exists())
+        {
             rename(&previous, &kept).map_err(FilesError::at(&kept))?;
             warn!(folder = %kept.display(), "kept the files from before an accepted difference");
         }
-        if is_new {
-            fs::write(&note, entry.to_string()).map_err(FilesError::at(&note))?;
-        }
-        Ok(())
+        fs::write(&note, reason.to_string()).map_err(FilesError::at(&note))
     }
 }
 
@@ -153,10 +148,10 @@ mod tests {
             }
             for _ in 0..3 {
                 files.start_and_write("wrong");
-                assert_eq!(files.read(&files.note_difference().unwrap()), ["sold"; 2]);
+                assert_eq!(files.read(&files.folder().unwrap()), ["sold"; 2]);
             }
             files.confirm().unwrap();
-            assert_eq!(files.note_difference(), None);
+            assert_eq!(files.folder(), None);
         }
     }
 
@@ -165,15 +160,14 @@ mod tests {
         let (home, files) = served();
         for later in [8, 9] {
             files.start_and_write("accepted");
-            files.pass_difference(Index(7), true).unwrap();
-            files.pass_difference(Index(later), false).unwrap();
+            files.pass_difference(Index(7), Index(12)).unwrap();
+            files.pass_difference(Index(later), Index(12)).unwrap();
             files.confirm().unwrap();
-            assert_eq!(files.note_difference().unwrap(), "previous-7");
+            assert_eq!(files.folder().unwrap(), "previous-7");
         }
         files.start_and_write("another");
-        files.note_difference();
-        for entry in [7, 20] {
-            files.pass_difference(Index(entry), false).unwrap();
+        for entry in [7, 15] {
+            files.pass_difference(Index(entry), Index(20)).unwrap();
         }
         assert_eq!(
             [files.read("previous-7"), files.read("previous-20")],

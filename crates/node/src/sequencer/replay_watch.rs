@@ -1,12 +1,13 @@
 //! Tells a sequencer's host when the replay after a restart has matched.
 
 use quorate_host::SequencerHost;
-use quorate_rollup::{sequencer::Sequencer, units::Position};
+use quorate_rollup::sequencer::{Role, Sequencer};
+use quorate_types::Index;
 
 #[derive(Default)]
 pub(super) struct ReplayWatch {
     is_replaying: bool,
-    differed: Option<Position>,
+    accepted: Option<Index>,
 }
 
 impl ReplayWatch {
@@ -19,13 +20,13 @@ impl ReplayWatch {
             return;
         }
         let status = sequencer.status();
-        if let Some(difference) = &status.difference {
-            self.differed = Some(Position(difference.position));
-        } else if let Some(instance) = &status.instance
-            && instance.is_in_step
-            && instance.next >= Some(status.soft)
-        {
-            host.confirm_files(self.differed.take());
+        let Some(instance) = &status.instance else { return };
+        self.accepted = self.accepted.max(instance.accepted);
+        // Before it has a role, a sequencer may not have read all final records again.
+        let knows_order = matches!(status.role, Role::Leading | Role::Following | Role::Spare);
+        let has_matched = instance.is_in_step && !instance.has_mismatch;
+        if knows_order && has_matched && instance.next >= Some(status.soft) {
+            host.confirm_files(self.accepted.take());
             self.is_replaying = false;
         }
     }

@@ -107,6 +107,10 @@ pub(crate) struct Instance {
 pub struct InstanceStatus {
     /// Whether it runs, and has executed all final records.
     pub is_in_step: bool,
+    /// Whether it has answered a record differently that is not known to be final yet.
+    pub has_mismatch: bool,
+    /// The last entry with an accepted difference that it has passed since its start.
+    pub accepted: Option<quorate_types::Index>,
     /// Whether it has not been in step for so long that a leader would yield.
     pub is_down: bool,
     /// The first position that it has not executed, if its state is known.
@@ -220,6 +224,8 @@ impl Instance {
         tail.chain().executor.is_program().then(|| InstanceStatus {
             is_in_step: self.is_in_step(tail, cx) && !self.unconfirmed.is_suspect(cx.now),
             unconfirmed: self.unconfirmed.total(),
+            has_mismatch: self.mismatches.range(tail.settled()..).next().is_some(),
+            accepted: self.replay.last_accepted(),
             is_down: self.down_ms(cx) >= DOWN_MS,
             next: self.executed.map(|next| next.0),
             version: self.version,

@@ -36,7 +36,8 @@ impl Difference {
         format!(
             "the sequencer's instance replays position {position} (entry {entry}) differently from \
              the log, so it does not serve; fix the program and restart the sequencer, or have a \
-             quorum of operators run `quorate accept-difference --entry {entry} --differs body`"
+             quorum of operators run `quorate accept-difference --entry {entry} --differs body`; \
+             the last files that served are in program/previous"
         )
     }
 
@@ -108,6 +109,10 @@ impl Replay {
     /// Whether the instance has a difference that is not accepted.
     pub(super) fn has_difference(&self) -> bool {
         !self.unaccepted.is_empty()
+    }
+
+    pub(super) fn last_accepted(&self) -> Option<Index> {
+        self.accepted.last().copied()
     }
 
     /// Whether the instance may be called.
