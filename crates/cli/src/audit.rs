@@ -28,8 +28,9 @@ pub(crate) use overlay::Overlay;
 use crate::{Console, Failure};
 use folder::DataFolder;
 use indicatif::ProgressBar;
+use quorate_config::{AnswerRules, is_external};
 use quorate_ledger::{DiskError, FileDisk, Owner};
-use quorate_node::backup::Folders;
+use quorate_node::backup::{BackupError, Contents, Folders};
 use quorate_proof::{ChainRules, Coverage, PolicyChain, RequestRules};
 use quorate_replica::{ExecutionRules, epochs::EpochRules};
 use quorate_service::Services;
@@ -133,6 +134,17 @@ pub(crate) async fn audit_folder(
         Err(AuditError::Failed(failure)) => Err(failure),
         Err(AuditError::Finding(finding)) => Err(finding.failure()),
     }
+}
+
+/// Checks what no audit without an instance does, and returns what a backup offers to a recovery.
+pub(crate) fn read_contents(
+    from: &Folders<Overlay>,
+    policies: &PolicyChain,
+    service: &str,
+) -> Result<Contents, BackupError> {
+    let answers = AnswerRules::from_policy(policies.first().text()).unwrap_or_default();
+    let rules = execution_rules(policies, UnixMillis(0), answers.coverage());
+    Contents::read(from, policies, is_external(service).then_some(&rules))
 }
 
 /// Opens the log and the snapshots of a data folder or a backup without changing them.

@@ -196,7 +196,7 @@ pub(crate) fn warn_of_other_settings(
     config: &Config,
     console: &Console,
 ) {
-    if let Some(noted) = ReplaySettings::read(dir)
+    if let Ok(Some(noted)) = ReplaySettings::read(dir)
         && let Ok(opened) = Log::open(from.log.clone(), from.owner)
         && let Err(error) = noted.check(config, &opened.log.reader())
     {

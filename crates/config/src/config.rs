@@ -151,7 +151,8 @@ pub struct ConfigFile {
     pub aliases: Vec<String>,
     /// The URLs that clients use, the main one first. The service sees the one used in `Host`,
     /// `Forwarded` and `X-Forwarded-*`. Empty means `name` and the gateways in `[[members]]` and
-    /// `[[layer2_sequencers]]`. Shared.
+    /// `[[layer2_sequencers]]`. Shared. An edit that changes the URL of a stored request is
+    /// refused; add one with `propose renew --public-url`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_urls: Vec<String>,
     /// The origins that CORS allows, such as `https://app.example`. With `*`, browsers send no

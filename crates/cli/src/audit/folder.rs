@@ -15,7 +15,6 @@ use crate::{
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
-use quorate_node::backup::Contents;
 use quorate_proof::{Policy, PolicyChain, Strict, Witnessed, verify_stable};
 use quorate_replica::Snapshot;
 use quorate_types::{Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate};
@@ -94,9 +93,16 @@ impl DataFolder {
         dir: &Path,
         policies: &PolicyChain,
     ) -> Result<BackupStates, Failure> {
-        let read = || Contents::read(&super::open_read_only(dir, self.reader.owner())?, policies);
+        let service = self.service.as_deref().unwrap_or_default();
+        let read = || {
+            super::read_contents(
+                &super::open_read_only(dir, self.reader.owner())?,
+                policies,
+                service,
+            )
+        };
         let contents = read().map_err(|error| crate::backup::failure(&error))?;
-        Ok(BackupStates::new(dir, contents, self.service.as_deref().unwrap_or_default()))
+        Ok(BackupStates::new(dir, contents, service))
     }
 
     /// Returns the newest certified head.

@@ -14,7 +14,7 @@ use quorate_config::{
 use quorate_host::program::states::StateFile;
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::ReplaySettings;
-use quorate_node::backup::{self, BackupError, Contents, Folders};
+use quorate_node::backup::{self, BackupError, Folders};
 use quorate_proof::PolicyChain;
 use quorate_types::{ReplicaId, StableCertificate};
 use serde_json::json;
@@ -79,7 +79,9 @@ impl Recover {
             Recovery::new(old, &source.chain, &source.last, state, &self.member, &self.secret)
                 .map_err(|it| failure(&it))?;
         crate::backup::warn_of_other_settings(&self.from, &source.from, recovery.before(), console);
-        if let Some(hash) = ReplaySettings::read(&self.from).and_then(|noted| noted.secret) {
+        let noted = ReplaySettings::read(&self.from)
+            .map_err(|error| Failure::not_verified("backup-damaged", error))?;
+        if let Some(hash) = noted.and_then(|noted| noted.secret) {
             recovery.check_first_secret(&hash).map_err(|error| failure(&error.into()))?;
         }
         let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;
@@ -148,7 +150,8 @@ impl Recover {
                 chain.first_index()
             ));
         }
-        let contents = Contents::read(&from, &chain).map_err(unreadable)?;
+        let contents =
+            audit::read_contents(&from, &chain, &old.file().service).map_err(unreadable)?;
         contents.check_reach(None).map_err(unreadable)?;
         let states = BackupStates::new(&self.from, contents, &old.file().service);
         let state = match &self.trust_state {
@@ -177,6 +180,13 @@ impl Recover {
         let own = first_version::hash(&command, member.first_files().as_deref())?.version;
         first_version::with_backup(own, &states.store, &states.contents.deployed)
             .enforce(self.own.other_first_version, console)?;
+        if let (Some(files), Ok(backup)) = (&given.files, self.from.canonicalize())
+            && files.starts_with(backup)
+        {
+            let warning = "--files is in the backup, so its supplier chooses the program; inspect \
+                           all of it, also __pycache__ and the targets of links";
+            console.warning("version-unhashed", warning);
+        }
         for version in states.needed_versions(state.as_ref()) {
             let parts = states.store.unhashed_parts(&version);
             if version != own && !parts.is_empty() {

@@ -8,7 +8,7 @@ use crate::{
 };
 use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::Owner;
-use quorate_node::{backup, sequencer_backup};
+use quorate_node::{ReplaySettings, backup, sequencer_backup};
 use quorate_types::ReplicaId;
 use std::{
     os::unix::fs::MetadataExt as _,
@@ -107,7 +107,8 @@ impl Restore {
         let failed = |error: backup::BackupError| failure(&error);
         let from =
             audit::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
-        let contents = backup::Contents::read(&from, config.policies()).map_err(failed)?;
+        let contents = audit::read_contents(&from, config.policies(), &config.file().service)
+            .map_err(failed)?;
         if self.keep_votes {
             return backup::extend(config, &from).map_err(failed);
         }
@@ -127,7 +128,10 @@ impl Restore {
                 None
             }
         };
-        backup::restore(config, &from, &states.store, state.as_ref()).map_err(failed)
+        let copied =
+            backup::restore(config, &from, &states.store, state.as_ref()).map_err(failed)?;
+        ReplaySettings::restore(&self.backup, config);
+        Ok(copied)
     }
 
     fn restore_sequencer(

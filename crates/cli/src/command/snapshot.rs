@@ -40,7 +40,7 @@ use std::{
     quorate restore --config cluster/r3/quorate.toml backup-r3\n\n\
     Copies the log up to its newest certified head, its certificates, the newest snapshot,\n\
     a program's versions and newest states, and the policy, but no keys or votes. The replica\n\
-    may be running. The command fails if `quorate recover` could not use the backup.\n\
+    may be running. It fails if a pruned log lacks a state, and warns if none is signed.\n\
     The backup gets its name only after it has passed an audit, which runs no HTTP program.\n\n\
     A sequencer's backup holds its newest snapshot, and a program's versions and kept files. No\n\
     quorum certifies those, so the sequencer's key signs the backup.")]

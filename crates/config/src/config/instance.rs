@@ -69,8 +69,9 @@ pub struct InstanceTable {
     /// How long requests wait after each start: up to 1 hour.
     pub start_wait_ms: Option<u64>,
     /// The log entries between checkpoints, at least 10. A checkpoint restarts the program from its
-    /// files, which must hold all its state. Earlier requests can then be pruned. Shared. With
-    /// layer 2, it counts positions in layer 2's order, and is fixed.
+    /// files, which must hold all its state. Earlier requests can then be pruned. Fixed; `deploy
+    /// --checkpoint-entries` overrides it, except with layer 2. There it counts positions in
+    /// layer 2's order.
     pub checkpoint_entries: Option<u64>,
     /// Extra paths that the [sandbox](sandbox.md) lets the program read or connect to. Replicas'
     /// keys and data stay closed.

@@ -115,7 +115,7 @@ pub(crate) fn reopen<R: Wire>(
 fn check_settings(config: &Config, log: &LogReader<FileDisk>) -> Result<(), RunError> {
     if log.size() > 1 {
         notes::check_engine(config)?;
-        if let Some(noted) = ReplaySettings::read(&config.data()) {
+        if let Some(noted) = ReplaySettings::read(&config.data())? {
             noted.check(config, log)?;
         }
     } else {

@@ -10,6 +10,7 @@ mod tests;
 use crate::error::RunError;
 use quorate_config::Config;
 use quorate_crypto::CommonSecret;
+use quorate_host::program::Preamble;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::{ChainRules, PublicUrl};
 use quorate_rollup::{
@@ -28,6 +29,8 @@ pub struct ReplaySettings {
     checkpoint_entries: Option<u64>,
     /// Whether the program gets agreed time and randomness.
     has_shares: bool,
+    /// The runtime profile of the first version, if the replica runs the program.
+    profile: Option<Preamble>,
     /// Each public URL, with the first entry in which it counts.
     urls: Vec<(String, u64)>,
     /// In a backup: the hash of the program's first common secret.
@@ -45,14 +48,21 @@ impl ReplaySettings {
             checkpoint_entries: config.file().instance.checkpoint_entries,
             has_shares: config.members().iter().all(|member| member.share.is_some()),
             urls: urls.iter().map(describe).collect(),
+            profile: config.program().map(|plan| plan.rules()),
             secret: None,
         }
     }
 
     /// Reads the note in a data folder or a backup.
-    #[must_use]
-    pub fn read(folder: &Path) -> Option<Self> {
-        toml::from_str(&fs::read_to_string(folder.join(FILE)).ok()?).ok()
+    pub fn read(folder: &Path) -> Result<Option<Self>, RunError> {
+        let path = folder.join(FILE);
+        if !path.exists() {
+            return Ok(None);
+        }
+        let noted = fs::read_to_string(&path).ok().and_then(|text| toml::from_str(&text).ok());
+        let message =
+            format!("{} cannot be read; delete it only if no setting was edited", path.display());
+        noted.map(Some).ok_or_else(|| RunError::new("config-data-differs", message))
     }
 
     fn write(&self, folder: &Path) {
@@ -62,9 +72,17 @@ impl ReplaySettings {
     /// Copies a replica's note into its backup.
     pub fn back_up(config: &Config, backup: &Path) {
         if config.instance().is_some() {
-            let noted = Self::read(&config.data()).unwrap_or_else(|| Self::of(config));
+            let noted =
+                Self::read(&config.data()).ok().flatten().unwrap_or_else(|| Self::of(config));
             let secret = config.program().and_then(|_| CommonSecret::read(&config.keys()).ok());
             Self { secret: secret.map(|secret| secret.hash().to_string()), ..noted }.write(backup);
+        }
+    }
+
+    /// Gives a restored replica its backup's note, so that its first start is checked too.
+    pub fn restore(backup: &Path, config: &Config) {
+        if let Ok(Some(noted)) = Self::read(backup) {
+            noted.write(&config.data());
         }
     }
 
@@ -81,7 +99,12 @@ impl ReplaySettings {
         if config.instance().is_none() || now == *self {
             return Ok(());
         }
-        let refuse = |message| Err(RunError::new("config-data-differs", message));
+        let refuse = |reason| {
+            Err(RunError::new(
+                "config-data-differs",
+                format!("{reason}. {FILE} has the old values"),
+            ))
+        };
         let (old, new, edit) = (self.url_chooser(), now.url_chooser(), self.edit_of_program(&now));
         let (first, has_layer2) = (log.pruned_below(), !config.layer2().is_empty());
         for (index, item) in (first..).map(Index).zip(log.items(Index(first))?) {
@@ -108,6 +131,12 @@ impl ReplaySettings {
     fn edit_of_program(&self, now: &Self) -> Option<String> {
         if self.has_shares != now.has_shares {
             return Some("a `share` in `members` was added or removed; undo the edit".to_owned());
+        }
+        if let (Some(old), Some(new)) = (&self.profile, &now.profile)
+            && old != new
+        {
+            let advice = "Undo the edit, and change them with `quorate deploy`";
+            return Some(format!("`copy.agree` or `copy.replace` has changed. {advice}"));
         }
         let [old, new] = [self, now].map(|settings| {
             settings.checkpoint_entries.map_or("not set".to_owned(), |entries| entries.to_string())

@@ -40,7 +40,7 @@ pub fn answer(
     }
     if !entries && is_kept(from, size, &mut item)? {
         // Later exchanges may be missing, if this replica itself received only entries.
-        let is_wanted = |item: &LogItem| !lacks_exchange(item);
+        let is_wanted = |item: &LogItem| !is_stripped(item);
         return sync::read_page(from, size, size, item, is_wanted, path).map(Sync::Page);
     }
     let seal = seal(from.0).filter(|(end, _)| *end <= size);

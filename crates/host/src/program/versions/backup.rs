@@ -59,9 +59,12 @@ impl ProgramVersions {
         self.names().filter_map(|name| parse_digest(&name)).collect()
     }
 
-    /// Lists the links of a version. Its hash covers their targets only in part, or not at all.
+    /// Lists what a version's hash covers only in part, or not at all: its links and its readiness.
     pub fn unhashed_parts(&self, version: &Digest) -> Vec<PathBuf> {
-        linked::outward_links(&self.folder(version).join("files")).unwrap_or_default()
+        let folder = self.folder(version);
+        let mut parts = linked::outward_links(&folder.join("files")).unwrap_or_default();
+        parts.extend(folder.join(READY_FILE).exists().then(|| READY_FILE.into()));
+        parts
     }
 
     /// Lists the paths outside the store that its versions need, and that a backup therefore lacks.
@@ -125,8 +128,9 @@ fn copy_version(from: &Path, to: &Path, version: &Digest) -> io::Result<()> {
     if linked::folder_of(&original).exists() {
         copy_all(&linked::folder_of(&original), &linked::folder_of(&files))?;
     }
-    copy_entry(&from.join("line"), &to.join("line"))?;
-    ignore_not_found(copy_entry(&from.join(READY_FILE), &to.join(READY_FILE)))?;
+    // These must not stay links, whose targets could change after the check.
+    fs::copy(from.join("line"), to.join("line"))?;
+    ignore_not_found(fs::copy(from.join(READY_FILE), to.join(READY_FILE)).map(drop))?;
     match version_digest(&fs::read_to_string(to.join("line"))?, &files, &files)? == *version {
         true => Ok(()),
         false => Err(io::Error::other("the version's files changed after its deployment")),

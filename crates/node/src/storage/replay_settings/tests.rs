@@ -54,6 +54,7 @@ fn refusal(
     let edited = Config::check(file, config.folder().to_owned()).unwrap();
     ReplaySettings::read(&config.data())
         .unwrap()
+        .unwrap()
         .check(&edited, log)
         .err()
         .map(|error| error.to_string())
@@ -72,6 +73,13 @@ fn the_interval_and_the_shares_may_change_only_while_the_log_has_no_request() {
     let edit =
         |file: &mut ConfigFile| file.members.iter_mut().for_each(|member| member.share = None);
     assert!(refusal(&config, &used, edit).unwrap().contains("`share`"));
+    assert!(
+        refusal(&config, &used, |file| file.instance.agree.clear())
+            .unwrap()
+            .contains("`copy.agree`")
+    );
+    fs::write(config.data().join(FILE), "urls = [").unwrap();
+    assert!(ReplaySettings::read(&config.data()).is_err());
 }
 
 #[test]
