@@ -106,7 +106,7 @@ pub(crate) enum Command {
     /// Simulate a cluster in virtual time, with faults chosen by a seed
     #[command(subcommand)]
     Sim(sim::SimCommand),
-    /// Plan a split, assign nodes to groups, compute their size, or show their blocks' order
+    /// Plan a split, assign and size groups, or show their blocks' order
     #[command(subcommand)]
     Groups(groups::GroupsCommand),
     /// Show, pin or forget the trusted policy of a gateway

@@ -72,8 +72,8 @@ fn the_commands_of_the_compose_file_start_a_working_cluster() {
     wait_for("a response to the compose file's client", || run_client().exit == 0);
     for (i, check) in (0u16..).zip(lists(&compose, "test: ")) {
         assert_eq!(check[..2], ["CMD", "/quorate"]);
-        let url = check[3].replace(&(7500 + i).to_string(), &(base + 100 + i).to_string());
-        user.run(&[&check[2], &url]).exits(0);
+        let url = check[4].replace(&(7500 + i).to_string(), &(base + 100 + i).to_string());
+        wait_for("a healthy replica", || user.run(&[&check[2], &check[3], &url]).exit == 0);
     }
 }
 

@@ -117,6 +117,7 @@ fn a_service_in_rust_is_written_restarted_and_audited_by_its_own_program() {
 fn a_program_names_its_services_and_refuses_a_folder_with_another() {
     let home = tempfile::tempdir().unwrap();
     let help = run(&home, &["dev", "--help"], 0).0;
+    let help = Vec::from_iter(help.split_whitespace()).join(" ");
     assert!(
         help.contains("`counter`, `cart`, `kv`") && help.contains("[default: counter]"),
         "{help}"
