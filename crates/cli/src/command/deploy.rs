@@ -211,12 +211,15 @@ async fn propose(
     console: &Console,
 ) -> Result<(StagedVersion, Vec<Endpoint>), Failure> {
     let (mut reached, mut last, mut is_change) = (Vec::new(), None, false);
-    let mut withdraws = false;
+    let (mut withdraws, mut supplied) = (false, Vec::new());
     for endpoint in &target.operations {
         match send_version(target, endpoint, &request).await {
             Ok(staged) => {
                 is_change |= staged.is_new || !staged.is_running || staged.withdraws;
                 withdraws |= staged.withdraws;
+                if staged.is_new && staged.is_running && !staged.withdraws {
+                    supplied.push(endpoint);
+                }
                 last = Some(StagedVersion { withdraws, ..staged });
                 reached.push(endpoint.clone());
             }
@@ -248,7 +251,8 @@ async fn propose(
         ));
     }
     request.accept = true;
-    for endpoint in &reached {
+    // A replica that lacked the version may be past it by now, and would accept a rollback to it.
+    for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
         if send_version(target, endpoint, &request).await?.version != staged.version {
             let message = "the files changed while they were read";
             return Err(Failure::failed("deploy-outdated", message));

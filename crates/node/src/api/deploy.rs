@@ -89,6 +89,16 @@ pub(crate) async fn store(
     added.await?.map_err(|error| Refusal::new(400, error.code(), error.to_string()))
 }
 
+fn learner_refusal(given: Digest, missing: Option<Digest>) -> Refusal {
+    let advice = missing.map_or("none is missing now".to_owned(), |missing| {
+        format!(
+            "for {missing}, also pass the options that it inherited, such as --checkpoint-entries"
+        )
+    });
+    let detail = format!("a new member takes only missing versions, not {given}; {advice}");
+    Refusal::new(503, "not-ready", detail)
+}
+
 fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
     let fields = (&version.run, files, version.accept);
@@ -143,6 +153,10 @@ impl Node {
             && own.is_some_and(|it| !it.is_logged_for(withdrawal))
             && self.config.committee().quorum_min() > 1;
         let proposes = !is_running && !own.is_some_and(|it| it.is_logged_for(version));
+        // A learner has no vote. A recorded acceptance would have to be withdrawn later.
+        if proposes && self.config.joining().is_some() {
+            return Err(learner_refusal(version, missing));
+        }
         if accepts && (withdraws || proposes) {
             let serial = own.map_or(0, |it| it.serial.saturating_add(1)).max(wall_clock().0);
             self.order_version(if withdraws { withdrawal } else { version }, next, serial).await?;
@@ -266,5 +280,12 @@ mod tests {
             signature: None,
         };
         assert!(check_form(&new, false).is_ok() && check_form(&new, true).is_err());
+    }
+
+    #[test]
+    fn a_learner_is_told_both_the_given_version_and_the_missing_one() {
+        let [given, missing] = [Digest([1; 32]), Digest([2; 32])];
+        let detail = learner_refusal(given, Some(missing)).detail;
+        assert!(detail.contains(&format!("not {given}; for {missing}")), "{detail}");
     }
 }
