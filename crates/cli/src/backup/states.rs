@@ -82,7 +82,15 @@ impl BackupStates {
             self.contents.continues(state.next.0) && self.signers(state).is_some()
         };
         let Some(state) = self.store.states().into_iter().rfind(is_usable) else {
-            return self.check_replayable("signed state of the program").map(|()| None);
+            let claims_signers = |state: &PackedState| {
+                self.signers(state).is_none() && self.store.signatures(state).0.len() > 1
+            };
+            let missing = if self.store.states().iter().any(claims_signers) {
+                "signed state of the program (one has invalid signatures, and may be altered)"
+            } else {
+                "signed state of the program"
+            };
+            return self.check_replayable(missing).map(|()| None);
         };
         let path = self.store.state_path(state.next, &state.digest);
         let reason = match StateFile::read(&path) {
@@ -118,7 +126,7 @@ impl BackupStates {
                 "--trust-state needs a replica with a program",
             ));
         }
-        let file = StateFile::read(path).map_err(|error| Failure::usage(error.code(), error))?;
+        let file = read_named(path)?;
         // Layer 2 gives a state the time of a record, which no entry shows.
         let time = if config.layer2().is_empty() {
             time_before(file.state.next, from)
@@ -184,6 +192,21 @@ impl BackupStates {
             }
         }
     }
+}
+
+/// Reads a state. If its name has a hash, its bytes must match that.
+fn read_named(path: &Path) -> Result<StateFile, Failure> {
+    let file = StateFile::read(path).map_err(|error| Failure::usage(error.code(), error))?;
+    let (name, digest) =
+        (path.file_name().unwrap_or_default().to_string_lossy(), file.state.digest.to_string());
+    let mut words = name.split(|character: char| !character.is_ascii_hexdigit());
+    if words.any(|word| word.len() == digest.len() && !word.eq_ignore_ascii_case(&digest)) {
+        let reason = format!("{} was changed: its hash is {digest}", path.display());
+        return Err(
+            Failure::not_verified("backup-damaged", reason).hint("use another member's state")
+        );
+    }
+    Ok(file)
 }
 
 fn time_before(next: Index, from: &Folders<audit::Overlay>) -> Option<UnixMillis> {

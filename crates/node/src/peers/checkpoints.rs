@@ -39,8 +39,8 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Returns `None` unless the replica runs a program. One that has lost its disk may need a state
-    /// before it knows that the program has checkpoints.
+    /// Returns `None` unless the replica runs a program. One that has lost its disk may need a
+    /// state before it knows that the program has checkpoints.
     pub(crate) fn open(config: &Config) -> Option<Arc<Self>> {
         let (plan, has_layer2) = (config.program()?, !config.layer2().is_empty());
         let versions = ProgramVersions::beside(&plan.home);
@@ -77,6 +77,11 @@ impl Checkpoints {
     /// As [`ProgramVersions::stated_interval`].
     pub(crate) fn interval(&self) -> Option<u64> {
         self.versions.stated_interval(self.configured_interval)
+    }
+
+    /// Whether the running version is known to have no interval.
+    pub(crate) fn are_off(&self) -> bool {
+        self.interval().unwrap_or(0) == 0 && !self.versions.lacks_running_version()
     }
 
     /// Returns the entry before which no request is needed any more.

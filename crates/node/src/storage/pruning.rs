@@ -224,7 +224,7 @@ impl Pruner {
         else {
             return;
         };
-        if checkpoints.interval().unwrap_or(0) == 0 {
+        if checkpoints.are_off() {
             let reason = "the program has no checkpoints, so a restart replays its requests; add \
                           them with `quorate deploy --checkpoint-entries N`";
             return self

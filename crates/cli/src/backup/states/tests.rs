@@ -47,8 +47,10 @@ fn a_changed_state_is_refused_under_its_old_name_and_under_its_new_one() {
     let changed = other.states()[0];
     fs::copy(other.state_path(changed.next, &changed.digest), &path).unwrap();
     assert_eq!(states.proven().unwrap_err().code, "backup-damaged");
+    assert_eq!(read_named(&path).unwrap_err().code, "backup-damaged");
     fs::rename(path, states.store.state_path(changed.next, &changed.digest)).unwrap();
     states.store.put_signatures(&changed, &signatures).unwrap();
+    assert!(states.proven().unwrap_err().message.contains("invalid signatures"));
     assert_eq!(states.proven().unwrap_err().code, "backup-lacks-state");
 }
 
@@ -58,7 +60,7 @@ fn a_state_with_too_few_signers_needs_trust_and_must_fit_the_log() {
     let (mut states, path) = backup(home.path(), 1);
     assert!(states.check_reach().is_ok());
     assert!(states.proven().unwrap_err().message.contains("no signed state"));
-    let file = StateFile::read(&path).unwrap();
+    let file = read_named(&path).unwrap();
     assert!(states.check_fit(&file, Some(file.time)).is_ok());
     assert!(states.check_fit(&file, Some(UnixMillis(1))).is_err());
     states.contents.size = 8;

@@ -243,8 +243,13 @@ fn read_secrets(
     let given =
         files.iter().cloned().map(CommonSecret::read_file).collect::<Result<Vec<_>, _>>()?;
     let missing = |folder: &Path| {
+        let advice = if given.is_empty() {
+            "pass it with --secret"
+        } else {
+            "pass it with --secret, where no file matches it so far"
+        };
         invalid(format!(
-            "the program needs a copy of an old member's {}; pass it with --secret",
+            "the program needs a copy of an old member's {}; {advice}",
             folder.strip_prefix(old.folder()).unwrap_or(folder).join("common.key").display()
         ))
     };

@@ -38,6 +38,11 @@ impl ProgramVersions {
         rules.and_then(|rules| rules.checkpoint_entries).or(configured)
     }
 
+    /// Whether the newest kept state belongs to a version that is missing here.
+    pub fn lacks_running_version(&self) -> bool {
+        self.newest().is_some_and(|(manifest, _)| !self.contains(&manifest.version))
+    }
+
     /// Like [`Self::add`], but the version inherits the rules of the first one and of those that
     /// the log has `decided`, oldest first. If it is one of the latter and is missing, it gets its
     /// own rules.
