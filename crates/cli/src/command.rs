@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Receipt(receipt::Receipt),
     /// Run a gate in front of PostgreSQL that executes what f+1 instances ask for
     Gate(gate::Gate),
-    /// Run the client side of the session tier, which returns what f+1 instances answer
+    /// Run the session tier's client side, which returns what f+1 instances answer
     Session(session::Session),
     /// Show the status of a replica
     Status(status::StatusCommand),

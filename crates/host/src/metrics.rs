@@ -212,8 +212,8 @@ impl InstanceMetrics {
 
     /// Returns a warning if a restart of the program would take long.
     pub fn replay_warning(&self) -> Option<ProgramWarning> {
-        let reason = "a restart or a crashing request costs a replay of over a minute; if all state \
-                      is in files, set or lower the interval with `deploy --checkpoint-entries`";
+        let reason = "a restart or a crashing request costs a replay of over a minute; if all \
+                      state is in files, set a lower interval with `deploy --checkpoint-entries`";
         let is_long = locked(&self.published).replay_time > REPLAY_TIME_MAX;
         is_long
             .then(|| ProgramWarning { code: "replay-long".to_owned(), reason: reason.to_owned() })

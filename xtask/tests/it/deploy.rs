@@ -160,7 +160,7 @@ fn the_compose_file_runs_four_organisations_on_the_ports_of_init() {
         assert_eq!(service["command"][2], "/replica/quorate.toml");
         let port = 7400 + i;
         assert_eq!(service["ports"][0], format!("127.0.0.1:{port}:{port}"));
-        assert_eq!(service["healthcheck"]["test"][3], format!("http://127.0.0.1:{}", port + 100));
+        assert_eq!(service["healthcheck"]["test"][4], format!("http://127.0.0.1:{}", port + 100));
         assert_eq!(service["networks"][1], "between");
         let network = service["networks"][0].as_str().unwrap();
         assert!(networks.insert(network), "{network} belongs to two organisations");

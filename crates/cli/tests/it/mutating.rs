@@ -179,10 +179,11 @@ fn check(options: &[&str], seeds: usize) {
     let arguments = [policy, &gateway.url, &key];
     let proxy = Proxy::start(&user, &["--policy", policy, &gateway.url]);
     let is_old = "process.exit(Number(parseInt(process.version.slice(1)) < 20))";
+    let is_recent = "import cryptography as c; assert int(c.__version__.split('.')[0]) >= 42";
     let callers = [
         ("rust", Some(rust(&clients))),
         ("proxy", Some(proxied(proxy, &clients[1]))),
-        ("python", foreign("python3", ["-c", "import cryptography"], "driver.py", arguments)),
+        ("python", foreign("python3", ["-c", is_recent], "driver.py", arguments)),
         ("javascript", foreign("node", ["-e", is_old], "driver.mjs", arguments)),
     ];
     let mut expected = Vec::new();

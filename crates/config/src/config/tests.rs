@@ -112,7 +112,8 @@ fn the_answer_rules_are_fixed_by_the_policy() {
     config.check_genesis(&config.policy().digest()).unwrap();
     let error = config.check_genesis(&plain.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-answers-differ");
-    let expected = "says: no comparison options; [copy] says: not-covered field cache-control, not-covered field";
+    let expected = "says: no comparison options; [copy] says: not-covered field cache-control, \
+                    not-covered field";
     assert!(error.to_string().contains(expected), "{error}");
     let error = plain.check_genesis(&config.policy().digest()).unwrap_err();
     assert_eq!(error.code(), "config-policy-differs");

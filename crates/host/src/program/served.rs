@@ -34,7 +34,8 @@ impl ServedFiles {
         Self { home: home.to_owned() }
     }
 
-    /// Moves files that served out of the way of the next start. The program must have been stopped.
+    /// Moves files that served out of the way of the next start. The program must have been
+    /// stopped.
     pub(crate) fn set_aside(&self) -> Result<(), FilesError> {
         make_folder(&self.home).map_err(FilesError::at(&self.home))?;
         files::wait_for_previous(&self.home)?;

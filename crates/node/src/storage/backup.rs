@@ -281,7 +281,8 @@ pub fn restore<S: Disk>(
     append_recovery(&to, config.policies(), &copied.certificate)?;
     let store = versions_in(staging.path());
     if let Some(plan) = config.program() {
-        // The member's own copy has its own unhashed parts. A plain restore may precede those files.
+        // The member's own copy has its own unhashed parts. A plain restore may precede those
+        // files.
         if state.is_some() || plan.files.as_ref().is_none_or(|files| files.exists()) {
             store.first_version(plan)?;
         }

@@ -1,8 +1,9 @@
 //! Collects members' signatures on checkpoints, so that a backup can prove its state.
 //!
 //! A member signs each state that it announces, with the key that its epoch's policy lists. A state
-//! is *signed* once f + 1 members have done so, because one of them is correct. The signatures count
-//! only under that policy: earlier members' keys may have leaked, and another group has other data.
+//! is *signed* once f + 1 members have done so, because one of them is correct. The signatures
+//! count only under that policy: earlier members' keys may have leaked, and another group has other
+//! data.
 
 use super::{ANNOUNCED_MAX, PackedState, StateMessage};
 use crate::epochs::committee_of;

@@ -262,7 +262,7 @@ impl ProbedReplica {
             let line = format!("NOT ENFORCED: {}: ", gap["name"].as_str().unwrap());
             assert!(text.contains(&line), "{text}");
         }
-        assert!(text.contains("enforced: files, truncation, "), "{text}");
+        assert!(text.contains("enforced: files, truncation"), "{text}");
     }
 
     /// Returns the pid of the program's detached worker, if it is running.

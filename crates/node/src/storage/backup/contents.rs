@@ -22,8 +22,9 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Reads a backup, and checks its log as a copy would. An instance replays exchanges as they are
-    /// stored, so under `instance_rules` they must hold nothing that their entries do not cover.
+    /// Reads a backup, and checks its log as a copy would. An instance replays exchanges as they
+    /// are stored, so under `instance_rules` they must hold nothing that their entries do not
+    /// cover.
     pub fn read<D: Disk>(
         from: &Folders<D>,
         known: &PolicyChain,
@@ -70,7 +71,8 @@ impl Contents {
         (self.complete_from..=self.size).contains(&next)
     }
 
-    /// Checks that the last head can be reached. `states` is `None` for a service without instances.
+    /// Checks that the last head can be reached. `states` is `None` for a service without
+    /// instances.
     pub fn check_reach(&self, states: Option<&[PackedState]>) -> Result<(), BackupError> {
         let fits = |state: &PackedState| self.continues(state.next.0);
         if self.is_whole() {
