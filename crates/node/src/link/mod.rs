@@ -371,6 +371,9 @@ async fn dial(address: &str, connector: &Connector) -> io::Result<TlsStream<TcpS
     let connecting = async {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        // Frames should wait in the send queue, which drops repeats, and not in the kernel.
+        #[cfg(target_os = "linux")]
+        socket2::SockRef::from(&stream).set_tcp_notsent_lowat(32 << 10)?;
         connector.connect(stream).await
     };
     let too_slow = |_| io::Error::new(io::ErrorKind::TimedOut, "no handshake in time");

@@ -12,6 +12,12 @@ const QUEUE_BYTES_MAX: usize = 128 << 20;
 /// The most frames that wait for one peer.
 const QUEUE_FRAMES_MAX: usize = 65_536;
 
+/// From this length on, a frame is dropped while an equal one waits.
+const UNIQUE_BYTES_MIN: usize = 1 << 10;
+
+/// How many of the newest frames are searched for an equal one.
+const SEARCHED_FRAMES_MAX: usize = 1_024;
+
 /// The frames that wait for one peer.
 ///
 /// A link guarantees no delivery, and the protocols retransmit lost messages. So a full queue drops
@@ -41,6 +47,10 @@ impl SendQueue {
         let mut waiting = locked(&self.waiting);
         if !waiting.up {
             waiting.dropped += 1;
+            return;
+        }
+        let mut newest = waiting.frames.iter().rev().take(SEARCHED_FRAMES_MAX);
+        if frame.len() >= UNIQUE_BYTES_MIN && newest.any(|other| *other == frame) {
             return;
         }
         waiting.bytes += frame.len();
@@ -102,15 +112,15 @@ mod tests {
     #[test]
     fn a_full_queue_drops_its_oldest_frames_and_counts_them() {
         let queue = SendQueue::new();
-        let megabyte = Bytes::from(vec![0; 1 << 20]);
+        let megabyte = |byte| Bytes::from(vec![byte; 1 << 20]);
         queue.push(Bytes::from_static(b"oldest"));
-        for _ in 0..128 {
-            queue.push(megabyte.clone());
+        for byte in 0..128 {
+            queue.push(megabyte(byte));
         }
         assert_eq!((queue.dropped(), queue.bytes()), (1, 128 << 20));
         let mut out = Vec::new();
         queue.take(1, &mut out);
-        assert_eq!(out, [megabyte]);
+        assert_eq!(out, [megabyte(0)]);
     }
 
     #[test]
@@ -139,5 +149,17 @@ mod tests {
         let queue = SendQueue::new();
         queue.push(Bytes::from_static(b"x"));
         queue.pushed().await;
+    }
+
+    #[test]
+    fn a_large_frame_is_dropped_only_while_an_equal_one_waits() {
+        let (queue, mut taken) = (SendQueue::new(), Vec::new());
+        for _ in 0..2 {
+            for (byte, length) in [(1, 2_000), (2, 2_000), (1, 2_000), (1, 5), (1, 5)] {
+                queue.push(vec![byte; length].into());
+            }
+            assert_eq!(queue.bytes(), 4_010);
+            queue.take(usize::MAX, &mut taken);
+        }
     }
 }

@@ -1,11 +1,49 @@
-//! Decides when a peer gets votes or a stable certificate again (rule `repeat-when-stuck`).
+//! Decides when a peer gets votes, a certificate or a batch again (rule `repeat-when-stuck`).
 //!
 //! On a full link, a status shows messages as missing that only wait in the queue. Repeating them
 //! would lengthen that queue, and cause more repeats.
 
 use crate::wire::{Stage, Status};
 use quorate_types::{Slot, Time, View};
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
+
+/// The pause between two copies of a large batch doubles at most this often.
+const COPY_DOUBLINGS_MAX: u32 = 3;
+
+/// The kinds of message that carry a batch.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Carrier {
+    Proposal,
+    Decision,
+    Payload,
+}
+
+/// The large batches that one peer lacks: since when, and how many copies it has got.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Copies(BTreeMap<(Slot, Carrier), (Time, u32)>);
+
+impl Copies {
+    /// Notes that the peer lacks a batch, and returns whether to send a copy now. Slots below
+    /// `oldest` are forgotten.
+    pub(super) fn is_due(
+        &mut self,
+        now: Time,
+        batch: (Slot, Carrier),
+        oldest: Slot,
+        [first, later]: [Duration; 2],
+    ) -> bool {
+        while self.0.first_key_value().is_some_and(|((slot, _), _)| *slot < oldest) {
+            self.0.pop_first();
+        }
+        let (since, count) = self.0.entry(batch).or_insert((now, 0));
+        let pause = if *count == 0 { first } else { later };
+        let is_due = now.since(*since) >= pause.saturating_mul(1 << COPY_DOUBLINGS_MAX.min(*count));
+        if is_due {
+            (*since, *count) = (now, count.saturating_add(1));
+        }
+        is_due
+    }
+}
 
 /// How far a peer has got.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,5 +83,20 @@ impl Repeats {
             *self = Self { stuck: Some((position, now)), count: self.count.saturating_add(1) };
         }
         is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_batch_is_copied_after_a_pause_that_doubles() {
+        let (mut copies, pause) = (Copies::default(), [Duration::from_nanos(1); 2]);
+        let sent = (0..32)
+            .filter(|now| copies.is_due(Time(*now), (Slot(5), Carrier::Payload), Slot(5), pause));
+        assert_eq!(Vec::from_iter(sent), [1, 3, 7, 15, 23, 31]);
+        copies.is_due(Time(32), (Slot(6), Carrier::Payload), Slot(6), pause);
+        assert_eq!(copies.0.len(), 1);
     }
 }

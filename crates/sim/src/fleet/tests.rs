@@ -67,8 +67,11 @@ fn a_withheld_commit_or_exec_proof_costs_no_view_change() {
 
 #[test]
 fn deputies_replace_a_collector_without_all_to_all_messages() {
-    for (withheld, votes) in [("Collected", "Commit"), ("ExecProof", "Cosign")] {
-        let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(withheld))];
+    // Backups would pull a decision from the collector before they turn to a deputy.
+    for (kinds, withheld, votes) in
+        [("Collected Decided", "Collected", "Commit"), ("ExecProof", "ExecProof", "Cosign")]
+    {
+        let incidents = vec![(Duration::ZERO, 0, Incident::Withholds(kinds))];
         let setting = FleetConfig { incidents, ..one_by_one(EngineKind::LinearHybster, 19, 10) };
         let LoadReport { answers, messages, .. } = setting.run().unwrap();
         assert_eq!((answers.len(), messages.get("HybsterViewChange")), (10, None));

@@ -130,6 +130,11 @@ impl Transport {
         self.network.bandwidth.is_some()
     }
 
+    /// The time at which a machine's uplink has sent everything so far.
+    pub(crate) fn uplink_free(&self, machine: usize) -> Time {
+        self.nodes.get(machine).map(|node| node.up_free).unwrap_or_default()
+    }
+
     /// Sends a message. Returns its first hop, and that of its duplicate if it has one.
     pub(crate) fn send(
         &mut self,

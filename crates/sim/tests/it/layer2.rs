@@ -32,7 +32,7 @@ fn clients_retry_when_their_receipts_are_lost_on_an_idle_chain() {
     let byzantine = Some(Byzantine { id: 0, falsifies: 0, betrays_at: Some(1_500) });
     let cut = Fault { kind: FaultKind::PeerCut, at_leader: true, duration_ms: 500 };
     let mut lapsed = 0;
-    for seed in 0..4 {
+    for seed in 0..16 {
         let plan = Plan::draw(seed);
         let healed_ms = plan.base.healed.0 / 1_000_000;
         let (bursts, faults) = (vec![(healed_ms - 300, 6)], vec![(healed_ms - 500, cut)]);

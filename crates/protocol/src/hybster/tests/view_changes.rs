@@ -11,6 +11,7 @@ struct Harness {
     engine: Hybster<TestCommand>,
     records: Vec<Record<TestCommand>>,
     sent: Vec<Body<TestCommand>>,
+    now: Time,
 }
 
 const ME: ReplicaId = ReplicaId(2);
@@ -21,8 +22,13 @@ impl Harness {
     fn new() -> Self {
         let fixture = Fixture::new();
         let records = vec![Record::Established(Arc::clone(&fixture.base))];
-        let mut harness =
-            Self { engine: fixture.cluster.hybster(ME), fixture, records, sent: Vec::new() };
+        let mut harness = Self {
+            engine: fixture.cluster.hybster(ME),
+            fixture,
+            records,
+            sent: Vec::new(),
+            now: Time(0),
+        };
         harness.restart();
         harness
     }
@@ -35,7 +41,7 @@ impl Harness {
     fn handle(&mut self, input: Input<Hybster<TestCommand>>) {
         let (mut inputs, mut out) = (VecDeque::from([input]), Outbox::new());
         while let Some(input) = inputs.pop_front() {
-            self.engine.handle(Time(0).into(), input, &mut out);
+            self.engine.handle(self.now.into(), input, &mut out);
             for effect in out.drain() {
                 match effect {
                     Effect::Persist { record, .. } => self.records.push(record),
@@ -157,6 +163,8 @@ fn a_replica_that_left_a_view_still_proves_that_it_was_established() {
         harness.handle(Input::Change { to: View(4) });
         let mut status = harness.engine.status(false);
         status.view = view;
+        harness.receive(Body::Status(status.clone()));
+        harness.now = Time(0).plus(std::time::Duration::from_secs(2));
         harness.receive(Body::Status(status));
         assert!(harness.sent.contains(&Body::Established(Arc::clone(&harness.fixture.base))));
     }

@@ -613,13 +613,13 @@ fn a_replica_that_missed_the_new_view_gets_it_again() {
         rig.receive(by, Body::ViewChange(rig.view_change(by, 1, certificate.clone())));
     }
     let late = Body::Status(Status { view: View(0), ..rig.status() });
-    assert_eq!(summary(&rig.receive(0, late.clone())), "NewView(1)");
-    assert_eq!(summary(&rig.receive(0, late.clone())), "", "not repeated at once");
-    rig.pass(Duration::from_millis(150));
-    assert_eq!(summary(&rig.receive(0, late.clone())), "NewView(1)");
-    rig.pass(Duration::from_millis(150));
-    assert_eq!(summary(&rig.receive(0, late.clone())), "", "the delay doubles each time");
-    rig.pass(Duration::from_millis(100));
-    assert_eq!(summary(&rig.receive(0, late)), "NewView(1)");
+    assert_eq!(summary(&rig.receive(0, late.clone())), "", "the first may be on its way");
+    let pause = rig.engine.state().progress.timeout() / 2;
+    let copies = [(); 12].map(|()| {
+        rig.pass(pause);
+        summary(&rig.receive(0, late.clone()))
+    });
+    assert_eq!(copies[..2], ["NewView(1)"; 2]);
+    assert!(copies.contains(&String::new()), "the delay doubles each time");
     assert_eq!(rig.engine.view(), View(1));
 }
