@@ -90,6 +90,10 @@ pub(crate) use timeout::ViewTimeout;
 pub(crate) use view_changes::ViewChanges;
 pub(crate) use window::{OPEN_MEBIBYTES_MAX, Window};
 
+/// No-ops are proposed at most this far beyond the last decision. The votes on a whole window of
+/// them would fill a slow link for longer than a view lasts.
+pub(crate) const OPEN_NO_OPS_MAX: u64 = 8;
+
 /// The timers of a [`SlotEngine`].
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Timer {

@@ -134,7 +134,9 @@ impl Term {
 
     /// Proposes the empty blocks that are due, and has the blocks in the window judged.
     pub(super) fn proceed<C: Command>(&mut self, member: &mut Member<C>, out: &mut Out<C>) {
-        for slot in self.free(member).take_while(|it| *it <= self.fill).collect::<Vec<_>>() {
+        let open = member.order.height().0.saturating_add(crate::ordering::OPEN_NO_OPS_MAX);
+        let end = self.fill.min(Slot(open));
+        for slot in self.free(member).take_while(|slot| *slot <= end).collect::<Vec<_>>() {
             self.propose_at(member, slot, None);
         }
         for (_, poll) in self.polls.range_mut(..=member.high()) {

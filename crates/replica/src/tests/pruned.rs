@@ -62,7 +62,12 @@ fn serve(log: &[LogItem], seals: &[(u64, Signatures)], question: &Sync) -> Optio
     let item = |index: Index| log.get(usize::try_from(index.0).unwrap()).cloned();
     let path = |index: Index, size| Some(path(log, index.0, size));
     let seal = |position| seals.iter().copied().find(|(size, _)| *size > position);
-    answer(EntriesRequest { from, size, entries }, item, path, seal)
+    answer(
+        EntriesRequest { from, size, entries, bytes_max: crate::sync::PAGE_BYTES_MAX },
+        item,
+        path,
+        seal,
+    )
 }
 
 /// A transfer that stores the log, with the items that it has stored.

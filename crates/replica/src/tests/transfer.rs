@@ -39,7 +39,15 @@ fn page(
     size: u64,
     item: impl Fn(Index) -> Option<LogItem>,
 ) -> Option<crate::message::Page> {
-    read_page(from, size, size, item, |_| true, |_, _| Some(Vec::new()))
+    read_page(
+        from,
+        size,
+        size,
+        crate::sync::PAGE_BYTES_MAX,
+        item,
+        |_| true,
+        |_, _| Some(Vec::new()),
+    )
 }
 
 fn page_of(log: &[LogItem], from: u64, to: u64) -> crate::message::Page {
