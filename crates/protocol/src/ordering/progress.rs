@@ -147,7 +147,7 @@ impl Progress {
         // Such a view has not failed. Otherwise a faulty replica that stays ahead of idle views
         // could raise the timeout to its maximum, and then stall its own view for that long.
         if for_peer && !self.has_own_suspicion {
-            self.timeout.on_decision();
+            self.timeout.reset();
         }
         match !std::mem::take(&mut self.has_timed_out) && is_skip {
             true => self.timeout.skips = self.skips().saturating_add(1),

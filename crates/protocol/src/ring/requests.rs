@@ -53,7 +53,8 @@ impl Requests {
     }
 
     pub(super) fn on_ordered(&mut self) {
-        self.timeout.on_decision();
+        // A term may be shorter than a gradual return would take.
+        self.timeout.reset();
         self.waits_since = None;
     }
 

@@ -38,7 +38,7 @@ fn batcher_of(limits: Limits) -> Batcher {
     batcher
 }
 
-fn admitted(request: Request) -> crate::pipeline::admit::Admitted {
+pub(super) fn admitted(request: Request) -> crate::pipeline::admit::Admitted {
     admission().admit(Proposal::part_of_verified(Arc::new(request))).unwrap()
 }
 
@@ -420,7 +420,7 @@ fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() 
     };
     for (views, allowed_ms) in [(0, 1_000), (1, 2_000), (3, 8_000), (u32::MAX, 8_000)] {
         batcher.waiting_mut().for_each(|waiting| waiting.views = views);
-        assert_eq!(batcher.extra_timeout(), Duration::from_millis(allowed_ms));
+        assert_eq!(crate::pipeline::demand::timers::extra_timeout(batcher.waiting()), Duration::from_millis(allowed_ms));
         assert_eq!(compared(&batcher, &large, 1), 100_000 - allowed_ms);
         // Neither a time in the future nor a small request gains anything.
         assert_eq!(compared(&batcher, &large, 200_000), 100_000);

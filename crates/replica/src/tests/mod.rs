@@ -17,6 +17,7 @@ mod replaying;
 mod shard;
 mod signer;
 mod signing;
+mod timing;
 mod tracking;
 mod transfer;
 

@@ -1,0 +1,115 @@
+//! Tests of the request timers, against busy, slow and censoring proposers.
+
+use super::{batching::admitted, *};
+use crate::{
+    Ticket,
+    pipeline::{
+        batch::{Batcher, Source},
+        demand::timers::{Excuse, LateRequests, RequestTimers},
+    },
+};
+use quorate_types::{Moment, Time};
+use std::time::Duration;
+
+/// A backup with a timeout of 1 s, whose time passes in steps of 250 ms.
+struct Backup {
+    batcher: Batcher,
+    timers: RequestTimers,
+    now: Time,
+}
+
+fn numbered(number: u8) -> Request {
+    put(number, "a", "v")
+}
+
+impl Backup {
+    /// Each request has a number, and the peer that sent it, if any.
+    fn with(requests: impl IntoIterator<Item = (u8, Option<u16>)>) -> Self {
+        let (limits, now) = (Limits::default(), Time(0));
+        let (timers, mut batcher) = (RequestTimers::new(&limits, 4), Batcher::new(limits));
+        for (number, peer) in requests {
+            let source = peer
+                .map_or(Source::Gateway(Ticket(number.into())), |id| Source::Peer(ReplicaId(id)));
+            if batcher.add(now, source, admitted(numbered(number)), Index(0)).is_ok() {
+                batcher.enqueue(&numbered(number));
+            }
+        }
+        Self { batcher, timers, now }
+    }
+
+    /// Commits a slot with this request, if any, and lets one step pass.
+    fn step(&mut self, ordered: Option<u8>) -> LateRequests {
+        if let Some(number) = ordered {
+            self.timers.on_committed(self.now, &mut self.batcher);
+            self.batcher.remove(&numbered(number));
+        }
+        self.now = self.now.plus(Duration::from_millis(250));
+        self.timers.check(self.now, &mut self.batcher, Excuse::default(), false)
+    }
+
+    /// Returns the step in which the proposer is suspected.
+    fn suspects_at(&mut self, ordered: impl Fn(u8) -> Option<u8>) -> Option<u8> {
+        (1..100).find(|step| self.step(ordered(*step)).is_ignored)
+    }
+}
+
+fn queue_of(peer: Option<u16>) -> impl Iterator<Item = (u8, Option<u16>)> {
+    (1..=100).map(move |number| (number, peer))
+}
+
+#[test]
+fn a_moving_queue_is_not_repeated_and_only_its_gateway_has_a_deadline() {
+    let mut gateway = Backup::with(queue_of(None));
+    for step in 1..=32 {
+        let late = gateway.step(Some(step));
+        assert_eq!((late.to_all.len(), late.is_ignored), (0, step == 32));
+    }
+    assert_eq!(Backup::with(queue_of(Some(2))).suspects_at(Some), None);
+}
+
+#[test]
+fn a_silent_proposer_and_one_that_leaves_a_request_out_are_suspected_after_one_timeout() {
+    assert_eq!(Backup::with(queue_of(None)).suspects_at(|_| None), Some(4));
+    assert_eq!(Backup::with(queue_of(None)).suspects_at(|step| Some(step + 1)), Some(4));
+}
+
+#[test]
+fn a_peer_cannot_hide_another_gateways_request_behind_its_queue() {
+    let mut backup = Backup::with(queue_of(Some(2)).chain([(100, Some(3))]));
+    let turn = 2 * 4 + Limits::default().pipeline;
+    assert_eq!(backup.suspects_at(Some).map(usize::from), Some(turn + 1));
+}
+
+#[test]
+fn senders_take_turns_and_a_relayed_request_gets_its_backups_turn_once() {
+    let mut batcher = Backup::with(queue_of(Some(2)).chain([(101, None), (100, Some(3))])).batcher;
+    batcher.set_room(1);
+    let items = batcher.next(Moment { now: Time(0), clock: GENESIS }, false).unwrap().items;
+    let item = |number| Item::Request(Asked { request: numbered(number).into(), since: Index(0) });
+    assert_eq!((&items[..4], items.len()), (&[1, 100, 101, 2].map(item)[..], 101));
+}
+
+#[test]
+fn only_a_peers_oldest_large_request_extends_the_timeout() {
+    let mut backup = Backup::with([(1, Some(2))]);
+    let large = admitted(Request { body: vec![0; 1 << 20].into(), ..numbered(2) });
+    backup.batcher.add(Time(0), Source::Peer(ReplicaId(2)), large, Index(0)).unwrap();
+    assert_eq!(
+        [None, Some(1)].map(|ordered| backup.step(ordered).timeout.as_millis()),
+        [1_000, 1_125]
+    );
+}
+
+#[test]
+fn a_back_off_ages_only_single_requests_and_does_not_multiply_the_deadline() {
+    let mut backup = Backup::with(queue_of(None));
+    for _ in 0..3 {
+        backup.timers.on_new_proposer(Time(0), &mut backup.batcher);
+    }
+    let item = Item::Request(Asked { request: numbered(1).into(), since: Index(0) });
+    let batch = |count| Batch { time: UnixMillis(0), items: vec![item.clone(); count] };
+    let clocks = [1, 2].map(|count| backup.batcher.clock_for(&batch(count), UnixMillis(9_000)).0);
+    assert_eq!((clocks, backup.suspects_at(Some)), ([6_000, 9_000], Some(32)));
+    let timeouts = Vec::from_iter((33..=250).map(|number| backup.step(Some(number)).timeout));
+    assert_eq!(timeouts.last(), Some(&Duration::from_secs(1)));
+}
