@@ -49,6 +49,8 @@ pub(crate) struct Submit {
 pub(crate) enum Notice {
     /// A link broke or came back.
     Link { peer: ReplicaId, up: bool },
+    /// A handshake has shown what a member's release can do.
+    PeerRelease { peer: ReplicaId, tolerates_queues: bool },
     /// A gateway no longer waits.
     Abandon(Ticket),
     /// The responses of this replica's service instance to a slot's calls.

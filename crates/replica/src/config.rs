@@ -121,6 +121,9 @@ pub struct Limits {
     /// How long a request may stay unordered before the replica suspects the proposer. After half
     /// of this time, the replica sends the request to all.
     pub request_timeout: Duration,
+    /// Whether the bytes in flight follow the time that ordering takes. An external orderer has its
+    /// own pace, which shows no queue.
+    pub has_budgets: bool,
     /// How often a replica sends its progress to the others.
     pub progress: Duration,
     /// How long a replica waits for an answer in state transfer.
@@ -175,6 +178,7 @@ impl Default for Limits {
             waiting_bytes_max: 256 << 20,
             waiting_per_peer_max: 8_192,
             request_timeout: Duration::from_millis(1_000),
+            has_budgets: true,
             progress: Duration::from_millis(500),
             sync_timeout: Duration::from_millis(1_000),
             rejoin_pause: Duration::from_millis(2_000),

@@ -73,6 +73,13 @@ pub enum Input<P: Protocol> {
         /// Whether the link works now.
         up: bool,
     },
+    /// A handshake has shown what a member's release can do.
+    PeerRelease {
+        /// The member.
+        peer: ReplicaId,
+        /// Whether it times only each sender's oldest request.
+        tolerates_queues: bool,
+    },
     /// A message from the external orderer, such as CometBFT.
     FromOrderer(FromOrderer<Batch>),
     /// Reads from the gateway, or answers of the read instance.

@@ -118,6 +118,9 @@ impl Driver {
                         self.offer_snapshot();
                     }
                     Notice::Link { peer, up } => self.feed(Input::Link { peer, up }),
+                    Notice::PeerRelease { peer, tolerates_queues } => {
+                        self.feed(Input::PeerRelease { peer, tolerates_queues });
+                    }
                     Notice::Approve { stance, receivers } => {
                         self.approval_receivers = To::Group(receivers.into());
                         self.feed(Input::Approve(stance));

@@ -105,6 +105,9 @@ pub(crate) trait Receive: Send + Sync + 'static {
 
     /// Handles a link that came up or went down.
     fn link(&self, peer: ReplicaId, up: bool);
+
+    /// Reports what a handshake has shown about a peer's release.
+    fn release(&self, _peer: ReplicaId, _tolerates_queues: bool) {}
 }
 
 /// All links of a replica.
@@ -340,6 +343,7 @@ async fn keep_dialling(
                 outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 outgoing.takes_approvals.store(tls::takes_approvals(&link), Relaxed);
+                receive.release(peer.id, tls::tolerates_queues(&link));
                 set_up(true);
                 let _open = outgoing.directions.open(Direction::Outgoing, peer.id, &receive);
                 backoff = BACKOFF.0;

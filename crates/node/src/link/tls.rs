@@ -67,6 +67,9 @@ const READS: &str = "/reads/bare-keys/settings";
 /// The suffix of a release that also changes members, and reads packed frames.
 const MEMBERS: &str = "/members/reads/bare-keys/settings";
 
+/// The suffix of a release that also times only each sender's oldest request.
+const QUEUES: &str = "/queues/members/reads/bare-keys/settings";
+
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
 
@@ -117,7 +120,7 @@ struct LinkProtocol {
 impl LinkProtocol {
     fn new(chain: Chain, policy: &Digest, settings: SharedSettings) -> Self {
         let prefix = format!("quorate-replica/{LINK_VERSION}/{chain}");
-        let suffixes = [MEMBERS, READS, BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
+        let suffixes = [QUEUES, MEMBERS, READS, BARE_KEYS, SETTINGS, &format!("/{policy}"), ""];
         let offered = suffixes.map(|suffix| format!("{prefix}{suffix}").into_bytes()).into();
         let settings = settings.with([(POLICY_FIELD.to_owned(), policy.to_string())]);
         Self { offered, settings: Arc::new(settings), compared: Compared::All, epochs: None }
@@ -371,6 +374,11 @@ pub(super) fn takes_reads(link: &client::TlsStream<TcpStream>) -> bool {
 /// Whether the peer reads approvals of a change of members.
 pub(super) fn takes_approvals(link: &client::TlsStream<TcpStream>) -> bool {
     link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(MEMBERS.as_bytes()))
+}
+
+/// Whether the peer lets requests wait for a proposer's budget.
+pub(super) fn tolerates_queues(link: &client::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(QUEUES.as_bytes()))
 }
 
 fn spki(key: &PublicKey) -> Vec<u8> {

@@ -58,6 +58,12 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
         Ok(())
     }
 
+    fn release(&self, peer: ReplicaId, tolerates_queues: bool) {
+        if self.status.reachability.is_member(peer) {
+            self.inbox.notify(Notice::PeerRelease { peer, tolerates_queues });
+        }
+    }
+
     fn link(&self, peer: ReplicaId, up: bool) {
         if self.status.reachability.is_member(peer) {
             self.status.reachability.link(peer, up);

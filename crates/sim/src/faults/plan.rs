@@ -138,6 +138,9 @@ pub struct Plan {
     pub clients: usize,
     /// The number of requests per client.
     pub requests: usize,
+    /// Makes the run a burst: each request writes this many random bytes, and its client waits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub burst_bytes: Option<usize>,
     /// The longest time that an fsync takes.
     #[serde(with = "crate::faults::plain")]
     pub fsync_max: Duration,
@@ -312,6 +315,7 @@ impl Plan {
             checks_blame: false,
             has_readers: false,
             has_outbox: false,
+            burst_bytes: None,
             changes: Vec::new(),
         }
     }

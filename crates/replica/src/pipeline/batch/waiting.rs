@@ -1,6 +1,6 @@
 //! One request, from its arrival until its execution.
 
-use super::{Backlog, Sender, Source};
+use super::{Backlog, Sender, Source, budget::Charge};
 use crate::{pipeline::admit::Admitted, port::Ticket};
 use quorate_types::{Asked, Index, ReplicaId, Slot, Time};
 use std::time::Duration;
@@ -37,6 +37,8 @@ pub(crate) struct Waiting {
     pub(crate) is_behind: bool,
     /// Whether this replica has yet to propose it.
     pub(super) is_queued: bool,
+    /// What it has taken from the proposer's budget.
+    pub(super) proposed: Option<Charge>,
 }
 
 /// The time allowed for sending these bytes: 125 ms per whole MiB, for at most 64 MiB. It doubles
@@ -73,6 +75,7 @@ impl Waiting {
             slots,
             is_behind: false,
             is_queued: false,
+            proposed: None,
         }
     }
 

@@ -102,7 +102,7 @@ impl RequestTimers {
             self.set_doublings(now, self.doublings + 1, batcher);
         }
         self.proposer_since = now;
-        batcher.on_new_proposer();
+        batcher.on_new_proposer(self.doublings);
     }
 
     pub(crate) fn on_committed(&mut self, now: Time, batcher: &mut Batcher) {
