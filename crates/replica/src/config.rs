@@ -124,6 +124,8 @@ pub struct Limits {
     /// Whether the bytes in flight follow the time that ordering takes. An external orderer has its
     /// own pace, which shows no queue.
     pub has_budgets: bool,
+    /// New requests are refused while one has waited this long for the gateway's window.
+    pub held_max: Duration,
     /// How often a replica sends its progress to the others.
     pub progress: Duration,
     /// How long a replica waits for an answer in state transfer.
@@ -179,6 +181,7 @@ impl Default for Limits {
             waiting_per_peer_max: 8_192,
             request_timeout: Duration::from_millis(1_000),
             has_budgets: true,
+            held_max: Duration::from_secs(5),
             progress: Duration::from_millis(500),
             sync_timeout: Duration::from_millis(1_000),
             rejoin_pause: Duration::from_millis(2_000),

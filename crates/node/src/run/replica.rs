@@ -95,6 +95,7 @@ pub(super) fn replica_config(config: &Config, coverage: Coverage) -> quorate_rep
                 .map(|it| it.call_timeout)
                 .unwrap_or_default(),
             request_timeout: ordering.view_timeout(),
+            held_max: std::time::Duration::from_millis(config.file().limits.certify_timeout_ms / 2),
             has_budgets: config.engine() != EngineKind::CometBft,
             snapshot_bytes: snapshots.every_bytes,
             snapshot_lag: snapshots.install_lag,

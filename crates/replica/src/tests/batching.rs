@@ -420,7 +420,10 @@ fn a_large_body_may_age_on_its_way_and_gets_more_time_after_views_that_failed() 
     };
     for (views, allowed_ms) in [(0, 1_000), (1, 2_000), (3, 8_000), (u32::MAX, 8_000)] {
         batcher.waiting_mut().for_each(|waiting| waiting.views = views);
-        assert_eq!(crate::pipeline::demand::timers::extra_timeout(batcher.waiting()), Duration::from_millis(allowed_ms));
+        assert_eq!(
+            crate::pipeline::demand::timers::extra_timeout(batcher.waiting()),
+            Duration::from_millis(allowed_ms)
+        );
         assert_eq!(compared(&batcher, &large, 1), 100_000 - allowed_ms);
         // Neither a time in the future nor a small request gains anything.
         assert_eq!(compared(&batcher, &large, 200_000), 100_000);
@@ -441,4 +444,25 @@ fn a_request_waits_beside_a_decoy_with_its_salt() {
     assert_eq!(add(&mut batcher, &real), Err(NotAdded::Known));
     assert!(batcher.remove(&decoy).is_none());
     assert!(!batcher.remove(&real).unwrap().ordered);
+}
+
+#[test]
+fn a_full_window_holds_requests_refuses_late_ones_and_drops_only_unsent_ones() {
+    let (mut batcher, late) =
+        (batcher_of(Limits::default()), Time(0).plus(Limits::default().held_max));
+    let large = |number| put(number, "a", &"v".repeat(15_000));
+    let add = |batcher: &mut Batcher, now, number: u8| {
+        batcher.add(now, Source::Window(Ticket(number.into())), admitted(large(number)), AT)
+    };
+    (1..=3).for_each(|number| add(&mut batcher, Time(0), number).unwrap());
+    assert_eq!([(); 2].map(|()| batcher.release(Time(0)).len()), [1, 0]);
+    assert_eq!(add(&mut batcher, late, 4), Err(NotAdded::Full));
+    batcher.on_new_proposer(0);
+    [1, 2].into_iter().for_each(|ticket| batcher.abandon(Ticket(ticket)));
+    for number in [1, 3] {
+        let released = batcher.release(late).into_iter().map(|(asked, _)| asked.request);
+        assert_eq!(Vec::from_iter(released), [Arc::new(large(number))]);
+        batcher.remove(&large(number));
+    }
+    assert_eq!(add(&mut batcher, late, 4), Ok(()));
 }

@@ -1,6 +1,6 @@
 //! One request, from its arrival until its execution.
 
-use super::{Backlog, Sender, Source, budget::Charge};
+use super::{Backlog, Sender, Source, budget::Charge, window::Hold};
 use crate::{pipeline::admit::Admitted, port::Ticket};
 use quorate_types::{Asked, Index, ReplicaId, Slot, Time};
 use std::time::Duration;
@@ -39,6 +39,9 @@ pub(crate) struct Waiting {
     pub(super) is_queued: bool,
     /// What it has taken from the proposer's budget.
     pub(super) proposed: Option<Charge>,
+    /// What it has taken from its gateway's window.
+    pub(super) forwarded: Option<Charge>,
+    pub(super) hold: Hold,
 }
 
 /// The time allowed for sending these bytes: 125 ms per whole MiB, for at most 64 MiB. It doubles
@@ -76,12 +79,14 @@ impl Waiting {
             is_behind: false,
             is_queued: false,
             proposed: None,
+            forwarded: None,
+            hold: Hold::Exempt,
         }
     }
 
-    /// Whether the proposer has yet to order it.
+    /// Whether the proposer has got it, and has yet to order it.
     pub(crate) fn is_owed(&self) -> bool {
-        !self.ordered
+        !self.ordered && !self.hold.is_held()
     }
 
     /// Everyone who sent it, with the position at which it arrived from there. Otherwise a peer
