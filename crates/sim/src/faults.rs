@@ -5,6 +5,7 @@
 //! | [`sites`] | the plans of replicas in sites |
 //! | [`disks`], [`counters`] | faults of disks and of trusted counters |
 //! | `leaders` | Byzantine leaders, and the check that no correct leader is replaced |
+//! | [`burst`] | more requests than the links can carry |
 //! | [`watch`] | a crash after one chosen step |
 //! | `adversary` | how a Byzantine replica alters its messages |
 //! | [`plan`], [`roles`] | the faults of a seed, and the faulty replicas |
@@ -12,6 +13,7 @@
 //! | [`scenario`], `plain` | named plans, and plans as text |
 
 pub(crate) mod adversary;
+pub mod burst;
 pub mod counters;
 pub mod disks;
 pub(crate) mod leaders;

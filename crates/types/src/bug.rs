@@ -104,6 +104,10 @@ bugs! {
     RequestsLostOnViewChange = "requests-lost-on-view-change",
     /// The primary drops the requests that other gateways forward to it.
     ForwardsDropped = "forwards-dropped",
+    /// Any commit excuses a primary, even one that censors a request.
+    CensorKept = "censor-kept",
+    /// A queued request has no deadline, so a slow primary stays.
+    SlowPrimaryKept = "slow-primary-kept",
     /// A pending request is identified by its salt alone.
     AnswersBySalt = "answers-by-salt",
     /// Half of the replicas execute a batch in reverse order.

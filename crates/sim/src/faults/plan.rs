@@ -138,9 +138,9 @@ pub struct Plan {
     pub clients: usize,
     /// The number of requests per client.
     pub requests: usize,
-    /// Makes the run a burst: each request writes this many random bytes, and its client waits.
+    /// Makes the run a burst, in which replicas have a node's timers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub burst_bytes: Option<usize>,
+    pub burst: Option<super::burst::Burst>,
     /// The longest time that an fsync takes.
     #[serde(with = "crate::faults::plain")]
     pub fsync_max: Duration,
@@ -207,6 +207,9 @@ impl Plan {
     #[must_use]
     pub fn with_engine(mut self, engine: EngineKind) -> Self {
         self.engine = engine;
+        if self.burst.is_some() {
+            return self;
+        }
         if engine.has_sites() {
             self.scale_timeouts_to_sites();
         }
@@ -315,7 +318,7 @@ impl Plan {
             checks_blame: false,
             has_readers: false,
             has_outbox: false,
-            burst_bytes: None,
+            burst: None,
             changes: Vec::new(),
         }
     }

@@ -253,7 +253,7 @@ fn draw_base(
         checks_blame: false,
         has_readers: false,
         has_outbox: false,
-        burst_bytes: None,
+        burst: None,
         changes: Vec::new(),
     };
     plan.with_engine(engine)

@@ -73,11 +73,13 @@ pub enum PlanSource {
     Outbox,
     /// Byzantine replicas pass others' votes off as those of another view.
     Relabels,
+    /// A primary censors one client, or is slow.
+    Primaries,
 }
 
 impl PlanSource {
     /// All plan sources.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Swarm,
         Self::Laggards,
         Self::Twins,
@@ -97,6 +99,7 @@ impl PlanSource {
         Self::Collectors,
         Self::Outbox,
         Self::Relabels,
+        Self::Primaries,
     ];
 
     /// Returns the name in the table of seeded bugs.
@@ -122,6 +125,7 @@ impl PlanSource {
             Self::Collectors => "collectors",
             Self::Outbox => "outbox",
             Self::Relabels => "relabels",
+            Self::Primaries => "primaries",
         }
     }
 
@@ -145,6 +149,7 @@ impl PlanSource {
             Self::Members => plan_of(Mix::Members),
             Self::Splits => plan_of(Mix::Splits),
             Self::Outbox => plan_of(Mix::Outbox),
+            Self::Primaries => Plan::with_faulty_primary(seed),
             Self::Relabels => Plan::draw_with(seed, 4, &[Behaviour::Relabel], true),
             Self::Disks => plan_of(Mix::Disks),
             Self::Instances => plan_of(Mix::Instances),

@@ -63,11 +63,13 @@ pub enum Mix {
     Splits,
     /// The service calls other services, amid the faults of other mixes.
     Outbox,
+    /// Clients send more than the links can carry.
+    Burst,
 }
 
 impl Mix {
     /// All mixes.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Swarm,
         Self::Twins,
         Self::Disks,
@@ -78,6 +80,7 @@ impl Mix {
         Self::Members,
         Self::Splits,
         Self::Outbox,
+        Self::Burst,
     ];
 
     /// Returns the value for `--mix`.
@@ -94,6 +97,7 @@ impl Mix {
             Self::Members => "members",
             Self::Splits => "splits",
             Self::Outbox => "outbox",
+            Self::Burst => "burst",
         }
     }
 
@@ -111,6 +115,7 @@ impl Mix {
             Self::Members => "swarm-members",
             Self::Splits => "swarm-splits",
             Self::Outbox => "swarm-outbox",
+            Self::Burst => "burst",
         }
     }
 
@@ -118,6 +123,7 @@ impl Mix {
         match self {
             Self::Swarm => Plan::draw(seed, size),
             Self::Twins => Plan::twins(seed, size),
+            Self::Burst => Plan::draw_burst(seed, size),
             Self::Disks => Plan::draw_disks(seed, size),
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
@@ -199,8 +205,10 @@ impl Options {
         let mut plan = self.mix.draw(seed, size);
         plan.signatures = signatures(seed, self.real_one_in);
         plan = plan.with_engine(self.engine);
-        plan.draw_site_faults();
-        plan.draw_term_length();
+        if self.mix != Mix::Burst {
+            plan.draw_site_faults();
+            plan.draw_term_length();
+        }
         plan = match self.mix {
             Mix::Members => plan.with_changes(),
             Mix::Splits => plan.with_splits(),

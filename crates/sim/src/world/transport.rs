@@ -130,6 +130,12 @@ impl Transport {
         self.network.bandwidth.is_some()
     }
 
+    pub(crate) fn set_uplinks(&mut self, up: u64) {
+        if let Some(bandwidth) = &mut self.network.bandwidth {
+            bandwidth.up = up;
+        }
+    }
+
     /// The time at which a machine's uplink has sent everything so far.
     pub(crate) fn uplink_free(&self, machine: usize) -> Time {
         self.nodes.get(machine).map(|node| node.up_free).unwrap_or_default()

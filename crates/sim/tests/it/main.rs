@@ -1,5 +1,6 @@
 //! Integration tests that run seeds on the production pipeline.
 
+mod bursts;
 mod calls;
 mod counters;
 mod crash_points;

@@ -13,7 +13,10 @@ use crate::{
     config::Limits,
     pipeline::batch::{Backlog, Batcher, Sender, Waiting, transfer_time},
 };
-use quorate_types::{Asked, Time};
+use quorate_types::{
+    Asked, Time,
+    bug::{Bug, seeded},
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// After this many timeouts a client's request goes to all again. If a partition has swallowed
@@ -146,8 +149,9 @@ impl RequestTimers {
         let mut late = LateRequests { timeout, ..LateRequests::default() };
         for waiting in batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
             let is_own = waiting.peer.is_none();
-            late.is_ignored |=
-                is_own && self.waited(now, waiting.arrived_at.max(self.excused_at)) >= deadline;
+            late.is_ignored |= is_own
+                && self.waited(now, waiting.arrived_at.max(self.excused_at)) >= deadline
+                && !seeded(Bug::SlowPrimaryKept);
             if !is_timed(waiting) {
                 waiting.is_behind = true;
                 continue;
@@ -161,7 +165,9 @@ impl RequestTimers {
                 waiting.since = now;
             }
             let mut waited = self.waited(now, waiting.since);
-            if !is_overtaken(waiting) && progress.slots - waiting.slots <= self.turn_slots {
+            if !is_overtaken(waiting) && progress.slots - waiting.slots <= self.turn_slots
+                || seeded(Bug::CensorKept)
+            {
                 waited = waited.min(now.since(self.silent_since));
             }
             if waited >= timeout / 4 {

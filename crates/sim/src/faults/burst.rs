@@ -1,0 +1,195 @@
+//! Bursts on slow links, with a node's limits and timers, and primaries that hide behind a queue.
+
+use crate::{
+    checks::violation::Check,
+    faults::{adversary::Outgoing, plan::Plan, roles::Roles},
+    world::{
+        World,
+        cluster::{CommitteeSize, Tuning},
+        cost::Costs,
+        network::{Bandwidth, Network},
+        rng::Rng,
+    },
+};
+use quorate_replica::{Limits, Message};
+use quorate_types::{ReplicaId, Time};
+use serde::{Deserialize, Serialize};
+use std::{sync::Arc, time::Duration};
+
+/// A node's default for both its view timeout and its request timeout.
+const TIMEOUT: Duration = Duration::from_millis(800);
+
+/// The pause between two requests that a slow primary takes. No request timer notices it.
+const SLOW_PAUSE: Duration = Duration::from_millis(350);
+
+/// All clients write at once, and each waits for its answer.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Burst {
+    /// The size of each value, which is random.
+    pub bytes: usize,
+    /// The gateway of all clients, if they use only one.
+    pub gateway: Option<u16>,
+    /// The uplinks' bits per second from the time of healing, if they change then.
+    pub later_uplink: Option<u64>,
+    /// How the first primary misbehaves.
+    pub primary: Option<FaultyPrimary>,
+}
+
+/// A primary that keeps committing, and must be replaced all the same.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FaultyPrimary {
+    /// It ignores the first client.
+    Censors,
+    /// It orders just enough to look alive.
+    Slow,
+}
+
+impl FaultyPrimary {
+    fn wait_max(self) -> Duration {
+        match self {
+            Self::Censors => TIMEOUT * 4,
+            Self::Slow => TIMEOUT * 20,
+        }
+    }
+}
+
+impl Plan {
+    /// Returns a plan without faults, in which each client writes once.
+    #[must_use]
+    pub fn burst(
+        seed: u64,
+        size: impl Into<CommitteeSize>,
+        clients: usize,
+        up: u64,
+        burst: Burst,
+    ) -> Self {
+        let bandwidth =
+            Bandwidth { up, down: 1_000_000_000, inside: None, overseas: None, site: None };
+        let network = Network::even(Duration::from_millis(4), Duration::from_millis(2));
+        let Limits {
+            replay_window,
+            replay_signed_max,
+            snapshot_bytes,
+            snapshot_lag,
+            batch_items_max,
+            ..
+        } = Limits::default();
+        Self {
+            network: Network { in_order: true, bandwidth: Some(bandwidth), ..network },
+            tuning: Tuning {
+                window: 128,
+                replay_window,
+                replay_signed_max,
+                snapshot_bytes,
+                snapshot_lag,
+                kept: None,
+                batch_items_max,
+                view_timeout: TIMEOUT,
+                term_blocks: None,
+            },
+            costs: Costs::free(),
+            faults: Vec::new(),
+            roles: Roles::default(),
+            healed: Time(0).plus(Duration::from_millis(150)),
+            end: Time(0).plus(TIMEOUT * 400),
+            clients,
+            requests: 1,
+            burst: Some(burst),
+            fsync_max: Duration::from_millis(1),
+            skew_ms_max: 50,
+            link_notice: Some(Duration::from_millis(20)),
+            ..Self::draw(seed, size)
+        }
+    }
+
+    /// Draws a burst that takes one uplink 4 to 10 s. A steady link must drain it in three times
+    /// that, plus a few timeouts, if one request's copies fit into a timeout.
+    #[must_use]
+    pub fn draw_burst(seed: u64, size: CommitteeSize) -> Self {
+        let mut rng = Rng::new(seed.rotate_left(11));
+        let (clients, bytes) = rng
+            .pick(&[(300, 4_000), (100, 16_000), (30, 64_000), (6, 225_000)])
+            .copied()
+            .unwrap_or_default();
+        let seconds = rng.range(4, 10);
+        let up = (clients * bytes * 8) as u64 * u64::from(size.n.max(2) - 1) / seconds;
+        let gateway =
+            rng.permille(300).then(|| u16::try_from(rng.below(size.n.into())).unwrap_or(0));
+        let burst = Burst { bytes, gateway, ..Burst::default() };
+        if rng.permille(200) {
+            return Self::burst(
+                seed,
+                size,
+                clients,
+                up * 20,
+                Burst { later_uplink: Some(up), ..burst },
+            );
+        }
+        let (mut plan, transmission) =
+            (Self::burst(seed, size, clients, up, burst), Duration::from_secs(seconds));
+        if transmission / u32::try_from(clients).unwrap_or(1) < TIMEOUT / 2 {
+            plan.end = plan.healed.plus(transmission * 3 + TIMEOUT * 8);
+        }
+        plan
+    }
+
+    /// Draws a plan on fast links in which the first primary censors, or is slow.
+    #[must_use]
+    pub fn with_faulty_primary(seed: u64) -> Self {
+        let (primary, clients, requests) = if seed.is_multiple_of(2) {
+            (FaultyPrimary::Censors, 3, 200)
+        } else {
+            (FaultyPrimary::Slow, 100, 1)
+        };
+        let burst =
+            Burst { bytes: 16, gateway: Some(2), later_uplink: None, primary: Some(primary) };
+        Self { requests, ..Self::burst(seed, 4, clients, 1_000_000_000, burst) }
+    }
+}
+
+impl World {
+    fn faulty_primary(&self) -> Option<FaultyPrimary> {
+        self.plan.burst?.primary
+    }
+
+    /// Drops or delays the forwards that a faulty primary would ignore or put off.
+    pub(crate) fn filter_forwards(&mut self, outgoing: Vec<Outgoing>) -> Vec<Outgoing> {
+        let Some(primary) = self.faulty_primary() else { return outgoing };
+        let mut kept = Vec::new();
+        for sent in outgoing {
+            let (ReplicaId(0), Message::Forward(requests)) = (sent.to, &*sent.message) else {
+                kept.push(sent);
+                continue;
+            };
+            for asked in requests {
+                let after = match primary {
+                    FaultyPrimary::Censors if asked.request.path == "/kv/burst-0" => continue,
+                    FaultyPrimary::Censors => Duration::ZERO,
+                    FaultyPrimary::Slow => {
+                        self.primary_busy_until =
+                            self.primary_busy_until.max(self.now).plus(SLOW_PAUSE);
+                        self.primary_busy_until.since(self.now)
+                    }
+                };
+                kept.push(Outgoing {
+                    to: sent.to,
+                    message: Arc::new(Message::Forward(vec![asked.clone()])),
+                    after,
+                });
+            }
+        }
+        kept
+    }
+
+    /// Checks that a faulty primary has not delayed a request for long.
+    pub(crate) fn check_wait(&mut self, called: Time) {
+        let waited = self.now.since(called);
+        if self.faulty_primary().is_some_and(|primary| waited > primary.wait_max()) {
+            self.fail(
+                Check::Progress.broken(format!("a faulty primary delayed a request by {waited:?}")),
+            );
+        }
+    }
+}

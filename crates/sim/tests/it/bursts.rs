@@ -1,0 +1,52 @@
+//! Tests of bursts that fill the links.
+
+use quorate_protocol::EngineKind;
+use quorate_sim::{
+    Plan,
+    faults::{burst::Burst, plan::Fault},
+    run,
+    search::swarm::{Mix, Options},
+    world::machine_id::MachineId,
+};
+use quorate_types::Time;
+use std::time::Duration;
+
+#[test]
+fn every_engine_drains_a_burst() {
+    for engine in EngineKind::ALL.into_iter().filter(|engine| *engine != EngineKind::CometBft) {
+        let options = Options { mix: Mix::Burst, engine, real_one_in: 0, ..Options::new(0, 2) };
+        for seed in 0..2 {
+            assert_eq!(run(options.plan(seed)).failures, [], "{engine:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_censoring_primary_and_a_slow_one_are_replaced() {
+    for seed in 0..4 {
+        let outcome = run(Plan::with_faulty_primary(seed));
+        assert_eq!((outcome.failures, outcome.views), (Vec::new(), 1), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_replica_without_its_disk_rejoins_over_slow_links_under_load() {
+    let after = |seconds| Time(0).plus(Duration::from_secs(seconds));
+    let burst = Burst { bytes: 16 << 10, gateway: Some(1), ..Burst::default() };
+    let crash = Fault::Crash {
+        machines: vec![MachineId(3)],
+        power: true,
+        down: Duration::from_secs(1),
+        empty: true,
+    };
+    let mut plan = Plan {
+        requests: 100,
+        faults: vec![(after(10), crash)],
+        healed: after(12),
+        end: after(60),
+        ..Plan::burst(0, 4, 2, 5_000_000, burst)
+    };
+    plan.roles.faulty.insert(quorate_types::ReplicaId(3));
+    let outcome = run(plan);
+    assert_eq!((outcome.failures, outcome.rejoins), (Vec::new(), 1));
+}
