@@ -12,7 +12,7 @@ pub(crate) mod disk_use;
 mod epoch;
 pub(crate) mod evidence;
 pub(crate) mod reachability;
-mod readiness;
+pub(crate) mod readiness;
 
 use crate::{
     link::Links,

@@ -32,6 +32,8 @@ pub struct ReplicaStatus {
     pub behind: Option<u64>,
     /// How many requests wait to be ordered.
     pub waiting: usize,
+    /// How many proposers in a row have ordered nothing while requests waited.
+    pub failed_views: u32,
     /// Whether it may vote. After a lost disk it may not until it has rejoined.
     pub votes: bool,
     /// Whether it does not vote only because its epoch is over, or because it lacks the end state.
@@ -75,6 +77,7 @@ impl ReplicaStatus {
             highest: recovery.peers().highest_stable().max(stable),
             behind: recovery.peers().slots_ahead_of(executed),
             waiting: demand.batcher().waiting().len(),
+            failed_views: demand.batcher().failed_views(),
             sites: sites.links(),
             proposals: epochs.proposals(),
             votes: facts.votes,

@@ -156,6 +156,9 @@ impl Node {
             ReplicaStatus { primary: None, .. } if self.ordering_group.is_some() => {
                 not_ready("the ordering group has not answered yet")
             }
+            ReplicaStatus {
+                failed_views: crate::status::readiness::FAILED_VIEWS_MAX.., ..
+            } => not_ready("several views in a row have ordered no request; the links may be full"),
             ReplicaStatus { primary: None, .. } => not_ready("a view change is in progress"),
             _ => not_ready("the replica is not caught up"),
         }

@@ -17,6 +17,9 @@ const KEPT_UP_MIN: Duration = Duration::from_millis(1_200);
 /// short transfer only delay requests.
 const TROUBLE_MAX: Duration = Duration::from_secs(3);
 
+/// A replica does not work once this many views in a row have ordered no waiting request.
+pub(crate) const FAILED_VIEWS_MAX: u32 = 3;
+
 /// The readiness of a replica, with the history that delays its changes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Readiness {
@@ -31,7 +34,7 @@ impl Readiness {
     /// Updates the readiness from the replica's status, and whether it reports that it works.
     pub(crate) fn update(&mut self, status: &ReplicaStatus, works: bool, now: Instant) {
         let behind = status.behind.is_none_or(|slots| slots > BEHIND_MAX);
-        let works = works && !behind;
+        let works = works && !behind && status.failed_views < FAILED_VIEWS_MAX;
         if !self.ready && (status.syncing || !status.votes || status.behind > Some(BEHIND_MAX)) {
             self.was_behind = true;
         }
@@ -74,6 +77,7 @@ mod tests {
             highest: Slot(100),
             behind,
             waiting: 0,
+            failed_views: 0,
             votes: true,
             is_between_epochs: false,
             syncing: false,
@@ -127,6 +131,8 @@ mod tests {
             simulate(&[healthy.clone(), view_change, healthy.clone()]).iter().all(|ready| *ready)
         );
         assert_eq!(simulate(&[healthy.clone(), (status(Some(0)), false, 40)]).last(), Some(&false));
+        let stuck = ReplicaStatus { failed_views: 3, ..status(Some(0)) };
+        assert_eq!(simulate(&[healthy.clone(), (stuck, true, 40)]).last(), Some(&false));
         let lost = ReplicaStatus { votes: false, ..status(Some(0)) };
         assert_eq!(simulate(&[healthy, (lost, false, 1)]), [true, false]);
     }
