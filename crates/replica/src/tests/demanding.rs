@@ -82,7 +82,7 @@ fn a_request_goes_to_all_at_once_if_the_primary_is_unreachable() {
     let mut replica = started();
     assert_eq!(link(&mut replica, 0, false), []);
     assert_eq!(submit(&mut replica, 1), [To::All]);
-    assert_eq!(submit(&mut replica, 2), [], "the oldest request suffices for a view change");
+    assert_eq!(submit(&mut replica, 2), [To::All], "each request is forwarded only once");
     assert_eq!(link(&mut replica, 0, true), []);
     assert_eq!(submit(&mut replica, 3), [To::One(ReplicaId(0))]);
 }

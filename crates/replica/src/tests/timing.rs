@@ -5,7 +5,7 @@ use crate::{
     Ticket,
     pipeline::{
         batch::{Batcher, Source},
-        demand::timers::{Excuse, LateRequests, RequestTimers},
+        demand::timers::{Excuse, LateRequests, Path, RequestTimers},
     },
 };
 use quorate_types::{Moment, Time};
@@ -44,7 +44,7 @@ impl Backup {
             self.batcher.remove(&numbered(number));
         }
         self.now = self.now.plus(Duration::from_millis(250));
-        self.timers.check(self.now, &mut self.batcher, Excuse::default(), false)
+        self.timers.check(self.now, &mut self.batcher, Excuse::default(), Path::Link)
     }
 
     /// Returns the step in which the proposer is suspected.
@@ -74,10 +74,22 @@ fn a_silent_proposer_and_one_that_leaves_a_request_out_are_suspected_after_one_t
 }
 
 #[test]
-fn a_peer_cannot_hide_another_gateways_request_behind_its_queue() {
-    let mut backup = Backup::with(queue_of(Some(2)).chain([(100, Some(3))]));
-    let turn = 2 * 4 + Limits::default().pipeline;
-    assert_eq!(backup.suspects_at(Some).map(usize::from), Some(turn + 1));
+fn a_request_behind_a_peers_queue_is_passed_on_a_whole_turn_before_the_proposer_is_suspected() {
+    let turn = u8::try_from(2 * 4 + Limits::default().pipeline).unwrap() + 1;
+    for second_sender in [Some(3), None] {
+        let mut backup = Backup::with(queue_of(Some(2)).chain([(100, second_sender)]));
+        assert_eq!(backup.suspects_at(Some), Some(2 * turn));
+    }
+}
+
+#[test]
+fn a_held_request_is_released_when_a_peer_sends_it_too() {
+    let mut batcher = Batcher::new(Limits::default());
+    for source in [Source::Window(Ticket(1)), Source::Peer(ReplicaId(2))] {
+        batcher.add(Time(0), source, admitted(numbered(1)), Index(0)).unwrap();
+    }
+    batcher.abandon(Ticket(1));
+    assert_eq!(batcher.oldest(9).len(), 1);
 }
 
 #[test]
@@ -104,7 +116,7 @@ fn only_a_peers_oldest_large_request_extends_the_timeout() {
 fn a_back_off_ages_only_single_requests_and_does_not_multiply_the_deadline() {
     let mut backup = Backup::with(queue_of(None));
     for _ in 0..3 {
-        backup.timers.on_new_proposer(Time(0), &mut backup.batcher);
+        backup.timers.on_new_proposer(Time(0), false, &mut backup.batcher);
     }
     let item = Item::Request(Asked { request: numbered(1).into(), since: Index(0) });
     let batch = |count| Batch { time: UnixMillis(0), items: vec![item.clone(); count] };

@@ -29,8 +29,12 @@ pub(crate) struct Waiting {
     /// Its position in the order of arrival, and the time.
     pub(crate) arrival: u64,
     pub(crate) arrived_at: Time,
-    /// The peers that sent it later, each with that position.
-    later_senders: Vec<(ReplicaId, u64)>,
+    /// Those who sent it later, each with that position.
+    later_senders: Vec<(Sender, u64)>,
+    /// The number of arrivals when this replica passed it on for a peer.
+    pub(crate) relayed_after: u64,
+    /// How long it has waited for the current proposer while the instances were idle.
+    pub(crate) unexcused: Duration,
     /// The number of committed slots at `since`.
     pub(crate) slots: u64,
     /// Whether it was last seen behind an older request of each of its senders, without a timer.
@@ -75,6 +79,8 @@ impl Waiting {
             arrival,
             arrived_at: now,
             later_senders: Vec::new(),
+            relayed_after: 0,
+            unexcused: Duration::ZERO,
             slots,
             is_behind: false,
             is_queued: false,
@@ -92,15 +98,20 @@ impl Waiting {
     /// Everyone who sent it, with the position at which it arrived from there. Otherwise a peer
     /// could send it first, and hide it behind its own queue.
     pub(crate) fn senders(&self) -> impl Iterator<Item = (Sender, u64)> {
-        let later = self.later_senders.iter().map(|(peer, arrival)| (Some(*peer), *arrival));
+        let later = self.later_senders.iter().copied();
         [(self.peer, self.arrival)].into_iter().chain(later)
     }
 
+    /// Whether a client has sent it to this replica's gateway.
+    pub(crate) fn is_own(&self) -> bool {
+        self.senders().any(|(sender, _)| sender.is_none())
+    }
+
     /// Returns whether the sender is new.
-    pub(super) fn add_sender(&mut self, peer: ReplicaId, arrival: u64) -> bool {
-        let is_new = self.senders().all(|(sender, _)| sender != Some(peer));
+    pub(super) fn add_sender(&mut self, new: Sender, arrival: u64) -> bool {
+        let is_new = self.senders().all(|(sender, _)| sender != new);
         if is_new {
-            self.later_senders.push((peer, arrival));
+            self.later_senders.push((new, arrival));
         }
         is_new
     }

@@ -3,7 +3,7 @@
 //! | request | its timer |
 //! |---|---|
 //! | the oldest of a sender | runs from when its predecessor was ordered; until each sender could have had its turn, only the time without any commit counts |
-//! | an own one that a later one has overtaken | runs from when it was sent, because it was lost or left out |
+//! | an own one that a later one has overtaken, or whose link is down | runs from when it was sent, because it was lost or left out |
 //! | any other | none, but an own one has a deadline |
 //!
 //! After half the timeout, an own request goes to all replicas, so that all of them expect it. A
@@ -11,7 +11,7 @@
 
 use crate::{
     config::Limits,
-    pipeline::batch::{Backlog, Batcher, Sender, Waiting, transfer_time},
+    pipeline::batch::{Backlog, Batcher, OrderProgress, Sender, Waiting, transfer_time},
 };
 use quorate_types::{
     Asked, Time,
@@ -45,6 +45,16 @@ pub(crate) struct Excuse {
     pub(crate) is_total: bool,
 }
 
+/// How this replica's requests reach the proposer.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Path {
+    /// This replica is the proposer.
+    Local,
+    Link,
+    /// The link is down, so all of them must go through peers.
+    Peers,
+}
+
 /// The result of a check.
 #[derive(Debug, Default)]
 pub(crate) struct LateRequests {
@@ -54,6 +64,17 @@ pub(crate) struct LateRequests {
     pub(crate) is_ignored: bool,
     /// The timeout that was applied.
     pub(crate) timeout: Duration,
+}
+
+impl LateRequests {
+    fn pass_on(&mut self, waiting: &mut Waiting, progress: OrderProgress) {
+        if waiting.peer.is_some() && waiting.escalations == 0 {
+            (waiting.slots, waiting.relayed_after) = (progress.slots, progress.arrivals);
+        }
+        let requests = if waiting.is_own() { &mut self.to_all } else { &mut self.to_proposer };
+        requests.push(waiting.asked());
+        waiting.escalations += 1;
+    }
 }
 
 #[derive(Debug)]
@@ -67,8 +88,7 @@ pub(crate) struct RequestTimers {
     proposer_since: Time,
     /// Since when no slot was committed.
     silent_since: Time,
-    /// When the instances last had a backlog. Deadlines run from then.
-    excused_at: Time,
+    checked_at: Time,
 }
 
 impl RequestTimers {
@@ -81,7 +101,7 @@ impl RequestTimers {
             turn_slots: (2 * n + limits.pipeline) as u64,
             proposer_since: start,
             silent_since: start,
-            excused_at: start,
+            checked_at: start,
         }
     }
 
@@ -99,9 +119,13 @@ impl RequestTimers {
         batcher.set_extra_age(self.timeout().saturating_sub(self.base));
     }
 
-    pub(crate) fn on_new_proposer(&mut self, now: Time, batcher: &mut Batcher) {
+    /// Only the proposer's site backs off, so that the others replace a failed site in time.
+    pub(crate) fn on_new_proposer(&mut self, now: Time, is_remote: bool, batcher: &mut Batcher) {
         let was_short = now.since(self.proposer_since) < self.timeout() * SHORT_VIEW_TIMEOUTS;
-        if was_short && batcher.waiting().any(|waiting| waiting.views > 0 && !waiting.ordered) {
+        if was_short
+            && !is_remote
+            && batcher.waiting().any(|waiting| waiting.views > 0 && !waiting.ordered)
+        {
             self.set_doublings(now, self.doublings + 1, batcher);
         }
         self.proposer_since = now;
@@ -123,17 +147,49 @@ impl RequestTimers {
         self.silent_since = self.silent_since.min(earlier);
     }
 
+    /// Returns the part of a timed request's wait that counts against the proposer. `slots` is the
+    /// number of committed slots, if the request may be waiting for its sender's turn.
+    fn blamed_time(
+        &mut self,
+        now: Time,
+        waiting: &mut Waiting,
+        excuse: Excuse,
+        timeout: Duration,
+        slots: Option<u64>,
+    ) -> Duration {
+        if std::mem::take(&mut waiting.is_behind)
+            && let Some(slots) = slots
+        {
+            (waiting.since, waiting.slots) = (waiting.since.max(self.silent_since), slots);
+        }
+        let is_half_over = self.waited(now, waiting.since) >= timeout / 2;
+        if excuse.is_total || waiting.is_excused(excuse.backlog, is_half_over) {
+            waiting.since = now;
+        }
+        let mut waited = self.waited(now, waiting.since);
+        if slots.is_some_and(|slots| slots - waiting.slots <= self.turn_slots)
+            || seeded(Bug::CensorKept)
+        {
+            waited = waited.min(now.since(self.silent_since));
+        }
+        if waited >= timeout / 4 {
+            self.slow_at = now;
+        }
+        waited
+    }
+
     /// Finds the requests that are late.
     pub(crate) fn check(
         &mut self,
         now: Time,
         batcher: &mut Batcher,
         excuse: Excuse,
-        is_proposer: bool,
+        path: Path,
     ) -> LateRequests {
         let (progress, oldest) = (batcher.progress(), oldest_of_each_sender(batcher));
-        let is_overtaken =
-            |waiting: &Waiting| waiting.peer.is_none() && waiting.arrival < progress.newest_own;
+        let is_overtaken = |waiting: &Waiting| {
+            waiting.peer.is_none() && (waiting.arrival < progress.newest_own || path == Path::Peers)
+        };
         let is_timed = |waiting: &Waiting| {
             let is_oldest = |(sender, arrival)| oldest.get(&sender) == Some(&arrival);
             waiting.is_owed() && (is_overtaken(waiting) || waiting.senders().any(is_oldest))
@@ -142,42 +198,48 @@ impl RequestTimers {
         let timeout = self.timeout() + extra;
         // A proposer could keep the back-off alive by staying slow.
         let deadline = ((self.base + extra) * DEADLINE_TIMEOUTS).max(timeout * 2);
-        let first_repeat = if is_proposer { timeout * OWN_PROPOSER_TIMEOUTS } else { timeout / 2 };
-        if excuse.backlog.is_some() {
-            self.excused_at = now;
-        }
+        let first_repeat = match path {
+            Path::Local => timeout * OWN_PROPOSER_TIMEOUTS,
+            Path::Link => timeout / 2,
+            Path::Peers => Duration::ZERO,
+        };
+        let checked_at = std::mem::replace(&mut self.checked_at, now);
         let mut late = LateRequests { timeout, ..LateRequests::default() };
         for waiting in batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
-            let is_own = waiting.peer.is_none();
-            late.is_ignored |= is_own
-                && self.waited(now, waiting.arrived_at.max(self.excused_at)) >= deadline
-                && !seeded(Bug::SlowPrimaryKept);
+            if waiting.peer.is_none() && excuse.backlog.is_none() {
+                waiting.unexcused += self.waited(now, waiting.arrived_at.max(checked_at));
+                late.is_ignored |= waiting.unexcused >= deadline && !seeded(Bug::SlowPrimaryKept);
+            }
             if !is_timed(waiting) {
                 waiting.is_behind = true;
+                // Its gateway sent it here in this view, and so may not reach the proposer.
+                let is_new =
+                    waiting.peer.is_some() && waiting.views == 0 && waiting.escalations == 0;
+                if is_new && path == Path::Link && now.since(waiting.since) >= first_repeat {
+                    late.pass_on(waiting, progress);
+                }
                 continue;
             }
-            if std::mem::take(&mut waiting.is_behind) && !is_overtaken(waiting) {
-                (waiting.since, waiting.slots) =
-                    (waiting.since.max(self.silent_since), progress.slots);
-            }
-            let is_half_over = self.waited(now, waiting.since) >= timeout / 2;
-            if excuse.is_total || waiting.is_excused(excuse.backlog, is_half_over) {
-                waiting.since = now;
-            }
-            let mut waited = self.waited(now, waiting.since);
-            if !is_overtaken(waiting) && progress.slots - waiting.slots <= self.turn_slots
-                || seeded(Bug::CensorKept)
+            if oldest.get(&None).is_some_and(|own| *own <= waiting.relayed_after)
+                && !waiting.is_own()
             {
-                waited = waited.min(now.since(self.silent_since));
+                // At the proposer, it is queued behind this gateway's earlier requests.
+                waiting.slots = progress.slots;
             }
-            if waited >= timeout / 4 {
-                self.slow_at = now;
-            }
+            let mut waited = self.blamed_time(
+                now,
+                waiting,
+                excuse,
+                timeout,
+                (!is_overtaken(waiting)).then_some(progress.slots),
+            );
             let due = first_repeat + timeout * REPEAT_TIMEOUTS.saturating_mul(waiting.escalations);
-            if waited >= due && (is_own || waiting.escalations == 0) {
-                let requests = if is_own { &mut late.to_all } else { &mut late.to_proposer };
-                requests.push(waiting.asked());
-                waiting.escalations += 1;
+            if waited >= due && (waiting.is_own() || waiting.escalations == 0) {
+                if waiting.peer.is_some() && waiting.escalations == 0 && waited >= timeout {
+                    // The proposer may never have seen it.
+                    (waiting.since, waited) = (now, Duration::ZERO);
+                }
+                late.pass_on(waiting, progress);
             }
             late.is_ignored |= waited >= timeout;
         }
