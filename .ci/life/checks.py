@@ -6,6 +6,7 @@ must never happen.
 
 import json
 import random
+import shutil
 import time
 from pathlib import Path
 
@@ -169,6 +170,13 @@ def audit(cluster, member):
         # Only a founder's archive begins at entry 0.
         if member not in cluster.created[:4] or not any(source.glob("*")):
             return
+        # A member that was away lacks what its peers had pruned by then.
+        source = Path(f"archives-{member.name}")
+        source.mkdir()
+        for other in cluster.created:
+            if other is member or (other.group is None and member.group is None):
+                for part in Path(other.name, "archive").glob("*.archive"):
+                    shutil.copy(part, source)
     else:
         source = cluster.back_up(member)
     output = cluster.quorate.run(*command, "--config", member.config, source)
