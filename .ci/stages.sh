@@ -81,7 +81,7 @@ stage_documentation() {
 }
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
-TYPED_PYTHON="crates/host/agreed/python crates/session/program/python examples/services/git
+TYPED_PYTHON="bench/links.py crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
     examples/outbox"
@@ -530,6 +530,8 @@ destiny members 30
 pbft outbox 100
 hybster outbox 25
 ring outbox 25
+pbft burst 80
+dqpbft burst 40
 PLANS
     executed $count "seeds"
 }
