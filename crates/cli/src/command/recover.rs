@@ -236,7 +236,7 @@ fn report(
     let state = state.as_ref().map(|file| states.report(&file.state));
     let json = json!({
         "recovery": id, "last_entry": entry, "time": last.record.time.0,
-        "replica": replica.map(|it| it.0), "state": state,
+        "replica": replica.map(|id| id.0), "state": state,
     });
     let state = state.map(|state| format!("\n{state}")).unwrap_or_default();
     console.result(
