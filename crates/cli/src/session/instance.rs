@@ -50,7 +50,10 @@ pub(crate) enum TierInstance {
 /// The paths and ports that an instance may not reach.
 #[derive(Clone, Default)]
 pub(crate) struct Blocked {
-    pub(crate) paths: Vec<PathBuf>,
+    /// The folders with keys. The targets of their links are blocked too.
+    pub(crate) keys: Vec<PathBuf>,
+    /// The folders of other instances. Their links lead to packages that all instances need.
+    pub(crate) other_homes: Vec<PathBuf>,
     pub(crate) ports: Vec<u16>,
 }
 
@@ -154,11 +157,11 @@ pub(super) fn plan(
         inherits: None,
         saving: Default::default(),
         home,
-        secret_folders: SecretFolders { keys: blocked.paths.clone(), data: Vec::new() },
+        secret_folders: SecretFolders { keys: blocked.keys.clone(), data: Vec::new() },
         // The gate is the program's only way to the database.
-        closed: blocked.paths.into_iter().chain(POSTGRES_SOCKETS.map(PathBuf::from)).collect(),
+        closed: [blocked.keys, blocked.other_homes, POSTGRES_SOCKETS.map(PathBuf::from).into()]
+            .concat(),
         closed_ports: blocked.ports,
-
         gate_port: port.parse().ok(),
         notices: NoticeBoard::default(),
         exceptions: SandboxExceptions::default(),
@@ -213,5 +216,17 @@ mod tests {
             assert!(matches!(receiver.recv().await, Some(InstanceEvent::Ended(..))));
             assert_eq!(receiver.recv().await.is_some(), restarts);
         }
+    }
+
+    #[test]
+    fn the_links_of_another_instance_close_nothing() {
+        let (keys, other) = (PathBuf::from("keys"), PathBuf::from("r1"));
+        let blocked =
+            Blocked { keys: vec![keys.clone()], other_homes: vec![other.clone()], ports: vec![] };
+        let (url, agreed) =
+            ("postgres://r0:secret@127.0.0.1:1/shop", AgreedValues::at_genesis(keys.clone(), 0));
+        let plan = plan(&ProgramSpec::default(), url, "r0".into(), agreed, blocked).unwrap();
+        assert!(plan.closed.contains(&keys) && plan.closed.contains(&other));
+        assert_eq!(plan.secret_folders, SecretFolders { keys: vec![keys], data: vec![] });
     }
 }

@@ -300,10 +300,12 @@ async fn plan_instances(
     let home = |id: u16| folder.join(format!("r{id}"));
     let mut instances = Vec::new();
     for id in 0..n {
-        let others = (0..n).filter(|other| *other != id).map(home);
-        let paths = [folder.join("gate"), keys.clone()].into_iter().chain(others).collect();
-        let (url, blocked) =
-            (gate.url(id).unwrap_or_default(), Blocked { paths, ports: closed_ports.clone() });
+        let url = gate.url(id).unwrap_or_default();
+        let blocked = Blocked {
+            keys: vec![folder.join("gate"), keys.clone()],
+            other_homes: (0..n).filter(|other| *other != id).map(home).collect(),
+            ports: closed_ports.clone(),
+        };
         let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
         instances.push(match limits.workers {
             None => TierInstance::new(spec, &url, home(id), &modules, agreed, blocked)?,

@@ -212,7 +212,7 @@ impl SealedArguments {
         };
         spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))?;
         let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
-        let blocked = Blocked { paths: vec![keys], ports: Vec::new() };
+        let blocked = Blocked { keys: vec![keys], ..Blocked::default() };
         if limits.workers.is_some() {
             let gate = (self.database.as_deref().unwrap_or_default(), Some(key));
             return Workers::open(&spec, limits, gate, home, agreed, blocked)
