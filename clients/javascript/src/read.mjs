@@ -169,6 +169,8 @@ export async function verifyRead({ policy, request, response }) {
   proving.length >= sitesNeeded || fail("quorum-missing",
     `${signed.size} of ${replicas} replicas signed, which does not prove this read`);
   await steps.checkBoundHeaders(trusted, sent, received, salt);
+  // A read's time is the gateway's clock, which may be long after the last entry.
+  steps.checkWithinEpoch(chain, trusted, { index });
   const names = [...trusted.keys.values()].filter((it) => signed.has(it)).map((it) => it.name);
   return {
     verified: true, read, site: read === "after" ? proving[0].name : undefined,

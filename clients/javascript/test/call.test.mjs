@@ -48,6 +48,17 @@ test("only the newest members of a chain count", async () => {
   assert.equal((await verifyCall({ ...USUAL, policy: joined.chain })).id, USUAL.id);
 });
 
+test("an ended epoch proves no call, even before its end", async () => {
+  const [{ policy }, { origin }] = [USUAL, await parsePolicy(USUAL.policy)];
+  const first = { policy, origin, chain: (await parsePolicy(policy)).chainText, epoch: 0 };
+  const { verdict } = await verifyCall({ ...USUAL, policy: first.chain });
+  assert.deepEqual([verdict.index, verdict.ended], [0, false]);
+  for (const index of [0, 8]) {
+    const { chain } = await endEpoch(first, { kind: "recover", index });
+    assert.equal((await resultOf({ ...USUAL, policy: chain })).code, "log-signature-missing");
+  }
+});
+
 test("a receiver can tell that its policy is behind", async () => {
   const later = withProof((it) => String(it).replace("quorate-epoch: 0", "quorate-epoch: 1"));
   assert.equal(await isPolicyBehind({ ...USUAL, call: later }), true);

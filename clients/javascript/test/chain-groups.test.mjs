@@ -56,7 +56,7 @@ test("a client follows each group", async () => {
 
 test("a saved chain verifies the exchanges and heads of each epoch", async () => {
   const late = await endEpoch(g1, { index: 8 });
-  for (const [members, last, ended] of [[g1, late, true], [next1, next1, undefined]]) {
+  for (const [members, last, ended] of [[g1, late, true], [next1, next1, false]]) {
     const [policy, { head }] = [chainOf(next0, last), await seal("", members)];
     assert.equal((await verify({ policy, ...(await savedExchange(members)) })).ended, ended);
     const checkpoint = `${head}\n${await signatures(members, head)}`;
@@ -80,4 +80,17 @@ test("a captured group stops no other", async () => {
     [200, "policy-fork", 200]);
   assert.equal(await trusting(await saved()).call(g1), 200);
   assert.equal(await call(next1, chainOf(await endEpoch(g0, { signers: [0] }), next1)), 200);
+});
+
+test("a key in two groups signs for only one at a time", async () => {
+  const witnesses = /(witness .*\n)+/;
+  const keys = next0.keys.replace(witnesses, witnesses.exec(g1.keys)[0]);
+  const sharing = await endEpoch(g0, { to: { ...next0, keys, cosignerLine: g1.cosignerLine } });
+  const policy = chainOf(sharing);
+  const { call } = trusting(policy);
+  assert.deepEqual([await call(sharing), await call(g1)], [200, 200]);
+  const check = async (members) => verify({ policy, ...(await savedExchange(members)) });
+  await assert.rejects(check(sharing), { code: "origin-differs" });
+  const cosignerLine = (at, head) => g1.cosignerLine(at, head.replace(g1.origin, g0.origin));
+  await assert.rejects(check({ ...g1, cosignerLine }), { code: "signature-wrong" });
 });

@@ -3,12 +3,15 @@
 import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { inCheckout } from "./checkout.mjs";
-import { ORIGIN, digestOf, makeQuorum } from "./sealed.mjs";
+import { ORIGIN, TIME_S, digestOf, makeQuorum } from "./sealed.mjs";
 
 const concat = (...parts) => Buffer.concat(parts.map((part) => Buffer.from(part)));
 export const sha256 = (...parts) => createHash("sha256").update(concat(...parts)).digest();
 export const base64 = (bytes) => Buffer.from(bytes).toString("base64");
-const little = (value, width) => concat([value & 255, value >> 8], Buffer.alloc(width - 2));
+const little = (value, width) =>
+  Buffer.from(value.toString(16).padStart(2 * width, "0"), "hex").reverse();
+/** Epochs end just after the exchanges of `seal`. */
+const END_S = TIME_S + 1n;
 export const FLAT = "group all 3 r0 r1 r2 r3\nquorum all\n";
 
 export const VECTORS = inCheckout("crates/proof/testdata/epochs");
@@ -40,13 +43,15 @@ export async function endEpoch(before, options = {}) {
   const digests = [before.policy, "a"].map((it) => base64(sha256(it))).join(" ");
   const policy = `# quorate-membership/1 ${epoch + 1} ${kind} ${digests}\n${to.keys}${rules}`;
   const signing = by ?? (kind === "recover" ? { ...to, policy } : before);
-  const record = concat(...[1, index + 1, epoch, 0].map((it) => little(it, 8)), Buffer.alloc(64),
+  const time = END_S * 1000n;
+  const record = concat(...[1, index + 1, epoch, time].map((it) => little(it, 8)), Buffer.alloc(64),
     sha256("quorate-engine-state/1", sha256(signing.policy)));
-  const entry = `quorate-policy/1\nindex ${index}\nepoch ${epoch}\ntime 0\n` +
+  const entry = `quorate-policy/1\nindex ${index}\nepoch ${epoch}\ntime ${time}\n` +
     `state sha-256=:${base64(sha256(record))}:\npolicy ${await digestOf(policy)}\n`;
-  const path = index.toString(2).match(/1/g).map(() => Buffer.alloc(32));
+  const path = Array.from(index.toString(2).matchAll(/1/g), () => Buffer.alloc(32));
   const root = path.reduce((right, left) => sha256([1], left, right), sha256([0], entry));
-  const message = concat(`cosignature/v1\ntime 0\n${origin}\n${index + 1}\n${base64(root)}\n`);
+  const message =
+    concat(`cosignature/v1\ntime ${END_S}\n${origin}\n${index + 1}\n${base64(root)}\n`);
   const cosignatures = await Promise.all(signers.map(async (it) =>
     concat(little(it, 2), await signing.witnesses[it].sign(message))));
   const wire = concat(little(index + 1, 8), root, little(signers.length, 4), ...cosignatures,

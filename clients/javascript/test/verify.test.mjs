@@ -35,7 +35,7 @@ function replaced(part, from, to) {
 test("the worked example is verified", async () => {
   const verdict = await verify(example());
   assert.deepEqual(verdict, {
-    verified: true, fresh: true, development: false,
+    verified: true, fresh: true, development: false, ended: false,
     signers: 3, replicas: 4, names: ["org-a.example/r0", "org-b.example/r1", "org-c.example/r2"],
     index: 5, epoch: 0, time: 1763658123456,
     state: "sha-256=:S6aXNcpTdl7WpwnttWxuoja3GTo7KaazkMNG8PQ0Dk4=:",

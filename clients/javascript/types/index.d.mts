@@ -89,7 +89,7 @@ export interface Checkpoint {
   /** The log's origin. With groups, it ends in the group's name. */
   origin: string;
   /** The signers' epoch has ended, so a saved proof is only as safe as their old keys. */
-  ended?: true;
+  ended: boolean;
 }
 
 interface Signed {
@@ -134,7 +134,7 @@ export interface Soft extends Signed {
   finalBy: Count;
   synced: boolean;
   /** A signer was removed, so a saved promise is only as safe as its old key. */
-  ended?: true;
+  ended: boolean;
 }
 
 export type Verdict = Proof | ReadProof | Final | Soft;

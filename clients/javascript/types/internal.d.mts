@@ -38,6 +38,8 @@ export interface Head {
 export interface EpochProof {
   size: bigint;
   root: string;
+  /** The time of the epoch's last entry, in Unix milliseconds. */
+  time: bigint;
   previous: Parsed;
   /** At a split, each half has an `EpochProof` of its own. */
   policy: Parsed;

@@ -8,7 +8,16 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from cluster import CHECKOUT
 from quorate_client import Policy, Response
-from quorate_client.verifier import digest, exchange, exchange_lines, joined, sha256, wrapped
+from quorate_client.verifier import (
+    Inclusion,
+    digest,
+    exchange,
+    exchange_lines,
+    joined,
+    root_of,
+    sha256,
+    wrapped,
+)
 
 ORIGIN = b"shop.example/quorate/0123456789abcdef/bft"
 SALT, TIME_MS = bytes(range(16)), 1_700_000_000_000
@@ -58,11 +67,20 @@ def digests(headers):
     return b", ".join(n + b"=" + wrapped(sha256(SALT + n + b": " + v)[:16]) for n, v in headers)
 
 
+def tree_with(entry, index, size):
+    """Returns the root and the path of a tree in which all other hashes are zero."""
+    for length in range(64):
+        path = [bytes(32)] * length
+        if root := root_of(sha256(b"\x00" + entry), Inclusion(index, size, path)):
+            return root, path
+    raise ValueError("the index is beyond the tree")
+
+
 def prove(
     request, status=200, fields=(), body=b"tea", cosign=cosignature_lines, bind=True,
-    origin=ORIGIN, log=LOG, witnesses=WITNESSES, index=0, epoch=0,
+    origin=ORIGIN, log=LOG, witnesses=WITNESSES, index=0, epoch=0, size=None, time=TIME_MS,
 ):
-    """Returns a response that is the last entry of a log. `index` is 0 or a power of two."""
+    """Returns a response that is in a log of `size` entries, by default as the last one."""
     body = b"" if request.method == b"HEAD" else body
     headers = [*fields, (b"content-digest", digest(body))]
     if bind and binding(request):
@@ -71,16 +89,16 @@ def prove(
     response, state = Response(status, headers, body), digest(b"state")
     hashed = digest(SALT + exchange(status, exchange_lines(POLICY, request, response)))
     entry = b"quorate-exchange/1\nindex %d\nepoch %d\ntime %d\nstate %s\nexchange %s\n"
-    root, path = sha256(b"\x00" + entry % (index, epoch, TIME_MS, state, hashed)), b""
-    if index:
-        root, path = sha256(b"\x01" + bytes(32) + root), base64.b64encode(bytes(32)) + b"\n"
-    head = b"%s\n%d\n%s\n" % (origin, index + 1, base64.b64encode(root))
+    size = size or index + 1
+    root, hashes = tree_with(entry % (index, epoch, time, state, hashed), index, size)
+    path = b"".join(base64.b64encode(it) + b"\n" for it in hashes)
+    head = b"%s\n%d\n%s\n" % (origin, size, base64.b64encode(root))
     proof = b"c2sp.org/tlog-proof@v1\nindex %d\n%s\n%s\n" % (index, path, head)
     proof += line(origin, vkey(origin, 1, public(log))[0] + log.sign(head))
     proof += cosign([key.sign(b"cosignature/v1\ntime 0\n" + head) for key in witnesses])
     headers += [(b"quorate-index", b"%d" % index), (b"quorate-epoch", b"%d" % epoch)]
     headers += [(b"quorate-state", state)]
-    headers += [(b"quorate-time", b"%d" % TIME_MS), (b"quorate-salt", wrapped(SALT))]
+    headers += [(b"quorate-time", b"%d" % time), (b"quorate-salt", wrapped(SALT))]
     headers += [(b"quorate-proof", wrapped(proof))]
     return response
 

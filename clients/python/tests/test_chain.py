@@ -119,7 +119,7 @@ def test_a_bundle_is_a_chain_without_proofs():
 
 def test_no_policy_counts_for_an_epoch_after_its_own():
     first, request = Members(0), Request(b"GET", b"/", b"?", [])
-    chain = Policy(first.end(1).chain)
+    chain = Policy(first.end(1, index=2).chain)
     assert verify(chain, request, first.prove(request, index=1)).ended
     for epoch in 1, 2:
         with pytest.raises(NotVerified, match="no log key"):

@@ -7,9 +7,12 @@ import pytest
 from group_vectors import tenant_in
 from members import Members
 from quorate_client import Policy, Request, Response, verify
+from quorate_client.request import with_header
+from quorate_client.verifier import byte_sequence, required, wrapped
 from quorum import ORIGIN
 from test_chain import INVALID, MALFORMED, VECTORS, epoch_or_code
 from test_chain_live import UNKNOWN, trusting
+from test_groups import error_of
 from test_service import A
 
 G0, G1 = Members(0, origin=ORIGIN + b"/g0"), Members(1, origin=ORIGIN + b"/g1")
@@ -55,7 +58,7 @@ def test_a_client_follows_each_group_and_its_chain_verifies_offline():
     assert [call(world, it) for it in (NEXT1, G0, G1, NEXT0)] == [200, 200, UNKNOWN, 200]
     assert world.service.policy.chain_text == chain_of(NEXT0, NEXT1)
     saved, request = Policy(chain_of(NEXT0, NEXT1)), request_to(G1)
-    assert verify(saved, request, G1.prove(request, index=1)).ended
+    assert verify(saved, request, G1.prove(request, index=0)).ended
     assert not verify(saved, request, NEXT1.prove(request)).ended
 
 
@@ -71,3 +74,18 @@ def test_a_captured_group_stops_no_other():
     assert [call(world, it) for it in (with_keys_of_g1, NEXT0, G1)] == [200, "policy-fork", 200]
     assert call(trusting(world.service.policy.chain_text), G1) == 200
     assert call(world, NEXT1, chain_of(G0.end(2, signers=(0,)), NEXT1)) == 200
+
+
+def test_a_key_in_two_groups_signs_for_only_one_at_a_time():
+    with_keys_of_g1, request = G0.end(1), request_to(G1)
+    chain = Policy(chain_of(with_keys_of_g1))
+    for members in with_keys_of_g1, G1:
+        own = request_to(members)
+        assert verify(chain, own, members.prove(own)).origin == members.origin
+    of_g0, of_g1 = with_keys_of_g1.prove(request, epoch=0), G1.prove(request)
+    assert error_of(verify, chain, request, of_g0) == "origin-differs"
+    # Both heads have the same size and root, so only the origin separates their cosignatures.
+    proofs = (byte_sequence(required(it.fields, b"quorate-proof")) for it in (of_g1, of_g0))
+    (head, start, _), (_, _, cosignatures) = (it.partition("— r0 ".encode()) for it in proofs)
+    moved = with_header(of_g1, b"quorate-proof", wrapped(head + start + cosignatures))
+    assert error_of(verify, chain, request, moved) == "signature-wrong"

@@ -5,62 +5,22 @@ from functools import partial
 
 import pytest
 
-from members import FLAT, Members
-from quorate_client import NotVerified, Policy, Request, Response, verify_receipt
-from quorate_client.receipt import BATCH, members_of, outcome
+from members import Members
+from quorate_client import NotVerified, Request, Response, verify_receipt
+from quorate_client.receipt import members_of
 from quorate_client.request import with_other_key_form, with_wait
-from quorate_client.verifier import byte_sequence, digest, exchange, exchange_lines, sha256, wrapped
-from quorum import ORIGIN, SALT, TIME_MS, new_key, public
+from quorate_client.verifier import byte_sequence
+from quorum import public
+from sequencers import KEYS, answer, rules_with
 from test_chain_live import UNKNOWN, call, trusting
 from test_service import A
 
-KEYS = [new_key(1000 + it) for it in range(129)]
 REQUEST = Request(b"GET", b"/", b"?", [])
-
-
-def rules_with(count, removed=0):
-    """Lists `count` sequencers, of which the first ones are removed."""
-    return FLAT + b"".join(
-        b"# quorate-layer2%s/1 s%d %s\n" % (b"-removed" * (at < removed), at, b64encode(public(it)))
-        for at, it in enumerate(KEYS[:count])
-    )
-
-
 FIRST = Members(0, rules_with(2))
 SECOND = FIRST.end(1, index=128, rules=rules_with(3, 1))
 THIRD = SECOND.end(2, index=512, rules=rules_with(4, 2))
 RECOVERED = FIRST.end(3, b"recover", index=64, rules=rules_with(2))
 OLD, NEW, UNPROVEN = FIRST.prove, partial(SECOND.prove, index=256), partial(FIRST.prove, epoch=1)
-
-
-def answer(signers, prove, request):
-    """Returns a response with a soft receipt. With `prove`, it also has a final one."""
-    response = Response(200, [(b"content-digest", digest(b"tea"))], b"tea")
-    root = b64encode(outcome(Policy(FIRST.text), request, response, 0, 0, SALT)[0])
-    seal = b"%s\nepoch 9\nfirst 0\nnext 1\nchain %s\noutcomes %s\n" % (ORIGIN, root, root)
-    seal += b"clock 0\nend 0\nhold 0\nstored synced\n"
-    soft = b'id="%032d", place=0, time=0, salt=%s, path=(), epoch=9, ' % (0, wrapped(SALT))
-    soft += b"first=0, next=1, chain=:%s:, clock=0, end=0, hold=0, stored=synced" % root
-    for at, role, kind in zip(signers, (b"by", b"with"), (b"promise", b"seal")):
-        signature = wrapped(KEYS[at].sign(b"quorate-%s/1\n%s" % (kind, seal)))
-        soft += b", %s=s%d, %s=%s" % (role, at, kind, signature)
-    response.fields += [(b"quorate-soft", soft)] if signers else []
-    response.fields += [(b"quorate-final", wrapped(final_text(prove, root)))] if prove else []
-    return response
-
-
-def final_text(prove, root):
-    post = Request(b"POST", BATCH, b"?", [])
-    body = b"quorate-batch/1\nresult executed\nfirst 0\ncount 1\noutcomes %s\n" % root
-    batch = prove(post, body=body)
-    headers, salt = dict(batch.fields), b64encode(SALT)
-    entry = headers[b"quorate-index"], headers[b"quorate-epoch"], TIME_MS
-    text = b"quorate-final/1\nplace 0\ntime 0\nsalt %s\npath\n" % salt
-    text += b"entry %s %s %d %s %s\n" % (*entry, b64encode(sha256(b"state")), salt)
-    covered = exchange(200, exchange_lines(Policy(FIRST.text), post, batch))
-    for name, section in (b"exchange", covered), (b"answer", body):
-        text += b"%s %d\n%s\n" % (name, section.count(b"\n") + 1, section)
-    return text + byte_sequence(headers[b"quorate-proof"])
 
 
 def test_removed_sequencers_do_not_count_but_their_lines_must_be_valid():

@@ -74,6 +74,8 @@ export async function verifySince(since, { policy, request, response }) {
     if ((signing.epoch ?? 0) < since) fail("quorum-missing", "the policy ended before the request");
     const verdict = await verifyFinal(signing, receipt, sent, received);
     steps.checkFloor(verdict, received, steps.floorOf(sent));
+    // Only the batch's time counts, because the sequencer's clock may be ahead.
+    steps.checkWithinEpoch(chain, signing, receipt.entry);
     return { ...verdict, ...steps.endedMark(chain, signing) };
   }
   const later = chain.proofs.map((it) => it.policy).reverse();
@@ -299,7 +301,7 @@ async function verifySoft(policy, request, response) {
     verified: false, fresh: isFresh(request), development: policy.development, receipt: id,
     sequencer: signers[0].name, standby: signers[1]?.name, place: plain(place),
     finalBy: plain(time + remaining), time: plain(time), epoch: plain(epoch),
-    synced: stored === "synced",
+    synced: stored === "synced", ended: false,
   };
 }
 

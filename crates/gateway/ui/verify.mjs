@@ -14,7 +14,7 @@
 // `NotVerified`, with a `code` that `quorate explain` knows. Do not get this file from the gateway
 // that you check, because a Byzantine gateway can serve a verifier that accepts anything.
 
-/** @import { Checkpoint, Fields, Inputs, PolicyInput, Proof, ReceivedResponse, SentRequest,
+/** @import { Checkpoint, Count, Fields, Inputs, PolicyInput, Proof, ReceivedResponse, SentRequest,
  *   Verdict } from "../types/index.mjs" */
 /** @import { Coverage, Done, Entry, EpochProof, Head, Inclusion, Key, Part, Seen, TenantRule,
  *   Wrong } from "../types/internal.mjs" */
@@ -59,7 +59,8 @@ const MAX = {
  * Checks that a quorum of the policy answered this request with this response. In the verdict,
  * `fresh` means that the request had an idempotency key, so the response cannot belong to an older
  * request. `development` means that the policy's keys protect nothing. `time` is in Unix
- * milliseconds. Numbers above 2^53 - 1 are BigInts.
+ * milliseconds. Numbers above 2^53 - 1 are BigInts. Old keys can backdate a proof, so refuse a live
+ * response whose verdict has `ended`.
  * @type {(inputs: Inputs) => Promise<Proof>}
  */
 export async function verify({ policy, request, response }) {
@@ -70,7 +71,9 @@ export async function verify({ policy, request, response }) {
   const signing = hasProofs(chain)
     ? policyOfProof(chain, namedEpoch(received), proofText(received)) : chain;
   const trusted = await ownerOf(signing, sent);
-  return { ...(await verifyInPart(trusted, sent, received)), ...endedMark(chain, trusted) };
+  const verdict = await verifyInPart(trusted, sent, received);
+  checkWithinEpoch(chain, trusted, verdict);
+  return { ...verdict, ...endedMark(chain, trusted) };
 }
 
 /** Like `verify`, under the policy of one group, whichever tenant the request has.
@@ -457,7 +460,10 @@ async function checkHead(policy, { origin, size, root, head, signatures }) {
     const summary = `${names.length} of ${counted.size} replicas signed`;
     fail("quorum-missing", `${summary}, which is not a quorum of the policy`);
   }
-  return { signers: names.length, replicas: counted.size, names, size: plain(size), root, origin };
+  return {
+    signers: names.length, replicas: counted.size, names, size: plain(size), root, origin,
+    ended: false,
+  };
 }
 
 /** Returns the cosignature lines that the compact certificates of these witnesses replace.
@@ -943,8 +949,9 @@ async function branches({ first, proofs, newest: previous }, [text, kind, origin
   }
   if (kind === "split") checkHalves(previous, policies, refuse);
   else isSameLog(previous, policies[0]) || refuse("the next policy has another origin or tenants");
+  const { size, root, time } = end;
   return policies.map((policy) =>
-    withProofs(first, [...proofs, { size: end.size, root: end.root, previous, policy, text }]));
+    withProofs(first, [...proofs, { size, root, time, previous, policy, text }]));
 }
 
 const digestOf = async (/** @type {Policy} */ { text }) => base64(await sha256(utf8Bytes(text)));
@@ -1052,8 +1059,19 @@ function policyOfProof(chain, named, proof) {
   return (policy.epoch ?? 0) >= named ? policy : chain.at(named) ?? chain.newest;
 }
 
-/** @type {(chain: Policy, signing: Policy) => { ended?: true }} */
-const endedMark = (chain, signing) => (signing === chain.newest ? {} : { ended: true });
+/** @type {(chain: Policy, signing: Policy) => { ended: boolean }} */
+const endedMark = (chain, signing) => ({ ended: signing !== chain.newest });
+
+/** Refuses what a policy has signed beyond its end. `time` is the agreed time, if any.
+ * @type {(chain: Policy, signing: Policy, entry: { index: Count, time?: Count }) => void} */
+function checkWithinEpoch({ proofs }, { epoch }, { index, time }) {
+  const end = proofs.find(({ previous }) => previous.epoch === epoch);
+  if (end === undefined) return;
+  const ended = `the signers' epoch ${epoch} ended with entry ${end.size - 1n}`;
+  index < end.size - 1n || fail("epoch-ended", `${ended}, but the proof is for entry ${index}`);
+  time === undefined || time <= end.time ||
+    fail("epoch-ended", `${ended}, before the proof's time`);
+}
 
 // ---- Served chains ---------------------------------------------------------------------------
 
@@ -1481,5 +1499,5 @@ export const steps = {
   responseLines, rootOfPath, sha256, SIGNER, single, subtle, TOKEN, toPolicy, unbase64,
   uncheckedHeaders, utf8, utf8Bytes, valuesOf,
   CHAIN_BYTES_MAX, chainFor, endedMark, mergeChain, namedEpoch, overlaps, policyOfProof,
-  failMalformed, latin1, parseProof, proofText, smallestGroup, verifyInPart,
+  checkWithinEpoch, failMalformed, latin1, parseProof, proofText, smallestGroup, verifyInPart,
 };

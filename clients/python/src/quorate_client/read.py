@@ -20,6 +20,7 @@ from .verifier import (
     byte_sequence,
     chain_for,
     check_bound_headers,
+    check_within_epoch,
     comments,
     every,
     exchange,
@@ -181,6 +182,8 @@ def verify_read(policy: Policy, request: Request, response: Response) -> ReadVer
     too_few = f"{len(signed)} of {quorum.replicas} replicas signed, which does not prove this read"
     need(sites, "quorum-missing", too_few)
     check_bound_headers(policy, request, response, salt)
+    # A read's time is the gateway's clock, which may be long after the last entry.
+    check_within_epoch(chain, policy, index, time=None)
     names = [name.decode() for (name, _), (_, key) in policy.keys.items() if key in signed]
     verdict = ReadVerdict(
         signers=len(names), replicas=quorum.replicas, names=names, index=index, epoch=epoch,

@@ -29,6 +29,7 @@ from .verifier import (
     byte_sequence,
     check_bound_headers,
     check_floor,
+    check_within_epoch,
     digest,
     every,
     exchange,
@@ -108,9 +109,7 @@ def verify_since(
     need(members_of(chain.text), *NO_LAYER)
     final = single(response.fields, b"quorate-final")
     if final is not None:
-        verdict = verify_final(chain, byte_sequence(final), request, response, since)
-        check_floor(verdict, response, floor_of(request))
-        return verdict
+        return verify_final(chain, byte_sequence(final), request, response, since)
     later = (it.policy for it in reversed(chain.proofs))
     policy = next((it for it in later if not has_removed_signer(it, response)), chain.first)
     soft = required(response.fields, b"quorate-soft")
@@ -277,6 +276,9 @@ def verify_final(
         time=entry.time, state=entry.state, size=proof.size, root=proof.root, fresh=fresh,
         development=policy.development, place=position, origin=policy.origin,
     )
+    check_floor(verdict, response, floor_of(request))
+    # Only the batch's time counts, because the sequencer's clock may be ahead.
+    check_within_epoch(policy, signing, entry.index, entry.time)
     verdict.ended = signing is not policy.newest
     return verdict
 

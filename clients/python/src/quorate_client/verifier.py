@@ -165,10 +165,14 @@ class Verdict:
 
 
 def verify(policy: "Policy", request: Request, response: Response) -> Verdict:
-    """Checks that a quorum of the policy answered this request with this response."""
+    """Checks that a quorum of the policy answered this request with this response.
+
+    Old keys can backdate a proof, so refuse a live response whose verdict has `ended`.
+    """
     chain = chain_for(policy, request)
     policy = owner_of(policy_of_head(chain, response), request)
     verdict = verify_in_part(policy, request, response)
+    check_within_epoch(chain, policy, verdict.index, verdict.time)
     verdict.ended = policy is not chain.newest
     return verdict
 
@@ -658,6 +662,11 @@ class Policy:
             return None
         return self.proofs[position - 1].policy if position else self.first
 
+    def end_of(self, policy: "Policy") -> Optional["EpochProof"]:
+        """Returns the end of one of the chain's policies. The newest has none."""
+        ends = zip(self.policies, self.proofs)
+        return next((end for ended, end in ends if ended.epoch == policy.epoch), None)
+
     def covering(self, size: int) -> "Policy":
         """Returns the policy whose members sign a head of this size."""
         return next((it.policy for it in reversed(self.proofs) if it.size < size), self.first)
@@ -904,6 +913,7 @@ class EpochProof:
     root: bytes
     policy: Policy  # At a split, each half has an EpochProof of its own.
     text: bytes  # its lines in a chain
+    time: int  # of the epoch's last entry, in Unix milliseconds
 
     @property
     def is_recovery(self) -> bool:
@@ -1034,7 +1044,7 @@ def branches(chain: Policy, lines: re.Match[bytes]) -> list[Policy]:
         [only] = policies
         is_same_log = (only.origin, shard_rule(only)) == (origin, shard_rule(chain))
         check(is_same_log and only.keys, "the next policy has another origin, or other tenants")
-    ends = (EpochProof(end.size, end.root, it, lines[0]) for it in policies)
+    ends = (EpochProof(end.size, end.root, it, lines[0], end.time) for it in policies)
     return [chain.first.with_proofs([*chain.proofs, it]) for it in ends]
 
 
@@ -1090,6 +1100,16 @@ def policy_of_head(chain: Policy, response: Response) -> Policy:
         return chain.newest
     proof = Proof(required(response.fields, b"quorate-proof"))
     return chain.for_proof(named_epoch(response), proof.size)
+
+
+def check_within_epoch(chain: Policy, signing: Policy, index: int, time: Optional[int]) -> None:
+    """Refuses what a policy has signed beyond its end. `time` is the agreed time, if any."""
+    end = chain.end_of(signing)
+    if end is None:
+        return
+    ended = f"the signers' epoch {signing.epoch} ended with entry {end.size - 1}"
+    need(index < end.size - 1, "epoch-ended", f"{ended}, but the proof is for entry {index}")
+    need(time is None or time <= end.time, "epoch-ended", f"{ended}, before the proof's time")
 
 
 # Saved files
