@@ -3,9 +3,9 @@
 import { connect, moment } from "./checker.mjs";
 import { sequencerNames } from "./receipt.mjs";
 import {
-  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describePrimary,
-  describeProposal, describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf,
-  splitDivergent,
+  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
+  describePrimary, describeProposal, describeSequencer, describeSiteQuorums, describeSites,
+  describeWaitingVersions, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -56,7 +56,8 @@ async function refresh(shownSize) {
   }
   showStatus(status);
   const size = status.last_head?.size ?? 0;
-  showProposals(await (await fetchOk(`${WELL_KNOWN}/proposals`)).json());
+  const { proposals } = await (await fetchOk(`${WELL_KNOWN}/proposals`)).json();
+  showBlocks("proposals", proposals.map(describeProposal));
   const needsPolicy = policy === undefined || status.epoch !== policyEpoch;
   if (needsPolicy) {
     policy = await readPolicy(status);
@@ -121,6 +122,7 @@ function showStatus(status) {
     setText("sequencer", sequencer, kind);
     setText("heights", heights);
   }
+  showBlocks("versions", describeWaitingVersions(status));
   showGroups(status);
   showSites(status);
   showReplicas(status);
@@ -136,15 +138,13 @@ function describeReadiness({ ready, reason, reason_code: code }) {
   return `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
 }
 
-let shownProposals;
-
-function showProposals({ proposals }) {
-  const texts = proposals.map((it) => describeProposal(it).join("\n"));
+/** Shows each list of lines as a block, and hides the section if there are none. */
+function showBlocks(id, blocks) {
+  const texts = blocks.map((lines) => lines.join("\n"));
+  byId(`of-${id}`).hidden = texts.length === 0;
   // Rendering again would clear the user's selection.
-  if (texts.join() === shownProposals) return;
-  shownProposals = texts.join();
-  byId("of-proposals").hidden = texts.length === 0;
-  byId("proposals").replaceChildren(...texts.map((text) => element("pre", text)));
+  if (texts.join("") === byId(id).textContent) return;
+  byId(id).replaceChildren(...texts.map((text) => element("pre", text)));
 }
 
 function showGroups(status) {
@@ -169,9 +169,9 @@ function showSites(status) {
 }
 
 function showReplicas(status) {
-  const { replica, primary, peers, divergent, operations } = status;
+  const { replica, name, primary, peers, divergent, operations } = status;
   byId("instances").hidden = !status.copy;
-  const own = { id: replica, connected: true, operations, own: true };
+  const own = { id: replica, name, connected: true, operations, own: true };
   const all = [...peers, own].sort((one, other) => one.id - other.id);
   const rows = all.map((peer) => {
     const link = peer.own ? "this replica" : peer.connected ? "up" : "down";
@@ -183,7 +183,7 @@ function showReplicas(status) {
       ...(isDivergent ? ["divergent"] : []),
     ].join(", ");
     return element("tr", [
-      element("td", `r${peer.id}`),
+      element("td", describeMember(peer.id, peer.name)),
       ...(site === undefined ? [] : [element("td", site)]),
       element("td", link, peer.connected ? "good" : "bad"),
       element("td", roles, isDivergent ? "bad" : ""),

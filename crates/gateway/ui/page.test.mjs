@@ -95,6 +95,34 @@ test("the page shows a proposal as text, and then follows the chain", { skip }, 
   assert.match(await page.until(`${form}.querySelector("output").innerText`), /^verified/);
 });
 
+test("the page shows names, warnings and versions as text, and in full", { skip }, async (t) => {
+  const name = "<img src=x onerror=window.injected=1>";
+  const status = {
+    replica: 0, name, replicas: 4, origin: STATUS.origin, primary: 0, divergent: [],
+    peers: [{ id: 1, name, connected: true }, { id: 2, connected: true }],
+    deployment: { accepted: [{ replica: 1, version: "ab".repeat(32) }], needed: 3 },
+  };
+  const proposals = [{
+    proposal: "12-34", changes: Array(20).fill("a change"), warnings: [name], accepted: [0],
+    needed: 3, ready: [], waiting: [{ replica: 2, name, reason: "no link" }],
+  }];
+  const page = await openWith(t, status, { proposals: JSON.stringify({ proposals }) });
+  await page.until('document.body.innerText.includes("12-34")');
+  const shown = await page.run("document.body.innerText");
+  for (const text of [
+    `warning: ${name}`, `not ready: r2 (${name}): no link`, `r0 (${name})\tthis replica`,
+    `r1 (${name})\tup`, "r2\tup", "abab\naccepted:  r1 (3 are needed)", "quorate deploy --config",
+  ]) {
+    assert.ok(shown.includes(text), text);
+  }
+  assert.equal(await page.run('document.querySelectorAll("main img").length'), 0);
+  const block = 'document.querySelector("#proposals pre")';
+  assert.equal(await page.run(`${block}.scrollHeight - ${block}.clientHeight`), 0);
+
+  status.deployment.accepted = [];
+  await page.until('!document.body.innerText.includes("quorate deploy")');
+});
+
 test("the page shows a sequencer's status, and a promise as a promise", { skip }, async (t) => {
   const page = await openWith(t, STATUS);
   await page.until('document.getElementById("title").textContent === "sequencer s1"');

@@ -101,19 +101,40 @@ export function describeGroups({ group, groups = [] }) {
   }));
 }
 
+/** Another member's text must not add or reorder lines. */
+const printable = (text) => text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, " ");
+
+const listReplicas = (ids) => ids.map((id) => `r${id}`).join(", ") || "nobody";
+
+/** Names a replica, and its organisation if that is known. */
+export const describeMember = (id, name) => (name ? `r${id} (${printable(name)})` : `r${id}`);
+
 /** Describes an open change of members in lines, as `quorate proposals` does. */
-export function describeProposal({ proposal, changes, accepted, needed, ready, waiting, reason }) {
-  const names = (ids) => ids.map((id) => `r${id}`).join(", ") || "nobody";
+export function describeProposal(open) {
+  const { proposal, changes, warnings = [], accepted, needed, ready, waiting, reason } = open;
   const unknown = accepted.length < needed ? "too few have accepted" : "ask that replica";
-  const lines = [
+  return [
     `proposal ${proposal}`,
     ...(changes.length === 0 && reason ? [reason] : changes),
-    `accepted:  ${names(accepted)} (${needed} are needed)`,
-    `ready:     ${names(ready)}`,
-    ...waiting.map((member) => `not ready: r${member.replica}: ${member.reason ?? unknown}`),
-  ];
-  // Another member's text must not add or reorder lines.
-  return lines.map((line) => line.replace(/[\p{Cc}\p{Cf}]/gu, " "));
+    ...warnings.map((warning) => `warning: ${warning}`),
+    `accepted:  ${listReplicas(accepted)} (${needed} are needed)`,
+    `ready:     ${listReplicas(ready)}`,
+    ...waiting.map((member) =>
+      `not ready: ${describeMember(member.replica, member.name)}: ${member.reason ?? unknown}`),
+  ].map(printable);
+}
+
+/** Describes, in lines, each version of the program that waits for more operators. */
+export function describeWaitingVersions({ deployment }) {
+  const { accepted = [], needed, needed_sites: sites } = deployment ?? {};
+  const bySite = sites ? `: ${Math.floor(needed / sites)} in each of ${sites} sites` : "";
+  const versions = [...new Set(accepted.map(({ version }) => version))].sort();
+  return versions.map((version) => {
+    const ids = accepted.filter((it) => it.version === version).map(({ replica }) => replica);
+    return [
+      `version ${version}`, `accepted:  ${listReplicas(ids)} (${needed} are needed${bySite})`,
+    ].map(printable);
+  });
 }
 
 /** Describes the leader of layer 2 and both layers' progress as { sequencer, heights, kind }. */

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describePrimary,
-  describeSequencer, describeSiteQuorums, describeSites, isByzantine, siteOf, splitDivergent,
+  describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
+  describePrimary, describeProposal, describeSequencer, describeSiteQuorums, describeSites,
+  describeWaitingVersions, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
@@ -138,4 +139,35 @@ test("each group is shown with its part of the tenants", () => {
   const [own, ...others] = describeGroups({ group: "g10", groups });
   assert.deepEqual(own, { name: "g10 (this group)", tenants: "1/4", gateways: "a, b" });
   assert.deepEqual(others.map(({ tenants }) => tenants), ["1/2", "all", "none"]);
+});
+
+test("a replica is shown with its organisation, if that is known", () => {
+  const shown = [undefined, null, "a.example", "a\n\u202eb"].map((name) => describeMember(2, name));
+  assert.deepEqual(shown, ["r2", "r2", "r2 (a.example)", "r2 (a  b)"]);
+});
+
+test("a proposal shows each warning on one line, and names who is not ready", () => {
+  const open = {
+    proposal: "12-34", changes: ["replace r2"], accepted: [0], needed: 3, ready: [],
+    waiting: [{ replica: 1 }, { replica: 2, name: "e.example", reason: "no link" }],
+  };
+  assert.deepEqual(describeProposal({ ...open, warnings: ["two of four\nready: r1"] }), [
+    "proposal 12-34", "replace r2", "warning: two of four ready: r1",
+    "accepted:  r0 (3 are needed)", "ready:     nobody", "not ready: r1: too few have accepted",
+    "not ready: r2 (e.example): no link",
+  ]);
+  assert.doesNotMatch(describeProposal(open).join(), /warning/);
+});
+
+test("each waiting version is shown once, with the replicas that accept it", () => {
+  for (const deployment of [undefined, null, { accepted: [], needed: 3 }]) {
+    assert.deepEqual(describeWaitingVersions({ deployment }), []);
+  }
+  const accepted = ["bb", "aa", "bb"].map((version, replica) => ({ replica, version }));
+  assert.deepEqual(describeWaitingVersions({ deployment: { accepted, needed: 3 } }), [
+    ["version aa", "accepted:  r1 (3 are needed)"],
+    ["version bb", "accepted:  r0, r2 (3 are needed)"],
+  ]);
+  const [lines] = describeWaitingVersions({ deployment: { accepted, needed: 6, needed_sites: 2 } });
+  assert.equal(lines[1], "accepted:  r1 (6 are needed: 3 in each of 2 sites)");
 });
