@@ -532,8 +532,21 @@ hybster outbox 25
 ring outbox 25
 pbft burst 80
 dqpbft burst 40
+steward burst 16
 PLANS
+    [ "${ALL:-no}" = no ] || run_large_seeds
     executed $count "seeds"
+}
+
+# Large clusters fill their links with votes alone. The last seed is one in which they do.
+run_large_seeds() {
+    local replicas engine MAY_MISS=yes
+    for replicas in 19 22 25 28 31; do
+        run_seeds --replicas $replicas --first-seed $((replicas * 10)) --seeds 10
+    done
+    for engine in pbft linear-pbft; do
+        run_seeds --engine $engine --replicas 31 --first-seed 9606002 --seeds 1
+    done
 }
 
 run_seeds() { run_simulator swarm "$@"; }

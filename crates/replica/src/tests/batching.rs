@@ -466,3 +466,38 @@ fn a_full_window_holds_requests_refuses_late_ones_and_drops_only_unsent_ones() {
     }
     assert_eq!(add(&mut batcher, late, 4), Ok(()));
 }
+
+#[test]
+fn after_a_long_wait_a_gateway_holds_only_what_it_can_serve_in_time() {
+    let (mut batcher, mut in_flight) = (batcher_of(Limits::default()), Vec::new());
+    let (mut numbers, mut lengths) = (0..=u8::MAX, Vec::new());
+    for second in 0..25 {
+        let now = Time(0).plus(std::time::Duration::from_secs(second));
+        let idle_clients = 10 - batcher.waiting().len();
+        for number in numbers.by_ref().take(idle_clients) {
+            let request = admitted(put(number, "a", &"v".repeat(15_000)));
+            let _ = batcher.add(now, Source::Window(Ticket(number.into())), request, AT);
+        }
+        lengths.push(batcher.waiting().len());
+        for (quorate_types::Asked { request, .. }, _) in in_flight {
+            batcher.withdraw(&request);
+        }
+        in_flight = batcher.release(now);
+    }
+    assert!(lengths[16..].iter().all(|length| (2..=6).contains(length)), "{lengths:?}");
+}
+
+#[test]
+fn a_backup_passes_on_only_a_part_of_a_peers_flood() {
+    use crate::pipeline::demand::timers::{Excuse, Path, RequestTimers};
+    let (mut batcher, mut timers) =
+        (batcher_of(Limits::default()), RequestTimers::new(&Limits::default(), 4));
+    for number in 0..100 {
+        let request = admitted(put(number, "a", &"v".repeat(100_000)));
+        batcher.add(Time(0), Source::Peer(ReplicaId(3)), request, AT).unwrap();
+    }
+    let now = Time(0).plus(Limits::default().request_timeout / 2);
+    let mut relayed =
+        || timers.check(now, &mut batcher, Excuse::default(), Path::Link).to_proposer.len();
+    assert_eq!([relayed(), relayed()], [3, 0]);
+}

@@ -7,7 +7,8 @@ use crate::{
         World,
         cluster::{CommitteeSize, Tuning},
         cost::Costs,
-        network::{Bandwidth, Network},
+        network::{Bandwidth, Delay, Network},
+        regions::Region,
         rng::Rng,
     },
 };
@@ -18,6 +19,9 @@ use std::{sync::Arc, time::Duration};
 
 /// A node's default for both its view timeout and its request timeout.
 const TIMEOUT: Duration = Duration::from_millis(800);
+
+/// With sites, a node's default timeout is 2f + 2 turns of this length.
+const TURN: Duration = Duration::from_millis(600);
 
 /// The pause between two requests that a slow primary takes. No request timer notices it.
 const SLOW_PAUSE: Duration = Duration::from_millis(350);
@@ -129,10 +133,27 @@ impl Plan {
         }
         let (mut plan, transmission) =
             (Self::burst(seed, size, clients, up, burst), Duration::from_secs(seconds));
-        if transmission / u32::try_from(clients).unwrap_or(1) < TIMEOUT / 2 {
-            plan.end = plan.healed.plus(transmission * 3 + TIMEOUT * 8);
+        if let Some(sites) = size.sites {
+            plan.share_uplinks(size, sites);
+        }
+        let timeout = plan.tuning.view_timeout;
+        if transmission / u32::try_from(clients).unwrap_or(1) < timeout / 2 {
+            plan.end = plan.healed.plus(transmission * 3 + timeout * 8);
         }
         plan
+    }
+
+    /// Gives each site one uplink, which needs as long for its copies as a replica's did.
+    fn share_uplinks(&mut self, size: CommitteeSize, sites: u16) {
+        let regions = Region::all()
+            .take(sites.into())
+            .flat_map(|region| vec![region; (size.n / sites).into()]);
+        self.network.delay = Delay::Regions { regions: regions.collect(), jitter_permille: 100 };
+        if let Some(bandwidth) = &mut self.network.bandwidth {
+            bandwidth.site = Some(bandwidth.up * u64::from(sites - 1) / u64::from(size.n - 1));
+            bandwidth.up = bandwidth.down;
+        }
+        self.tuning.view_timeout = TURN * u32::try_from(2 * size.f + 2).unwrap_or(1);
     }
 
     /// Draws a plan on fast links in which the first primary censors, or is slow.

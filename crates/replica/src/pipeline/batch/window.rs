@@ -4,6 +4,9 @@ use super::{Waiting, budget::Budget, id::WaitingId};
 use quorate_types::{Asked, Time};
 use std::{collections::BTreeMap, time::Duration};
 
+/// When a queue may be longer than this again, the overload has ended.
+const LENGTH_MAX: usize = 1 << 14;
+
 /// Where a request is, relative to the window.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Hold {
@@ -25,15 +28,18 @@ impl Hold {
 #[derive(Debug, Default)]
 pub(super) struct Window {
     budget: Budget,
-    /// The held requests, by their arrival.
-    held: BTreeMap<u64, WaitingId>,
+    /// The held requests, by their arrival, each with the position at which it joined.
+    held: BTreeMap<u64, (WaitingId, usize)>,
+    wait_max: Duration,
+    /// Once a request has waited for `wait_max`: how many are released in half of that time.
+    length_max: Option<usize>,
 }
 
 type AllWaiting = BTreeMap<WaitingId, Waiting>;
 
 impl Window {
-    pub(super) fn new(timeout: Duration) -> Self {
-        Self { budget: Budget::new(timeout, timeout / 2), held: BTreeMap::new() }
+    pub(super) fn new(timeout: Duration, wait_max: Duration) -> Self {
+        Self { budget: Budget::new(timeout, timeout / 2), wait_max, ..Self::default() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -42,7 +48,7 @@ impl Window {
 
     pub(super) fn hold(&mut self, id: WaitingId, waiting: &mut Waiting) {
         waiting.hold = if waiting.hold == Hold::Exempt { Hold::Unsent } else { Hold::Recalled };
-        self.held.insert(waiting.arrival, id);
+        self.held.insert(waiting.arrival, (id, self.held.len() + 1));
     }
 
     /// Begins a new window for a new proposer.
@@ -74,10 +80,26 @@ impl Window {
         self.budget.learn(committed_at);
     }
 
-    /// The oldest held request, if other requests keep it from being released.
-    pub(super) fn blocked<'a>(&self, all: &'a AllWaiting) -> Option<&'a Waiting> {
-        let oldest = all.get(self.held.values().next()?)?;
-        (!self.budget.is_open() || !self.budget.fits(oldest.admitted.weight())).then_some(oldest)
+    /// Whether a new request would wait longer than its client does.
+    pub(super) fn is_overloaded(&self, now: Time, all: &AllWaiting) -> bool {
+        let Some(oldest) = self.held.values().next().and_then(|(id, _)| all.get(id)) else {
+            return false;
+        };
+        let is_blocked = !self.budget.is_open() || !self.budget.fits(oldest.admitted.weight());
+        let is_long = self.length_max.is_some_and(|length| self.held.len() >= length);
+        is_blocked && (is_long || now.since(oldest.arrived_at) >= self.wait_max)
+    }
+
+    /// Learns how long the queue may be. By age alone, all refused clients would return together,
+    /// and the last of them would be served after they have left.
+    fn note_wait(&mut self, position: usize, waited: Duration) {
+        if waited >= self.wait_max || self.length_max.is_some() {
+            let length =
+                position as u128 * (self.wait_max / 2).as_micros() / waited.as_micros().max(1);
+            let doubled = self.length_max.unwrap_or(position).saturating_mul(2);
+            let length = usize::try_from(length).unwrap_or(usize::MAX).clamp(1, doubled);
+            self.length_max = (length <= LENGTH_MAX).then_some(length);
+        }
     }
 
     /// Takes the held requests that fit, and starts their timers. Each comes with whether it has
@@ -93,10 +115,13 @@ impl Window {
             return released;
         }
         while let Some(first) = self.held.first_entry()
-            && let Some(waiting) = all.get_mut(first.get())
+            && let Some(waiting) = all.get_mut(&first.get().0)
             && self.budget.fits(waiting.admitted.weight())
         {
-            first.remove();
+            let (_, position) = first.remove();
+            if waiting.views == 0 {
+                self.note_wait(position, now.since(waiting.arrived_at));
+            }
             self.budget.charge(now, waiting.admitted.weight(), &mut waiting.forwarded);
             (waiting.hold, waiting.since, waiting.slots) = (Hold::Released, now, slots);
             released.push((waiting.asked(), waiting.arrived_at < now));

@@ -37,6 +37,10 @@ const DOUBLINGS_MAX: u32 = 4;
 /// It halves after this many timeouts in which no request was slow.
 const QUIET_TIMEOUTS: u32 = 4;
 
+/// The most bytes of one peer's untimed requests that this replica passes on at a time. Otherwise a
+/// faulty peer could fill this replica's uplink, and its share at the proposer.
+const RELAYED_BYTES_MAX: usize = 256 << 10;
+
 /// Why the service instances may keep the proposer from ordering requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Excuse {
@@ -53,6 +57,17 @@ pub(crate) enum Path {
     Link,
     /// The link is down, so all of them must go through peers.
     Peers,
+}
+
+impl Path {
+    /// How long a request waits before it is sent again.
+    fn first_repeat(self, timeout: Duration) -> Duration {
+        match self {
+            Self::Local => timeout * OWN_PROPOSER_TIMEOUTS,
+            Self::Link => timeout / 2,
+            Self::Peers => Duration::ZERO,
+        }
+    }
 }
 
 /// The result of a check.
@@ -198,11 +213,8 @@ impl RequestTimers {
         let timeout = self.timeout() + extra;
         // A proposer could keep the back-off alive by staying slow.
         let deadline = ((self.base + extra) * DEADLINE_TIMEOUTS).max(timeout * 2);
-        let first_repeat = match path {
-            Path::Local => timeout * OWN_PROPOSER_TIMEOUTS,
-            Path::Link => timeout / 2,
-            Path::Peers => Duration::ZERO,
-        };
+        let first_repeat = path.first_repeat(timeout);
+        let mut relayed = relayed_bytes(batcher);
         let checked_at = std::mem::replace(&mut self.checked_at, now);
         let mut late = LateRequests { timeout, ..LateRequests::default() };
         for waiting in batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
@@ -216,7 +228,11 @@ impl RequestTimers {
                 let is_new =
                     waiting.peer.is_some() && waiting.views == 0 && waiting.escalations == 0;
                 if is_new && path == Path::Link && now.since(waiting.since) >= first_repeat {
-                    late.pass_on(waiting, progress);
+                    let bytes = relayed.entry(waiting.peer).or_default();
+                    *bytes += waiting.admitted.weight();
+                    if *bytes <= RELAYED_BYTES_MAX {
+                        late.pass_on(waiting, progress);
+                    }
                 }
                 continue;
             }
@@ -245,6 +261,15 @@ impl RequestTimers {
         }
         late
     }
+}
+
+fn relayed_bytes(batcher: &Batcher) -> BTreeMap<Sender, usize> {
+    let mut bytes = BTreeMap::new();
+    for waiting in batcher.waiting().filter(|waiting| waiting.is_owed() && waiting.escalations > 0)
+    {
+        *bytes.entry(waiting.peer).or_default() += waiting.admitted.weight();
+    }
+    bytes
 }
 
 fn oldest_of_each_sender(batcher: &Batcher) -> BTreeMap<Sender, u64> {
