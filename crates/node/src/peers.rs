@@ -6,6 +6,7 @@
 //! | `carrier` | sends large bodies separately from their messages |
 //! | `checkpoints` | compares and fetches the checkpoints of a service's program |
 //! | `secret_shares` | collects the shares of the secret that all replicas have in common |
+//! | `offer_window` | decides when a gateway may offer another large body |
 //! | `offers` | chooses the replicas to which a large body is offered |
 //! | `pages` | sends pages of the log to peers that lag |
 //! | `sequencers` | queues the events for the server of layer 2's sequencers |
@@ -15,6 +16,7 @@ pub(crate) mod carrier;
 pub(crate) mod checkpoints;
 pub(crate) mod dispatch;
 pub(crate) mod faults;
+mod offer_window;
 mod offers;
 pub(crate) mod pages;
 pub(crate) mod secret_copies;

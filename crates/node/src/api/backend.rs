@@ -476,9 +476,10 @@ impl Node {
         self.refusal_of_outsider().map_or(Ok(()), Err)?;
 
         let started = Instant::now();
+        let limit = self.config.file().limits.certify_timeout_for(request.body.len());
         let _permit = tokio::select! {
             biased;
-            permit = self.carrier.prepare(&request.body) => permit,
+            permit = self.carrier.prepare(&request.body, limit) => permit?,
             () = self.status.reachability.outage_begins() => None,
         };
         let (ticket, receiver) = self.replies.register();

@@ -104,7 +104,9 @@ mod tests {
         let time = Transaction::Time(UnixMillis(1 << 40));
         let large = bytes::Bytes::from(vec![7; LARGE_BYTES + 1]);
         let name = Body::new(large.clone()).name();
-        let Encoded::Outline(outline) = encode(&large, |_| name) else { panic!("it is large") };
+        let Encoded::Outline(outline) = encode(&large, |_| Some(name)) else {
+            panic!("it is large")
+        };
         let (offered, vouched) =
             (Transaction::Offered(9, outline.clone()), Transaction::Vouched(outline));
         for transaction in [&batch, &time, &offered, &vouched] {

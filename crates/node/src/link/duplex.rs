@@ -16,6 +16,7 @@ use super::{
     BACKOFF, HEARTBEAT, SILENCE_MAX, WRITE_BYTES,
     accept::{Accepted, keep_accepting},
     dial,
+    frame::read_more,
     takeovers::Takeovers,
     tls::{Acceptor, Connector, Dialler, code_of},
 };
@@ -25,7 +26,7 @@ use quorate_rollup::base::wire::MESSAGE_BYTES_MAX;
 use quorate_types::Wire;
 use std::{convert::Infallible, future::pending, io, sync::Arc};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, split},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, split},
     net::TcpListener,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::spawn_blocking,
@@ -45,7 +46,7 @@ const EVENT_BYTES_MIN: usize = 4 << 10;
 /// A larger message is encoded and decoded outside the threads that serve connections.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// The size of the read buffer, and the most memory allocated before a message's bytes arrive.
+/// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
 
 /// How many connections of one peer may wait to replace each other.
@@ -212,16 +213,11 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
 async fn read_exactly(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while bytes.len() < length {
-        let missing = length - bytes.len();
-        if bytes.len() == bytes.capacity() {
-            bytes.reserve_exact(missing.min(bytes.len().max(READ_BYTES)));
-        }
-        let mut rest = (&mut *reader).take(missing as u64);
         let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer is silent");
-        match timeout(SILENCE_MAX, rest.read_buf(&mut bytes)).await.map_err(silent)? {
-            Ok(1..) => {}
+        match timeout(SILENCE_MAX, read_more(reader, &mut bytes, length)).await.map_err(silent)? {
+            Ok(()) => {}
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
-            _ => return Err(io::Error::other("the peer closed the link")),
+            Err(_) => return Err(io::Error::other("the peer closed the link")),
         }
     }
     Ok(bytes)

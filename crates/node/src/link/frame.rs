@@ -44,13 +44,30 @@ pub(crate) async fn read_bytes(
     link: &mut (impl AsyncRead + Unpin),
     length: usize,
 ) -> io::Result<Bytes> {
-    let mut bytes = Vec::with_capacity(length.min(FIRST_ALLOCATION));
-    let limit = u64::try_from(length).unwrap_or(u64::MAX);
-    link.take(limit).read_to_end(&mut bytes).await?;
-    if bytes.len() < length {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+    let mut bytes = Vec::new();
+    while bytes.len() < length {
+        read_more(link, &mut bytes, length).await?;
     }
     Ok(bytes.into())
+}
+
+/// Appends the next bytes that arrive to an incomplete frame of that length.
+///
+/// # Errors
+/// As [`read_bytes`].
+pub(crate) async fn read_more(
+    link: &mut (impl AsyncRead + Unpin),
+    bytes: &mut Vec<u8>,
+    length: usize,
+) -> io::Result<()> {
+    let missing = length - bytes.len();
+    if bytes.len() == bytes.capacity() {
+        bytes.reserve_exact(missing.min(bytes.len().max(FIRST_ALLOCATION)));
+    }
+    if link.take(missing as u64).read_buf(bytes).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(())
 }
 
 #[cfg(test)]

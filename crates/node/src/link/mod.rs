@@ -6,10 +6,12 @@
 //! | `settings` | compares the settings that must be equal at both ends |
 //! | `handshakes` | limits the handshakes in progress |
 //! | `accept` | accepts connections at a link port |
+//! | `incoming` | reads the frames of accepted connections |
 //! | `blocked` | cuts links, as an injected fault |
 //! | `learners` | lists the new members that may link before their epoch |
 //! | `frame` | delimits messages |
 //! | `queue` | buffers the frames for a peer |
+//! | `bulk` | sends large bodies and checkpoints on a second connection |
 //! | `takeovers` | detects two processes with one peer's keys |
 //! | `duplex` | links a sequencer with the replicas and with the other sequencer |
 //! | `addresses` | signs and checks the list of the replicas' link addresses |
@@ -23,11 +25,13 @@
 mod accept;
 pub(crate) mod addresses;
 mod blocked;
+mod bulk;
 mod directions;
 pub(crate) mod duplex;
 pub(crate) mod epochs;
 pub(crate) mod frame;
 mod handshakes;
+mod incoming;
 mod learners;
 mod queue;
 mod settings;
@@ -35,12 +39,13 @@ mod takeovers;
 pub(crate) mod tls;
 
 use crate::tasks::{self, Tasks};
-use accept::{Accepted, keep_accepting};
+use accept::keep_accepting;
 use blocked::Blocked;
 use bytes::Bytes;
 use directions::{Direction, Directions};
 use duplex::Incoming;
-use frame::{put_frame, read_bytes, read_length};
+use frame::{put_frame, read_length};
+use incoming::IncomingLinks;
 use learners::{ClearOnDrop, LearnerLink, Learners};
 use queue::SendQueue;
 use quorate_config::FRAME_BYTES_MAX;
@@ -49,22 +54,18 @@ use quorate_proof::idempotency::has_bare_key;
 use quorate_system::locked;
 use quorate_types::{PublicKey, Refusal, ReplicaId, Request};
 use std::{
-    collections::BTreeMap,
     io,
-    net::SocketAddr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
-use takeovers::Takeovers;
 use tls::{Connector, Dialler, Identity, code_of};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, split},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, split},
     net::{TcpListener, TcpStream},
     sync::watch,
-    task::AbortHandle,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_rustls::client::TlsStream;
@@ -106,6 +107,11 @@ pub(crate) trait Receive: Send + Sync + 'static {
     /// Handles a link that came up or went down.
     fn link(&self, peer: ReplicaId, up: bool);
 
+    /// Whether a frame is part of a large transfer, which other frames may overtake.
+    fn is_bulk(_frame: &[u8]) -> bool {
+        false
+    }
+
     /// Reports what a handshake has shown about a peer's release.
     fn release(&self, _peer: ReplicaId, _tolerates_queues: bool) {}
 }
@@ -116,12 +122,16 @@ pub(crate) struct Links {
     peers: Arc<[Option<Arc<Outgoing>>]>,
     learners: Learners,
     admitted: watch::Sender<Vec<Peer>>,
+    is_bulk: fn(&[u8]) -> bool,
     blocked: Blocked,
 }
 
 /// The outgoing link to a peer.
 struct Outgoing {
     queue: SendQueue,
+    bulk: SendQueue,
+    /// Whether the peer, when it was last reached, accepted a second connection.
+    takes_bulk: AtomicBool,
     up: AtomicBool,
     directions: Directions,
     sent_bytes: AtomicU64,
@@ -132,6 +142,13 @@ struct Outgoing {
     takes_approvals: AtomicBool,
     /// The difference in policy or settings that prevents the link, if any.
     mismatch: Mutex<Option<String>>,
+}
+
+impl Outgoing {
+    fn push(&self, frame: Bytes, is_bulk: bool) {
+        let queue = if is_bulk && self.takes_bulk.load(Relaxed) { &self.bulk } else { &self.queue };
+        queue.push(frame);
+    }
 }
 
 /// The status of a link.
@@ -154,12 +171,12 @@ pub(crate) struct LinkState {
 impl Links {
     /// Starts to dial every peer, and to accept their links from `listener`. That port also accepts
     /// the links of `sequencers`, which are given by their TLS keys in the policy's order.
-    pub(crate) fn start(
+    pub(crate) fn start<R: Receive>(
         listener: TcpListener,
         identity: &Identity,
         peers: &[Peer],
         sequencers: Vec<(PublicKey, Incoming)>,
-        receive: Arc<impl Receive>,
+        receive: Arc<R>,
     ) -> Result<Self, rustls::Error> {
         let size = peers.iter().map(|peer| peer.id.position() + 1).max().unwrap_or(0);
         let members = peers.iter().map(|peer| (peer.id, peer.key)).collect();
@@ -177,18 +194,13 @@ impl Links {
         }
         let (admitted, changes) = watch::channel(Vec::new());
         tasks::spawn(dialler.follow(changes, learners.clone()));
-        let incoming = IncomingLinks {
-            receive,
-            blocked: blocked.clone(),
-            current: Mutex::default(),
-            peers: links.clone(),
-            learners: learners.clone(),
-        };
+        let incoming =
+            IncomingLinks::new(receive, blocked.clone(), links.clone(), learners.clone());
         tasks::spawn(keep_accepting(listener, acceptor, move |from, accepted| match from {
             Dialler::Replica(replica) => incoming.begin(replica, accepted),
             Dialler::Sequencer(number) => sequencers[usize::from(number)].begin(accepted),
         }));
-        Ok(Self { peers: links.into(), learners, admitted, blocked })
+        Ok(Self { peers: links.into(), learners, admitted, is_bulk: R::is_bulk, blocked })
     }
 
     /// Queues a frame for a peer. Never waits; see [`SendQueue`].
@@ -197,13 +209,14 @@ impl Links {
             warn!(to = %to, bytes = bytes.len(), "dropped an empty or oversized message");
             return;
         }
+        let is_bulk = (self.is_bulk)(&bytes);
         if let Some(Some(peer)) = self.peers.get(to.position()) {
             if peer.up.load(Relaxed) {
                 peer.sent_bytes.fetch_add(bytes.len() as u64, Relaxed);
             }
-            peer.queue.push(bytes);
+            peer.push(bytes, is_bulk);
         } else if let Some((learner, _)) = self.learners.get(to) {
-            learner.queue.push(bytes);
+            learner.push(bytes, is_bulk);
         }
     }
 
@@ -264,8 +277,8 @@ impl Links {
             up: link.directions.are_up(),
             takes_approvals: link.takes_approvals.load(Relaxed),
             mismatch: locked(&link.mismatch).clone(),
-            waiting_bytes: link.queue.bytes(),
-            dropped: link.queue.dropped(),
+            waiting_bytes: link.queue.bytes() + link.bulk.bytes(),
+            dropped: link.queue.dropped() + link.bulk.dropped(),
             sent_bytes: link.sent_bytes.load(Relaxed),
         })
     }
@@ -289,6 +302,8 @@ impl<R: Receive> LinkStarter<R> {
         let (needs_quoted_keys, lacks_reads, takes_approvals) = Default::default();
         let link = Arc::new(Outgoing {
             queue: SendQueue::new(),
+            bulk: SendQueue::new(),
+            takes_bulk: AtomicBool::new(false),
             up,
             directions,
             sent_bytes,
@@ -298,6 +313,13 @@ impl<R: Receive> LinkStarter<R> {
             mismatch,
         });
         let connector = self.identity.connector(peer.key)?;
+        let for_bulk = self.identity.bulk_connector(peer.key)?;
+        tasks::spawn(bulk::dial_on_demand(
+            peer.clone(),
+            for_bulk,
+            link.clone(),
+            self.blocked.clone(),
+        ));
         tasks::spawn(keep_dialling(
             peer.clone(),
             connector,
@@ -332,6 +354,7 @@ async fn keep_dialling(
     let set_up = |up| {
         outgoing.up.store(up, Relaxed);
         outgoing.queue.set_up(up);
+        outgoing.bulk.set_up(up);
     };
     let mut backoff = BACKOFF.0;
     let mut last_reason = String::new();
@@ -343,6 +366,7 @@ async fn keep_dialling(
                 outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
                 outgoing.needs_quoted_keys.store(!tls::takes_bare_keys(&link), Relaxed);
                 outgoing.takes_approvals.store(tls::takes_approvals(&link), Relaxed);
+                outgoing.takes_bulk.store(tls::tolerates_queues(&link), Relaxed);
                 receive.release(peer.id, tls::tolerates_queues(&link));
                 set_up(true);
                 let _open = outgoing.directions.open(Direction::Outgoing, peer.id, &receive);
@@ -435,80 +459,6 @@ async fn read_heartbeats(reader: &mut (impl AsyncRead + Unpin)) -> io::Error {
             Err(_) => return io::Error::new(io::ErrorKind::TimedOut, "the peer is silent"),
         }
     }
-}
-
-struct IncomingLinks<R> {
-    receive: Arc<R>,
-    blocked: Blocked,
-    peers: Vec<Option<Arc<Outgoing>>>,
-    learners: Learners,
-    /// The newest link of each peer. A peer that dials again has lost the one before.
-    current: Mutex<BTreeMap<ReplicaId, IncomingLink>>,
-}
-
-/// A peer's newest link.
-struct IncomingLink {
-    link: AbortHandle,
-    from: SocketAddr,
-    takeovers: Takeovers,
-}
-
-impl<R: Receive> IncomingLinks<R> {
-    fn begin(&self, from: ReplicaId, Accepted { address, stream }: Accepted) {
-        let (receive, blocked) = (Arc::clone(&self.receive), self.blocked.clone());
-        let member =
-            self.peers.get(from.position()).cloned().flatten().map(|it| (it, Tasks::current()));
-        let Some((peer, tasks)) = member.or_else(|| self.learners.get(from)) else { return };
-        let open = peer.directions.open(Direction::Incoming, from, &receive);
-        let task = tasks.spawn(async move {
-            let _open = open;
-            if let Ok(Err(error)) = blocked.guard(from, receive_all(from, stream, &*receive)).await
- // A peer that stops or leaves its epoch just closes. The other direction reports it.
- && error.kind() != io::ErrorKind::UnexpectedEof
-            {
-                warn!(peer = %from, %error, code = "link-broken", "a link was closed");
-            }
-        });
-        let mut current = locked(&self.current);
-
-        let mut takeovers = Takeovers::default();
-        if let Some(previous) = current.remove(&from) {
-            takeovers = previous.takeovers;
-            if !previous.link.is_finished() && takeovers.count(Instant::now()) {
-                let (one, other) = (previous.from, address);
-                let code = "link-key-twice";
-                warn!(peer = %from, %one, %other, code, "two processes seem to use a peer's keys");
-            }
-            previous.link.abort();
-        }
-        current.extend(task.map(|link| (from, IncomingLink { link, from: address, takeovers })));
-    }
-}
-
-async fn receive_all(
-    from: ReplicaId,
-    link: impl AsyncRead + AsyncWrite + Unpin,
-    receive: &impl Receive,
-) -> io::Result<()> {
-    let (reader, mut writer) = split(link);
-    let mut reader = BufReader::with_capacity(64 << 10, reader);
-    let mut answered = Instant::now();
-    let silent = |_| io::Error::new(io::ErrorKind::TimedOut, "the peer is silent");
-    while let Some(length) =
-        timeout(SILENCE_MAX, read_length(&mut reader)).await.map_err(silent)??
-    {
-        if length > 0 {
-            let bytes = read_bytes(&mut reader, length).await?;
-            receive.receive(from, bytes).await?;
-        }
-        // The peer gets at most two replies per heartbeat interval, however many it sends.
-        if length == 0 && answered.elapsed() >= HEARTBEAT / 2 {
-            answered = Instant::now();
-            writer.write_all(&[0; 4]).await?;
-            writer.flush().await?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

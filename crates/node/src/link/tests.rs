@@ -12,12 +12,18 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The policy of all members of a chain.
 const POLICY: Digest = Digest([7; 32]);
 
-/// Forwards received frames to a channel.
+/// Forwards received frames to a channel. A connection is not read after a frame of bulk.
 struct Collect(Sender<(ReplicaId, Bytes)>);
 
 impl Receive for Collect {
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
-        self.0.send((from, bytes)).await.map_err(io::Error::other)
+        let blocks = Self::is_bulk(&bytes);
+        self.0.send((from, bytes)).await.map_err(io::Error::other)?;
+        if blocks { std::future::pending().await } else { Ok(()) }
+    }
+
+    fn is_bulk(frame: &[u8]) -> bool {
+        frame == b"bulk"
     }
 
     fn link(&self, _peer: ReplicaId, _up: bool) {}
@@ -345,4 +351,31 @@ async fn a_peer_is_not_up_while_only_one_direction_works() {
     a.links.send(ReplicaId(1), Bytes::from_static(b"heard"));
     b.expect().await;
     assert!(a.links.states().chain(b.links.states()).all(|state| !state.up));
+}
+
+#[tokio::test]
+async fn a_vote_does_not_wait_behind_bulk() {
+    let (a, mut b) = pair().await;
+    for frame in ["first", "bulk", "vote"] {
+        a.links.send(ReplicaId(1), frame.into());
+        assert_eq!(b.expect().await.1, frame);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_link_stays_up_while_one_frame_takes_a_minute() {
+    let ((near, far), (sender, mut received)) = (tokio::io::duplex(64), channel(1));
+    tokio::spawn(async move { incoming::receive_all(ReplicaId(0), far, &Collect(sender)).await });
+    let ((mut reader, mut writer), mut frame) = (split(near), Vec::new());
+    put_frame(&mut frame, &[7; 600]);
+    let sending = async {
+        for part in frame.chunks(10) {
+            writer.write_all(part).await.unwrap();
+            sleep(HEARTBEAT).await;
+        }
+    };
+    tokio::select! {
+        error = read_heartbeats(&mut reader) => panic!("{error}"),
+        () = sending => assert_eq!(received.recv().await.unwrap().1.len(), 600),
+    }
 }

@@ -15,6 +15,9 @@
 //!    Members with different policies share no log, and would sign different states.
 //! 5. The name without a suffix only serves to tell such members why they are refused.
 //!
+//! `/queues` before `/members` announces timers that tolerate queues, and that the replica accepts
+//! a second connection. That one is dialled with the single suffix `/bulk/settings`.
+//!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.
 
@@ -69,6 +72,9 @@ const MEMBERS: &str = "/members/reads/bare-keys/settings";
 
 /// The suffix of a release that also times only each sender's oldest request.
 const QUEUES: &str = "/queues/members/reads/bare-keys/settings";
+
+/// The suffix of a peer's second connection.
+const BULK: &str = "/bulk/settings";
 
 /// DER of a `SubjectPublicKeyInfo` that holds an Ed25519 key, up to the key (RFC 8410 section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
@@ -228,7 +234,8 @@ impl Identity {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(self.key.clone())));
-        let (replicas, sequencers) = (self.protocol.clone(), self.sequencer_protocol(compared));
+        let (mut replicas, sequencers) = (self.protocol.clone(), self.sequencer_protocol(compared));
+        replicas.offered.insert(0, self.bulk_name());
         config.alpn_protocols = [&replicas.offered[..], &sequencers.offered].concat();
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -245,6 +252,18 @@ impl Identity {
     /// Builds a replica's connector for the replica that holds `key`.
     pub(crate) fn connector(&self, key: PublicKey) -> Result<Connector, Error> {
         self.connector_for(key, self.protocol.clone())
+    }
+
+    /// Builds the connector for the second connection to the replica that holds `key`.
+    pub(super) fn bulk_connector(&self, key: PublicKey) -> Result<Connector, Error> {
+        self.connector_for(
+            key,
+            LinkProtocol { offered: vec![self.bulk_name()], ..self.protocol.clone() },
+        )
+    }
+
+    fn bulk_name(&self) -> Vec<u8> {
+        format!("quorate-replica/{LINK_VERSION}/{}{BULK}", self.chain).into_bytes()
     }
 
     /// Builds a sequencer's connector for the replica that holds `key`.
@@ -379,6 +398,11 @@ pub(super) fn takes_approvals(link: &client::TlsStream<TcpStream>) -> bool {
 /// Whether the peer lets requests wait for a proposer's budget.
 pub(super) fn tolerates_queues(link: &client::TlsStream<TcpStream>) -> bool {
     link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(QUEUES.as_bytes()))
+}
+
+/// Whether this is the peer's second connection.
+pub(super) fn is_for_bulk(link: &server::TlsStream<TcpStream>) -> bool {
+    link.get_ref().1.alpn_protocol().is_some_and(|name| name.ends_with(BULK.as_bytes()))
 }
 
 fn spki(key: &PublicKey) -> Vec<u8> {

@@ -1,10 +1,14 @@
 //! Drives [`quorate_replica::bodies`], which sends large bodies separately from their messages.
 
-use super::offers::{Round, Takers};
+use super::{
+    offer_window::{Admission, BodyPermit, OfferWindow},
+    offers::{Round, Takers},
+};
 use crate::{
     inbox::{Inbox, PeerMessage},
     tasks::Tasks,
 };
+use borsh::BorshDeserialize as _;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use quorate_replica::bodies::{
@@ -12,14 +16,14 @@ use quorate_replica::bodies::{
     Message, Name, Whole,
 };
 use quorate_system::locked;
-use quorate_types::{Committee, ReplicaId, Tally, Time, Wire};
+use quorate_types::{Committee, Refusal, ReplicaId, Tally, Time, Wire};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 use tokio::{
-    sync::{Semaphore, SemaphorePermit, watch},
+    sync::{Notify, Semaphore, oneshot, watch},
     task::spawn_blocking,
     time::{sleep, timeout},
 };
@@ -64,6 +68,8 @@ pub(crate) struct CarrierParts<M> {
     pub(crate) committee: Committee,
     /// Whether all peers read outlines. A chain of the first rules may have older replicas.
     pub(crate) outlines: bool,
+    /// No body of this size or less travels separately.
+    pub(crate) inline_bytes: usize,
     pub(crate) inbox: Arc<Inbox<M>>,
     pub(crate) malformed: Counter,
     /// Whether a message asks for requests to be ordered.
@@ -85,6 +91,8 @@ pub(crate) struct BodyCarrier<M = PeerMessage> {
     holders: Mutex<BTreeMap<Name, watch::Sender<Takers>>>,
     /// Limits the bytes of this gateway's large bodies in progress, which the peers must store.
     offered_bytes: Semaphore,
+    window: Mutex<OfferWindow>,
+    offer_ended: Notify,
     /// Limits the bytes of each peer's complete messages on their way into the inbox.
     arriving: Vec<Semaphore>,
 }
@@ -102,6 +110,8 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
             side_message: OnceLock::new(),
             holders: Mutex::default(),
             offered_bytes: Semaphore::new(BODY_BYTES_MAX),
+            window: Mutex::default(),
+            offer_ended: Notify::new(),
             arriving: (0..n).map(|_| Semaphore::new(2 * MESSAGE_BYTES_MAX)).collect(),
             parts,
         })
@@ -134,11 +144,17 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
             return Encoded::Plain(value.to_wire());
         }
         bodies::encode(value, |bytes| {
+            if bytes.len() <= self.parts.inline_bytes {
+                return None;
+            }
             let candidates = locked(&self.bodies).of_length(bytes.len());
             let known = candidates.into_iter().find(|body| body.bytes() == bytes);
+            if known.is_none() && bytes.len() <= LARGE_BYTES {
+                return None;
+            }
             let body = known.unwrap_or_else(|| Body::new(Bytes::copy_from_slice(bytes)));
             self.keep(body.clone());
-            body.name()
+            Some(body.name())
         })
     }
 
@@ -211,25 +227,71 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     }
 
     /// Waits until a request with this body may be ordered, which is at once unless it is large.
-    /// The caller must keep the permit until the request is answered.
-    pub(crate) async fn prepare(self: &Arc<Self>, bytes: &Bytes) -> Option<SemaphorePermit<'_>> {
-        if !self.parts.outlines || !is_offered(bytes) {
-            return None;
+    /// The caller must keep the permit until the request is answered, which may take `limit`.
+    pub(crate) async fn prepare(
+        self: &Arc<Self>,
+        bytes: &Bytes,
+        limit: Duration,
+    ) -> Result<Option<BodyPermit<'_>>, Refusal> {
+        if !self.parts.outlines || !self.is_offered(bytes) {
+            return Ok(None);
         }
-        let permit =
-            self.offered_bytes.acquire_many(u32::try_from(bytes.len()).ok()?).await.ok()?;
-        let bytes = bytes.clone();
-        self.spread(&spawn_blocking(|| Body::new(bytes)).await.ok()?, self.parts.me).await;
-        Some(permit)
+        let Some(permit) = self.await_turn(bytes.len(), limit).await else {
+            let detail = "the links to the other replicas are busy with large bodies";
+            return Err(Refusal::new(503, "overloaded", detail).retry_after(1));
+        };
+        let BodyPermit::Offered { flight, .. } = permit else { return Ok(Some(permit)) };
+        let (carrier, bytes, (running, ended)) =
+            (Arc::clone(self), bytes.clone(), oneshot::channel::<()>());
+        // The peers go on fetching if the client leaves, so the body keeps its place in the window.
+        self.tasks.spawn(async move {
+            let (_running, began, length) = (running, Instant::now(), bytes.len());
+            let mut sample = None;
+            if let Ok(body) = spawn_blocking(|| Body::new(bytes)).await {
+                let spreading = carrier.spread(&body, carrier.parts.me);
+                let end = timeout(limit.max(FORWARD_TIMEOUT), spreading)
+                    .await
+                    .unwrap_or_else(|_| Some(Instant::now()));
+                sample = end.map(|end| (flight, end.saturating_duration_since(began)));
+            }
+            locked(&carrier.window).finish(length, sample);
+            carrier.offer_ended.notify_waiters();
+        });
+        let _ = ended.await;
+        Ok(Some(permit))
+    }
+
+    /// Waits for room for a body.
+    async fn await_turn(&self, bytes: usize, limit: Duration) -> Option<BodyPermit<'_>> {
+        let (began, window) = (Instant::now(), &self.window);
+        // Few medium bodies are offered at a time, and they should not wait for large ones'
+        // answers.
+        let weight = if bytes > LARGE_BYTES { u32::try_from(bytes).ok()? } else { 0 };
+        let room = self.offered_bytes.acquire_many(weight);
+        let permit = timeout(limit / 2, room).await.ok()?.ok()?;
+        loop {
+            let offer_ended = self.offer_ended.notified();
+            let admission = locked(&self.window).admit(bytes, began.elapsed(), limit);
+            match admission {
+                Admission::Begin(flight) => {
+                    return Some(BodyPermit::Offered { _room: permit, flight });
+                }
+                Admission::Skip => return Some(BodyPermit::Skipped { window, began }),
+                Admission::Wait(time) => _ = timeout(time, offer_ended).await,
+                Admission::Refuse => return None,
+            }
+        }
     }
 
     /// Offers a body until a quorum has it. The body counts against the gateway that received it.
-    async fn spread(self: &Arc<Self>, body: &Body, gateway: ReplicaId) {
+    /// Returns when it was spread, unless no peer had to fetch it.
+    async fn spread(self: &Arc<Self>, body: &Body, gateway: ReplicaId) -> Option<Instant> {
         let CarrierParts { me, committee, .. } = self.parts;
         let new = || {
             watch::Sender::new(Takers {
                 fetching: Tally::new(committee),
                 holding: Tally::of(committee, [me]),
+                spread_at: None,
             })
         };
         let mut holders = locked(&self.holders).entry(body.name()).or_insert_with(new).subscribe();
@@ -245,9 +307,14 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
                 .remote_receivers(&takers)
                 .for_each(|it| self.send_to(it, &Message::Offer(body.name())));
             if timeout(OFFER_INTERVAL, holders.wait_for(|it| round.is_enough(it))).await.is_ok() {
-                return;
+                break;
             }
         }
+        let Takers { fetching, spread_at, .. } = holders.borrow().clone();
+        committee
+            .replicas()
+            .any(|peer| fetching.contains(peer))
+            .then(|| spread_at.unwrap_or_else(Instant::now))
     }
 
     /// Tells the peers in this site that they will need a body, and that this replica has it.
@@ -255,6 +322,10 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         let CarrierParts { me, committee, .. } = self.parts;
         let others = committee.members_of(committee.site_of(me)).filter(|peer| *peer != me);
         others.for_each(|peer| self.send_to(peer, &Message::Offer(name)));
+    }
+
+    fn is_offered(&self, body: &[u8]) -> bool {
+        (self.parts.inline_bytes + 1..=BODY_BYTES_MAX).contains(&body.len())
     }
 
     fn now(&self) -> Time {
@@ -288,7 +359,9 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
                 Effect::Deliver(from, whole) => {
                     self.tasks.spawn(Arc::clone(self).deliver(from, whole));
                 }
-                Effect::PeerHas(peer, name) => self.note(&name, |it| it.holding.add(peer)),
+                Effect::PeerHas(peer, name) => {
+                    self.note(&name, |takers| takers.add_holder(self.parts.me, peer))
+                }
                 Effect::Malformed(peer) => self.count_malformed(peer),
             }
         }
@@ -318,7 +391,7 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         };
         if (self.parts.is_forward)(&message) {
             // A Byzantine gateway may have offered the body to no other peer, to stall ordering.
-            for body in bodies.iter().filter(|body| is_offered(body.bytes())) {
+            for body in bodies.iter().filter(|body| self.is_offered(body.bytes())) {
                 timeout(FORWARD_TIMEOUT, self.spread(body, from)).await.ok()?;
             }
         }
@@ -328,8 +401,10 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
     }
 }
 
-fn is_offered(body: &[u8]) -> bool {
-    (LARGE_BYTES + 1..=BODY_BYTES_MAX).contains(&body.len())
+/// Whether a frame holds a piece of a body.
+pub(crate) fn is_piece(frame: &[u8]) -> bool {
+    let Some([4, fields @ ..]) = frame.strip_prefix(PREFIX) else { return false };
+    <(Name, u64)>::deserialize(&mut &*fields).is_ok_and(|(_, offset)| offset != SIDE_MESSAGE_OFFSET)
 }
 
 fn frame(message: &Message) -> Bytes {
@@ -352,6 +427,7 @@ mod tests {
             me: ReplicaId(0),
             committee: Committee::new(4, FaultModel::Bft).unwrap(),
             outlines: true,
+            inline_bytes: LARGE_BYTES,
             inbox: Arc::clone(&inbox),
             malformed: malformed.clone(),
             is_forward: |_| false,
@@ -370,5 +446,13 @@ mod tests {
         };
         timeout(Duration::from_secs(60), both).await.unwrap();
         assert_eq!(round.messages.iter().map(|it| it.message.0).collect::<Vec<_>>(), [true]);
+    }
+
+    #[test]
+    fn a_side_message_and_a_request_are_no_pieces() {
+        let name = Body::new(Bytes::new()).name();
+        let piece = |offset| Message::Piece(name, offset, Bytes::new());
+        let messages = [piece(0), piece(SIDE_MESSAGE_OFFSET), Message::Ask(name, 0)];
+        assert_eq!(messages.map(|message| is_piece(&frame(&message))), [true, false, false]);
     }
 }

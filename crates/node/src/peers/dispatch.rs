@@ -4,14 +4,16 @@ use crate::{
     inbox::{Inbox, Notice},
     link::Receive,
     peers::{
-        carrier::BodyCarrier, checkpoints::Checkpoints, secret_copies::SecretCopies,
+        carrier::{self, BodyCarrier},
+        checkpoints::Checkpoints,
+        secret_copies::SecretCopies,
         secret_shares::SecretShares,
     },
     status::NodeStatus,
 };
 use bytes::Bytes;
 use quorate_config::FRAME_BYTES_MAX;
-use quorate_replica::packing::Packed;
+use quorate_replica::{checkpoints::StateMessage, packing::Packed};
 use quorate_types::{ReplicaId, Wire};
 use std::{io, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -34,6 +36,10 @@ pub(crate) struct Dispatcher<M> {
 }
 
 impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
+    fn is_bulk(frame: &[u8]) -> bool {
+        carrier::is_piece(frame) || StateMessage::is_part(frame)
+    }
+
     async fn receive(&self, from: ReplicaId, bytes: Bytes) -> io::Result<()> {
         if self.carrier.receive(from, &bytes)
             || self.secret.as_ref().is_some_and(|it| it.receive(from, &bytes))
@@ -92,7 +98,8 @@ mod tests {
         let peers = Dispatcher {
             inbox: Arc::clone(&inbox),
             status: Arc::clone(&status),
-            carrier: BodyCarrier::new(crate::peers::carrier::CarrierParts {
+            carrier: BodyCarrier::new(carrier::CarrierParts {
+                inline_bytes: quorate_replica::bodies::LARGE_BYTES,
                 me,
                 committee,
                 outlines: true,
@@ -128,5 +135,22 @@ mod tests {
         inbox.take(None, &mut round);
         let received: Vec<_> = round.messages.iter().map(|arrived| &arrived.message).collect();
         assert_eq!(received, [&slots; 2], "only the messages arrived");
+    }
+
+    #[test]
+    fn of_the_frames_about_checkpoints_only_parts_are_bulk() {
+        let state = quorate_replica::checkpoints::PackedState {
+            next: quorate_types::Index(1),
+            digest: quorate_types::Digest::ZERO,
+            bytes: 1,
+        };
+        let messages = [
+            StateMessage::Part { state, from: 0, bytes: vec![1] },
+            StateMessage::Ask { state, from: 0 },
+        ];
+        assert_eq!(
+            messages.map(|message| Dispatcher::<u8>::is_bulk(&message.frame())),
+            [true, false]
+        );
     }
 }

@@ -6,6 +6,7 @@
 
 use quorate_replica::bodies::LARGE_BYTES;
 use quorate_types::{Committee, ReplicaId, SiteId, Tally};
+use std::time::Instant;
 
 /// What the peers have done with an offer.
 #[derive(Clone)]
@@ -14,6 +15,23 @@ pub(super) struct Takers {
     pub(super) fetching: Tally,
     /// Those that have it.
     pub(super) holding: Tally,
+    /// When a quorum of this site and a majority of sites had it. One site cannot delay that.
+    pub(super) spread_at: Option<Instant>,
+}
+
+impl Takers {
+    /// Notes that a peer has the body, and returns whether that is new.
+    pub(super) fn add_holder(&mut self, me: ReplicaId, peer: ReplicaId) -> bool {
+        let (is_new, committee) = (self.holding.add(peer), self.holding.committee());
+        let has_holder =
+            |site: &SiteId| committee.members_of(*site).any(|member| self.holding.contains(member));
+        if self.holding.has_site_quorum(committee.site_of(me))
+            && committee.sites().filter(has_holder).count() >= committee.site_majority()
+        {
+            self.spread_at.get_or_insert_with(Instant::now);
+        }
+        is_new
+    }
 }
 
 /// One round of offers. A round lasts a second.
@@ -62,7 +80,8 @@ mod tests {
         let round = |number, fetching, holding| {
             let round =
                 Round { me: ReplicaId(1), committee, number, crossing_bytes: Some(8 << 20) };
-            let takers = Takers { fetching: tally(fetching), holding: tally(holding) };
+            let takers =
+                Takers { fetching: tally(fetching), holding: tally(holding), spread_at: None };
             (
                 round.remote_receivers(&takers).map(|it| it.0).collect::<Vec<_>>(),
                 round.is_enough(&takers),

@@ -19,8 +19,12 @@ use crate::{
 };
 use quorate_config::{Config, settings::SharedSettings};
 use quorate_proof::ChainRules;
-use quorate_replica::Message;
+use quorate_protocol::EngineKind;
 use quorate_replica::checkpoints::signatures::SignatureCollector;
+use quorate_replica::{
+    Message,
+    bodies::{LARGE_BYTES, MEDIUM_BYTES},
+};
 use std::sync::{Arc, mpsc::Receiver};
 
 /// The links to the peers, and the services that use them besides the replicas' protocol.
@@ -57,6 +61,12 @@ pub(super) fn start_links(
         me: config.me(),
         committee,
         outlines: config.rules() >= ChainRules::V2,
+        // CometBFT divides its blocks into parts itself.
+        inline_bytes: if config.engine() == EngineKind::CometBft {
+            LARGE_BYTES
+        } else {
+            MEDIUM_BYTES
+        },
         inbox: Arc::clone(inbox),
         malformed: status.metrics.messages_malformed.clone(),
         is_forward: |message| matches!(message, Message::Forward(_)),

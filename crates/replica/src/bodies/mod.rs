@@ -33,7 +33,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use outline::{Body, Encoded, LARGE_BYTES, Name, Outline, Whole, encode};
+pub use outline::{Body, Encoded, LARGE_BYTES, MEDIUM_BYTES, Name, Outline, Whole, encode};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -51,11 +51,13 @@ pub const TICK: Duration = Duration::from_millis(250);
 /// While one peer sends a body, the replica waits this long before it also asks another peer.
 pub const GRACE: Duration = Duration::from_secs(1);
 
-/// The most pieces that are requested at once. Votes on the same link wait behind at most these.
+/// The most pieces that are requested at once.
 const PIECES_AHEAD: usize = 16;
 /// After this long without a piece, the replica repeats its requests, at most `TIMEOUTS_MAX` times.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUTS_MAX: u32 = 3;
+/// On a slow link, the timeout is three times the last wait for a piece, up to this.
+const PIECE_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// The most outlines and offers of one peer that may wait, and the most bytes in them.
 const WAITING_MAX: usize = 64;
 const WAITING_BYTES_MAX: usize = 24 << 20;
@@ -116,6 +118,8 @@ struct Peer {
     /// The bodies found so far for the first waiting message.
     found: Vec<Body>,
     transfer: Option<Transfer>,
+    /// How long this replica last waited for one of the peer's pieces.
+    piece_time: Duration,
     /// The bytes since the last tick. They are limited because a short message can cause a large
     /// copy.
     delivered: usize,
@@ -213,6 +217,7 @@ impl Bodies {
                 let is_next =
                     |it: &&mut Transfer| (it.name, it.bytes.len() as u64) == (name, offset);
                 let Some(transfer) = peer.transfer.as_mut().filter(is_next) else { return };
+                peer.piece_time = now.since(transfer.last_piece_at);
                 if !transfer.add(now, &bytes, self.piece_bytes) {
                     peer.give_up();
                     out.push(Effect::Malformed(from));
@@ -281,11 +286,14 @@ impl Bodies {
 impl Peer {
     fn tick(&mut self, now: Time) {
         (self.delivered, self.served) = (0, 0);
-        let is_silent = |it: &&mut Transfer| now.since(it.last_piece_at) >= PIECE_TIMEOUT;
-        if let Some(silent) = self.transfer.as_mut().filter(is_silent) {
-            (silent.asked, silent.last_piece_at) = (silent.bytes.len(), now);
+        let timeout = (self.piece_time * 3).clamp(PIECE_TIMEOUT, PIECE_TIMEOUT_MAX);
+        if let Some(silent) = &mut self.transfer
+            && now.since(silent.last_piece_at) >= timeout * (silent.timeouts + 1)
+        {
+            silent.asked = silent.bytes.len();
             silent.timeouts += 1;
             if silent.timeouts > TIMEOUTS_MAX {
+                self.piece_time = now.since(silent.last_piece_at);
                 self.give_up();
             }
         }

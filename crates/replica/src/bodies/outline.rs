@@ -13,6 +13,10 @@ use std::{collections::VecDeque, io};
 /// A body is large if it has more bytes than this.
 pub const LARGE_BYTES: usize = 1 << 20;
 
+/// A body with more bytes than this is treated as large if links are slow.
+pub const MEDIUM_BYTES: usize = 256 << 10;
+const MEDIUM_PARTS_MAX: usize = 8;
+
 /// The digest and the length that identify a body.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Name {
@@ -51,8 +55,9 @@ pub enum Encoded {
     Outline(Outline),
 }
 
-/// Encodes a message. `name` must keep each large body and return its name.
-pub fn encode(message: &impl BorshSerialize, name: impl FnMut(&[u8]) -> Name) -> Encoded {
+/// Encodes a message. `name` must keep each large body and return its name. It may do so
+/// for a medium one.
+pub fn encode(message: &impl BorshSerialize, name: impl FnMut(&[u8]) -> Option<Name>) -> Encoded {
     let mut writer = Writer { parts: Vec::new(), rest: Vec::with_capacity(256), name };
     // This writer never fails; see `Wire::to_wire`.
     let _ = message.serialize(&mut writer);
@@ -165,11 +170,16 @@ struct Writer<F> {
     name: F,
 }
 
-impl<F: FnMut(&[u8]) -> Name> io::Write for Writer<F> {
+impl<F: FnMut(&[u8]) -> Option<Name>> io::Write for Writer<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match bytes.len() > LARGE_BYTES {
-            true => self.parts.push((std::mem::take(&mut self.rest).into(), (self.name)(bytes))),
-            false => self.rest.extend_from_slice(bytes),
+        // A message has a limited number of names, and the large bodies need them.
+        let smallest = if self.parts.len() < MEDIUM_PARTS_MAX { MEDIUM_BYTES } else { LARGE_BYTES };
+        if bytes.len() > smallest
+            && let Some(name) = (self.name)(bytes)
+        {
+            self.parts.push((std::mem::take(&mut self.rest).into(), name));
+        } else {
+            self.rest.extend_from_slice(bytes);
         }
         Ok(bytes.len())
     }

@@ -63,7 +63,7 @@ impl Fixture {
         let encoded = encode(message, |bytes| {
             let body = Body::new(Bytes::copy_from_slice(bytes));
             self.handle(SENDER, Input::Keep(body.clone()));
-            body.name()
+            Some(body.name())
         });
         let Encoded::Outline(outline) = encoded else { panic!("it has no large body") };
         self.in_transit.insert((SENDER, RECEIVER, Message::Outline(outline)));
@@ -77,7 +77,7 @@ fn outline_of(name: Name) -> Message {
 #[test]
 fn a_message_without_a_large_body_keeps_its_wire_form() {
     let message = (7_u8, Bytes::from(vec![1; LARGE_BYTES]));
-    let encoded = encode(&message, |_| unreachable!());
+    let encoded = encode(&message, |_| None);
     assert!(matches!(encoded, Encoded::Plain(bytes) if bytes == message.to_wire()));
 }
 
@@ -98,6 +98,19 @@ fn a_body_crosses_a_link_once_in_however_many_messages() {
     }
 }
 
+#[test]
+fn slow_pieces_are_asked_for_again_only_until_the_first_has_arrived() {
+    let (mut scene, body) = (Fixture::new(1), Body::new(Bytes::from_static(b"slow")));
+    scene.receive(SENDER, outline_of(body.name()));
+    for offset in 0..4 {
+        scene.in_transit.clear();
+        (0..20).for_each(|_| scene.pass(TICK));
+        assert_eq!(scene.in_transit.is_empty(), offset > 0);
+        scene.receive(SENDER, Message::Piece(body.name(), offset, body.piece(offset, 1).unwrap()));
+    }
+    assert_eq!(scene.delivered.len(), 1);
+}
+
 /// The model has a body of two pieces, any order, any loss, timeouts, and three forged messages.
 #[test]
 fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
@@ -107,7 +120,7 @@ fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
     let forgeries =
         [outline_of(name), piece(0, b"a"), piece(1, b"b"), piece(1, b"x"), Message::Gone(name)];
     let mut first = Fixture::new(1);
-    first.handle(SENDER, Input::Keep(body));
+    first.handle(SENDER, Input::Keep(body.clone()));
     first.in_transit.insert((SENDER, RECEIVER, outline_of(name)));
     let (mut ahead, mut seen, mut caught) = (vec![(first, 3, 2)], BTreeSet::new(), false);
     while let Some((scene, forgeries_left, timeouts_left)) = ahead.pop() {
@@ -116,7 +129,8 @@ fn in_every_state_only_the_right_body_arrives_and_it_still_can() {
         }
         let mut calm = scene.clone();
         calm.receive(SENDER, outline_of(name));
-        calm.pass(PIECE_TIMEOUT);
+        calm.pass(PIECE_TIMEOUT_MAX * TIMEOUTS_MAX);
+        calm.handle(SENDER, Input::Keep(body.clone()));
         calm.settle();
         assert!(calm.delivered.iter().any(|(from, _)| *from == SENDER), "{scene:?}");
         assert!(calm.delivered.iter().all(|(_, it)| it.bodies()[0].bytes() == "ab"), "{scene:?}");
@@ -165,7 +179,7 @@ fn a_peer_fills_only_its_own_share_and_only_for_a_while() {
         (it.of_length(5).len(), it.of_length(8).len(), it.peers[2].waiting.len())
     };
     assert_eq!(kept(&scene), (1, MESSAGE_BYTES_MAX / LARGE_BYTES, WAITING_MAX));
-    (0..4 * WAITING_MAX).for_each(|_| scene.pass(PIECE_TIMEOUT));
+    (0..4 * WAITING_MAX).for_each(|_| scene.pass(PIECE_TIMEOUT_MAX));
     assert_eq!(kept(&scene), (0, 0, 0));
 }
 

@@ -52,6 +52,12 @@ pub enum StateMessage {
 }
 
 impl StateMessage {
+    /// Whether a frame holds a [`Self::Part`].
+    #[must_use]
+    pub fn is_part(frame: &[u8]) -> bool {
+        matches!(frame.strip_prefix(PREFIX), Some([2, ..]))
+    }
+
     /// Returns the frame that carries the message.
     #[must_use]
     pub fn frame(&self) -> Bytes {

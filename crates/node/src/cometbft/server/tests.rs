@@ -84,6 +84,7 @@ fn keys(config: &Config) -> ReplicaKeys {
 impl Fixture {
     fn new(config: &Config) -> Self {
         let carrier = BodyCarrier::new(carrier::CarrierParts {
+            inline_bytes: quorate_replica::bodies::LARGE_BYTES,
             me: config.me(),
             committee: config.committee(),
             outlines: true,

@@ -4,6 +4,7 @@ use quorate_config::settings::SharedSettings;
 use quorate_crypto::{Role, SecretKey};
 use quorate_types::{Chain, Digest, ReplicaId};
 use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
 use tokio::{
     io::{DuplexStream, duplex},
     net::TcpStream,
