@@ -23,6 +23,7 @@
 //! | `tail` | the records, their answers and their seals |
 //! | `defects` | records that no batch may hold |
 //! | `poster` | batches and steps in flight to the base layer |
+//! | `capacity` | the sizes of batches and of the tail, by the replicas' speed |
 //! | `fetcher` | forced requests that the peer's records refer to |
 //! | `refusals` | refusals that several parts give |
 //! | `audit` | checking the stored data against the policy |
@@ -34,6 +35,7 @@
 //! | `signing` | the checks that keep an honest sequencer from being convicted |
 
 mod audit;
+mod capacity;
 mod checkpoint;
 mod context;
 mod defects;
@@ -285,7 +287,7 @@ impl Sequencer {
         self.as_leader(|leader, parts| leader.order_deployment(parts));
         self.instance.check_files(leads, &self.tail, &mut self.base, &mut self.cx);
         while let Some((source, request)) =
-            self.instance.advance(&mut self.tail, &mut self.base, &mut self.cx)
+            self.instance.advance(self.must_hold(), &mut self.tail, &mut self.base, &mut self.cx)
         {
             self.as_leader(|leader, parts| leader.call_ahead(source, request, parts));
         }

@@ -4,19 +4,23 @@
 //! cargo run -p quorate-sim --example layer2 -- FIRST COUNT   # a line for each of many seeds
 //! cargo run -p quorate-sim --example layer2 -- SEED          # the trace of one
 //! ```
+//!
+//! With `burst` before the numbers, the plans are bursts on slow links.
 
 use quorate_sim::layer2::{Plan, run, run_traced, swarm::Summary};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let numbers: Result<Vec<u64>, _> = std::env::args().skip(1).map(|it| it.parse()).collect();
+    let mut arguments = std::env::args().skip(1).peekable();
+    let draw = if arguments.next_if_eq("burst").is_some() { Plan::burst } else { Plan::draw };
+    let numbers: Result<Vec<u64>, _> = arguments.map(|number| number.parse()).collect();
     let has_passed = match numbers.as_deref() {
         Ok(&[seed]) => {
-            let (outcome, lines) = run_traced(Plan::draw(seed));
+            let (outcome, lines) = run_traced(draw(seed));
             println!("{}", lines.join("\n"));
             outcome.failures.is_empty()
         }
-        Ok(&[first, count]) => run_seeds(first, count),
+        Ok(&[first, count]) => run_seeds(draw, first, count),
         _ => {
             eprintln!("usage: layer2 SEED, or layer2 FIRST COUNT");
             return ExitCode::from(2);
@@ -26,10 +30,10 @@ fn main() -> ExitCode {
 }
 
 /// Prints a line for each seed, and then a summary. Returns whether all seeds passed.
-fn run_seeds(first: u64, count: u64) -> bool {
+fn run_seeds(draw: fn(u64) -> Plan, first: u64, count: u64) -> bool {
     let mut summary = Summary::default();
     for seed in (first..=u64::MAX).take(count.try_into().unwrap_or(usize::MAX)) {
-        let outcome = run(Plan::draw(seed));
+        let outcome = run(draw(seed));
         match outcome.failures.first() {
             Some(failure) => println!("seed {seed} FAILS {failure}"),
             None => println!("seed {seed}: {} events, {:?}", outcome.events, outcome.checked),

@@ -253,6 +253,7 @@ impl Instance {
 
     fn take_waiting(
         &mut self,
+        is_full: bool,
         tail: &Tail,
         base: &Reader,
         cx: &Context,
@@ -263,7 +264,11 @@ impl Instance {
         if is_undecided || yields || self.repair.is_running() {
             return None;
         }
-        self.waiting.pop_front().map(|(source, request, _)| (source, request))
+        let next = self
+            .waiting
+            .iter()
+            .position(|(source, ..)| !is_full || matches!(source, Source::Forced(_)))?;
+        self.waiting.remove(next).map(|(source, request, _)| (source, request))
     }
 
     pub(super) fn ask_acceptance(&mut self, cx: &mut Context) {
@@ -358,8 +363,10 @@ impl Instance {
     }
 
     /// Gives an idle instance its next job. After the last record, returns a request to order.
+    /// A full tail takes only forced ones.
     pub(super) fn advance(
         &mut self,
+        is_full: bool,
         tail: &mut Tail,
         base: &mut Reader,
         cx: &mut Context,
@@ -368,7 +375,7 @@ impl Instance {
             match self.step(tail, base, cx) {
                 Progress::Passed => {}
                 Progress::Waiting => break,
-                Progress::AtTip => return self.take_waiting(tail, base, cx),
+                Progress::AtTip => return self.take_waiting(is_full, tail, base, cx),
             }
         }
         None

@@ -69,6 +69,15 @@ impl Leader {
 
     /// Returns why the leader must not order now, or `None` (rule `bounded-tail`).
     fn backpressure(&self, parts: &Parts<'_>) -> Option<String> {
+        self.obstacle(parts.poster.is_tail_full(parts.tail, parts.cx), parts)
+    }
+
+    /// A forced request takes almost no room in a batch, and clients could keep the tail full.
+    fn may_order_forced(&self, parts: &Parts<'_>) -> bool {
+        self.obstacle(parts.tail.is_at_threshold(parts.cx), parts).is_none()
+    }
+
+    fn obstacle(&self, is_full: bool, parts: &Parts<'_>) -> Option<String> {
         let (clock, tip) = (parts.base.clock(parts.cx), parts.tail.next());
         if self.is_upgrading(parts.tail, parts.base) {
             return Some("the sequencer is raising the version of layer 2".to_owned());
@@ -87,7 +96,7 @@ impl Leader {
         // A restart resets the age of the tail, but not its deadline.
         let is_young = age < AGE_MS_MAX && parts.tail.deadline() >= clock + NOTICE_MS;
         let is_stale = parts.base.staleness_ms(parts.cx) >= STALENESS_MS_MAX;
-        (parts.poster.is_tail_full(parts.tail, parts.cx) || !is_young || is_stale).then(|| {
+        (is_full || !is_young || is_stale).then(|| {
             format!(
                 "the replicas are behind: {waiting} requests wait for them, the oldest for {age} ms"
             )
@@ -112,7 +121,7 @@ impl Leader {
         if !waits || parts.tail.chain().has_forced(entry) {
             return false;
         }
-        let is_behind = self.backpressure(parts).is_some();
+        let is_behind = !self.may_order_forced(parts);
         if is_behind {
             self.forced.remove(&entry);
         }
@@ -283,7 +292,7 @@ impl Leader {
         let waiting: Vec<_> =
             parts.base.layer().waiting.iter().map(|waiting| waiting.entry).collect();
         self.forced.retain(|entry| waiting.contains(entry));
-        if self.backpressure(parts).is_some() {
+        if !self.may_order_forced(parts) {
             return;
         }
         for entry in waiting {

@@ -3,7 +3,7 @@
 //! One step, or up to two batches, are in flight at a time. Their bytes are sent again until the
 //! base layer answers (rule `base-errors-delay-posts`), and the answers arrive in order.
 
-use super::{context::Context, reader::Reader, tail::Tail};
+use super::{capacity::Capacity, context::Context, reader::Reader, tail::Tail};
 use crate::{
     answers::SealedRecords,
     layer::{AHEAD_MS_MAX, Step},
@@ -28,14 +28,9 @@ const PACE_MS: (u64, u64) = (100, 400);
 /// The delay after a smaller batch, if more records were ordered meanwhile. A client that waits for
 /// each final receipt is not delayed.
 const SMALL_PACE_MS: u64 = 30;
-/// The time in which the replicas must be able to execute the whole tail. With the age at which the
-/// leader stops ordering, it stays below the finality window.
-const DRAIN_MS: u64 = 3_000;
-/// The limit for the tail's size before a batch has shown the replicas' speed, and its least value.
-const DRAINABLE_BYTES_FIRST: u64 = 16 << 20;
-const DRAINABLE_BYTES_MIN: u64 = 2 << 20;
-/// The time of a smaller batch says little about the speed per byte.
-const MEASURED_BYTES_MIN: u64 = 512 << 10;
+/// This long before a deadline, and in a notice period, batches have their full size. They may then
+/// disturb the replicas, but they need the fewest slots, and so the least time on the layer clock.
+const URGENT_MS: u64 = 6_000;
 
 /// A post in flight.
 #[derive(Debug)]
@@ -58,8 +53,7 @@ pub(crate) struct Poster {
     posts: VecDeque<Post>,
     post_count: u64,
     post_after: LocalTime,
-    /// The size of a tail that the replicas can execute in time, judging by the last large batch.
-    drainable_bytes: u64,
+    capacity: Capacity,
 }
 
 impl Poster {
@@ -68,12 +62,27 @@ impl Poster {
             posts: VecDeque::new(),
             post_count: 0,
             post_after: LocalTime(0),
-            drainable_bytes: DRAINABLE_BYTES_FIRST,
+            capacity: Capacity::new(),
         }
     }
 
-    pub(super) fn drainable_bytes(&self) -> u64 {
-        self.drainable_bytes
+    pub(super) fn sealable_bytes(&self) -> u64 {
+        self.capacity.sealable_bytes()
+    }
+
+    /// The configured thresholds, with the pieces and batches that the replicas can take now.
+    pub(super) fn thresholds(&self, tail: &Tail, cx: &Context) -> Thresholds {
+        let configured = cx.settings.thresholds;
+        let batch_bytes = self.capacity.batch_bytes(tail.chain().bytes_from(tail.settled()));
+        Thresholds {
+            piece_bytes: configured.piece_bytes.min(batch_bytes),
+            batch_bytes: configured.batch_bytes.min(batch_bytes),
+            ..configured
+        }
+    }
+
+    fn has_full_batch(&self, first: Position, tail: &Tail, cx: &Context) -> bool {
+        tail.chain().bytes_from(first) >= self.thresholds(tail, cx).batch_bytes
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -89,9 +98,8 @@ impl Poster {
     }
 
     pub(super) fn is_tail_full(&self, tail: &Tail, cx: &Context) -> bool {
-        let Thresholds { tail_records, tail_bytes, .. } = cx.settings.thresholds;
-        tail.next().since(tail.settled()) >= tail_records
-            || tail.chain().bytes_from(tail.settled()) >= tail_bytes.min(self.drainable_bytes)
+        tail.is_at_threshold(cx)
+            || tail.chain().bytes_from(tail.settled()) >= self.capacity.tail_bytes()
     }
 
     pub(super) fn post(
@@ -137,7 +145,10 @@ impl Poster {
             || tail.seals().iter().filter(|sealed| end(sealed) > first && base.is_postable(sealed));
         // During a notice period no seal is postable, and every input comes this far.
         let Some(shortest) = postable().min_by_key(end) else { return };
-        let batch_end = batch_end(first, tail, base, cx);
+        let is_urgent = shortest.seal.epoch != base.layer().term
+            || tail.deadline() < base.clock(cx) + URGENT_MS;
+        let thresholds = if is_urgent { cx.settings.thresholds } else { self.thresholds(tail, cx) };
+        let batch_end = batch_end(first, thresholds.batch_bytes, tail, base);
         // Take the longest batch within the limits, or else the shortest one.
         let longest = postable().filter(|sealed| end(sealed) <= batch_end).rev().max_by_key(end);
         let sealed = longest.unwrap_or(shortest);
@@ -180,7 +191,8 @@ impl Poster {
             return;
         };
         let (since, first, next) = (*since, *first, *next);
-        let is_due = cx.now.since(since) >= pace_ms(next - first) || has_full_batch(next, tail, cx);
+        let is_due =
+            cx.now.since(since) >= pace_ms(next - first) || self.has_full_batch(next, tail, cx);
         if is_due
             && !base.is_reading()
             && (first..=next).contains(&tail.settled().max(Position(base.layer().next)))
@@ -190,15 +202,12 @@ impl Poster {
     }
 
     /// Removes a post that was answered.
-    pub(super) fn take(&mut self, number: u64) -> Option<Post> {
-        self.posts.remove(self.posts.iter().position(|post| post.number == number)?)
-    }
-
-    /// Limits the tail by the replicas' speed, or an overloaded leader would break its promises.
-    fn note_speed(&mut self, bytes: u64, elapsed_ms: u64) {
-        if bytes >= MEASURED_BYTES_MIN {
-            self.drainable_bytes = (bytes * DRAIN_MS / elapsed_ms.max(1)).max(DRAINABLE_BYTES_MIN);
+    pub(super) fn take(&mut self, number: u64, cx: &Context) -> Option<Post> {
+        let post = self.posts.remove(self.posts.iter().position(|post| post.number == number)?)?;
+        if matches!(post.kind, PostKind::Step(_)) {
+            self.capacity.on_step(cx.now - post.since);
         }
+        Some(post)
     }
 
     /// Sets the time of the next post, after a batch that was executed.
@@ -210,8 +219,12 @@ impl Poster {
         tail: &Tail,
         cx: &Context,
     ) {
-        self.note_speed(tail.chain().bytes_between(first, next), cx.now - post.since);
-        if has_full_batch(next, tail, cx) {
+        self.capacity.on_batch(
+            next - first,
+            tail.chain().bytes_between(first, next),
+            cx.now - post.since,
+        );
+        if self.has_full_batch(next, tail, cx) {
             self.post_after = cx.now;
         } else if next - first >= LARGE_BATCH_RECORDS {
             self.post_after = post.since + pace_ms(next - first);
@@ -222,18 +235,12 @@ impl Poster {
 
     pub(super) fn check_invariants(&self) {
         assert!(self.posts.iter().is_sorted_by_key(|it| it.number), "posts keep their order");
-        assert!(self.drainable_bytes >= DRAINABLE_BYTES_MIN, "the tail always has some room");
     }
 }
 
-fn has_full_batch(first: Position, tail: &Tail, cx: &Context) -> bool {
-    tail.chain().bytes_from(first) >= cx.settings.thresholds.batch_bytes
-}
-
 /// Returns the end of the longest batch from `first` that is within the limits.
-fn batch_end(first: Position, tail: &Tail, base: &Reader, cx: &Context) -> Position {
+fn batch_end(first: Position, bytes_max: u64, tail: &Tail, base: &Reader) -> Position {
     let records = tail.chain().records_from(first).take(BATCH_RECORDS_MAX);
-    let bytes_max = cx.settings.thresholds.batch_bytes;
     let fits = |next: &Position| tail.chain().bytes_between(first, *next) <= bytes_max;
     // One late record would make the base layer skip those before it too.
     let timely = records.take_while(|record| record.deadline >= base.layer().clock);

@@ -222,7 +222,7 @@ impl Sequencer {
 
     /// Handles the base layer's answer to a post.
     pub(super) fn on_answer(&mut self, number: u64, answer: &BaseAnswer, proof: BatchProof) {
-        let Some(post) = self.poster.take(number) else { return };
+        let Some(post) = self.poster.take(number, &self.cx) else { return };
         self.adopt_state(answer, Some(post.since), Some(proof.facts.index));
         if self.cx.now - post.since > SEAL_TIMEOUT_MS {
             // The standby may have waited for the base layer, too.

@@ -146,6 +146,13 @@ impl Tail {
         self.ordered_at.front().map_or(0, |(_, since)| cx.now.since(*since))
     }
 
+    /// Whether the tail has as many records or bytes as the configuration allows.
+    pub(super) fn is_at_threshold(&self, cx: &Context) -> bool {
+        let thresholds = cx.settings.thresholds;
+        self.next().since(self.settled) >= thresholds.tail_records
+            || self.chain.bytes_from(self.settled) >= thresholds.tail_bytes
+    }
+
     /// The deadline of the first record that is not final.
     pub(super) fn deadline(&self) -> LayerTime {
         self.chain.record(self.settled).map_or(LayerTime::MAX, |record| record.deadline)

@@ -12,13 +12,20 @@ use quorate_rollup::{
     thresholds::{BODY_BYTES_MAX, Thresholds},
 };
 
+/// Shows the leader that the replicas are fast enough for a large tail.
+fn warm_up(net: &mut Network) {
+    write(net, &[1_000_000]);
+    net.until("the first batch", Network::is_settled);
+}
+
 fn write(net: &mut Network, sizes: &[usize]) {
+    let before = net.soft().count();
     for size in sizes {
         let request = net.request(vec![7; *size]);
         net.send(0, request);
     }
     net.run(100);
-    assert_eq!(net.soft().count(), sizes.len(), "{:#?}", net.logs);
+    assert_eq!(net.soft().count(), before + sizes.len(), "{:#?}", net.logs);
 }
 
 /// Asserts that each soft answer is final as it was given, even those of a leader without a pair.
@@ -34,6 +41,7 @@ fn check_all(net: &Network) {
 #[test]
 fn a_large_tail_becomes_final_after_the_standby_returns() {
     let mut net = pair(30);
+    warm_up(&mut net);
     net.kill(1);
     net.until("alone", |net| !net.sequencer(0).status().paired);
     write(&mut net, &[1_000_000, 1_000_000, BODY_BYTES_MAX, 10, 1_000_000, 1_500_000]);
@@ -45,12 +53,13 @@ fn a_large_tail_becomes_final_after_the_standby_returns() {
 #[test]
 fn a_tail_of_more_records_than_a_batch_holds_becomes_final_after_a_change_of_term() {
     let mut net = pair(31);
+    warm_up(&mut net);
     net.kill(1);
     net.until("alone", |net| !net.sequencer(0).status().paired);
     write(&mut net, &[1; 16_400]);
     net.kill(0);
     net.boot(0);
-    net.until("all final", |net| net.sequencer(0).status().settled == 16_400);
+    net.until("all final", |net| net.sequencer(0).status().settled == 16_401);
 }
 
 /// Older builds wrote no seal at the standby, and one seal for the whole tail at the leader.
@@ -60,6 +69,7 @@ fn disks_with_one_seal_for_a_large_tail_recover_an_hour_later() {
     base.is_old_build = true;
     let mut net = Network::on(32, base, Thresholds::MAX);
     net.until("a pair", Network::is_settled);
+    warm_up(&mut net);
     net.base_up = false;
     write(&mut net, &[1_000_000; 12]);
     let last = net.soft().last().unwrap().1.receipt.seal;

@@ -54,7 +54,7 @@ impl Run {
         let number = self.clients.operations.len();
         let body = match self.plan.large_request == Some(number) {
             true => vec![b'x'; INLINE_BYTES_MAX + 1],
-            false => number.to_string().into(),
+            false => format!("{number:0width$}", width = self.plan.body_bytes).into(),
         };
         let mut request = self.new_request(number, body);
         match self.rng.below(3) {

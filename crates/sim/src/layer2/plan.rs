@@ -2,6 +2,7 @@
 
 use crate::{
     faults::{
+        burst::Burst,
         plan::{Fault as BaseFault, Plan as BasePlan},
         roles::Roles,
     },
@@ -37,6 +38,8 @@ pub struct Plan {
     pub install_lag: u64,
     /// When clients send requests, and how many.
     pub bursts: Vec<(u64, u64)>,
+    /// The least size of a request's body.
+    pub body_bytes: usize,
     /// The number of the request whose body is too large for a record, if there is one.
     pub large_request: Option<usize>,
     /// The faults of the sequencers, in order of time.
@@ -175,6 +178,7 @@ impl Plan {
             service,
             thresholds: [(); 2].map(|()| draw_thresholds(rng)),
             install_lag: if rng.permille(600) { rng.range(3, 20) } else { 20_000 },
+            body_bytes: 0,
             large_request: rng.permille(150).then_some(bursts.len()),
             bursts,
             faults: draw_faults(&mut rng.fork(), service, byzantine.is_some(), healed_ms),
@@ -186,6 +190,34 @@ impl Plan {
                 _ => 0,
             },
             byzantine,
+        }
+    }
+
+    /// Draws a plan without faults, in which a burst of 3 MB meets replicas with slow uplinks.
+    #[must_use]
+    pub fn burst(seed: u64) -> Self {
+        let (drawn, rng) = (Self::draw(seed), &mut Rng::new(seed));
+        let (count, body_bytes) =
+            rng.pick(&[(200, 16_000), (50, 64_000)]).copied().unwrap_or_default();
+        let slow =
+            BasePlan::burst(seed, REPLICAS, 0, rng.range(2, 8) * 1_000_000, Burst::default());
+        Self {
+            base: BasePlan {
+                network: slow.network,
+                tuning: slow.tuning,
+                burst: slow.burst,
+                end: slow.end,
+                faults: Vec::new(),
+                ..drawn.base
+            },
+            thresholds: [Thresholds::MAX; 2],
+            bursts: vec![(3_000, count)],
+            body_bytes,
+            large_request: None,
+            faults: Vec::new(),
+            replica_falsifies: 0,
+            byzantine: None,
+            ..drawn
         }
     }
 

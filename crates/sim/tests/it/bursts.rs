@@ -4,7 +4,7 @@ use quorate_protocol::EngineKind;
 use quorate_sim::{
     Plan,
     faults::{burst::Burst, plan::Fault},
-    run,
+    layer2, run,
     search::swarm::{Mix, Options},
     world::machine_id::MachineId,
 };
@@ -49,4 +49,11 @@ fn a_replica_without_its_disk_rejoins_over_slow_links_under_load() {
     plan.roles.faulty.insert(quorate_types::ReplicaId(3));
     let outcome = run(plan);
     assert_eq!((outcome.failures, outcome.rejoins), (Vec::new(), 1));
+}
+
+#[test]
+fn layer_2_drains_a_burst_and_keeps_its_promises() {
+    for seed in [3, 5] {
+        assert_eq!(layer2::run(layer2::Plan::burst(seed)).failures, [], "seed {seed}");
+    }
 }

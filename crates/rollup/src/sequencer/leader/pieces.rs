@@ -98,7 +98,11 @@ impl Pieces {
         {
             let tip = parts.tail.next();
             let first = tip - self.uncut;
-            let next = parts.tail.chain().piece_end(first, tip, &parts.cx.settings.thresholds);
+            let next = parts.tail.chain().piece_end(
+                first,
+                tip,
+                &parts.poster.thresholds(parts.tail, parts.cx),
+            );
             self.uncut = tip - next;
             self.send_piece(first, next, parts);
         }
@@ -110,7 +114,11 @@ impl Pieces {
         self.discard(parts);
         let (mut next, answered) = (parts.tail.settled(), parts.tail.next() - self.uncut);
         while next < answered {
-            next = parts.tail.chain().piece_end(next, answered, &parts.cx.settings.thresholds);
+            next = parts.tail.chain().piece_end(
+                next,
+                answered,
+                &parts.poster.thresholds(parts.tail, parts.cx),
+            );
             self.send_piece(next, next, parts);
         }
     }

@@ -163,7 +163,7 @@ pub(super) fn verdict(seal: &Seal, since: LocalTime, parts: &mut Parts<'_>) -> V
         }
         None => {}
     }
-    let postable_bytes = parts.poster.drainable_bytes() + RECORD_BYTES_MAX as u64;
+    let postable_bytes = parts.poster.sealable_bytes() + RECORD_BYTES_MAX as u64;
     let is_too_long = parts.tail.chain().bytes_between(first, seal.next()) > postable_bytes;
     match parts.instance.confirms(seal.first()..seal.next(), since, parts.tail, parts.cx) {
         None => Verdict::Wait,
