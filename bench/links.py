@@ -3,6 +3,8 @@
 
     bench/links.py --engine pbft,dqpbft --replicas 7 --mbit 4 --connections 7,28
 
+With --layer2, clients write to two sequencers. Each has an uplink of that rate too.
+
 Each engine runs in new network namespaces. Each replica, or each site, sends to the others through
 one `tc tbf`. Clients have a second network without a limit.
 
@@ -52,10 +54,14 @@ def fetch(url: str, method: str = "GET", body: bytes | None = None) -> bytes | N
         return None
 
 
-class Replica:
+class Member:
     def __init__(self, index: int, options: argparse.Namespace) -> None:
         self.index = index
-        self.site = index * options.sites // options.replicas
+        self.is_sequencer = index >= options.replicas
+        if self.is_sequencer:
+            self.site = options.sites + index - options.replicas
+        else:
+            self.site = index * options.sites // options.replicas
         self.folder = f"m{index}"
         self.config = Path(self.folder, "quorate.toml")
         self.log = Path(f"{self.folder}.log")
@@ -67,7 +73,7 @@ class Replica:
     def configure(self, ordering: list[str]) -> None:
         text = self.config.read_text()
         text = re.sub(r'(?m)^replica = ".*"', f'replica = "{self.peer_address}"', text)
-        if "\n[ordering]\n" not in text:
+        if ordering and "\n[ordering]\n" not in text:
             text += "\n[ordering]\n"
         for setting in ordering:
             key = setting.split("=")[0].strip()
@@ -86,49 +92,52 @@ class Cluster:
         self.engine = engine
         self.options = options
         self.quorate = shlex.quote(options.binary)
-        self.replicas = [Replica(index, options) for index in range(options.replicas)]
+        count = options.replicas + (2 if options.layer2 else 0)
+        self.members = [Member(index, options) for index in range(count)]
+        self.replicas = self.members[: options.replicas]
         self.processes: list[subprocess.Popen[bytes]] = []
 
     def start(self) -> None:
-        create_networks(self.options.sites, self.options.mbit)
-        for replica in self.replicas:
-            site = f"--site s{replica.site}" if self.engine == "steward" else ""
+        create_networks(self.members[-1].site + 1, self.options.mbit)
+        for member in self.members:
+            role = f"--site s{member.site}" if self.engine == "steward" else ""
+            role = "--sequencer" if member.is_sequencer else role
             shell(
-                f"{self.quorate} member new --name org-{replica.index:02}.example/r {site} "
-                f"--host {replica.gateway_host} --port {self.options.port} "
-                f"--gateway {replica.url} --address {replica.peer_address} --dir '{replica.folder}'"
+                f"{self.quorate} member new --name org-{member.index:02}.example/r {role} "
+                f"--host {member.gateway_host} --port {self.options.port} "
+                f"--gateway {member.url} --address {member.peer_address} --dir '{member.folder}'"
             )
-        members = " ".join(f"--member '{replica.folder}/member.toml'" for replica in self.replicas)
-        for replica in self.replicas:
+        members = " ".join(f"--member '{member.folder}/member.toml'" for member in self.members)
+        for member in self.members:
             shell(
                 f"{self.quorate} init --name shop.example --engine {shlex.quote(self.engine)} "
-                f"--dir '{replica.folder}' {members}"
+                f"--dir '{member.folder}' {members}"
             )
-            replica.configure(self.options.ordering)
-            self.start_replica(replica)
+            member.configure([] if member.is_sequencer else self.options.ordering)
+            self.start_member(member)
         self.wait_until_ready()
 
-    def start_replica(self, replica: Replica) -> None:
+    def start_member(self, member: Member) -> None:
         script = f"""
-            ip link add peers type veth peer name p{replica.index} netns {os.getpid()}
-            ip link add gateway type veth peer name g{replica.index} netns {os.getpid()}
-            ip address add {replica.peer_host}/24 dev peers
-            ip address add {replica.gateway_host}/24 dev gateway
+            ip link add peers type veth peer name p{member.index} netns {os.getpid()}
+            ip link add gateway type veth peer name g{member.index} netns {os.getpid()}
+            ip address add {member.peer_host}/24 dev peers
+            ip address add {member.gateway_host}/24 dev gateway
             ip link set lo up
             ip link set peers up
             ip link set gateway up
             echo the links exist
-            exec >'{replica.log}' 2>&1
-            exec {self.quorate} start --insecure-http --config '{replica.config}'
+            exec >'{member.log}' 2>&1
+            exec {self.quorate} start --insecure-http --config '{member.config}'
         """
         command = ["unshare", "--net", "sh", "-ec", script]
         process = subprocess.Popen(command, stdout=subprocess.PIPE)
         self.processes.append(process)
         assert process.stdout is not None
         if not process.stdout.readline():
-            sys.exit(f"not tried: the links of replica {replica.index} could not be created")
-        shell(f"ip link set p{replica.index} master site{replica.site} up")
-        shell(f"ip link set g{replica.index} master clients up")
+            sys.exit(f"not tried: the links of member {member.index} could not be created")
+        shell(f"ip link set p{member.index} master site{member.site} up")
+        shell(f"ip link set g{member.index} master clients up")
 
     def wait_until_ready(self) -> None:
         deadline = time.monotonic() + START_SECONDS_MAX
@@ -138,6 +147,14 @@ class Cluster:
                     log = replica.log.read_text()[-400:]
                     sys.exit(f"not tried: replica {replica.index} never came up: {log}")
                 time.sleep(0.5)
+        while self.options.layer2 and not self.members[-1].status().get("paired"):
+            if time.monotonic() > deadline:
+                sys.exit(f"not tried: no pair formed: {self.members[-1].log.read_text()[-400:]}")
+            time.sleep(0.5)
+
+    def targets(self) -> list[str]:
+        members = self.members[-2:] if self.options.layer2 else self.replicas
+        return [member.url for member in members]
 
     def stop(self) -> None:
         for process in self.processes:
@@ -162,10 +179,11 @@ class Cluster:
         return ticks / os.sysconf("SC_CLK_TCK")
 
     def run_load(self, connections: int) -> dict[str, Any]:
-        targets = ",".join(replica.url for replica in self.replicas)
+        targets = ",".join(self.targets())
         command = [self.options.binary, "bench", "--target", targets, "--output", "json"]
         command += ["--connections", str(connections), "--payload", str(self.options.payload)]
         command += ["--keys", "20", "--warm-up", "3s", "--duration", f"{self.options.seconds}s"]
+        command += ["--soft"] if self.options.layer2 else []
         # Failed requests belong to the measurement, so only a missing report is an error.
         result = subprocess.run(command, check=False, capture_output=True, text=True)
         if not result.stdout:
@@ -176,7 +194,7 @@ class Cluster:
         """Returns how long after the load a write of one byte succeeds, or None."""
         began = time.monotonic()
         while time.monotonic() - began < self.options.timeout:
-            if fetch(f"{random.choice(self.replicas).url}/kv/a", "PUT", b"1") is not None:
+            if fetch(f"{random.choice(self.targets())}/kv/a", "PUT", b"1") is not None:
                 return round(time.monotonic() - began)
             time.sleep(1)
         return None
@@ -217,7 +235,7 @@ def measure(cluster: Cluster, connections: int) -> dict[str, object]:
     return {
         "engine": cluster.engine,
         "connections": connections,
-        "rate": round(report["requests_per_second"], 1),
+        "rate": round(report["requests_per_second"], 2),
         "errors": report["errors"],
         "views": view - view_before,
         "copies": round(sum(uplink_bytes) / max(entries - entries_before, 1) / options.payload, 1),
@@ -292,6 +310,7 @@ def parse_options() -> argparse.Namespace:
     add("--engine", default="pbft", help="engines, separated by commas")
     add("--replicas", type=int, default=4)
     add("--sites", type=int, help="the number of shared uplinks; by default, one for each replica")
+    add("--layer2", action="store_true", help="put two sequencers in front of the replicas")
     add("--mbit", type=float, default=4, help="the rate of each uplink, in Mbit/s")
     add("--payload", type=int, default=4096, help="the size of a write, in bytes")
     add("--connections", type=integers, default=[8], help="numbers, separated by commas")

@@ -59,12 +59,17 @@ pub(super) struct Prepared {
 enum Body {
     /// The same bytes for every request.
     Fixed(Bytes),
+    /// Bytes that begin with the request's key. Replicas would send equal large bodies only once.
+    Keyed(Bytes),
     /// A text, split at each `{n}`.
     Parts(Vec<String>),
 }
 
 /// The media type of filler bytes.
 pub(super) const MEDIA_TYPE: &str = "application/octet-stream";
+
+/// Longer fillers differ in each request.
+const EQUAL_BYTES_MAX: usize = 256 << 10;
 
 /// The smallest value of `{n}`. All values have 16 digits, so that requests have equal lengths and
 /// each number is also valid base64.
@@ -90,7 +95,8 @@ impl Load {
             // The filler should not compress, in case something on the path tries to compress it.
             BodyTemplate::Bytes(bytes) => {
                 let body = (0..bytes).map(|i| b'!' + ((i * i * 31 + i * 7) % 90) as u8);
-                (Body::Fixed(body.collect()), MEDIA_TYPE)
+                let kind = if bytes > EQUAL_BYTES_MAX { Body::Keyed } else { Body::Fixed };
+                (kind(body.collect()), MEDIA_TYPE)
             }
             BodyTemplate::Text { text, media_type } => (Body::new(text), media_type),
         };
@@ -154,7 +160,7 @@ impl Load {
         let key = self.key.get();
         self.key.set(key.wrapping_add(1));
         let number = self.keys.map_or(number, |keys| NUMBER_MIN + number % keys).to_string();
-        (self.path.join(&number), quoted_key(key), self.body.with_number(&number))
+        (self.path.join(&number), quoted_key(key), self.body.with_number(&number, key))
     }
 
     /// Builds a request, and signs it if `--sign` is set.
@@ -246,9 +252,12 @@ impl Body {
         }
     }
 
-    fn with_number(&self, number: &str) -> Bytes {
+    fn with_number(&self, number: &str, key: u128) -> Bytes {
         match self {
             Self::Fixed(bytes) => bytes.clone(),
+            Self::Keyed(filler) => {
+                [format!("{key:032x}").as_bytes(), &filler[32..]].concat().into()
+            }
             Self::Parts(parts) => parts.join(number).into(),
         }
     }
@@ -277,7 +286,7 @@ mod tests {
         assert_ne!(key(&one), key(&two));
         assert_eq!(key(&one).len(), 34);
         assert_eq!(one.message.headers()["content-type"], "text/plain");
-        assert_eq!(load.body.with_number("1000000000000009"), "<1000000000000009>");
+        assert_eq!(load.body.with_number("1000000000000009", 0), "<1000000000000009>");
     }
 
     #[test]
@@ -298,5 +307,18 @@ mod tests {
         assert_eq!(code("P UT", "/").as_deref(), Some("request-method"));
         assert_eq!(code("PUT", "kv/{n}").as_deref(), Some("request-path"));
         assert_eq!(code("PUT", "/a b").as_deref(), Some("request-path"));
+    }
+
+    #[test]
+    fn large_fillers_differ() {
+        let template = Template {
+            method: "PUT",
+            path: "/",
+            body: BodyTemplate::Bytes(1 << 20),
+            keys: Some(1),
+        };
+        let load = Load::new(&template, None, None, false, 0).unwrap();
+        let [(.., one), (.., other)] = [(); 2].map(|()| load.next_parts());
+        assert!(one != other && one.len() == 1 << 20);
     }
 }
