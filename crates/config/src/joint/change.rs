@@ -12,6 +12,8 @@ pub mod recovery;
 mod sequencers;
 pub(super) mod settings;
 mod split;
+#[cfg(test)]
+mod tests;
 mod urls;
 
 pub use accepted::Accepted;

@@ -13,8 +13,12 @@ pub(crate) struct Organisations {
 }
 
 impl Organisations {
+    pub(crate) fn empty() -> Self {
+        Self { folder: tempfile::tempdir().unwrap() }
+    }
+
     fn new() -> Self {
-        let organisations = Self { folder: tempfile::tempdir().unwrap() };
+        let organisations = Self::empty();
         for name in ["d", "a", "c", "b"] {
             new_member(&organisations.member(name)).unwrap();
         }
@@ -25,7 +29,7 @@ impl Organisations {
         self.folder.path().join(name)
     }
 
-    fn member(&self, name: &str) -> NewMember {
+    pub(crate) fn member(&self, name: &str) -> NewMember {
         NewMember {
             name: format!("org-{name}.example/r0"),
             host: format!("{name}.example"),

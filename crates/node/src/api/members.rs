@@ -1,6 +1,7 @@
 //! Tells the replica which changes of members it may approve, and reports on them.
 
 mod fitness;
+mod review;
 
 use super::backend::{Node, blocking};
 use crate::{inbox::Notice, link::Peer};
@@ -13,9 +14,10 @@ use quorate_gateway::{
     codes,
     proposals::{AwaitedMember, OpenProposal, Proposals},
 };
-use quorate_replica::epochs::{Approvals, Stance, approval::required_members};
+use quorate_replica::epochs::{Approvals, approval::required_members};
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Refusal, Wire};
+use review::{Finding, NextKeys, Review};
 use std::{sync::Arc, time::Duration};
 
 const PERIOD: Duration = Duration::from_millis(500);
@@ -40,51 +42,14 @@ impl Node {
         if let Some(next) = accepted.clone().filter(|next| open.iter().all(|it| it.next != *next)) {
             open.push(Approvals { next, approvals: Vec::new() });
         }
-        let (mut stance, mut proposals, mut learners) = (Stance::default(), Vec::new(), Vec::new());
+        let (mut reviews, mut proposals) = (Vec::new(), Vec::new());
         for approvals in &open {
-            let checked = check_next(&self.config, &approvals.next)
-                .and_then(|all| all[0].check_tenant_is_covered(&self.covered).map(|()| all))
-                .map_err(|error| Refusal::new(409, error.code(), error.to_string()));
-            let approvable = checked.as_ref().map_err(Refusal::clone).and_then(|all| {
-                all.iter()
-                    .try_for_each(|it| self.check_releases(it))
-                    .map(|()| self.own_successor(all))
-            });
-            if approvable.is_ok() && accepted.as_ref() == Some(&approvals.next) {
-                stance.accepts.clone_from(&accepted);
-            }
-            let is_accepted = approvals.is_accepted(self.config.policy());
-            if let Some(after) =
-                approvable.as_ref().ok().filter(|_| is_accepted && joining.is_none())
-            {
-                learners = self.config.learners(after);
-            }
-            let fit = approvable.and_then(|after| {
-                self.check_fit(after, earlier_size)?;
-                if is_accepted {
-                    self.check_secret(after)?;
-                    self.check_other_groups(after, checked.as_deref().unwrap_or_default())?;
-                    stance.next_counter = self.next_counter()?;
-                }
-                self.next_cosigner(after)
-            });
-            if let Some(cosigner) = fit.as_ref().ok().filter(|_| is_accepted) {
-                (stance.is_fit_for, stance.next_cosigner) =
-                    (Some(approvals.next.digest()), cosigner.clone());
-            }
-            let obstacle = fit.err();
-            proposals.push(self.report(
-                approvals,
-                checked.as_deref().unwrap_or_default(),
-                obstacle,
-            ));
+            let (review, successors) = self.review(approvals, earlier_size);
+            proposals.push(self.report(approvals, &successors, review.finding.obstacle().cloned()));
+            reviews.push(review);
         }
-        self.links.set_learners(
-            learners
-                .into_iter()
-                .map(|it| Peer { id: it.id, address: it.address, key: it.keys.tls })
-                .collect(),
-        );
+        let (stance, learners) = review::decide(reviews, accepted.as_ref(), joining.is_some());
+        self.links.set_learners(learners);
         if !open.is_empty() {
             // An earlier release would close its link on these messages.
             let receivers = self.links.states().filter(|it| it.up && it.takes_approvals);
@@ -99,6 +64,51 @@ impl Node {
         let needs_upgrade = self.outdated_peers().map(|it| it.0).collect();
         *locked(&self.proposals) =
             Proposals { epoch: self.config.policies().epoch().0, proposals, needs_upgrade };
+    }
+
+    /// Returns the review of one proposal, and its successors if it is valid.
+    fn review(&self, approvals: &Approvals, earlier_size: u64) -> (Review, Vec<Config>) {
+        let is_accepted = approvals.is_accepted(self.config.policy());
+        let review = |finding, learners| Review {
+            next: approvals.next.clone(),
+            is_accepted,
+            learners,
+            finding,
+        };
+        let checked = check_next(&self.config, &approvals.next)
+            .and_then(|all| all[0].check_tenant_is_covered(&self.covered).map(|()| all));
+        let successors = match checked {
+            Ok(successors) => successors,
+            Err(error) => {
+                let reason = Refusal::new(409, error.code(), error.to_string());
+                return (review(Finding::Invalid(reason), Vec::new()), Vec::new());
+            }
+        };
+        if let Err(reason) = successors.iter().try_for_each(|after| self.check_releases(after)) {
+            return (review(Finding::NeedsUpgrade(reason), Vec::new()), successors);
+        }
+        let peer = |new: Member| Peer { id: new.id, address: new.address, key: new.keys.tls };
+        let learners =
+            self.config.learners(self.own_successor(&successors)).into_iter().map(peer).collect();
+        let keys = self.get_ready(&successors, is_accepted, earlier_size);
+        (review(keys.map_or_else(Finding::NotReady, Finding::Ready), learners), successors)
+    }
+
+    /// It fetches secrets, calls gateways and starts a counter only once a quorum has accepted.
+    fn get_ready(
+        &self,
+        successors: &[Config],
+        is_accepted: bool,
+        earlier_size: u64,
+    ) -> Result<NextKeys, Refusal> {
+        let (after, mut counter) = (self.own_successor(successors), None);
+        self.check_fit(after, earlier_size)?;
+        if is_accepted {
+            self.check_secret(after)?;
+            self.check_other_groups(after, successors)?;
+            counter = self.next_counter()?;
+        }
+        Ok(NextKeys { cosigner: self.next_cosigner(after)?, counter })
     }
 
     fn own_successor<'a>(&self, all: &'a [Config]) -> &'a Config {

@@ -93,7 +93,9 @@ fn check_successor(
     if after.policy().group().is_some() && after.public_urls() != config.public_urls() {
         return Err(refused("groups must keep their public URLs"));
     }
-    if !after.public_urls().starts_with(config.public_urls()) {
+    // An empty list would stand for the gateways, which would then count in old entries too.
+    let omits_urls = membership.public_urls.is_empty() && !after.public_urls().is_empty();
+    if omits_urls || !after.public_urls().starts_with(config.public_urls()) {
         return Err(refused("it drops or reorders this replica's public URLs"));
     }
     Ok(after)

@@ -58,10 +58,7 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
             old.filter(|it| it.id != new.id)
                 .map(|old| format!("renumber r{} {} as r{}", old.id, new.name, new.id)),
         );
-        let changed =
-            details(new).into_iter().filter(|it| old.is_none_or(|old| !details(old).contains(it)));
-        let changed: Vec<_> =
-            changed.map(|(field, value)| format!("  {field:<11}{value}")).collect();
+        let changed = changed_details(old, new);
         if !changed.is_empty() {
             lines.push(format!("{} r{} {}", old.map_or("add", |_| "change"), new.id, new.name));
             lines.extend(changed);
@@ -73,6 +70,7 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
         lines.push("keep all members".to_owned());
     }
     lines.extend(super::outbox::describe(config, after));
+    lines.extend(misstated_members(&current, after));
     if has_keys(after.policy()) && !has_keys(config.policy()) {
         lines.push("offer aggregate proofs; the cluster can then never split".to_owned());
     }
@@ -117,6 +115,31 @@ pub fn concentrations(config: &Config) -> Vec<String> {
         .collect()
 }
 
+fn changed_details(old: Option<&MemberFile>, new: &MemberFile) -> Vec<String> {
+    let (old, new) = (old.map(details).unwrap_or_default(), details(new));
+    let is_dropped = |field: &&str| new.iter().all(|(kept, _)| kept != field);
+    let dropped =
+        old.iter().map(|(field, _)| *field).filter(is_dropped).map(|field| (field, "none"));
+    let changed = new
+        .iter()
+        .filter(|detail| !old.contains(detail))
+        .map(|(field, value)| (*field, value.as_str()));
+    changed.chain(dropped).map(|(field, value)| format!("  {field:<11}{value}")).collect()
+}
+
+/// A new member reaches the current ones as the proposal lists them.
+fn misstated_members(current: &[MemberFile], after: &Config) -> Vec<String> {
+    let (mut lines, next) = (Vec::new(), listed(after));
+    for stated in after.membership().iter().flat_map(|membership| &membership.previous) {
+        let changed = changed_details(current.get(usize::from(stated.id)), stated);
+        if !changed.is_empty() && !next.contains(stated) {
+            lines.push(format!("list the current r{} {} with", stated.id, stated.name));
+            lines.extend(changed);
+        }
+    }
+    lines
+}
+
 fn details(member: &MemberFile) -> Vec<(&'static str, &String)> {
     let MemberFile { address, gateway, operations, vote, cosign, log, tls, .. } = member;
     let mut all = vec![("address", address), ("gateway", gateway)];
@@ -124,5 +147,6 @@ fn details(member: &MemberFile) -> Vec<(&'static str, &String)> {
     all.extend(member.counter_identity.iter().map(|it| ("counter", it)));
     all.extend(operations.iter().map(|it| ("operations", it)));
     all.extend([("vote", vote), ("cosign", cosign), ("log", log), ("tls", tls)]);
+    all.extend(member.share.iter().map(|share| ("share", share)));
     all
 }

@@ -97,6 +97,9 @@ pub(super) fn check(config: &Config, after: &Config) -> Result<(), ConfigError> 
         MembershipConfig::all(&chain)?;
         expected.replaced.push((chain.group(), chain.newest().digest()));
     }
+    if after.membership().is_some_and(|membership| membership.lost != next.policy_lines()) {
+        return Err(refused("its lines about lost groups are malformed"));
+    }
     if next.replaced != expected.replaced {
         return Err(refused("it changes the list of replaced groups"));
     }

@@ -91,7 +91,8 @@ pub(super) fn describe(config: &Config, after: &Config) -> Vec<String> {
             && !config.layer2_seats().is_removed(&seat.name)
         {
             lines.push(format!("remove {} {name}", seat.name));
-        } else if old.tables.get(id) != Some(table) {
+        }
+        if old.tables.get(id) != Some(table) {
             lines.push(format!(
                 "{} {} {name}",
                 old.tables.get(id).map_or("add", |_| "change"),

@@ -160,6 +160,14 @@ pub(super) fn check(config: &Config, halves: &[Config]) -> Result<(), ConfigErro
     }
     halves.iter().chain([config]).try_for_each(check_no_outbox)?;
     halves.iter().try_for_each(check_covered)?;
+    let mut shared = halves.iter().filter_map(Config::membership).map(|half| MembershipConfig {
+        members: Vec::new(),
+        group: None,
+        ..half.clone()
+    });
+    if shared.next() != shared.next() {
+        return Err(refused("its halves differ in more than their members"));
+    }
     match halves.iter().find(|it| !enough_stay(config.policy(), it.policy())) {
         Some(half) => Err(too_small(format!(
             "{} of {} members are too few to be sure that a \

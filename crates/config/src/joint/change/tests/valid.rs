@@ -1,0 +1,91 @@
+//! What another member is shown for each kind of change.
+
+use super::*;
+
+impl Cluster {
+    /// Compares the lines that are not indented, which leaves out the random keys.
+    #[track_caller]
+    fn shows(&self, change: &Change, expected: &[&str]) {
+        let mut lines = self.read(&self.propose(change)).unwrap();
+        lines.retain(|line| !line.starts_with(' '));
+        assert_eq!(lines, expected);
+    }
+}
+
+const KEEP: &str = "keep all members";
+
+#[test]
+fn changes_of_members_are_described() {
+    let (cluster, serve) = (Cluster::of(5), "serve https://new.example:7400");
+    cluster.shows(&RENEW, &[KEEP]);
+    cluster.shows(&Change::Rotate, &["change r0 org-m00.example/r0"]);
+    let remove = "remove r2 org-m02.example/r0";
+    cluster.shows(&cluster.replace(2, "new"), &[remove, "add r2 org-new.example/r0", serve]);
+    let tolerate = "tolerate 1 faulty of 6 members, instead of 1 of 5";
+    cluster.shows(
+        &Change::Add(vec![cluster.newcomer("new")]),
+        &["add r5 org-new.example/r0", tolerate, serve],
+    );
+    let tolerate = "tolerate 1 faulty of 4 members, instead of 1 of 5";
+    cluster.shows(
+        &Change::Remove(ids(&[2])),
+        &[remove, "renumber r4 org-m04.example/r0 as r2", tolerate],
+    );
+}
+
+#[test]
+fn changes_of_the_service_are_described() {
+    let cluster = Cluster::with_program(4, None).after(|_| RENEW);
+    cluster.shows(&add_url("https://www.example"), &[KEEP, "serve https://www.example"]);
+    cluster.shows(
+        &NEW_SECRET,
+        &[KEEP, "use a new common secret from the next checkpoint or deployment on"],
+    );
+    cluster.shows(
+        &cluster.aggregate(),
+        &[KEEP, "offer aggregate proofs; the cluster can then never split"],
+    );
+    let poll = "poll the service's outbox; the group can then never split";
+    cluster.shows(
+        &Change::Outbox(destination("bank")),
+        &[KEEP, poll, "call bank at https://bank.example (single)"],
+    );
+}
+
+#[test]
+fn a_new_site_is_described() {
+    let cluster = Cluster::with_sites();
+    let members = ["n0", "n1", "n2", "n3"].map(|name| cluster.newcomer(name)).into();
+    let lines = cluster
+        .read(&cluster.propose(&Change::Site { leaves: Some("site-c".to_owned()), members }))
+        .unwrap();
+    let count = |start| lines.iter().filter(|line| line.starts_with(start)).count();
+    assert_eq!(["remove r", "add r", "  site       site-c"].map(count), [4; 3]);
+}
+
+#[test]
+fn changes_of_layer_2_are_described() {
+    let cluster = Cluster::with_layer2();
+    cluster.shows(
+        &cluster.sequencer(Some("s0"), "new"),
+        &["remove s0 org-m04.example/r0", "add s2 org-new.example/r0"],
+    );
+    let mut older = cluster.draft(&RENEW);
+    older.first.layer2.as_mut().unwrap().rules = Some(1);
+    let older = cluster.assemble(older).unwrap();
+    cluster.decide(older).shows(&Change::LayerVersion(2), &["allow version 2 of layer 2"]);
+}
+
+#[test]
+fn changes_of_groups_are_described() {
+    let expected = [
+        "split the group in two; this cannot be undone",
+        "find the tenant by path:/shops/{tenant}",
+        "g0 gets r0, r2, r4, r6",
+        "g1 gets r1, r3, r5, r7",
+    ];
+    Cluster::of(8).shows(&split(), &expected);
+    let ring = Cluster::with_ring();
+    ring.shows(&lost(lost::Step::Close), &["close g0: it orders nothing more"]);
+    ring.after(|_| lost(lost::Step::Close)).shows(&lost(lost::Step::Open), &["open g0 again"]);
+}
