@@ -175,6 +175,7 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
                 .to_owned(),
         );
     }
+    all.extend(quorate_config::joint::change::restart::split_warning(config, halves));
     if config.program().is_some() {
         all.push(
             "both halves know the programs' secret; afterwards, run `propose renew \

@@ -192,11 +192,23 @@ impl AgreedValues {
         Self { start_seed, start_ms: time.0, ..self }
     }
 
-    /// Takes the secret of the epoch that holds the entry before `next`.
-    pub(super) fn with_secret_before(self, next: Index) -> Self {
-        let later =
-            self.epochs.get().iter().rfind(|it| it.first < next).map(|it| it.secret_dir.clone());
-        Self { keys_dir: later.unwrap_or(self.keys_dir), ..self }
+    /// Takes the secret of the epoch that holds the entry before `next`, or that restarts the
+    /// program there. The seed names the last epoch that did so, because another log may resume at
+    /// the same entry.
+    pub(super) fn in_epoch_before(mut self, next: Index) -> Self {
+        let epochs = self.epochs.get();
+        let begun = || {
+            epochs
+                .iter()
+                .filter(|epoch| epoch.first < next || epoch.restarts && epoch.first == next)
+        };
+        if let Some(epoch) = begun().next_back() {
+            self.keys_dir.clone_from(&epoch.secret_dir);
+        }
+        if let Some(epoch) = begun().rfind(|epoch| epoch.restarts) {
+            self.start_seed = format!("{} policy {}", self.start_seed, epoch.policy.digest());
+        }
+        self
     }
 
     /// Returns the time of the clock before the first request.

@@ -21,6 +21,8 @@ pub struct LaterEpoch {
     pub new_urls: Vec<PublicUrl>,
     /// The folder of its common secret.
     pub secret_dir: PathBuf,
+    /// Whether a program with checkpoints takes one where it begins.
+    pub restarts: bool,
 }
 
 /// The later epochs so far, in order. Clones share the list.
@@ -51,5 +53,10 @@ impl LaterEpochs {
     #[must_use]
     pub fn first_use(&self, url: &PublicUrl) -> Option<Index> {
         locked(&self.0).iter().find(|it| it.new_urls.contains(url)).map(|it| it.first)
+    }
+
+    /// Whether an epoch that restarts the program begins at this entry.
+    pub(crate) fn restarts_at(&self, next: Index) -> bool {
+        locked(&self.0).iter().any(|epoch| epoch.restarts && epoch.first == next)
     }
 }

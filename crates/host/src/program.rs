@@ -170,6 +170,17 @@ pub struct ProgramPlan {
 }
 
 impl ProgramPlan {
+    /// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
+    pub(crate) fn has_checkpoint(&self, interval: Option<u64>, since: Index, next: Index) -> bool {
+        let Some(interval @ 1..) = interval else { return false };
+        next.0 / interval > since.0 / interval || next > since && self.restarts_at(next)
+    }
+
+    /// Whether a split or a recovery is known to restart the program before this entry.
+    pub(crate) fn restarts_at(&self, next: Index) -> bool {
+        self.agreed.as_ref().is_some_and(|agreed| agreed.epochs.restarts_at(next))
+    }
+
     /// Recreates the program's folder, and returns how to start the program in it.
     fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
         let (rules, line) = Preamble::split(&self.command).map_err(|error| {
@@ -585,12 +596,6 @@ impl RunningProgram {
     fn exit_error(&self) -> ProgramError {
         ProgramError::Ended { command: self.command.clone(), output: self.output.final_lines() }
     }
-}
-
-/// Whether a program that resumed at `since` has a checkpoint if a slot ends before `next`.
-pub(crate) fn has_checkpoint(interval: Option<u64>, since: Index, next: Index) -> bool {
-    let period = |at: Index| at.0.checked_div(interval?);
-    period(next) > period(since)
 }
 
 /// Quotes a text for the shell. A plain one stays unquoted, because it may be inside quotes.

@@ -55,7 +55,7 @@ impl ReplayProgram {
 
     /// Whether a replica without layer 2 takes a checkpoint if a slot ends before this entry.
     pub fn has_checkpoint(&self, next: Index) -> bool {
-        crate::program::has_checkpoint(self.plan.checkpoint_entries, self.start.next, next)
+        self.plan.has_checkpoint(self.plan.checkpoint_entries, self.start.next, next)
     }
 
     /// Stops the program and keeps its files, as a replica does before the entry `next`.

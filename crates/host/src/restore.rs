@@ -200,7 +200,9 @@ impl<D: Disk> Restorer<D> {
     /// Scans the log up to the instance's next request. Returns whether a switch is due.
     fn scan(&mut self) -> Result<bool, StateLoss> {
         let Some(OwnProgram { schedule, .. }) = &mut self.program else { return Ok(false) };
-        while !schedule.is_switch_due() && schedule.scanned() < self.history.end() {
+        let end = self.history.end();
+        schedule.follow_epochs()?;
+        while !schedule.is_switch_due() && schedule.scanned() < end {
             let item = self.history.item(schedule.scanned())?;
             if !self.tracker.has_passed(schedule.scanned()) {
                 if self.history.call_at(schedule.scanned(), &item)?.is_some() {
@@ -373,7 +375,12 @@ impl<D: Disk> Restorer<D> {
         origin: ReplayOrigin,
     ) -> Result<Option<(Difference, Exchange)>, StateLoss> {
         self.metrics.publish_state(InstanceState::Restoring { next: self.tracker.next() });
-        while !self.scan()? && self.tracker.next() < self.history.end() {
+        // The scan must come after the entry has appeared, because its epoch may be new.
+        loop {
+            let end = self.history.end();
+            if self.scan()? || self.tracker.next() >= end {
+                return Ok(None);
+            }
             let item = self.history.item(self.tracker.next())?;
             let mut found = None;
             if let Some((call, logged)) = self.history.call_at(self.tracker.next(), &item)? {
@@ -389,7 +396,6 @@ impl<D: Disk> Restorer<D> {
             }
             self.metrics.publish_replay(self.tracker.next(), self.history.end());
         }
-        Ok(None)
     }
 
     /// Replays one request. Returns the difference, unless there is none or it is accepted. A

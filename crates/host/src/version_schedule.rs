@@ -6,7 +6,8 @@
 //! instance starts with the newest version.
 //!
 //! A program that keeps its state only in files also has checkpoints. After its version's number of
-//! entries, at the end of that slot, it switches to its own version.
+//! entries, at the end of that slot, it switches to its own version. It also does so where a split
+//! or a recovery begins an epoch.
 //!
 //! With a layer 2, sequencers have promised answers beyond the end of the log. So the layer decides
 //! on both kinds of switch, by position. A decided version joins its forced queue, and the program
@@ -17,7 +18,7 @@ use super::{
     history::CallHistory,
     layer2::Unbatcher,
     program::{
-        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, has_checkpoint,
+        FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
@@ -46,6 +47,10 @@ pub(super) struct VersionSchedule {
     decided: Option<Digest>,
     /// The switch at `scanned`.
     due: Option<DueSwitch>,
+    /// The time of the entry before `scanned`, if that has ended an epoch.
+    epoch_end: Option<UnixMillis>,
+    /// Whether an epoch was known to restart the program at `start`, when that was chosen.
+    is_restarted: bool,
     saving: SaveAttempts,
 }
 
@@ -70,6 +75,8 @@ impl VersionSchedule {
             scanned: FIRST_INDEX,
             decided: None,
             due: None,
+            epoch_end: None,
+            is_restarted: false,
             saving: SaveAttempts::default(),
         }
     }
@@ -103,7 +110,7 @@ impl VersionSchedule {
     /// Returns whether a checkpoint is due at the end of the slot that reaches this position.
     fn is_checkpoint(&self, at: Index) -> bool {
         let since = self.start.as_ref().map_or(FIRST_INDEX, |start| start.next);
-        has_checkpoint(self.interval, since, at)
+        self.plan.has_checkpoint(self.interval, since, at)
     }
 
     /// Skips an entry that the instance executes before it is logged. Such an entry approves no
@@ -111,8 +118,25 @@ impl VersionSchedule {
     pub(super) fn skip(&mut self, index: Index) {
         let is_due = self.is_checkpoint(index.next());
         if index == self.scanned && self.decided.is_none() && !is_due {
-            self.scanned = index.next();
+            (self.scanned, self.epoch_end) = (index.next(), None);
         }
+    }
+
+    /// Takes note of an epoch that became known after the entry before it was scanned. An epoch is
+    /// known before it has an entry, so call this after seeing a new entry, and before using it.
+    pub(super) fn follow_epochs(&mut self) -> Result<(), StateLoss> {
+        let Some(start) = &self.start else { return Ok(()) };
+        if !self.is_restarted && self.plan.restarts_at(start.next) {
+            // The program may have started there with the seed and the secret of the old epoch.
+            return Err(StateLoss::Superseded);
+        }
+        if let Some(time) = self.epoch_end
+            && self.due.is_none()
+            && self.is_checkpoint(self.scanned)
+        {
+            self.due = Some(DueSwitch { version: start.version, time, position: None });
+        }
+        Ok(())
     }
 
     /// Scans the next entry of the log. A layer 2 must have executed it, and no later slot.
@@ -134,6 +158,7 @@ impl VersionSchedule {
             });
             return;
         }
+        self.epoch_end = item.entry.starts_with("quorate-policy/").then(time);
         let decided = item.exchange.as_ref().and_then(|it| deploy::decided(chain, it));
         self.decided = decided.or(self.decided);
         if item.opening.is_some() {
@@ -149,8 +174,9 @@ impl VersionSchedule {
         &mut self,
         history: &CallHistory<D>,
     ) -> Result<(), StateLoss> {
-        let chain = history.rules.version;
-        while !self.is_switch_due() && self.scanned < history.end() {
+        let (chain, end) = (history.rules.version, history.end());
+        self.follow_epochs()?;
+        while !self.is_switch_due() && self.scanned < end {
             let item = history.item(self.scanned)?;
             if item.exchange.as_ref().is_some_and(|it| was_called(chain, it)) {
                 break;
@@ -169,7 +195,7 @@ impl VersionSchedule {
         history: &CallHistory<D>,
         layer2: Option<&mut Unbatcher>,
     ) -> Result<(), StateLoss> {
-        (self.decided, self.due) = (None, None);
+        (self.decided, self.due, self.epoch_end) = (None, None, None);
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let previous = self.start.clone();
         let first = versions.stored_first();
@@ -189,6 +215,7 @@ impl VersionSchedule {
             warn!(%before, %now, code, advice, "an edited program now replays the old requests");
         }
         self.scanned = start.next;
+        self.is_restarted = self.plan.restarts_at(start.next);
         self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
@@ -236,6 +263,7 @@ impl VersionSchedule {
         run_blocking(move || versions.switch(&home, &start, has_executed, &state)).await?;
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let start = self.start.insert(run_blocking(move || versions.start_point(&plan)).await?);
+        self.is_restarted = self.plan.restarts_at(start.next);
         self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
         if start.next == self.scanned { Ok(()) } else { Err(StateLoss::Superseded) }
     }
@@ -263,5 +291,82 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     match spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| StateLoss::Program(ProgramError::Files(error))),
         Err(error) => Err(StateLoss::Reset(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LaterEpoch, agreed::AgreedValues, program::versions::tests::Fixture};
+    use quorate_proof::{PolicyTree, Strict};
+
+    /// A schedule that has scanned an epoch's end, before the next epoch is known.
+    fn at_end(fixture: &Fixture, interval: u64) -> VersionSchedule {
+        let plan = ProgramPlan {
+            agreed: Some(AgreedValues::at_genesis("old".into(), 0)),
+            checkpoint_entries: Some(interval),
+            ..fixture.plan.clone()
+        };
+        let start = Some(fixture.versions.start_point(&plan).unwrap());
+        VersionSchedule {
+            start,
+            interval: Some(interval),
+            scanned: Index(10),
+            epoch_end: Some(UnixMillis(5)),
+            ..VersionSchedule::new(plan)
+        }
+    }
+
+    fn enter(schedule: &mut VersionSchedule, half: usize, restarts: bool) -> Result<(), StateLoss> {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../proof/testdata/epochs/split.txt");
+        let tree = PolicyTree::parse(&std::fs::read_to_string(path).unwrap(), &Strict).unwrap();
+        let policy = tree.chains()[half].newest().clone();
+        let epoch = LaterEpoch {
+            first: Index(10),
+            policy,
+            quorum: 3,
+            new_urls: Vec::new(),
+            secret_dir: "new".into(),
+            restarts,
+        };
+        schedule.plan.agreed.as_ref().unwrap().epochs.set([epoch].into());
+        schedule.follow_epochs()
+    }
+
+    #[tokio::test]
+    async fn each_half_restarts_once_with_its_own_seed_however_late_it_learns_of_the_split() {
+        let mut seeds = Vec::new();
+        for half in [0, 1] {
+            let fixture = Fixture::new(&[]);
+            let mut schedule = at_end(&fixture, 100);
+            assert!(schedule.follow_epochs().is_ok() && !schedule.is_switch_due());
+            assert!(enter(&mut schedule, half, true).is_ok() && schedule.is_switch_due());
+            schedule.switch(false, None).await.unwrap();
+            assert!(schedule.follow_epochs().is_ok() && !schedule.is_switch_due());
+            let agreed = schedule.program_plan().unwrap().agreed.unwrap();
+            assert_eq!(agreed.keys_dir.to_str(), Some("new"));
+            seeds.push(agreed.start_seed);
+        }
+        assert_ne!(seeds[0], seeds[1]);
+    }
+
+    #[test]
+    fn nothing_restarts_in_an_ordinary_epoch_or_without_checkpoints() {
+        for (interval, restarts) in [(100, false), (0, true)] {
+            let mut schedule = at_end(&Fixture::new(&[]), interval);
+            assert!(enter(&mut schedule, 0, restarts).is_ok() && !schedule.is_switch_due());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_start_at_the_split_is_repeated_if_it_came_before_the_split_was_known() {
+        let fixture = Fixture::new(&[]);
+        let mut schedule = at_end(&fixture, 10);
+        schedule.follow_epochs().unwrap();
+        schedule.switch(false, None).await.unwrap();
+        enter(&mut schedule, 0, false).unwrap();
+        let agreed = schedule.program_plan().unwrap().agreed.unwrap();
+        assert_eq!((&*agreed.start_seed, agreed.keys_dir.to_str()), ("entry 10", Some("old")));
+        assert!(matches!(enter(&mut schedule, 0, true), Err(StateLoss::Superseded)));
     }
 }

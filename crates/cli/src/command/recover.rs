@@ -174,6 +174,16 @@ impl Recover {
         console: &Console,
     ) -> Result<(), Failure> {
         let Some((plan, given)) = old.program().zip(member.program.as_ref()) else { return Ok(()) };
+        let deployed =
+            states.contents.deployed.last().and_then(|(_, version)| {
+                states.store.interval_of(version, plan.checkpoint_entries)
+            });
+        let interval = deployed.or(plan.checkpoint_entries).unwrap_or(0);
+        if let Some(warning) =
+            quorate_config::joint::change::restart::recovery_warning(old, interval > 0)
+        {
+            console.warning("tokens-repeat", warning);
+        }
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let command = plan.rules().join(line.as_ref().unwrap_or(&given.run));

@@ -29,6 +29,10 @@ pub struct MembershipConfig {
     /// In a recovery: the size and the root of the last head that survives, and then the entry and
     /// the hash of the program's state, if the members install one.
     pub recovers: Option<String>,
+    /// Whether a program with checkpoints restarts where this epoch begins, with other random
+    /// values. A split or a recovery would otherwise clone those that it has in memory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restarts: bool,
     /// The seed that has assigned the new members, or drawn the halves.
     pub draw: Option<Seed>,
     /// In the ordering group: its policy's lines about lost groups.
@@ -116,7 +120,14 @@ impl Config {
             let quorum = committee_of(&policy).unwrap_or(self.committee).quorum_min();
             let secret_dir =
                 self.secret_folder(&config.secret.unwrap_or_default(), first_secret.as_ref());
-            epochs.push(LaterEpoch { secret_dir, first, policy, quorum, new_urls });
+            epochs.push(LaterEpoch {
+                secret_dir,
+                first,
+                policy,
+                quorum,
+                new_urls,
+                restarts: config.restarts,
+            });
         }
         Ok(epochs)
     }

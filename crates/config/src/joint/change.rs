@@ -9,6 +9,7 @@ pub mod lost;
 mod members;
 mod outbox;
 pub mod recovery;
+pub mod restart;
 mod sequencers;
 pub(super) mod settings;
 mod split;
@@ -118,6 +119,7 @@ pub fn propose(
         public_urls: [extended_urls(config, &members)?, new_urls].concat(),
         secret,
         recovers: None,
+        restarts: matches!(change, Change::Split(_)) && restart::is_possible(config),
         draw,
         settings: settings::of(config.local_file()),
         members,

@@ -342,7 +342,7 @@ impl ProgramVersions {
             shipped: kept.shipped.as_ref().map(files),
         });
         let agreed = plan.agreed.clone().map(|agreed| match start.time {
-            Some(time) => agreed.resuming_at(start.seed(), time).with_secret_before(start.next),
+            Some(time) => agreed.resuming_at(start.seed(), time).in_epoch_before(start.next),
             None => agreed,
         });
         let files = Some(files(&start.version));
@@ -707,4 +707,4 @@ pub(super) fn remove(folder: &Path) -> Result<(), FilesError> {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -122,6 +122,8 @@ impl Lasting {
         self.answers_to.send_replace(Some((base, Arc::clone(&inbox))));
         ReplaySettings::note(config);
         self.epochs.set(config.later_epochs().get());
+        // The new epoch may restart the program.
+        self.host.iter().for_each(|host| host.on_log_grown());
         self.pruned_epoch.send_replace(PrunedEpoch::of(config));
         inbox
     }

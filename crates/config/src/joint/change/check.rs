@@ -58,6 +58,9 @@ fn check_successor(
     if kind == EpochKind::Recover || membership.recovers.is_some() {
         return Err(refused("a running cluster needs no recovery"));
     }
+    if membership.restarts && (kind != EpochKind::Split || !config.layer2().is_empty()) {
+        return Err(refused("only a split without layer 2 restarts the program"));
+    }
     if let Some(difference) = settings::difference(config.local_file(), &membership.settings) {
         return Err(refused(difference));
     }

@@ -28,6 +28,9 @@ fn split(config: &Config, successors: &[Config]) -> Vec<String> {
         lines.extend(table.by.iter().map(|it| format!("find the tenant by {it}")));
         lines.extend(table.shared.iter().map(|it| format!("serve {it} without a tenant")));
     }
+    if successors.iter().any(super::restart::is_set) {
+        lines.push("restart the program in each half, if it has checkpoints".to_owned());
+    }
     for half in successors {
         let ids =
             half.members().iter().filter_map(|it| Some(config.predecessor(it)?.id.to_string()));

@@ -94,6 +94,7 @@ impl Recovery {
             settings: settings::of(old.local_file()),
             members,
             previous: listed(&old),
+            restarts: super::restart::is_possible(&old),
             draw: None,
             lost: String::new(),
             replacement: None,

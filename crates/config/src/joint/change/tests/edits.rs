@@ -39,6 +39,7 @@ impl Choices {
             added_urls,
             secret,
             recovers,
+            restarts,
             draw,
             lost,
             replacement,
@@ -64,6 +65,7 @@ impl Choices {
             8 => self.toggle(outbox, destination("other")),
             9 => _ = self.pick(&mut [members, previous]).pop(),
             10 | 11 => layer2.iter_mut().for_each(|layer2| self.edit_layer2(layer2)),
+            14 => *restarts ^= true,
             12 | 13 => _ = settings.insert("engine".into(), 77.into()),
             _ => {
                 let list = if self.below(3) == 0 { previous } else { members };

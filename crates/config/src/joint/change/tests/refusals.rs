@@ -70,6 +70,7 @@ fn a_config_that_misstates_the_cluster_is_refused() {
             ("wrong number of successors", &|draft| draft.kind = EpochKind::Split),
             ("`engine` is", &|draft| _ = draft.first.settings.remove("engine")),
             ("`other` is", &|draft| _ = draft.first.settings.insert("other".into(), 1.into())),
+            ("restarts the program", &|draft| draft.first.restarts = true),
             ("not in order", &|draft| draft.first.members.swap(0, 1)),
             ("other current members", &|draft| draft.first.previous[2].vote = key(1)),
             ("other gateways", &|draft| draft.first.previous[2].gateway = "https://x".into()),
