@@ -1,23 +1,22 @@
 //! Follows changes of members, from a trusted policy.
 
+mod follow;
+
+pub(crate) use follow::follow;
+
 use crate::{
     Console, Failure, http,
     trust::{pin_failure, trust_failure},
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_client::{
-    Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, Url, plain_with,
-};
-use quorate_config::{Config, MembershipConfig};
+use quorate_client::{Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, plain_with};
+use quorate_config::Config;
 use quorate_ledger::FileDisk;
 use quorate_proof::{
     GroupId, MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse,
-    Strict, TlogProof,
-    read::has_read_proof,
-    receipt::{LayerSeats, SoftReceipt, final_receipt},
+    Strict,
 };
-use quorate_types::{Epoch, Head};
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use quorate_types::Epoch;
+use std::{path::Path, time::Duration};
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -57,107 +56,6 @@ pub(crate) async fn served(
         Err(source) => TrustError::Transport { endpoint, source },
     };
     Err(trust_failure(error))
-}
-
-/// Extends a trusted chain with what a gateway can prove.
-pub(crate) async fn follow(
-    tree: &mut PolicyTree,
-    endpoint: &Endpoint,
-    authorities: &Authorities,
-) -> Result<(), Failure> {
-    let served = served(endpoint, authorities).await?.ok_or_else(|| {
-        Failure::failed("policy-unserved", format!("{endpoint} serves no policy chain"))
-            .hint("name the gateway of a replica that runs this release")
-    })?;
-    let mut merged = tree.clone();
-    merged.merge(&served)?;
-    let (mut confirmed, mut shared) = (tree.clone(), BTreeMap::<_, PolicyTree>::new());
-    // Any half confirms the past that it shares, so a sibling that is down is no obstacle.
-    let mut heads = Vec::new();
-    for chain in merged.chains().iter().filter(|it| it.split_index().is_some()) {
-        if let Some(known) = tree.overlapping(chain.group()).next() {
-            let _ = confirm_before(
-                MembershipLine::epoch_of(known.first())?,
-                chain,
-                endpoint,
-                authorities,
-                &mut heads,
-            )
-            .await;
-        }
-    }
-    // The ordering group goes first, because it vouches for replacements.
-    for chain in merged.chains().iter().rev() {
-        let next =
-            served.for_origin(chain.newest().origin_text()).and_then(|it| it.end_of(chain.epoch()));
-        if next.is_some_and(|it| it.is_recovery()) {
-            return Err(Failure::not_verified(
-                "policy-changed",
-                format!(
-                    "{endpoint} claims a recovery after epoch {}, for which no old member vouches",
-                    chain.epoch()
-                ),
-            )
-            .hint("get the new policy.txt from the operators, on a channel that you trust"));
-        }
-        let Some(known) = tree.overlapping(chain.group()).next() else { continue };
-        let first_trusted = MembershipLine::epoch_of(known.first())?;
-        let mut result =
-            confirm_before(first_trusted, chain, endpoint, authorities, &mut heads).await;
-        // A gateway can prove only its own group's entries, but halves share their past.
-        let shares_past = chain.first().group() != known.first().group();
-        let newest = chain.successors().next_back().filter(|_| shares_past);
-        for member in
-            newest.and_then(|it| MembershipConfig::of(it).ok()).iter().flat_map(|it| &it.members)
-        {
-            if result.is_err()
-                && let Ok(url) = Url::parse(&member.gateway)
-            {
-                result =
-                    confirm_before(first_trusted, chain, &url.endpoint, authorities, &mut heads)
-                        .await;
-            }
-        }
-        match result {
-            Ok(()) if shares_past => {
-                let branch = PolicyTree::from(chain.clone());
-                shared.entry(chain.first().group()).or_insert(branch.clone()).merge(&branch)?;
-            }
-            Ok(()) => confirmed.merge(&chain.clone().into())?,
-            Err(_) if merged.chains().len() > 1 && !shares_past => {
-                chain.since(first_trusted).map_or(Ok(()), |it| confirmed.merge(&it.into()))?
-            }
-            Err(failure) => return Err(failure),
-        }
-    }
-    for part in shared.values() {
-        confirmed.merge(part)?;
-    }
-    *tree = confirmed;
-    Ok(())
-}
-
-/// Only the keys of its own epoch vouch for an end head from before a trusted policy.
-async fn confirm_before(
-    first_trusted: Epoch,
-    chain: &PolicyChain,
-    endpoint: &Endpoint,
-    authorities: &Authorities,
-    confirmed: &mut Vec<Head>,
-) -> Result<(), Failure> {
-    for proof in chain.proofs().take_while(|it| it.certificate.record.epoch < first_trusted) {
-        if confirmed.contains(&proof.certificate.head) {
-            continue;
-        }
-        let text = fetch_proof(endpoint, authorities, proof.certificate.head.size - 1).await?;
-        if !proof.is_confirmed(&text, chain.newest(), &Strict) {
-            let (epoch, reason) =
-                (proof.certificate.record.epoch, "the current members do not confirm it");
-            return Err(PolicyChainError::Link { epoch, reason }.into());
-        }
-        confirmed.push(proof.certificate.head);
-    }
-    Ok(())
 }
 
 /// Fetches an entry's proof, which a gateway gives under a head of its current epoch.
@@ -209,35 +107,6 @@ pub(crate) fn add_related(
     }
 }
 
-/// The epoch that a response names. Its proof covers this.
-pub(crate) fn named_epoch(response: &ReceivedResponse) -> Epoch {
-    Epoch(header(response, "quorate-epoch").and_then(|it| it.parse().ok()).unwrap_or(0))
-}
-
-/// The policy under which a saved response must verify: that of its head, or of its read's epoch.
-pub(crate) fn for_response<'a>(chain: &'a PolicyChain, response: &ReceivedResponse) -> &'a Policy {
-    if let Ok(Some(receipt)) = final_receipt(response) {
-        return receipt.batch.policy_in(chain);
-    }
-    if let Some(Ok(soft)) = header(response, "quorate-soft").map(SoftReceipt::parse) {
-        return for_promise(chain, &soft);
-    }
-    let size = || {
-        let text = STANDARD.decode(header(response, "quorate-proof")?.trim_matches(':')).ok()?;
-        Some(TlogProof::parse(str::from_utf8(&text).ok()?).ok()?.checkpoint.head.size)
-    };
-    chain.for_proof(named_epoch(response), size().filter(|_| !has_read_proof(response)))
-}
-
-/// The newest policy that has removed none of a soft receipt's signers.
-fn for_promise<'a>(chain: &'a PolicyChain, soft: &SoftReceipt) -> &'a Policy {
-    let lists_signers = |policy: &&Policy| {
-        let seats = LayerSeats::parse(policy.text()).unwrap_or_default();
-        !soft.second.iter().chain([&soft.promise]).any(|(name, _)| seats.is_removed(name))
-    };
-    chain.later().map(|it| it.1).rfind(lists_signers).unwrap_or(chain.first())
-}
-
 /// Explains why an entry of this epoch may not verify, if a recovery has ended the epoch.
 pub(crate) fn recovery_hint(chain: &PolicyChain, epoch: Epoch) -> Option<String> {
     let first = chain.end_of(epoch).filter(|it| it.is_recovery())?.certificate.head.size - 1;
@@ -273,31 +142,6 @@ pub(crate) fn advance_pins(tree: &PolicyTree, endpoints: &[Endpoint], console: &
             && let Err(error) = pins.replace(endpoint, &current)
         {
             console.warning(error.code(), &error.to_string());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use quorate_proof::{parse_request, parse_response, verify};
-
-    /// The Python and JavaScript clients check the same exchanges.
-    #[test]
-    fn only_the_owner_at_its_heads_size_answers_for_a_tenant() {
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../proof/testdata/epochs");
-        let read = |name: &str| std::fs::read_to_string(format!("{folder}/{name}")).unwrap();
-        let cases: Vec<serde_json::Value> =
-            serde_json::from_str(&read("split-exchanges.json")).unwrap();
-        assert!(cases.len() > 10);
-        for case in cases {
-            let text = |member: &str| case[member].as_str().unwrap();
-            let tree = PolicyTree::parse(&read(text("chain")), &Strict).unwrap();
-            let sent = parse_request(text("request").as_bytes()).unwrap();
-            let received = parse_response(text("response").as_bytes(), &sent.method).unwrap();
-            let policy = for_response(tree.for_request(&sent), &received);
-            let error = verify(policy, &Strict, &sent, &received).err();
-            assert_eq!(error.map(|it| it.code()), case["error"].as_str(), "{}", text("name"));
         }
     }
 }

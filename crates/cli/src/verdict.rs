@@ -9,6 +9,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::Assurance;
 use quorate_proof::{
     Policy, ReceivedResponse, SentRequest, Trust, Verdict, VerifyError, digest_value,
+    epochs::SavedProof,
     receipt::{FinalVerdict, ReceiptError, SoftVerdict},
 };
 use quorate_system::clock::since_epoch;
@@ -197,6 +198,18 @@ impl AnyReport {
             Assurance::Proof(it) => Self::Proven(VerdictReport::new(it, origin, first_use)),
             Assurance::Final(it) => Self::settled(it, origin, first_use),
             Assurance::Soft(it) => Self::soft(it, origin),
+        }
+    }
+
+    /// Describes the proof of a saved exchange.
+    pub(crate) fn of_saved(proof: &SavedProof, origin: &str) -> Self {
+        match proof {
+            SavedProof::Exchange(verdict) => {
+                Self::Proven(VerdictReport::new(verdict, origin, false))
+            }
+            SavedProof::Read(verdict) => Self::Read(ReadReport::new(verdict, origin, false)),
+            SavedProof::Final(verdict) => Self::settled(verdict, origin, false),
+            SavedProof::Soft(verdict) => Self::soft(verdict, origin),
         }
     }
 

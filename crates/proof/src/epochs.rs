@@ -7,6 +7,7 @@ mod chain;
 mod error;
 mod line;
 mod lost;
+mod saved;
 mod split;
 mod text;
 mod tree;
@@ -15,6 +16,7 @@ pub use chain::PolicyChain;
 pub use error::PolicyChainError;
 pub use line::MembershipLine;
 pub use lost::LostGroups;
+pub use saved::{EpochEnd, SavedProof, SavedProofError, SavedVerdict, named_epoch, verify_saved};
 pub use text::CHAIN_BYTES_MAX;
 pub use tree::PolicyTree;
 

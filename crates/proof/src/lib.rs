@@ -87,7 +87,7 @@ pub use coverage::{Coverage, CoverageError, REQUEST_FIELDS, RESPONSE_FIELDS};
 pub use entry::{Entry, EntryError, EntryKind};
 pub use epochs::{
     EpochKind, EpochProof, MembershipLine, NextEpoch, PolicyChain, PolicyChainError, PolicyTree,
-    Successor,
+    Successor, verify_saved,
 };
 pub use exchange::{
     ExchangeError, content_digest, exchange_base, exchange_digest, response_content, with_defaults,

@@ -8,18 +8,30 @@ mod refresh;
 use crate::{
     Console, Exit, Failure, files, policies,
     trust::PolicyFile,
-    verdict::{AnyReport, ReadReport, VerdictReport, check_age, unverified},
+    verdict::{AnyReport, check_age, receipt_cause, unverified},
 };
+use quorate_client::Assurance;
 use quorate_proof::{
-    PolicyTree, SavedError, Strict, Tolerance, VerifyError,
+    PolicyChain, PolicyTree, ReceivedResponse, SavedError, SentRequest, Strict, Tolerance,
     as_sent::salt_of,
     call::DestinationUrl,
-    check_as_sent, parse_request, parse_response,
-    read::has_read_proof,
+    check_as_sent,
+    epochs::{SavedProof, SavedProofError, SavedVerdict, named_epoch},
+    parse_request, parse_response,
     resaved::{Edit, restored},
-    verify, verify_read,
+    verify_saved,
 };
 use std::path::{Path, PathBuf};
+
+const ENDED: &str = "this epoch has ended, so the proof is only as safe as its old keys";
+
+#[derive(Debug, serde::Serialize)]
+struct SavedReport {
+    #[serde(flatten)]
+    report: AnyReport,
+    /// Whether the epoch of the signers has ended.
+    ended: bool,
+}
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -97,7 +109,7 @@ impl Verify {
         };
         let report = self.verdict(request, response, console);
         let report = report.inspect_err(|failure| print_unverified(console, failure))?;
-        console.result(&report, report.line());
+        console.result(&report, report.report.line());
         Ok(Exit::Done)
     }
 
@@ -106,7 +118,7 @@ impl Verify {
         request: &Path,
         response: &Path,
         console: &Console,
-    ) -> Result<AnyReport, Failure> {
+    ) -> Result<SavedReport, Failure> {
         let mut chain = self.policy.read_chain()?;
         if self.group.group.is_some() {
             chain = self.group.select_chain(chain, None)?.into();
@@ -126,7 +138,7 @@ impl Verify {
         saved_request: &SavedMessage,
         saved_response: &SavedMessage,
         console: &Console,
-    ) -> Result<AnyReport, Failure> {
+    ) -> Result<SavedReport, Failure> {
         let malformed = |saved: &SavedMessage, error: SavedError| {
             Failure::not_verified(error.code(), format!("{}: {error}", saved.path.display()))
         };
@@ -137,48 +149,20 @@ impl Verify {
         if let Some(url) = &self.refresh {
             refresh::replace_proof(tree, &sent, &mut received, url, &self.cacert.authorities())?;
         }
-        let chain = tree.for_request(&sent);
-        let policy = if self.refresh.is_some() {
-            chain.newest()
-        } else {
-            policies::for_response(chain, &received)
+        let (chain, newest) =
+            (tree.for_request(&sent), PolicyTree::of(tree.for_request(&sent).newest().clone())?);
+        let trusted = if self.refresh.is_some() { &newest } else { &*tree };
+        let SavedVerdict { proof, policy, ended, .. } =
+            verify_saved(trusted, &Strict, &sent, &received)
+                .map_err(|error| explain(error, chain, &sent, &received))?;
+        let report = AnyReport::of_saved(&proof, crate::groups::origin_for(policy, &sent));
+        let time = match (&proof, ended) {
+            (SavedProof::Read(_), Some(end)) => report.time().min(end.time),
+            _ => report.time(),
         };
-        let is_other_epoch = chain.at(policies::named_epoch(&received)).is_none();
-        let unverified = |error: VerifyError| {
-            let hint = "the members have changed; get all policies with `quorate policy chain`";
-            Failure {
-                hint: is_other_epoch
-                    .then(|| hint.to_owned())
-                    .or(policies::recovery_hint(chain, policies::named_epoch(&received))),
-                ..Failure::not_verified(error.code(), error)
-            }
-        };
-        let is_receipt = |name: &str| {
-            ["quorate-final", "quorate-soft"].iter().any(|it| it.eq_ignore_ascii_case(name))
-        };
-        let report = if received.fields.iter().any(|(name, _)| is_receipt(name)) {
-            AnyReport::verify_receipt(policy, &sent, &received, false).map_err(suggest_chain)?
-        } else if has_read_proof(&received) {
-            let verdict = verify_read(policy, &Strict, &sent, &received).map_err(unverified)?;
-            AnyReport::Read(ReadReport::new(
-                &verdict,
-                crate::groups::origin_for(policy, &sent),
-                false,
-            ))
-        } else {
-            let verdict = verify(policy, &Strict, &sent, &received).map_err(unverified)?;
-            AnyReport::Proven(VerdictReport::new(
-                &verdict,
-                crate::groups::origin_for(policy, &sent),
-                false,
-            ))
-        };
-        check_age(report.time(), self.max_age)?;
-        if policy != chain.newest() {
-            console.note(
-                "note: this epoch has ended, so the proof is only as safe as its old keys; \
-                 see --refresh",
-            );
+        check_age(time, self.max_age)?;
+        if ended.is_some() {
+            console.note(format_args!("note: {ENDED}; see --refresh"));
         }
         // A saved request may lack headers that its client added, so this is no error.
         if let Some(salt) = salt_of(&received)
@@ -187,8 +171,29 @@ impl Verify {
         {
             console.note(format_args!("warning: {error}"));
         }
-        Ok(report)
+        Ok(SavedReport { report, ended: ended.is_some() })
     }
+}
+
+fn explain(
+    error: SavedProofError,
+    chain: &PolicyChain,
+    sent: &SentRequest,
+    received: &ReceivedResponse,
+) -> Failure {
+    if let SavedProofError::Receipt(error) = error {
+        let verify = |sent: &_| Assurance::of_receipt(chain.for_response(received), sent, received);
+        return suggest_chain(Failure::not_verified(
+            error.code(),
+            receipt_cause(error, sent, verify),
+        ));
+    }
+    let (failure, epoch) = (Failure::not_verified(error.code(), error), named_epoch(received));
+    if chain.at(epoch).is_none() {
+        return failure
+            .hint("the members have changed; get all policies with `quorate policy chain`");
+    }
+    Failure { hint: policies::recovery_hint(chain, epoch), ..failure }
 }
 
 fn suggest_chain(failure: Failure) -> Failure {
@@ -260,7 +265,10 @@ mod tests {
             )
         };
         assert_eq!(check(60).unwrap_err().code, "too-old");
-        assert!(matches!(check(u64::MAX), Ok(AnyReport::Soft(_))));
+        assert!(matches!(
+            check(u64::MAX),
+            Ok(SavedReport { report: AnyReport::Soft(_), ended: false })
+        ));
     }
 
     #[test]

@@ -125,7 +125,8 @@ impl Client {
 fn policy_since<'a>(since: Epoch, batch: &BatchProof, chain: &'a PolicyChain) -> &'a Policy {
     let own = batch.policy_in(chain);
     let is_older = MembershipLine::epoch_of(own).is_ok_and(|it| it < since);
-    chain.at(since).filter(|_| is_older).unwrap_or(own)
+    let policy = if is_older { chain.at(since).unwrap_or(own) } else { own };
+    if chain.check_end(policy, &batch.facts).is_ok() { policy } else { chain.newest() }
 }
 
 /// Whether another policy might accept the receipt. A retry in another form fails with

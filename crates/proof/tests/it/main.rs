@@ -19,6 +19,7 @@ mod oracles;
 mod properties;
 mod reads;
 mod request_form;
+mod saved_epochs;
 mod sealed;
 mod second_opinion;
 mod stable;

@@ -1,6 +1,6 @@
 //! Builds the requests of a benchmark.
 
-use crate::{Failure, policies};
+use crate::Failure;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use http_body_util::Full;
@@ -225,7 +225,7 @@ impl Load {
             let policy = tree
                 .as_ref()
                 .map(|it| it.for_request(sent))
-                .map_or(given, |it| policies::for_response(it, response));
+                .map_or(given, |chain| chain.for_response(response));
             match has_read_proof(response) {
                 true => verify_read(policy, &Strict, sent, response).map(drop),
                 false => verify(policy, &Strict, sent, response).map(drop),

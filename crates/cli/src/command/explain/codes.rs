@@ -129,6 +129,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "redirect-hidden":
         "The response is a redirect, which browsers hide from the page that made the request. \
          Verify it with Node or another client.";
+    "epoch-ended":
+        "The keys of an earlier epoch signed this, but its index or its time is after that epoch's \
+         end. Either somebody uses removed keys, or a recovery has discarded the entry. Do not \
+         trust the response, and tell the operators.";
     "too-old":
         "The response verifies, but is older than --max-age allows. Either the gateway replayed \
          an old response to a request without an Idempotency-Key, or this machine's clock is \

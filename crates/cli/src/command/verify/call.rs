@@ -1,8 +1,8 @@
 //! `quorate verify --call`: checks that a service's quorum has certified a call.
 
-use super::{SavedMessage, Verify, suggest_chain};
+use super::{ENDED, SavedMessage, Verify, suggest_chain};
 use crate::{
-    Console, Exit, Failure, policies,
+    Console, Exit, Failure,
     verdict::{VerdictReport, check_age},
 };
 use quorate_proof::{
@@ -20,8 +20,8 @@ pub(super) fn run(
     console: &Console,
 ) -> Result<Exit, Failure> {
     let saved = SavedMessage::read(path)?;
-    let ProvenCall { origin, name, verdict, .. } =
-        check(options, &saved, to).map_err(|failure| match saved.edit {
+    let (ProvenCall { origin, name, verdict, .. }, has_ended) = check(options, &saved, to)
+        .map_err(|failure| match saved.edit {
             Some(edit) => {
                 failure.hint(format!("the file was saved {edit}; keep the bytes as they came"))
             }
@@ -34,15 +34,20 @@ pub(super) fn run(
         VerdictReport::new(&quorate_proof::Verdict { fresh: true, ..verdict }, &origin, false);
     let mut result = json!(report);
     (result["destination"], result["id"]) = (name.destination().into(), name.id().into());
+    result["ended"] = has_ended.into();
+    if has_ended {
+        console.note(format_args!("note: {ENDED}"));
+    }
     console.result(&result, format!("{}; call {} of {origin}", report.line(), name.id()));
     Ok(Exit::Done)
 }
 
+/// Returns the call, and whether the epoch of its signers has ended.
 fn check(
     options: &Verify,
     saved: &SavedMessage,
     to: &DestinationUrl,
-) -> Result<ProvenCall, Failure> {
+) -> Result<(ProvenCall, bool), Failure> {
     let mut tree = options.policy.read_chain()?;
     if options.group.group.is_some() {
         tree = options.group.select_chain(tree, None)?.into();
@@ -60,7 +65,10 @@ fn check(
     let chain =
         tree.for_origin(call.origin()).ok_or_else(|| unverified(VerifyError::Origin.into()))?;
     let is_from_past = options.max_age.is_some_and(|it| it > CALL_AGE_MS_MAX / 1_000);
-    let policy =
-        if is_from_past { policies::for_response(chain, call.response()) } else { chain.newest() };
-    call.verify_at_any_age(policy, &Strict, to).map_err(unverified)
+    let policy = if is_from_past { chain.for_response(call.response()) } else { chain.newest() };
+    let proven = call.verify_at_any_age(policy, &Strict, to).map_err(unverified)?;
+    let end = chain
+        .check_end(policy, &proven.verdict.facts)
+        .map_err(|error| Failure::not_verified(error.code(), error))?;
+    Ok((proven, end.is_some()))
 }
