@@ -84,6 +84,9 @@ impl Recover {
         if let Some(hash) = noted.and_then(|noted| noted.secret) {
             recovery.check_first_secret(&hash).map_err(|error| failure(&error.into()))?;
         }
+        if let Some(warning) = recovery.secret_warning() {
+            console.warning("secret-revived", &warning);
+        }
         let signed = recovery.sign(&self.dir).map_err(|it| failure(&it))?;
         if self.signed.is_empty() {
             let path = self.dir.join("recovery.txt");
@@ -244,14 +247,19 @@ fn report(
 ) -> Exit {
     let (id, entry) = (recovery.id(), last.head.size - 1);
     let state = state.as_ref().map(|file| states.report(&file.state));
+    let (epoch, carried) = (recovery.newest_epoch().0, recovery.carried_over());
     let json = json!({
         "recovery": id, "last_entry": entry, "time": last.record.time.0,
         "replica": replica.map(|id| id.0), "state": state,
+        "newest_epoch": epoch, "carried_over": carried,
     });
     let state = state.map(|state| format!("\n{state}")).unwrap_or_default();
+    let mut trust =
+        format!("epoch {epoch} is the newest that the old policy.txt and the backup know");
+    trust.extend(carried.iter().map(|line| format!("\n  {}", crate::members::printable(line))));
     console.result(
         &json,
-        format_args!("recovery {id}\nentry {entry} is the last that survives{state}"),
+        format_args!("recovery {id}\nentry {entry} is the last that survives{state}\n{trust}"),
     );
     if !console.is_json() {
         console.note(next);

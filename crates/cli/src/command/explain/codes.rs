@@ -285,6 +285,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          continues. f+1 members must have signed that state. Take a new backup at a survivor. \
          Without signatures, pass a member's data/versions/state-ENTRY-HASH with --trust-state. \
          Such a backup can still restore one replica, whose peers supply the state.";
+    "secret-revived":
+        "The operators replaced the common secret after this backup, but the recovery cannot use \
+         the newer one. Whoever knew the old one can predict the program's random values. Pass \
+         the newer one with --secret too, or run `quorate propose renew --new-secret` afterwards.";
     "tokens-repeat":
         "Libraries such as nanoid keep random bytes in memory. After a recovery, the program has \
          the bytes from which the lost cluster went on to make tokens. Only a restart discards \

@@ -1,5 +1,8 @@
 //! Continues a chain from a backup, with new members only. They exchange their cosignatures as
 //! files.
+//!
+//! The data comes from the backup, but the sequencers, the secret and the destinations come from
+//! the newest known epoch. Losing writes must not undo a removal.
 
 use super::{assemble, extended_urls, has_secret, id_of, listed, members::new_entry, settings};
 use crate::{
@@ -14,7 +17,7 @@ use quorate_proof::{
     cosignature_message, epochs::EpochKind, head_text,
 };
 use quorate_replica::{checkpoints::PackedState, epochs::forced::end_after};
-use quorate_types::{Cosignature, Signature, StableCertificate};
+use quorate_types::{Cosignature, Epoch, Signature, StableCertificate};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,6 +33,8 @@ pub struct Recovery {
     next: NextEpoch,
     end: StableCertificate,
     secrets: Vec<CommonSecret>,
+    /// The newest known epoch, and the hash of its secret.
+    newest: (Epoch, Option<String>),
 }
 
 /// The file `recovery.txt`.
@@ -55,6 +60,7 @@ impl Recovery {
         // The first proposal lists the first members, which a later member's file does not.
         let first_change = chain.proofs().next().map(|it| it.next.clone());
         let configs = MembershipConfig::all(chain)?;
+        let (newest, newest_epoch) = (configs.last(), chain.epoch());
         let chain = chain.up_to(last.head.size);
         if last.last_entry.starts_with("quorate-policy/") && chain.first_index().0 != last.head.size
         {
@@ -84,8 +90,7 @@ impl Recovery {
             members.iter().map(|it| new_entry(&old, it)).collect::<Result<Vec<_>, _>>()?;
         members.sort_by(|a, b| (&a.site, &a.name).cmp(&(&b.site, &b.name)));
         (0..).zip(&mut members).for_each(|(id, member)| member.id = id);
-        let secrets =
-            read_secrets(&old, secrets, configs.first().and_then(|it| it.secret.clone()))?;
+        let secrets = read_secrets(&old, secrets, &configs)?;
         let membership = MembershipConfig {
             public_urls: extended_urls(&old, &members)?,
             added_urls: super::urls::added(&old).to_vec(),
@@ -98,28 +103,61 @@ impl Recovery {
             draw: None,
             lost: String::new(),
             replacement: None,
-            layer2: Layer2Membership::of(&old),
+            layer2: newest
+                .map_or_else(|| Layer2Membership::of(&old), |config| config.layer2.clone()),
             group: old.membership().and_then(|it| it.group.clone()),
-            outbox: old.membership().and_then(|it| it.outbox.clone()),
+            outbox: newest.and_then(|config| config.outbox.clone()),
         };
         let next = assemble(&old, EpochKind::Recover, [(membership, BTreeSet::new())])?;
         let after = old.with_successor(&next.successors[0])?;
-        let mut used: BTreeSet<_> = named_keys(old.members()).map(|it| it.1).collect();
-        for members in configs.iter().flat_map(|it| [&it.previous, &it.members]) {
-            used.extend(named_keys(&parse_members(members)?).map(|it| it.1));
-        }
-        if named_keys(after.members()).any(|it| used.contains(&it.1)) {
-            return Err(invalid("every member needs new keys, from `quorate member new`").into());
-        }
+        check_new_keys(&old, &configs, &after)?;
+        let newest = (newest_epoch, newest.and_then(|config| config.secret.clone()));
         let end = end_after(last, chain.epoch(), &next)
             .ok_or_else(|| invalid("the backup's certificate is malformed"))?;
-        Ok(Self { tree, chain, before: old, after, next, end, secrets })
+        Ok(Self { tree, chain, before: old, after, next, end, secrets, newest })
     }
 
     /// The old members' configuration at the backup's last head.
     #[must_use]
     pub fn before(&self) -> &Config {
         &self.before
+    }
+
+    /// The newest epoch that the old members' files and the backup know.
+    #[must_use]
+    pub fn newest_epoch(&self) -> Epoch {
+        self.newest.0
+    }
+
+    /// Lists what the recovery takes from that epoch instead of the backup's.
+    #[must_use]
+    pub fn carried_over(&self) -> Vec<String> {
+        let (before, after) = (&self.before, &self.after);
+        let mut lines =
+            [super::sequencers::describe(before, after), super::outbox::describe(before, after)]
+                .concat();
+        if self.secrets.len() > before.secrets().len().max(1) {
+            lines.push("use the newer common secret".to_owned());
+        }
+        lines
+    }
+
+    /// Warns if the program goes back to a secret that a later epoch has replaced.
+    #[must_use]
+    pub fn secret_warning(&self) -> Option<String> {
+        let (epoch, Some(hash)) = &self.newest else { return None };
+        if self.secrets.last()?.hash().to_string() == *hash {
+            return None;
+        }
+        let cause = if self.before.membership().is_none() {
+            "the backup is from epoch 0".to_owned()
+        } else {
+            format!("no --secret file is a copy of keys/secret-{hash}/common.key")
+        };
+        Some(format!(
+            "the program gets a secret that was replaced by epoch {epoch}, because {cause}; \
+             afterwards, run `quorate propose renew --new-secret`"
+        ))
     }
 
     /// Compares the first secret with a backup's note, because no policy of epoch 0 names it.
@@ -196,7 +234,7 @@ impl Recovery {
         if file.recovery != self.id() {
             return Err(
                 "it has another ID; all must use the same state, and the same --config, --member \
-                 and --secret files"
+                 and --secret files, and the same old policy.txt"
                     .to_owned(),
             );
         }
@@ -226,6 +264,21 @@ impl Recovery {
     }
 }
 
+fn check_new_keys(
+    old: &Config,
+    configs: &[MembershipConfig],
+    after: &Config,
+) -> Result<(), InitError> {
+    let mut used: BTreeSet<_> = named_keys(old.members()).map(|it| it.1).collect();
+    for members in configs.iter().flat_map(|it| [&it.previous, &it.members]) {
+        used.extend(named_keys(&parse_members(members)?).map(|it| it.1));
+    }
+    if named_keys(after.members()).any(|it| used.contains(&it.1)) {
+        return Err(invalid("every member needs new keys, from `quorate member new`").into());
+    }
+    Ok(())
+}
+
 /// Names the head and the program's state, so that the recovery's ID covers both.
 fn starting_point(last: &StableCertificate, state: Option<PackedState>) -> String {
     let state = state.map(|state| format!(" {} {}", state.next, state.digest));
@@ -236,7 +289,7 @@ fn starting_point(last: &StableCertificate, state: Option<PackedState>) -> Strin
 fn read_secrets(
     old: &Config,
     files: &[PathBuf],
-    first: Option<String>,
+    configs: &[MembershipConfig],
 ) -> Result<Vec<CommonSecret>, InitError> {
     if old.program().is_none() || !has_secret(old) {
         return Ok(Vec::new());
@@ -254,6 +307,7 @@ fn read_secrets(
             folder.strip_prefix(old.folder()).unwrap_or(folder).join("common.key").display()
         ))
     };
+    let first = configs.first().and_then(|config| config.secret.clone());
     let hashes = old.membership().map_or(Vec::from_iter(first), |_| old.secrets());
     if hashes.is_empty() {
         return if given.len() == 1 { Ok(given) } else { Err(missing(&old.keys()).into()) };
@@ -266,7 +320,15 @@ fn read_secrets(
             .cloned()
             .ok_or_else(|| missing(&old.secret_folder(hash, hashes.first())).into())
     };
-    hashes.iter().map(find).collect()
+    let mut secrets = hashes.iter().map(find).collect::<Result<Vec<_>, InitError>>()?;
+    // The first config names the secret of epoch 0, so a recovery of that epoch must keep it.
+    if old.membership().is_some()
+        && let Some(MembershipConfig { secret: Some(newest), .. }) = configs.last()
+        && !hashes.contains(newest)
+    {
+        secrets.extend(find(newest));
+    }
+    Ok(secrets)
 }
 
 fn parse_signature(hex: &str) -> Option<Signature> {

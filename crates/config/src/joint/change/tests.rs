@@ -1,6 +1,7 @@
 //! Tests of the rules for proposals. One member proposes, and another one checks.
 
 mod edits;
+mod recoveries;
 mod refusals;
 mod valid;
 
@@ -140,11 +141,11 @@ impl Cluster {
         Ok(describe(&self.reader, &check_next(&self.reader, next)?))
     }
 
-    /// Certifies the tenth entry of the current epoch, with the keys of the founding members.
-    fn certify(&self, kind: EntryKind) -> StableCertificate {
+    /// Certifies an entry of the current epoch, with the keys of the founding members.
+    fn certify(&self, offset: u64, kind: EntryKind) -> StableCertificate {
         let (chain, time) = (self.reader.policies(), UnixMillis(1_000));
         let (index, epoch, policy) =
-            (Index(chain.first_index().0 + 9), chain.epoch(), chain.newest());
+            (Index(chain.first_index().0 + offset), chain.epoch(), chain.newest());
         let (engine, size) = (engine_digest(&policy.digest(), ""), index.next().0);
         let record = StateRecord {
             slot: Slot(size),
@@ -177,7 +178,7 @@ impl Cluster {
     fn decide(self, next: NextEpoch) -> Self {
         let (mut chain, certificate) = (
             PolicyChain::clone(self.reader.policies()),
-            self.certify(EntryKind::Policy(next.digest())),
+            self.certify(9, EntryKind::Policy(next.digest())),
         );
         chain.push(EpochProof { certificate, next }, &Strict).unwrap();
         let [proposer, reader] =
@@ -205,7 +206,7 @@ impl Cluster {
     }
 
     fn backup(&self) -> StableCertificate {
-        self.certify(EntryKind::Rejoin(ReplicaId(0)))
+        self.certify(5, EntryKind::Rejoin(ReplicaId(0)))
     }
 
     /// Lets the new members sign, and returns their chain.

@@ -1,0 +1,41 @@
+//! A recovery from a backup that is older than the last change.
+
+use super::*;
+
+fn recovered(cluster: &Cluster, recovery: &recovery::Recovery) -> Config {
+    cluster.proposer.clone().with_tree(cluster.complete(recovery), None).unwrap()
+}
+
+#[test]
+fn a_removed_sequencer_stays_removed() {
+    let cluster = Cluster::with_layer2();
+    let backup = cluster.backup();
+    let cluster = cluster.after(|cluster| cluster.sequencer(Some("s0"), "new"));
+    let recovery = cluster.recover(&backup, &[]);
+    assert_eq!(recovery.carried_over()[0], "remove s0 org-m04.example/r0");
+    assert_eq!(recovered(&cluster, &recovery).layer2_seats(), cluster.reader.layer2_seats());
+}
+
+#[test]
+fn the_newest_destinations_stay_and_so_does_the_newest_secret_if_replays_allow_it() {
+    let cluster = Cluster::with_program(4, Some(100));
+    let in_epoch_0 = cluster.backup();
+    let cluster = cluster.after(|_| Change::Outbox(destination("dropped")));
+    let in_epoch_1 = cluster.backup();
+    let cluster = cluster.after(|_| NEW_SECRET).after(|_| Change::Outbox(destination("bank")));
+    let hashes = cluster.proposer.secrets();
+    let folders =
+        [0, 1].map(|number| cluster.proposer.secret_folder(&hashes[number], hashes.first()));
+    let files = folders.each_ref().map(|folder| folder.join("common.key"));
+    for (backup, given, used) in [(&in_epoch_1, 2, 1), (&in_epoch_1, 1, 0), (&in_epoch_0, 2, 0)] {
+        let recovery = cluster.recover(backup, &files[..given]);
+        assert_eq!(recovery.secret_warning().is_some(), used == 0);
+        let after = recovered(&cluster, &recovery);
+        assert_eq!(after.file().outbox.destinations, Some(destination("bank")));
+        assert_eq!(after.secrets(), hashes[..=used]);
+        let epochs = after.later_epochs().get();
+        let (last, earlier) = epochs.split_last().unwrap();
+        assert!(last.restarts && last.secret_dir == folders[used]);
+        assert!(earlier.iter().all(|epoch| !epoch.restarts && epoch.secret_dir == folders[0]));
+    }
+}
