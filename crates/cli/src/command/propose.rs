@@ -257,6 +257,13 @@ impl Propose {
             .iter()
             .map(|it| members_named(it, &own.config))
             .collect::<Result<Vec<_>, _>>()?;
+        if matches!(change, Change::Rotate)
+            && quorate_config::joint::change::rotation::accepted_keys(&own.config).is_some()
+        {
+            let warning = "this repeats the keys of the rotation that you still accept; if keys/ \
+                           has leaked since, run `quorate withdraw`, and propose again";
+            console.warning("key-stale", warning);
+        }
         let next = propose(&own.config, &change, &without.into_iter().flatten().collect(), seed)
             .map_err(|error| failure(&error))?;
         if let (Change::Split(split), None) = (&change, own.config.policy().shard()) {

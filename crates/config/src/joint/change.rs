@@ -10,6 +10,7 @@ mod members;
 mod outbox;
 pub mod recovery;
 pub mod restart;
+pub mod rotation;
 mod sequencers;
 pub(super) mod settings;
 mod split;

@@ -1,7 +1,7 @@
 //! Loads and locks private keys, and builds the verifier for the signatures of a replica's peers.
 
 use crate::error::RunError;
-use quorate_config::{Config, Participation, SequencerConfig};
+use quorate_config::{Config, Participation, SequencerConfig, joint::change::rotation};
 use quorate_crypto::{
     KeyError, KeyLock, Membership, ReplicaKeys, Role, SecretKey, Verifier, VoteKeys,
 };
@@ -12,7 +12,7 @@ use tracing::warn;
 /// Loads the replica's keys. No other process on this host can use them while the lock is held.
 pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunError> {
     check_listed(config)?;
-    install_next_keys(config).map_err(|error| {
+    let is_stale = rotation::install(config).map_err(|error| {
         RunError::new(
             "key-io",
             format!(
@@ -21,6 +21,9 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
             ),
         )
     })?;
+    if is_stale {
+        warn!(code = "key-stale", "an earlier rotation was decided after all; rotate again");
+    }
     let (keys, lock) =
         ReplicaKeys::load(&config.keys()).map_err(|error| RunError::new(error.code(), error))?;
     let listed = config.own_member().map(|member| member.keys);
@@ -34,27 +37,6 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
         return Err(RunError::new("key-not-listed", message));
     }
     Ok((keys, lock))
-}
-
-/// Finishes a rotation, which erases the old keys. After a crash it moves the remaining ones.
-fn install_next_keys(config: &Config) -> std::io::Result<()> {
-    let Some(keys) = config.own_member().map(|it| it.keys) else { return Ok(()) };
-    for (role, listed) in [
-        (Role::Vote, keys.vote),
-        (Role::Cosign, keys.cosign),
-        (Role::Log, keys.log),
-        (Role::Tls, keys.tls),
-    ] {
-        let [next, current] =
-            [config.next_keys(), config.keys()].map(|it| it.join(role.file_name()));
-        if SecretKey::read(&next, role).is_ok_and(|it| it.public() == listed) {
-            std::fs::rename(next, &current)?;
-            files::sync_parent(&current)?;
-        }
-    }
-    // This removes only an empty folder.
-    let _ = std::fs::remove_dir(config.next_keys());
-    Ok(())
 }
 
 /// Refuses a new member whose proposal was overtaken.
@@ -74,6 +56,9 @@ fn check_listed(config: &Config) -> Result<(), RunError> {
 
 /// Erases a removed member's private keys, which old policy files still trust.
 pub(crate) fn erase_keys(config: &Config) {
+    if let Err(error) = rotation::erase(config) {
+        warn!(%error, code = "key-io", "erase the folders keys/next* by hand");
+    }
     for role in [Role::Vote, Role::Cosign, Role::Log, Role::Tls] {
         let path = config.keys().join(role.file_name());
         if let Err(error) = files::ignore_not_found(std::fs::remove_file(&path))

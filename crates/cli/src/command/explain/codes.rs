@@ -289,6 +289,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The operators replaced the common secret after this backup, but the recovery cannot use \
          the newer one. Whoever knew the old one can predict the program's random values. Pass \
          the newer one with --secret too, or run `quorate propose renew --new-secret` afterwards.";
+    "key-stale":
+        "These keys were made for an earlier `propose rotate`, so later copies of keys/ have them. \
+         If such a copy has leaked, run `quorate withdraw`, and then `quorate propose rotate`.";
     "tokens-repeat":
         "Libraries such as nanoid keep random bytes in memory. After a recovery, the program has \
          the bytes from which the lost cluster went on to make tokens. Only a restart discards \

@@ -7,7 +7,7 @@ use crate::{
     joint::roster::Roster,
     member::{MemberFile, aggregate::EndorsedKey},
 };
-use quorate_crypto::{KeyError, ReplicaKeys};
+use quorate_crypto::KeyError;
 use quorate_proof::{GroupId, aggregate::has_keys};
 use quorate_types::ReplicaId;
 use std::path::Path;
@@ -101,20 +101,8 @@ pub(super) fn new_entry(config: &Config, path: &Path) -> Result<MemberFile, Init
     })
 }
 
-/// Keeps the next keys of an earlier attempt, because that proposal may still be decided.
 fn rotate(config: &Config, own: &mut MemberFile) -> Result<(), KeyError> {
-    let folder = config.next_keys();
-    let keys = match ReplicaKeys::read(&folder) {
-        Err(KeyError::Missing { .. }) => {
-            let _ = std::fs::remove_dir_all(&folder);
-            let keys = ReplicaKeys::generate()?;
-            keys.save(&folder)?;
-            quorate_system::files::sync_parent(&folder)
-                .map_err(|source| KeyError::Io { path: folder, source })?;
-            keys
-        }
-        read => read?,
-    };
+    let keys = super::rotation::next_keys(config)?;
     own.aggregate = own.aggregate.take().map(|_| EndorsedKey::of(&keys.cosign).to_string());
     let keys = keys.public();
     own.renews = Some(std::mem::replace(&mut own.cosign, keys.cosign.to_string()));

@@ -3,6 +3,7 @@
 mod edits;
 mod recoveries;
 mod refusals;
+mod rotations;
 mod valid;
 
 use super::*;

@@ -1,0 +1,100 @@
+//! Keeps the keys that a member has proposed to rotate to.
+//!
+//! The newest are in `keys/next`. Earlier ones may have leaked with a backup, so they are never
+//! proposed again. But a withdrawn proposal can still be decided, so they stay in
+//! `keys/next-EPOCH-N` until that epoch has ended.
+
+use super::Accepted;
+use crate::config::{Config, MembershipConfig};
+use quorate_crypto::{KeyError, ReplicaKeys, Role, SecretKey};
+use quorate_system::{clock::wall_clock, files};
+use std::{fs, io, path::PathBuf};
+
+/// Returns the keys in `keys/next`, if the operator still accepts a proposal that lists them.
+#[must_use]
+pub fn accepted_keys(config: &Config) -> Option<ReplicaKeys> {
+    let (keys, next) =
+        (ReplicaKeys::read(&config.next_keys()).ok()?, Accepted::read(config, wall_clock())?);
+    let (cosign, members) =
+        (keys.public().cosign, MembershipConfig::of(next.successors.first()?).ok()?.members);
+    let is_listed = members.iter().any(|member| member.cosign == cosign.to_string());
+    (is_listed && config.member_with(&cosign).is_none()).then_some(keys)
+}
+
+/// Returns the keys to propose.
+pub(super) fn next_keys(config: &Config) -> Result<ReplicaKeys, KeyError> {
+    if let Some(keys) = accepted_keys(config) {
+        return Ok(keys);
+    }
+    let (folder, epoch) = (config.next_keys(), config.policies().epoch().0);
+    let io_error = |source| KeyError::Io { path: folder.clone(), source };
+    let mut names =
+        (1..=u32::MAX).map(|number| config.keys().join(format!("next-{epoch}-{number}")));
+    if folder.exists()
+        && let Some(unused) = names.find(|name| !name.exists())
+    {
+        fs::rename(&folder, unused).map_err(io_error)?;
+    }
+    let keys = ReplicaKeys::generate()?;
+    keys.save(&folder)?;
+    files::sync_parent(&folder).map_err(io_error)?;
+    Ok(keys)
+}
+
+/// Finishes a rotation, which erases the old keys. After a crash it moves the remaining ones.
+/// Returns whether it has installed keys that were no longer proposed.
+pub fn install(config: &Config) -> io::Result<bool> {
+    let Some(keys) = config.own_member().map(|member| member.keys) else { return Ok(false) };
+    let (earlier, mut is_stale, mut is_complete) = (set_aside(config), false, true);
+    let folders = Vec::from_iter(
+        earlier.iter().map(|(_, folder)| folder.clone()).chain([config.next_keys()]),
+    );
+    for (role, listed) in [
+        (Role::Vote, keys.vote),
+        (Role::Cosign, keys.cosign),
+        (Role::Log, keys.log),
+        (Role::Tls, keys.tls),
+    ] {
+        let holds = |folder: &PathBuf| {
+            SecretKey::read(&folder.join(role.file_name()), role)
+                .is_ok_and(|key| key.public() == listed)
+        };
+        if let Some(folder) = folders.iter().find(|folder| holds(folder)) {
+            let current = config.keys().join(role.file_name());
+            fs::rename(folder.join(role.file_name()), &current)?;
+            files::sync_parent(&current)?;
+            is_stale |= *folder != config.next_keys();
+        }
+        is_complete &= holds(&config.keys());
+    }
+    // No policy lists what is left, so a folder that cannot be removed must not prevent a start.
+    for (epoch, folder) in earlier {
+        if is_complete && epoch < config.policies().epoch().0 {
+            let _ = fs::remove_dir_all(folder);
+        }
+    }
+    // This removes only an empty folder.
+    let _ = fs::remove_dir(config.next_keys());
+    Ok(is_stale)
+}
+
+/// Erases all proposed keys of a member that was removed.
+pub fn erase(config: &Config) -> io::Result<()> {
+    for folder in
+        set_aside(config).into_iter().map(|(_, folder)| folder).chain([config.next_keys()])
+    {
+        files::ignore_not_found(fs::remove_dir_all(folder))?;
+    }
+    Ok(())
+}
+
+/// The folders of earlier proposals, each with its epoch.
+fn set_aside(config: &Config) -> Vec<(u64, PathBuf)> {
+    let with_epoch = |entry: fs::DirEntry| {
+        let name = entry.file_name();
+        let (epoch, number) = name.to_str()?.strip_prefix("next-")?.split_once('-')?;
+        number.parse::<u32>().ok()?;
+        Some((epoch.parse().ok()?, entry.path()))
+    };
+    fs::read_dir(config.keys()).into_iter().flatten().flatten().filter_map(with_epoch).collect()
+}
