@@ -20,6 +20,9 @@ pub struct OpenProposal {
     pub proposal: String,
     /// What it changes, in lines for people.
     pub changes: Vec<String>,
+    /// What an operator should know before accepting it.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// The current members who accept it.
     pub accepted: Vec<u16>,
     /// How many must.
@@ -46,6 +49,9 @@ pub struct OpenProposal {
 pub struct AwaitedMember {
     /// Its id in the next epoch, or in a split its current one.
     pub replica: u16,
+    /// Its name, which tells a new member from the one that it replaces.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// Its current gateway, which knows the reason.
     pub gateway: Option<String>,
     /// The reason, if it is known here.

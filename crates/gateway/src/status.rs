@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 pub struct Status {
     /// This replica's id.
     pub replica: u16,
+    /// Its name in the policy, which begins with its organisation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// The number of replicas.
     pub replicas: u16,
     /// The chain's origin, `NAME/quorate/CHAIN/MODEL`.
@@ -196,6 +199,9 @@ pub struct LogStatus {
 pub struct PeerStatus {
     /// The peer's id.
     pub id: u16,
+    /// Its name in the policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// Whether the link to the peer is up.
     pub connected: bool,
     /// The URL of the peer's operations listener, if known.

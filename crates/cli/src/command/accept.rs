@@ -6,7 +6,7 @@ use crate::{
     runtime::block_on,
 };
 use quorate_config::joint::change::{Accepted, id_of};
-use quorate_gateway::proposals::OpenProposal;
+use quorate_gateway::{AcceptedVersion, proposals::OpenProposal};
 use quorate_system::clock::wall_clock;
 use serde_json::json;
 use std::{
@@ -80,7 +80,8 @@ impl Accept {
 
 impl Withdraw {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let config = OwnReplica::load(&self.config)?.config;
+        let own = OwnReplica::load(&self.config)?;
+        let config = own.config.clone();
         let id = Accepted::read(&config, wall_clock()).map(|it| id_of(&it));
         Accepted::remove(&config)
             .map_err(|error| Failure::file(&Accepted::path(&config), &error))?;
@@ -91,8 +92,27 @@ impl Withdraw {
             None => "you accept no open proposal".to_owned(),
         };
         console.result(&json!({ "withdrawn": id }), text);
+        if config.program().is_some() {
+            let status = block_on(own.status())?.ok();
+            let accepted = status.map(|status| status.deployment.unwrap_or_default().accepted);
+            if let Some(warning) = version_warning(accepted.as_deref(), config.me().0) {
+                console.warning("deploy-accepted", &warning);
+            }
+        }
         Ok(Exit::Done)
     }
+}
+
+/// `accepted` is unknown while the replica is down.
+fn version_warning(accepted: Option<&[AcceptedVersion]>, me: u16) -> Option<String> {
+    let subject = match accepted {
+        Some(all) => format!(
+            "your acceptance of the version {}",
+            all.iter().find(|accepted| accepted.replica == me)?.version
+        ),
+        None => "any acceptance of a version".to_owned(),
+    };
+    Some(format!("{subject} still counts; to take it back, deploy the running version again"))
 }
 
 fn parse_id(text: &str) -> Result<String, &'static str> {
@@ -101,4 +121,18 @@ fn parse_id(text: &str) -> Result<String, &'static str> {
         return Err("expected ten groups of five digits");
     }
     Ok(digits.chunks(5).map(String::from_iter).collect::<Vec<_>>().join("-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_withdrawal_warns_unless_its_operator_is_known_to_accept_no_version() {
+        let accepted = [AcceptedVersion { replica: 1, version: "ab".to_owned() }];
+        assert!(version_warning(Some(&accepted), 1).unwrap().contains("version ab still counts"));
+        assert!(
+            version_warning(Some(&accepted), 0).is_none() && version_warning(None, 0).is_some()
+        );
+    }
 }

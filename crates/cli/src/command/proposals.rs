@@ -3,8 +3,9 @@
 use crate::{
     Console, Exit, Failure,
     arguments::parse_url,
-    members::{fetch, printable},
+    members::{fetch, printable, upgrade_warning},
     runtime::block_on,
+    status,
     trust::CacertArgument,
 };
 use quorate_client::Authorities;
@@ -33,7 +34,22 @@ impl ProposalsCommand {
         let mut lines =
             vec![format!("epoch {}, open proposals: {}", page.epoch, page.proposals.len())];
         lines.extend(page.proposals.iter().flat_map(describe).map(|it| printable(&it)));
-        console.result(&page, lines.join("\n"));
+        lines.extend(
+            page.needs_upgrade.iter().map(|id| format!("warning: {}", upgrade_warning(*id))),
+        );
+        let deployment = block_on(status::fetch(&authorities, &endpoint))??.deployment;
+        if let Some(deployment) = deployment.as_ref().filter(|status| !status.accepted.is_empty()) {
+            lines.push(format!(
+                "\nwaiting version: {}",
+                printable(&status::acceptances_text(deployment))
+            ));
+            lines.push(
+                "to accept it, run `quorate deploy` with the same --run and --files".to_owned(),
+            );
+        }
+        let mut json = serde_json::json!(page);
+        json["deployment"] = serde_json::json!(deployment);
+        console.result(&json, lines.join("\n"));
         Ok(Exit::Done)
     }
 }
@@ -63,6 +79,7 @@ fn describe(open: &OpenProposal) -> Vec<String> {
     };
     let mut lines = vec![String::new(), format!("proposal {}", open.proposal)];
     lines.extend(open.changes.iter().cloned());
+    lines.extend(open.warnings.iter().map(|text| format!("warning: {text}")));
     lines.extend(open.reason.clone().filter(|_| open.changes.is_empty()));
     lines.push(format!("accepted:  {} ({} are needed)", names(&open.accepted), open.needed));
     lines.push(format!("ready:     {}", names(&open.ready)));
@@ -73,8 +90,9 @@ fn describe(open: &OpenProposal) -> Vec<String> {
     };
     for member in &open.waiting {
         lines.push(format!(
-            "not ready: r{}: {}",
+            "not ready: r{}{}: {}",
             member.replica,
+            member.name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default(),
             member.reason.as_deref().unwrap_or(unknown)
         ));
     }

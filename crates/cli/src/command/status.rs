@@ -97,6 +97,22 @@ fn engine_text(status: &Status) -> String {
     format!("{} ({}){}", status.engine, status.fault_model, sites.unwrap_or_default())
 }
 
+/// Returns a line with each member's name, which earlier releases do not send.
+fn name_lines(status: &Status) -> Vec<(&'static str, String)> {
+    let mut members = Vec::from_iter(
+        status
+            .peers
+            .iter()
+            .map(|peer| (peer.id, &peer.name))
+            .chain([(status.replica, &status.name)]),
+    );
+    members.sort();
+    let values = members.into_iter().filter_map(|(id, name)| {
+        Some(format!("r{id} {}", crate::members::printable(name.as_ref()?)))
+    });
+    ["members"].into_iter().chain(std::iter::repeat("")).zip(values).collect()
+}
+
 /// A learner's number follows those of the members, and changes when it joins.
 fn replica_text(Status { replica, replicas, .. }: &Status) -> String {
     match replica < replicas {
@@ -136,6 +152,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         .iter()
         .map(|peer| format!("r{} {}", peer.id, if peer.connected { "up" } else { "DOWN" }));
     line("peers", peers.collect::<Vec<_>>().join(", "));
+    name_lines(status).into_iter().for_each(|(label, value)| line(label, value));
     for (name, value) in divergent_lines(&status.divergent, &status.peers) {
         line(name, value);
     }
@@ -261,7 +278,7 @@ mod tests {
     fn an_instance_that_gave_no_answer_is_silent_and_not_divergent() {
         let entry =
             |id, how: &str| DivergentReplica { id, evidence: json!({ "copy": how, "slot": 7 }) };
-        let peers = [PeerStatus { id: 2, connected: false, operations: None }];
+        let peers = [PeerStatus { id: 2, name: None, connected: false, operations: None }];
         let lines = divergent_lines(&[entry(1, "silent"), entry(2, "silent")], &peers);
         assert_eq!(lines[0], ("divergent", "none".to_owned()));
         assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica says why"));

@@ -17,11 +17,13 @@ mod split;
 #[cfg(test)]
 mod tests;
 mod urls;
+mod warnings;
 
 pub use accepted::Accepted;
 pub use check::check_next;
-pub use describe::{concentrations, describe};
+pub use describe::describe;
 pub use split::Split;
+pub use warnings::warnings;
 
 use crate::{
     config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},

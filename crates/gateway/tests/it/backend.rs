@@ -212,6 +212,7 @@ impl Backend for MockReplicas {
 
 pub(crate) fn status() -> Status {
     Status {
+        name: None,
         replica: 0,
         replicas: 4,
         epoch: 0,

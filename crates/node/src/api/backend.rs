@@ -320,6 +320,7 @@ impl Node {
         let operations_url = format!("http://{}", config.file().listen.operations);
         Status {
             replica: config.me().0,
+            name: config.members().get(config.me().position()).map(|member| member.name.clone()),
             replicas: u16::try_from(config.committee().n()).unwrap_or(u16::MAX),
             origin: config.policy().origin_text().to_owned(),
             epoch: config.policies().epoch().0,
@@ -418,7 +419,8 @@ impl Node {
         let peer = |link: LinkState| {
             let member = self.config.members().get(link.peer.position());
             let operations = member.and_then(|member| member.operations.clone());
-            PeerStatus { id: link.peer.0, connected: link.up, operations }
+            let name = member.map(|member| member.name.clone());
+            PeerStatus { id: link.peer.0, name, connected: link.up, operations }
         };
         self.links.states().map(peer).collect()
     }

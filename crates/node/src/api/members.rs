@@ -8,7 +8,7 @@ use crate::{inbox::Notice, link::Peer};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{
     Config, Member,
-    joint::change::{Accepted, check_next, describe, id_of},
+    joint::change::{Accepted, check_next, describe, id_of, warnings},
 };
 use quorate_gateway::{
     codes,
@@ -160,6 +160,9 @@ impl Node {
             }
         }
         report.changes = describe(&self.config, successors);
+        let connected =
+            Vec::from_iter(self.links.states().filter(|link| link.up).map(|link| link.peer));
+        report.warnings = warnings(&self.config, successors, &connected);
         OpenProposal {
             policy: successor.policy.clone(),
             config: successor.config.clone(),
@@ -179,6 +182,7 @@ impl Node {
         // Only a quorum's acceptance gives a new member a link, and so vouches for its URL.
         AwaitedMember {
             replica: member.id.0,
+            name: Some(member.name.clone()),
             gateway: is_linked.then(|| known.gateway.clone()),
             reason,
         }

@@ -292,6 +292,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "key-stale":
         "These keys were made for an earlier `propose rotate`, so later copies of keys/ have them. \
          If such a copy has leaked, run `quorate withdraw`, and then `quorate propose rotate`.";
+    "deploy-accepted":
+        "`quorate withdraw` concerns only changes of members. An accepted version is in the log, \
+         and counts until you run `quorate deploy` with the running version, or with another one.";
     "tokens-repeat":
         "Libraries such as nanoid keep random bytes in memory. After a recovery, the program has \
          the bytes from which the lost cluster went on to make tokens. Only a restart discards \

@@ -3,11 +3,11 @@
 use super::{listed, url_text};
 use crate::{
     config::Config,
-    member::{Member, MemberFile, organisation},
+    member::{Member, MemberFile},
+    settings::SettingDifference,
 };
 use quorate_proof::aggregate::has_keys;
 use quorate_replica::epochs::approval::required_members;
-use std::collections::BTreeMap;
 
 /// Lists the differences between the current epoch and a checked next one, one in each line.
 #[must_use]
@@ -16,6 +16,14 @@ pub fn describe(config: &Config, successors: &[Config]) -> Vec<String> {
         [only] => differences(config, only),
         halves => split(config, halves),
     };
+    if let Some(membership) = successors.first().and_then(Config::membership) {
+        let suggested = super::settings::differences(config.local_file(), &membership.settings);
+        for SettingDifference { field, ours, theirs } in suggested {
+            let [ours, theirs] =
+                [ours, theirs].map(|value| value.unwrap_or_else(|| "not set".to_owned()));
+            lines.push(format!("give new members {field} = {theirs}; yours is {ours}"));
+        }
+    }
     lines.extend(
         super::draw::seed_of(successors).map(|it| format!("follow the draw with the seed {it}")),
     );
@@ -100,22 +108,6 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
     let exempt = after.committee().replicas().filter(|it| !required.contains(it));
     lines.extend(exempt.map(|id| format!("begin without {id}")));
     lines
-}
-
-/// Names each organisation that has more members than may be faulty, unless it has them all.
-#[must_use]
-pub fn concentrations(config: &Config) -> Vec<String> {
-    let (mut counts, committee) = (BTreeMap::<_, usize>::new(), config.committee().site());
-    config
-        .members()
-        .iter()
-        .for_each(|it| *counts.entry((organisation(&it.name), &it.site)).or_default() += 1);
-    let (f, n) = (committee.f(), committee.n());
-    counts
-        .into_iter()
-        .filter(|it| (f + 1..n).contains(&it.1))
-        .map(|((name, _), count)| format!("{name} has {count} members, but only {f} may be faulty"))
-        .collect()
 }
 
 fn changed_details(old: Option<&MemberFile>, new: &MemberFile) -> Vec<String> {

@@ -13,8 +13,7 @@ pub(super) fn is_set(after: &Config) -> bool {
 }
 
 /// Warns of a split after which both halves may hand out the same tokens.
-#[must_use]
-pub fn split_warning(config: &Config, halves: &[Config]) -> Option<String> {
+pub(super) fn split_warning(config: &Config, halves: &[Config]) -> Option<String> {
     let plan = config.program()?;
     let interval = ProgramVersions::beside(&plan.home)
         .stated_interval(plan.rules().checkpoint_entries.or(plan.checkpoint_entries));

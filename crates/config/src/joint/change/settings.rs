@@ -4,7 +4,7 @@ use crate::{
     config::{ConfigFile, PROGRAM_SERVICE},
     settings::{SettingDifference, SharedSettings},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use toml::Value;
 
 pub(crate) type Settings = BTreeMap<String, Value>;
@@ -41,18 +41,26 @@ pub(crate) fn of(file: &ConfigFile) -> Settings {
 
 /// Returns a setting that must be equal and is not, or one that this build does not publish.
 pub(crate) fn difference(file: &ConfigFile, published: &Settings) -> Option<SettingDifference> {
-    let own = of(file);
     let is_free = |field: &str| {
         LOCAL.contains(&field) || file.service != PROGRAM_SERVICE && OF_PROGRAMS.contains(&field)
     };
-    let fields = own
-        .keys()
-        .chain(published.keys())
-        .filter(|it| !is_free(it) && own.get(*it) != published.get(*it));
-    let mut differences = fields.map(|field| SettingDifference {
+    differences(file, published)
+        .into_iter()
+        .find(|setting| !is_free(&setting.field) && !setting.is_tuning())
+}
+
+/// Returns all published settings that differ from this file's. `join` writes them all.
+pub(super) fn differences(file: &ConfigFile, published: &Settings) -> Vec<SettingDifference> {
+    let own = of(file);
+    let fields = BTreeSet::from_iter(own.keys().chain(published.keys()));
+    let compare = |field: &String| SettingDifference {
         field: field.clone(),
         ours: own.get(field).map(Value::to_string),
         theirs: published.get(field).map(Value::to_string),
-    });
-    differences.find(|it| !it.is_tuning())
+    };
+    fields
+        .into_iter()
+        .filter(|field| own.get(*field) != published.get(*field))
+        .map(compare)
+        .collect()
 }

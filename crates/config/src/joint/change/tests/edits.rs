@@ -66,7 +66,14 @@ impl Choices {
             9 => _ = self.pick(&mut [members, previous]).pop(),
             10 | 11 => layer2.iter_mut().for_each(|layer2| self.edit_layer2(layer2)),
             14 => *restarts ^= true,
-            12 | 13 => _ = settings.insert("engine".into(), 77.into()),
+            12 | 13 | 15 => {
+                let mut fields =
+                    Vec::from_iter(settings.keys().cloned().chain(["groups.gateways".into()]));
+                let field = self.pick(&mut fields).clone();
+                let mut value = settings.remove(&field);
+                self.toggle(&mut value, 77.into());
+                settings.extend(value.map(|value| (field, value)));
+            }
             _ => {
                 let list = if self.below(3) == 0 { previous } else { members };
                 // A new member is the last.

@@ -89,3 +89,35 @@ fn changes_of_groups_are_described() {
     ring.shows(&lost(lost::Step::Close), &["close g0: it orders nothing more"]);
     ring.after(|_| lost(lost::Step::Close)).shows(&lost(lost::Step::Open), &["open g0 again"]);
 }
+
+#[test]
+fn a_split_warns_of_repeated_tokens_unless_the_program_restarts() {
+    for (interval, restarts, cure) in [
+        (Some(100), true, None),
+        (None, true, Some("first add checkpoints")),
+        (Some(100), false, Some("propose again")),
+    ] {
+        let cluster = Cluster::with_program(8, interval);
+        let mut draft = cluster.draft(&split());
+        draft
+            .second
+            .iter_mut()
+            .chain([&mut draft.first])
+            .for_each(|half| half.restarts &= restarts);
+        let halves = check_next(&cluster.reader, &cluster.assemble(draft).unwrap()).unwrap();
+        let text = warnings(&cluster.reader, &halves, &[]).concat();
+        assert_eq!(text.contains(cure.unwrap_or("same tokens")), cure.is_some(), "{text}");
+    }
+}
+
+#[test]
+fn a_replacement_warns_of_an_organisation_with_two_members_and_of_an_empty_place() {
+    let cluster = Cluster::of(4);
+    let mut draft = Draft { exempt: ids(&[3]), ..cluster.draft(&cluster.replace(3, "new")) };
+    draft.first.members[3].name = "org-m00.example/r1".into();
+    let after = check_next(&cluster.reader, &cluster.assemble(draft).unwrap()).unwrap();
+    let [linked, down] = [&[ReplicaId(3)][..], &[]]
+        .map(|connected| warnings(&cluster.reader, &after, connected).concat());
+    assert!(down.contains("org-m00.example has 2 members"));
+    assert_eq!([linked, down].map(|text| text.contains("r3 still runs")), [true, false]);
+}

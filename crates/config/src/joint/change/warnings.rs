@@ -1,0 +1,147 @@
+//! The risks of a valid proposal, which operators should know before they accept it.
+
+use super::{draw, restart};
+use crate::{config::Config, member::organisation};
+use quorate_replica::epochs::{
+    approval::{is_quorum, required_members},
+    staying,
+};
+use quorate_types::{FaultModel, ReplicaId};
+use std::collections::BTreeMap;
+
+/// Lists the warnings about a checked proposal, for a replica that is linked with `connected`.
+#[must_use]
+pub fn warnings(config: &Config, successors: &[Config], connected: &[ReplicaId]) -> Vec<String> {
+    let mut all = match successors {
+        [only] => member_warnings(config, only, connected),
+        halves => split_warnings(config, halves),
+    };
+    if draw::is_omitted(config, successors) {
+        all.push(
+            "this group has placed members by a draw before, but this proposal has none".to_owned(),
+        );
+    }
+    if draw::seed_of(successors).is_some() {
+        all.push(
+            "check that the seed appeared after the keys. A draw is final: if a member does not \
+             become ready, keep the seed and use --without"
+                .to_owned(),
+        );
+    }
+    all
+}
+
+fn member_warnings(config: &Config, after: &Config, connected: &[ReplicaId]) -> Vec<String> {
+    let mut all = concentrations(after);
+    let staying =
+        after.members().iter().filter(|member| config.member_with(&member.keys.cosign).is_some());
+    let staying_count = staying.count();
+    if config.program().is_some()
+        && config.layer2().is_empty()
+        && staying_count < config.members().len()
+    {
+        all.push(
+            "whoever held the old keys knows the programs' secret; afterwards, run `propose \
+             renew --new-secret`"
+                .to_owned(),
+        );
+    }
+    if config.policies().end().is_none() {
+        all.push("releases up to 0.4.0 cannot open the replicas' data afterwards".to_owned());
+    }
+
+    all.extend(released_clients(config, after).map(str::to_owned));
+    for removed in
+        config.members().iter().filter(|member| after.member_with(&member.keys.cosign).is_none())
+    {
+        let id = removed.id;
+
+        let runs = id == config.me() || connected.contains(&id);
+        if runs
+            && after.committee() == config.committee()
+            && !required_members(after.policy()).contains(&id)
+        {
+            all.push(format!(
+                "{id} still runs, and its place is empty until the new member has joined"
+            ));
+        }
+    }
+    if config.committee().model() == FaultModel::Hybrid && staying_count < config.members().len() {
+        all.push(
+            "keep the leaving member's data until it has retired: if the next epoch stalls, \
+             `quorate restore --keep-votes` needs its backup"
+                .to_owned(),
+        );
+    }
+    if required_members(after.policy()).len() == after.committee().quorum() {
+        all.push(
+            "until the exempt members have joined, one more fault stops the cluster".to_owned(),
+        );
+    }
+    all
+}
+
+fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
+    let mut all = Vec::new();
+    for half in halves {
+        all.extend(
+            concentrations(half)
+                .iter()
+                .map(|text| format!("in {}, {text}", half.policy().group_or_root())),
+        );
+    }
+    all.push(
+        "afterwards, give clients the new policy: those of releases up to 0.4.0 need it, and \
+             with an older one, a half that has its keys can forge the other's responses"
+            .to_owned(),
+    );
+    if config.committee().model() == FaultModel::Hybrid {
+        all.push(
+            "a half's only holder of the last writes may be faulty; if it stalls, give \
+             `quorate restore --keep-votes` a backup of the other half"
+                .to_owned(),
+        );
+    }
+    all.extend(restart::split_warning(config, halves));
+    if config.program().is_some() {
+        all.push(
+            "both halves know the programs' secret; afterwards, run `propose renew \
+             --new-secret` in each"
+                .to_owned(),
+        );
+    }
+    all
+}
+
+/// Says whether clients that follow no changes can keep the first policy.
+fn released_clients(config: &Config, after: &Config) -> Option<&'static str> {
+    let first = config.policies().first();
+    let lasts = first.origin_text() == after.policy().origin_text()
+        && !after.committee().has_sites()
+        && after.layer2().is_empty()
+        && is_quorum(first, staying(first, after.policy()).into_keys());
+    let is_changed = after.policy().witnesses() != config.policy().witnesses()
+        || after.layer2_seats() != config.layer2_seats();
+    is_changed.then_some(match lasts {
+        true => {
+            "clients of releases up to 0.4.0 can keep the first policy, but only at the \
+             first members' gateways, and while a quorum of those is up"
+        }
+        false => "clients of releases up to 0.4.0 need the new policy afterwards",
+    })
+}
+
+/// Names each organisation that has more members than may be faulty, unless it has them all.
+fn concentrations(config: &Config) -> Vec<String> {
+    let (mut counts, committee) = (BTreeMap::<_, usize>::new(), config.committee().site());
+    config
+        .members()
+        .iter()
+        .for_each(|it| *counts.entry((organisation(&it.name), &it.site)).or_default() += 1);
+    let (f, n) = (committee.f(), committee.n());
+    counts
+        .into_iter()
+        .filter(|(_, count)| (f + 1..n).contains(count))
+        .map(|((name, _), count)| format!("{name} has {count} members, but only {f} may be faulty"))
+        .collect()
+}
