@@ -5,7 +5,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::{
     Config, ConfigError, Participation,
-    joint::change::{Accepted, check_next, describe, id_of, warnings},
+    joint::change::{Accepted, check_next, describe, id_of, shared_keys, warnings},
 };
 use quorate_gateway::proposals::Proposals;
 use quorate_proof::NextEpoch;
@@ -63,6 +63,12 @@ impl OwnReplica {
         let connected =
             status.peers.iter().filter(|peer| peer.connected).map(|peer| ReplicaId(peer.id));
         let mut warnings = warnings(config, &after, &Vec::from_iter(connected));
+        if config.policy().group().is_some()
+            && let Ok(Some(known)) =
+                crate::policies::served(&self.listener, &Authorities::of_system()).await
+        {
+            warnings.extend(shared_keys(config, &after, &known));
+        }
         warnings.extend(ring::review(config, &after[0], lose_blocks).await?);
         warnings.extend(self.proposals().await?.needs_upgrade.into_iter().map(upgrade_warning));
         if let Some(other) = Accepted::read(config, wall_clock()).filter(|it| it != next) {

@@ -139,7 +139,7 @@ pub(crate) fn advance_pins(tree: &PolicyTree, endpoints: &[Endpoint], console: &
         let is_permanent = pins.path(endpoint).extension().is_some_and(|it| it == "policy");
         if is_permanent
             && pins.find(endpoint).is_ok_and(|it| it.is_some_and(is_earlier))
-            && let Err(error) = pins.replace(endpoint, &current)
+            && let Err(error) = pins.advance(endpoint, tree)
         {
             console.warning(error.code(), &error.to_string());
         }

@@ -160,7 +160,7 @@ impl Pins {
     /// [`PinError::Changed`] if a different policy is already pinned, or [`PinError::Io`].
     pub fn add(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
         let path = self.permanent_path(endpoint);
-        let temporary = self.write_temporary(&path, policy)?;
+        let temporary = self.write_temporary(&path, policy.text())?;
         // Unlike a rename, a hard link never replaces a pin that another process has just created.
         let linked = fs::hard_link(&temporary, &path);
         let _ = fs::remove_file(&temporary);
@@ -182,7 +182,7 @@ impl Pins {
     /// [`PinError::Io`] if the file cannot be written or locked.
     pub fn hold(&self, endpoint: &Endpoint, policy: &Policy) -> Result<HeldPin, PinError> {
         let path = self.held_path(endpoint);
-        let temporary = self.write_temporary(&path, policy)?;
+        let temporary = self.write_temporary(&path, policy.text())?;
         let hold = || {
             let file = fs::File::open(&temporary)?;
             file.lock()?;
@@ -204,9 +204,30 @@ impl Pins {
     /// # Errors
     /// [`PinError::Io`] if the file cannot be written.
     pub fn replace(&self, endpoint: &Endpoint, policy: &Policy) -> Result<(), PinError> {
+        self.replace_text(endpoint, policy.text())
+    }
+
+    /// Moves a pin to the newest policies of a chain that continues it. If those make no file of
+    /// their own, the pin keeps the chain.
+    ///
+    /// # Errors
+    /// If the pin cannot be read or written, or [`PinError::Changed`] if the chain is unrelated.
+    pub fn advance(&self, endpoint: &Endpoint, policies: &PolicyTree) -> Result<(), PinError> {
+        if let Ok(current) = policies.current_for_file() {
+            return self.replace(endpoint, &current);
+        }
+        let path = self.path(endpoint);
+        let mut chain = read_chain(&path)?;
+        chain
+            .merge(policies)
+            .map_err(|_| PinError::Changed { authority: endpoint.authority().to_owned(), path })?;
+        self.replace_text(endpoint, &chain.text())
+    }
+
+    fn replace_text(&self, endpoint: &Endpoint, text: &str) -> Result<(), PinError> {
         let _ = fs::remove_file(self.held_path(endpoint));
         let path = self.permanent_path(endpoint);
-        let temporary = self.write_temporary(&path, policy)?;
+        let temporary = self.write_temporary(&path, text)?;
         fs::rename(&temporary, &path).map_err(|source| PinError::Io { path, source })?;
         self.sync_dir()
     }
@@ -232,12 +253,12 @@ impl Pins {
         synced.map_err(|source| PinError::Io { path: self.dir.clone(), source })
     }
 
-    fn write_temporary(&self, path: &Path, policy: &Policy) -> Result<PathBuf, PinError> {
+    fn write_temporary(&self, path: &Path, text: &str) -> Result<PathBuf, PinError> {
         let temporary = path.with_extension(format!("policy.{}", std::process::id()));
         let write = || {
             fs::create_dir_all(&self.dir)?;
             let mut file = fs::File::create(&temporary)?;
-            file.write_all(policy.text().as_bytes())?;
+            file.write_all(text.as_bytes())?;
             file.sync_all()
         };
         write().map_err(|source| PinError::Io { path: temporary.clone(), source })?;

@@ -313,7 +313,7 @@ impl Config {
             .file
             .groups
             .as_ref()
-            .map(|_| tree.current().unwrap_or_else(|_| tree.root().clone()));
+            .map(|_| tree.current_for_file().unwrap_or_else(|_| tree.root().clone()));
         Self { bundle, tree: Some(tree.into()), ..self }
     }
 }

@@ -23,7 +23,7 @@ pub use accepted::Accepted;
 pub use check::check_next;
 pub use describe::describe;
 pub use split::Split;
-pub use warnings::warnings;
+pub use warnings::{shared_keys, warnings};
 
 use crate::{
     config::{Config, ConfigError, ConfigFile, MembershipConfig, epochs::refused, public_urls},

@@ -8,7 +8,7 @@ use crate::{inbox::Notice, link::Peer};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{
     Config, Member,
-    joint::change::{Accepted, check_next, describe, id_of, warnings},
+    joint::change::{Accepted, check_next, describe, id_of, shared_keys, warnings},
 };
 use quorate_gateway::{
     codes,
@@ -163,6 +163,7 @@ impl Node {
         let connected =
             Vec::from_iter(self.links.states().filter(|link| link.up).map(|link| link.peer));
         report.warnings = warnings(&self.config, successors, &connected);
+        report.warnings.extend(shared_keys(&self.config, successors, &self.policy_tree()));
         OpenProposal {
             policy: successor.policy.clone(),
             config: successor.config.clone(),

@@ -6,7 +6,7 @@ use quorate_proof::{PolicyChain, PolicyTree};
 use std::sync::Arc;
 
 impl Node {
-    fn policy_tree(&self) -> Arc<PolicyTree> {
+    pub(super) fn policy_tree(&self) -> Arc<PolicyTree> {
         self.followed.as_ref().map_or_else(|| self.config.pinned_chain(), |it| it.policies())
     }
 
@@ -15,7 +15,7 @@ impl Node {
         let text = match resource {
             Resource::Policy => self
                 .policy_tree()
-                .current()
+                .current_for_file()
                 .as_ref()
                 .unwrap_or(self.config.pinned_policy())
                 .text()

@@ -61,6 +61,14 @@ impl PolicyTree {
         }
     }
 
+    /// Like [`Self::current`], but the result's text can be parsed again.
+    ///
+    /// # Errors
+    /// Also if two groups list one key. Only their chains show that each has decided on it.
+    pub fn current_for_file(&self) -> Result<Policy, PolicyError> {
+        Policy::parse(self.current()?.text())
+    }
+
     /// The chain of the log with this origin. After a split, it is that of the first half.
     #[must_use]
     pub fn for_origin(&self, origin: &str) -> Option<&PolicyChain> {
@@ -193,7 +201,7 @@ impl PolicyTree {
             [only] if only.group().is_none() || !self.root.witnesses().is_empty() => {
                 Ok(only.clone())
             }
-            all => Policy::bundle(all),
+            all => Policy::bundle_verified(all),
         }
     }
 }

@@ -35,6 +35,10 @@ pub(crate) fn own_lines(text: &str) -> impl Iterator<Item = &str> {
 }
 
 pub(super) fn parse(text: &str) -> Result<Policy, PolicyError> {
+    parse_parts(text, false)
+}
+
+fn parse_parts(text: &str, may_share_keys: bool) -> Result<Policy, PolicyError> {
     let mut lines = text.split_inclusive('\n').zip(1..).skip(1).peekable();
     let (mut parts, mut keys, mut last) = (Vec::<Policy>::new(), BTreeSet::new(), 2);
     while let Some((line, number)) = lines.next() {
@@ -46,7 +50,8 @@ pub(super) fn parse(text: &str) -> Result<Policy, PolicyError> {
         if !is_named || !belong_together(parts.first().unwrap_or(&part), &part) {
             return Err(PolicyError::Origin(number));
         }
-        if !part.logs.iter().chain(&part.witnesses).all(|it| keys.insert(it.key)) {
+        if !may_share_keys && !part.logs.iter().chain(&part.witnesses).all(|it| keys.insert(it.key))
+        {
             return Err(PolicyError::SameKey(number));
         }
         parts.push(part);
@@ -84,17 +89,27 @@ pub(crate) fn belong_together(first: &Policy, part: &Policy) -> bool {
         && (one == other || part.group == Some(GroupId::ORDER))
 }
 
+fn bundle_text(parts: &[Policy]) -> String {
+    let mut text = FIRST_LINE.to_owned();
+    for part in parts {
+        let _ = write!(text, "{PART_LINE}{}\n{}", part.group_or_root(), part.text);
+    }
+    text
+}
+
 impl Policy {
     /// Joins the policies of all groups, which must be in order.
     ///
     /// # Errors
     /// [`PolicyError`] if they do not belong together, or leave a tenant without an owner.
     pub fn bundle(parts: &[Self]) -> Result<Self, PolicyError> {
-        let mut text = FIRST_LINE.to_owned();
-        for part in parts {
-            let _ = write!(text, "{PART_LINE}{}\n{}", part.group_or_root(), part.text);
-        }
-        Self::parse(&text)
+        Self::parse(&bundle_text(parts))
+    }
+
+    /// Like [`Self::bundle`], for parts that their groups have decided on. Two of them may list one
+    /// key, because no group can prevent that, and a signature names its group's origin.
+    pub(crate) fn bundle_verified(parts: &[Self]) -> Result<Self, PolicyError> {
+        parse_parts(&bundle_text(parts), true)
     }
 
     /// The group whose policy this is. A bundle has none.

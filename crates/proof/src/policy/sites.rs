@@ -65,7 +65,7 @@ impl Policy {
     #[must_use]
     pub fn is_global_quorum(&self, signed: &[bool]) -> bool {
         let Some(sites) = self.sites_line() else { return self.is_satisfied(signed) };
-        let (Ok(sites), Member::Group(all)) = (sites.parse::<usize>(), self.quorum) else {
+        let (Some(sites), Member::Group(all)) = (crate::text::number(sites), self.quorum) else {
             return false;
         };
         let satisfied = self.satisfied_groups(signed);
@@ -73,7 +73,7 @@ impl Policy {
             |it: &&Member| matches!(it, Member::Group(site) if satisfied.get(*site) == Some(&true));
         self.groups
             .get(all)
-            .is_some_and(|it| it.members.iter().filter(has_signed).count() > sites / 2)
+            .is_some_and(|it| it.members.iter().filter(has_signed).count() as u64 > sites / 2)
     }
 
     /// Returns a policy without nested groups that trusts only one site, and verifies the responses

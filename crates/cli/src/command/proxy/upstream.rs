@@ -123,7 +123,7 @@ impl Upstream for VerifyingUpstream {
             |content_type, body: String| Ok(ResourceBody { content_type, body: body.into() });
         match path {
             "policy" => {
-                let current = inner.client.policies().and_then(|it| it.current().ok());
+                let current = inner.client.policies().and_then(|tree| tree.current_for_file().ok());
                 page(text, current.as_ref().unwrap_or(inner.client.policy()).text().to_owned())
             }
             "policies" => {

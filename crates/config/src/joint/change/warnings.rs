@@ -1,7 +1,11 @@
 //! The risks of a valid proposal, which operators should know before they accept it.
 
 use super::{draw, restart};
-use crate::{config::Config, member::organisation};
+use crate::{
+    config::Config,
+    member::{named_keys, organisation},
+};
+use quorate_proof::PolicyTree;
 use quorate_replica::epochs::{
     approval::{is_quorum, required_members},
     staying,
@@ -27,6 +31,34 @@ pub fn warnings(config: &Config, successors: &[Config], connected: &[ReplicaId])
              become ready, keep the seed and use --without"
                 .to_owned(),
         );
+    }
+    all
+}
+
+/// Names the new members that have a key of another group. A refusal would let a captured group
+/// veto the changes of others.
+#[must_use]
+pub fn shared_keys(config: &Config, successors: &[Config], known: &PolicyTree) -> Vec<String> {
+    let mut all = Vec::new();
+    for new in successors
+        .iter()
+        .flat_map(Config::members)
+        .filter(|member| config.member_with(&member.keys.cosign).is_none())
+    {
+        let keys = Vec::from_iter(named_keys(std::slice::from_ref(new)).map(|(_, key)| key));
+        for chain in
+            known.chains().iter().filter(|chain| !chain.group().overlaps(config.policies().group()))
+        {
+            let mut listed =
+                chain.policies().flat_map(|policy| policy.witnesses().iter().chain(policy.logs()));
+            if listed.any(|other| keys.contains(&other.key)) {
+                all.push(format!(
+                    "{} has a key of {}; each group needs its own",
+                    new.name,
+                    chain.group()
+                ));
+            }
+        }
     }
     all
 }

@@ -121,3 +121,38 @@ fn a_replacement_warns_of_an_organisation_with_two_members_and_of_an_empty_place
     assert!(down.contains("org-m00.example has 2 members"));
     assert_eq!([linked, down].map(|text| text.contains("r3 still runs")), [true, false]);
 }
+
+#[test]
+fn a_key_in_two_groups_gets_a_warning_and_leaves_their_chains_usable() {
+    let first = Cluster::with(&[["g0"; 4], ["g1"; 4]].concat(), |_| {})
+        .after(|cluster| cluster.replace(3, "new"));
+    let files = first.folders.files(&["m00", "m01", "m02", "m03", "m04", "m05", "m06", "m07"]);
+    let config = Config::load(&join(&first.folders.plan("m04"), &files).unwrap().config).unwrap();
+    let mut known = quorate_proof::PolicyTree::clone(&first.reader.pinned_chain());
+    let second = Cluster { proposer: config.clone(), reader: config, ..first };
+    let next = second.propose(&second.replace(3, "new"));
+    let warnings = shared_keys(&second.reader, &check_next(&second.reader, &next).unwrap(), &known);
+    assert_eq!(warnings, ["org-new.example/r0 has a key of g0; each group needs its own"]);
+    let second = second.decide(next);
+    known.merge(&second.reader.pinned_chain()).unwrap();
+    assert_eq!(known.current_for_file().unwrap_err().code(), "key-twice");
+
+    let (current, mut certificate) = (known.current().unwrap(), second.backup());
+    let cosigner = ReplicaKeys::read(&second.folders.dir("new/keys")).unwrap().cosigner();
+    for (signed_for, counts) in current.parts().iter().zip([false, true]) {
+        let message =
+            cosignature_message(&head_text(signed_for.origin_text(), &certificate.head), 1);
+        certificate.cosignatures[2] =
+            Cosignature { replica: ReplicaId(3), signature: cosigner.cosign(&message) };
+        assert_eq!(
+            quorate_proof::verify_stable(&current.parts()[1], &Strict, &certificate).is_ok(),
+            counts
+        );
+    }
+
+    let pins = quorate_client::Pins::at(second.folders.dir("pins"));
+    let endpoint = quorate_client::Url::parse("https://shop.example").unwrap().endpoint;
+    pins.add(&endpoint, known.root()).unwrap();
+    pins.advance(&endpoint, &known).unwrap();
+    assert_eq!(pins.find(&endpoint).unwrap(), Some(current));
+}
