@@ -1,84 +1,258 @@
-"""An outbox and timers for Flask and SQLite. Copy this file. See docs/guide/outside-calls.md.
+"""An outbox and timers for Flask and SQLite. See docs/guide/outside-calls.md.
 
+Import it as `quorate_client.outbox`, or copy this file. It must be part of the program's version.
 Use `call` and `at` inside your own transaction. Each handler runs in one too, and must not commit.
 Exempt `Outbox.routes` from login and CSRF checks: the replicas guard them.
 """
 
+from __future__ import annotations
+
+import hmac
 import json
+import math
 import secrets
 import sqlite3
 import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any, Callable
 
 from flask import Blueprint, abort, current_app, request
 
-LISTED_MAX, JOBS_MAX, RETRY_S = 64, 256, 60
+__all__ = ["CallWaits", "Outbox"]
+
+# Receivers may forget a key after 24 hours. The grace period is for results that are under way.
+DEADLINE_S, GRACE_MS, EXPIRED_MAX = 23 * 3600, 60_000, 256
+LISTED_MAX, JOBS_MAX, RETRY_MS = 64, 256, 60_000
+
+# After a rollback, release 0.5 writes `calls` and `jobs`. So their columns are fixed, and triggers
+# keep the other tables in step. Those have times in milliseconds. A row of `outbox_jobs` with a
+# destination reports an expired call, and is hidden from that release.
 SCHEMA = """
+    BEGIN;
     CREATE TABLE IF NOT EXISTS calls (id TEXT PRIMARY KEY, destination, headers, body, context);
     CREATE INDEX IF NOT EXISTS calls_in_order ON calls (destination);
     CREATE TABLE IF NOT EXISTS jobs (due, context);
     CREATE INDEX IF NOT EXISTS jobs_in_order ON jobs (due);
+    CREATE TABLE IF NOT EXISTS outbox_state (id INTEGER PRIMARY KEY, secret, schedule);
+
+    CREATE TABLE IF NOT EXISTS outbox_calls (number INTEGER PRIMARY KEY, id TEXT UNIQUE,
+        destination, seed, created, deadline, turns DEFAULT 0, turn_end);
+    CREATE INDEX IF NOT EXISTS outbox_calls_in_order ON outbox_calls (destination);
+    CREATE INDEX IF NOT EXISTS outbox_calls_by_turn ON outbox_calls (destination, turn_end, turns);
+    CREATE INDEX IF NOT EXISTS outbox_calls_by_deadline ON outbox_calls (deadline);
+    CREATE INDEX IF NOT EXISTS outbox_calls_to_migrate ON outbox_calls (seed) WHERE seed IS NULL;
+    CREATE TRIGGER IF NOT EXISTS outbox_call_added AFTER INSERT ON calls
+        BEGIN INSERT INTO outbox_calls (id, destination) VALUES (new.id, new.destination); END;
+    CREATE TRIGGER IF NOT EXISTS outbox_call_deleted AFTER DELETE ON calls
+        BEGIN DELETE FROM outbox_calls WHERE id = old.id; END;
+    INSERT INTO outbox_calls (id, destination) SELECT id, destination FROM calls
+        WHERE id NOT IN (SELECT id FROM outbox_calls) ORDER BY rowid;
+
+    CREATE TABLE IF NOT EXISTS outbox_jobs (number INTEGER PRIMARY KEY AUTOINCREMENT,
+        job INTEGER UNIQUE, due, context, destination, seed, start, tries DEFAULT 0);
+    CREATE INDEX IF NOT EXISTS outbox_jobs_in_order ON outbox_jobs (due);
+    CREATE INDEX IF NOT EXISTS outbox_jobs_by_kind ON outbox_jobs (tries > 0, due);
+    CREATE INDEX IF NOT EXISTS outbox_jobs_to_migrate ON outbox_jobs (seed) WHERE seed IS NULL;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_added AFTER INSERT ON jobs BEGIN
+        INSERT INTO outbox_jobs (job, due, context) VALUES (new.rowid, new.due * 1000, new.context);
+    END;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_changed AFTER UPDATE ON jobs BEGIN
+        UPDATE outbox_jobs SET due = new.due * 1000, context = new.context WHERE job = old.rowid;
+    END;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_deleted AFTER DELETE ON jobs
+        BEGIN DELETE FROM outbox_jobs WHERE job = old.rowid; END;
+    INSERT INTO outbox_jobs (job, due, context) SELECT rowid, due * 1000, context FROM jobs
+        WHERE NOT EXISTS (SELECT 1 FROM outbox_jobs WHERE job = jobs.rowid) ORDER BY rowid;
+    COMMIT;
 """
 
 
+class CallWaits(ValueError):
+    """A call with this destination and key has not ended yet."""
+
+
+@dataclass
+class Scope:
+    """A running handler. If it runs again after a recovery, it derives the same IDs."""
+
+    seed: str
+    start: float | None
+    made: Counter[str] = field(default_factory=Counter)
+
+    def next_seed(self, *parts: object) -> str:
+        # Only equal ones count. Otherwise a customer could get another's key in the second run.
+        digest = derive(self.seed, *parts)
+        self.made[digest] += 1
+        return derive(digest, self.made[digest])
+
+
 class Outbox:
-    """`on_result` maps each destination to a function of a call's context and its result."""
+    """`on_result` maps each destination to a function of a call's context and its result.
+
+    """
 
     def __init__(
-        self, db: sqlite3.Connection, on_result: dict[str, Callable[[Any, Any], None]],
-        on_timer: Callable[[Any], None],
+        self, db: sqlite3.Connection, on_result: Mapping[str, Callable[[Any, Any], object]],
+        on_timer: Callable[[Any], object],
     ) -> None:
         db.executescript(SCHEMA)
+        with db:
+            db.execute("INSERT OR IGNORE INTO outbox_state VALUES (0, ?, '{}')", (draw_seed(),))
         self.db, self.on_result, self.on_timer = db, on_result, on_timer
+        self._scope: Scope | None = None
         self.routes = Blueprint("outbox", __name__, url_prefix="/.well-known/quorate")
         self.routes.post("/outbox")(self.poll)
         self.routes.get("/outbox/<destination>/<call_id>")(self.fetch)
         self.routes.put("/outbox/<destination>/<call_id>")(self.settle)
 
-    def call(self, destination: str, line: str, body: object, context: object) -> None:
-        """Queues a call like `POST /charges`. Its body is JSON, or empty for None."""
+    def call(
+        self, destination: str, line: str, body: object, context: object, *,
+        key: str | None = None, deadline_s: float | None = DEADLINE_S,
+    ) -> str:
+        """Queues a call like `POST /charges`, and returns its ID.
+
+        The body is JSON, or empty for None.
+        Equal values of `key` give equal IDs. `deadline_s=None` retries without end.
+        """
         if destination not in self.on_result:
             raise ValueError(f"no function takes the results of {destination}")
-        headers = json.dumps({"Call": line, "Content-Type": "application/json"})
-        text = "" if body is None else json.dumps(body)
-        row = secrets.token_hex(16), destination, headers, text, json.dumps(context)
+        if key is not None and not (isinstance(key, str) and key):
+            raise ValueError("a key must be a string that is not empty")
+        if deadline_s is not None and not 0 < deadline_s < math.inf:
+            raise ValueError("a deadline must be a positive number, or None")
+        data = b"" if body is None else json.dumps(body).encode()
+        stored = {"Call": line, "Content-Type": "application/json"}
+        if key is None:
+            seed = self._next_seed("call", destination, sorted(stored.items()), data.hex())
+        else:
+            seed = derive(self._value("SELECT secret FROM outbox_state"), destination, key)
+        call_id, scope, now = derive(seed, "id")[:32], self._scope, now_ms()
+        is_settling = scope is not None and scope.seed == seed
+        if is_settling or self._value("SELECT count(*) FROM calls WHERE id = ?", call_id):
+            if key is not None:
+                raise CallWaits(f"a call to {destination} with this key has not ended")
+            return call_id
+        start = now if scope is None or scope.start is None else scope.start
+        deadline = None if deadline_s is None else start + deadline_s * 1000
+        row = call_id, destination, json.dumps(stored), data, json.dumps(context)
         self.db.execute("INSERT INTO calls VALUES (?, ?, ?, ?, ?)", row)
+        update = "UPDATE outbox_calls SET seed = ?, created = ?, deadline = ? WHERE id = ?"
+        self.db.execute(update, (seed, now, deadline, call_id))
+        return call_id
 
     def at(self, unix_s: float, context: object) -> None:
         """Runs `on_timer(context)` at that time or later."""
-        self.db.execute("INSERT INTO jobs VALUES (?, ?)", (unix_s, json.dumps(context)))
+        if not math.isfinite(unix_s):
+            raise ValueError("a job's time must be a finite number")
+        text = json.dumps(context)
+        job = self.db.execute("INSERT INTO jobs VALUES (?, ?)", (unix_s, text)).lastrowid
+        update = "UPDATE outbox_jobs SET seed = ?, start = max(due, ?) WHERE job = ?"
+        self.db.execute(update, (self._next_seed("job", text), now_ms(), job))
 
     def poll(self) -> dict[str, object]:
-        db, now = self.db, time.time()
-        due = "SELECT rowid, context FROM jobs WHERE due <= ? ORDER BY due, rowid LIMIT ?"
-        for job, context in db.execute(due, (now, JOBS_MAX)).fetchall():
-            try:
-                with db:
-                    db.execute("DELETE FROM jobs WHERE rowid = ?", (job,))
-                    self.on_timer(json.loads(context))
-            except Exception:
-                # One failing job must not stop the calls and the other jobs.
-                current_app.logger.exception("a job failed")
-                with db:
-                    db.execute("UPDATE jobs SET due = ? WHERE rowid = ?", (now + RETRY_S, job))
-        first = "SELECT id FROM calls WHERE destination = ? ORDER BY rowid LIMIT ?"
-        calls = {to: [it for it, in db.execute(first, (to, LISTED_MAX))] for to in self.on_result}
-        [wake_ms] = db.execute("SELECT min(due) * 1000 FROM jobs").fetchone()
-        return {"calls": calls, "wake": wake_ms}
+        now = now_ms()
+        with self.db:
+            self._migrate(now)
+            self._expire(now)
+        due = "SELECT number FROM outbox_jobs WHERE due <= ? ORDER BY due, number LIMIT ?"
+        postpone = "UPDATE outbox_jobs SET due = ? WHERE number = ?"
+        for [number] in self.db.execute(due, (now, JOBS_MAX)).fetchall():
+            with self.db:
+                self.db.execute(postpone, (now + RETRY_MS, number))
+            self._run(number)
+        times = [
+            self._value("SELECT min(due) FROM outbox_jobs"),
+            self._value("SELECT min(deadline) + ? FROM outbox_calls", GRACE_MS),
+        ]
+        first = f"SELECT id FROM calls WHERE destination = ? ORDER BY rowid LIMIT {LISTED_MAX}"
+        calls = {to: [it for it, in self.db.execute(first, (to,))] for to in self.on_result}
+        return {"calls": calls, "wake": min((it for it in times if it is not None), default=None)}
 
-    def fetch(self, destination: str, call_id: str) -> tuple[str, dict[str, str]]:
-        headers, body, _ = self.find(destination, call_id)
-        return body, json.loads(headers)
+    def fetch(self, destination: str, call_id: str) -> tuple[bytes, dict[str, str]]:
+        # A Byzantine replica can repeat a fetch, so it must change nothing.
+        stored, body, _ = self.find(destination, call_id)
+        headers, data = json.loads(stored), body.encode() if isinstance(body, str) else body
+        deadline = self._value("SELECT deadline FROM outbox_calls WHERE id = ?", call_id)
+        if deadline is not None:
+            if now_ms() >= deadline:
+                abort(404)
+        return data, headers
 
     def settle(self, destination: str, call_id: str) -> tuple[str, int]:
         _, _, context = self.find(destination, call_id)
+        seed = self._value("SELECT seed FROM outbox_calls WHERE id = ?", call_id)
         # If the handler raises, the call stays, and the replicas submit the result again.
-        with self.db:
+        with self._handling(Scope(seed or draw_seed(), start=None)):
             self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
             self.on_result[destination](json.loads(context), request.get_json())
         return "", 204
 
-    def find(self, destination: str, call_id: str) -> tuple[str, str, str]:
+    def find(self, destination: str, call_id: str) -> tuple[str, str | bytes, str]:
         # By its ID alone, a result of a less trusted destination could settle the call.
         query = "SELECT headers, body, context FROM calls WHERE destination = ? AND id = ?"
         return tuple(self.db.execute(query, (destination, call_id)).fetchone() or abort(404))
+
+    def _value(self, query: str, *values: object) -> Any:
+        return self.db.execute(query, values).fetchone()[0]
+
+    def _next_seed(self, *parts: object) -> str:
+        return self._scope.next_seed(*parts) if self._scope else draw_seed()
+
+    @contextmanager
+    def _handling(self, scope: Scope) -> Iterator[None]:
+        self._scope = scope
+        try:
+            with self.db:
+                yield
+        finally:
+            self._scope = None
+
+    def _migrate(self, now: int) -> None:
+        """Completes the rows of release 0.5. That needs a request's agreed time."""
+        calls = "UPDATE outbox_calls SET seed = ? || number, created = ?, deadline = ?"
+        self.db.execute(f"{calls} WHERE seed IS NULL", (draw_seed(), now, now + DEADLINE_S * 1000))
+        jobs = "UPDATE outbox_jobs SET seed = ? || number, start = max(due, ?)"
+        self.db.execute(f"{jobs} WHERE seed IS NULL", (draw_seed(), now))
+
+    def _expire(self, now: int) -> None:
+        late = """SELECT id, calls.destination, context, seed FROM outbox_calls
+            JOIN calls USING (id) WHERE deadline <= ? ORDER BY deadline, number LIMIT ?"""
+        insert = "INSERT INTO outbox_jobs (due, destination, context, seed) VALUES (?, ?, ?, ?)"
+        for call_id, *job in self.db.execute(late, (now - GRACE_MS, EXPIRED_MAX)).fetchall():
+            self.db.execute(insert, (now, *job))
+            self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
+
+    def _run(self, number: int) -> None:
+        query = "SELECT job, context, destination, seed, start FROM outbox_jobs WHERE number = ?"
+        row = self.db.execute(query, (number,)).fetchone()
+        if row is None:
+            return
+        job, context, destination, seed, start = row
+        try:
+            with self._handling(Scope(seed, start)):
+                self.db.execute("DELETE FROM outbox_jobs WHERE number = ?", (number,))
+                if destination is None:
+                    self.db.execute("DELETE FROM jobs WHERE rowid = ?", (job,))
+                    self.on_timer(json.loads(context))
+                else:
+                    result = {"vouched": "expired", "responses": [{"status": 0, "body": None}]}
+                    self.on_result[destination](json.loads(context), result)
+        except Exception:
+            # The job is already postponed, and must not stop the others.
+            current_app.logger.exception("a job failed")
+
+
+def now_ms() -> int:
+    return round(time.time() * 1000)
+
+
+def draw_seed() -> str:
+    return secrets.token_hex(16)
+
+
+def derive(seed: str, *parts: object) -> str:
+    """A change to this function or its inputs would repeat calls under new IDs."""
+    return hmac.new(seed.encode(), json.dumps(parts).encode(), "sha256").hexdigest()
