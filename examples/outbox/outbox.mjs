@@ -170,6 +170,8 @@ export class Outbox {
    * @type {(destination: string, id: string, call: Call, to: ServerResponse) => Promise<void>} */
   async #fetch(destination, id, call, response) {
     const headers = { ...call.headers };
+    // A call with a deadline ends in any case, so it can wait for new credentials.
+    if (call.deadline) headers["call-retry"] = "401, 407";
     response.writeHead(200, headers).end(call.body);
   }
 

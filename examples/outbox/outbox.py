@@ -179,6 +179,8 @@ class Outbox:
         if deadline is not None:
             if now_ms() >= deadline:
                 abort(404)
+            # The call ends in any case, so it can wait for new credentials.
+            headers["Call-Retry"] = "401, 407"
         return data, headers
 
     def settle(self, destination: str, call_id: str) -> tuple[str, int]:
