@@ -23,6 +23,7 @@ import { json } from "node:stream/consumers";
  * @property {string} [seed]
  * @property {number} [created]
  * @property {number} [deadline]
+ * @property {number} [turns] How often it was listed beside the oldest calls.
  */
 /**
  * @typedef {object} Job Release 0.5 writes only the first two members.
@@ -31,12 +32,14 @@ import { json } from "node:stream/consumers";
  * @property {number} number
  * @property {string} [seed]
  * @property {number} [start] The deadlines of its calls count from this time.
+ * @property {number} [tries]
  * @property {string} [destination] The job reports an expired call to this destination.
  */
 
 // Receivers may forget a key after 24 hours. The grace period is for results that are under way.
 const [DEADLINE_MS, GRACE_MS, EXPIRED_MAX] = [23 * 3_600_000, 60_000, 256];
-const [LISTED_MAX, JOBS_MAX, RETRY_MS] = [64, 256, 60_000];
+const [OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS] = [64, 64, 15_000, 60_000];
+const [TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX] = [16, 10_000, 3_600_000];
 const NEVER = Number.MAX_SAFE_INTEGER;
 const ROUTE = /^\/\.well-known\/quorate\/outbox(?:\/([\w-]+)\/([\w-]+))?(?:\?|$)/;
 
@@ -51,20 +54,31 @@ export class Outbox {
     jobCount: 0,
     /** No call has an earlier deadline, so most polls need not look at them all. */
     deadlineMin: NEVER,
+    /** @type {Record<string, { id: string, end: number }[]>} */
+    turns: {},
+    /** What a poll leaves for the next one. */
+    schedule: {
+      taken: /** @type {number[]} */ ([]),
+      polled: 0, windowMs: 0, missedAfterMs: 0, wasRetry: false,
+    },
   };
   /** The running handler. If it runs again after a recovery, it derives the same IDs.
    * @type {{ seed: string, start?: number, made: Map<string, number> } | undefined} */
   #scope;
   #isMigrated = false;
+  #windowMsMin;
 
   /**
    * @param {Record<string, (context: any, result: Result) => unknown>} onResult by destination
    * @param {(context: any) => unknown} onTimer
    * @param {{ calls: any[], jobs: any[] }} saved
+   * @param {object} options
+   * @param {number} [options.windowMs] Keep it below the cluster's call timeout.
    */
-  constructor(onResult, onTimer, saved = { calls: [], jobs: [] }) {
+  constructor(onResult, onTimer, saved = { calls: [], jobs: [] }, options = {}) {
     this.onResult = onResult;
     this.onTimer = onTimer;
+    this.#windowMsMin = options.windowMs ?? 4000;
     /** @type {Map<string, Map<string, Call>>} */
     this.calls = new Map(saved.calls.map(([name, calls]) => [name, new Map(calls)]));
     const { state, expired = [] } = saved.jobs.find((job) => job.state) ?? {};
@@ -156,14 +170,15 @@ export class Outbox {
     const now = Date.now();
     if (!this.#isMigrated) this.#migrate(now);
     this.#expire(now);
-    const due = this.jobs.slice(0, JOBS_MAX).filter((job) => job.due <= now);
-    for (const { number } of due) await this.#run(number);
-    const wake = Math.min(this.jobs[0]?.due ?? NEVER, this.#state.deadlineMin + GRACE_MS);
-    const lists = [...this.calls].map(([name, calls]) => {
-      const [ids, length] = [calls.keys(), Math.min(calls.size, LISTED_MAX)];
-      return [name, Array.from({ length }, () => ids.next().value)];
-    });
-    return { calls: Object.fromEntries(lists), wake: wake < NEVER ? wake : undefined };
+    const again = await this.#advanceJobs(now);
+    let wake = Math.min(this.jobs[0]?.due ?? NEVER, this.#state.deadlineMin + GRACE_MS);
+    const calls = /** @type {Record<string, string[]>} */ ({});
+    for (const [destination, waiting] of this.calls) {
+      const { ids, changesAt } = this.#list(destination, waiting, now);
+      calls[destination] = ids;
+      wake = Math.min(wake, changesAt);
+    }
+    return again ? { calls, wake: 0, again } : { calls, wake: wake < NEVER ? wake : undefined };
   }
 
   /** A Byzantine replica can repeat a fetch, so it must change nothing.
@@ -239,6 +254,48 @@ export class Outbox {
     }
   }
 
+  /**
+   * Runs the jobs that the last poll took, and takes more. Returns whether to poll again.
+   *
+   * A poll that crashes or times out leaves no trace. So one poll postpones the jobs, and the next
+   * one runs them, but only within a window. After that, polls succeed again.
+   */
+  async #advanceJobs(/** @type {number} */ now) {
+    const { schedule } = this.#state;
+    const gapMs = now - schedule.polled;
+    // The cluster is slow only if both gaps were long. One alone may be an outage.
+    if (schedule.missedAfterMs) schedule.windowMs = 2 * Math.min(gapMs, schedule.missedAfterMs);
+    const windowMs = Math.max(schedule.windowMs, this.#windowMsMin);
+    const isMissed = schedule.taken.length > 0 && gapMs > windowMs;
+    if (!isMissed) {
+      for (const number of schedule.taken) await this.#run(number);
+    }
+    schedule.taken = isMissed ? [] : this.#take(now);
+    schedule.missedAfterMs = isMissed ? gapMs : 0;
+    schedule.polled = now;
+    return isMissed || schedule.taken.length > 0;
+  }
+
+  /** Takes new jobs, or in turn a single one that has had a try and may fail again. */
+  #take(/** @type {number} */ now) {
+    const { schedule } = this.#state;
+    const [fresh, tried] = /** @type {Job[][]} */ ([[], []]);
+    for (const job of this.jobs) {
+      if (job.due > now) break;
+      if (!job.tries && fresh.length < TAKEN_MAX) fresh.push(job);
+      if (job.tries && tried.length === 0) tried.push(job);
+    }
+    schedule.wasRetry = tried.length > 0 && !(fresh.length > 0 && schedule.wasRetry);
+    const taken = schedule.wasRetry ? tried : fresh;
+    for (const job of taken) {
+      const { tries = 0 } = job;
+      const due = now + Math.min(PAUSE_MS_MIN * 2 ** tries, PAUSE_MS_MAX);
+      this.#remove(job);
+      this.#insert({ ...job, due, tries: tries + 1 });
+    }
+    return taken.map((job) => job.number);
+  }
+
   async #run(/** @type {number} */ number) {
     const job = this.jobs.find((other) => other.number === number);
     if (!job) return;
@@ -247,8 +304,48 @@ export class Outbox {
     this.#remove(job);
     const isDone = await this.#handle(job, () =>
       (destination ? this.onResult[destination](context, result) : this.onTimer(context)));
-    if (!isDone) this.#insert({ ...job, due: Date.now() + RETRY_MS });
+    if (!isDone) this.#insert(job);
   }
+
+  /** Returns the IDs to deliver, and when that list changes without a request.
+   * @param {string} destination
+   * @param {Map<string, Call>} calls
+   * @param {number} now */
+  #list(destination, calls, now) {
+    const [keys, length] = [calls.keys(), Math.min(calls.size, OLDEST_MAX)];
+    const oldest = Array.from({ length }, () => /** @type {string} */ (keys.next().value));
+    if (calls.size <= OLDEST_MAX) return { ids: oldest, changesAt: NEVER };
+    const stuckAt = (calls.get(oldest[0])?.created ?? now) + STUCK_MS;
+    const turns = (this.#state.turns[destination] ?? [])
+      .filter(({ id, end }) => now < end && calls.has(id) && !oldest.includes(id));
+    const ids = [...oldest, ...turns.map(({ id }) => id)];
+    if (stuckAt <= now) {
+      // The oldest calls may never end, so the others take turns beside them.
+      for (const { id, call } of leastListed(calls, new Set(ids), OTHERS_MAX - turns.length)) {
+        call.turns = (call.turns ?? 0) + 1;
+        turns.push({ id, end: now + TURN_MS });
+        ids.push(id);
+      }
+    }
+    this.#state.turns[destination] = turns;
+    const times = [stuckAt, ...turns.map(({ end }) => end)];
+    return { ids, changesAt: Math.min(...times.filter((time) => time > now)) };
+  }
+}
+
+/** @param {Map<string, Call>} calls
+ * @param {Set<string>} listed
+ * @param {number} count */
+function leastListed(calls, listed, count) {
+  const candidates = [];
+  let neverListed = 0;
+  for (const [id, call] of calls) {
+    if (neverListed === count) break;
+    if (listed.has(id)) continue;
+    candidates.push({ id, call });
+    if (!call.turns) neverListed += 1;
+  }
+  return candidates.sort((a, b) => (a.call.turns ?? 0) - (b.call.turns ?? 0)).slice(0, count);
 }
 
 function compareJobs(/** @type {Job} */ a, /** @type {Job} */ b) {

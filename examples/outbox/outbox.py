@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Callable
 
 from flask import Blueprint, abort, current_app, request
@@ -25,7 +25,8 @@ __all__ = ["CallWaits", "Outbox"]
 
 # Receivers may forget a key after 24 hours. The grace period is for results that are under way.
 DEADLINE_S, GRACE_MS, EXPIRED_MAX = 23 * 3600, 60_000, 256
-LISTED_MAX, JOBS_MAX, RETRY_MS = 64, 256, 60_000
+OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS = 64, 64, 15_000, 60_000
+TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX = 16, 10_000, 3_600_000
 
 # After a rollback, release 0.5 writes `calls` and `jobs`. So their columns are fixed, and triggers
 # keep the other tables in step. Those have times in milliseconds. A row of `outbox_jobs` with a
@@ -89,19 +90,33 @@ class Scope:
         return derive(digest, self.made[digest])
 
 
+@dataclass
+class Schedule:
+    """What a poll leaves for the next one."""
+
+    taken: list[int] = field(default_factory=list)
+    polled: int = 0
+    window_ms: int = 0
+    missed_after_ms: int = 0
+    was_retry: bool = False
+
+
 class Outbox:
     """`on_result` maps each destination to a function of a call's context and its result.
 
+    Keep `window_s` below the cluster's call timeout, so that slow jobs fail only one poll.
     """
 
     def __init__(
         self, db: sqlite3.Connection, on_result: Mapping[str, Callable[[Any, Any], object]],
         on_timer: Callable[[Any], object],
+        *, window_s: float = 4,
     ) -> None:
         db.executescript(SCHEMA)
         with db:
             db.execute("INSERT OR IGNORE INTO outbox_state VALUES (0, ?, '{}')", (draw_seed(),))
         self.db, self.on_result, self.on_timer = db, on_result, on_timer
+        self._window_ms_min = window_s * 1000
         self._scope: Scope | None = None
         self.routes = Blueprint("outbox", __name__, url_prefix="/.well-known/quorate")
         self.routes.post("/outbox")(self.poll)
@@ -157,18 +172,18 @@ class Outbox:
         with self.db:
             self._migrate(now)
             self._expire(now)
-        due = "SELECT number FROM outbox_jobs WHERE due <= ? ORDER BY due, number LIMIT ?"
-        postpone = "UPDATE outbox_jobs SET due = ? WHERE number = ?"
-        for [number] in self.db.execute(due, (now, JOBS_MAX)).fetchall():
-            with self.db:
-                self.db.execute(postpone, (now + RETRY_MS, number))
-            self._run(number)
+        again = self._advance_jobs(now)
         times = [
             self._value("SELECT min(due) FROM outbox_jobs"),
             self._value("SELECT min(deadline) + ? FROM outbox_calls", GRACE_MS),
         ]
-        first = f"SELECT id FROM calls WHERE destination = ? ORDER BY rowid LIMIT {LISTED_MAX}"
-        calls = {to: [it for it, in self.db.execute(first, (to,))] for to in self.on_result}
+        calls = {}
+        with self.db:
+            for destination in self.on_result:
+                calls[destination], changes_at = self._list(destination, now)
+                times.append(changes_at)
+        if again:
+            return {"calls": calls, "wake": 0, "again": True}
         return {"calls": calls, "wake": min((it for it in times if it is not None), default=None)}
 
     def fetch(self, destination: str, call_id: str) -> tuple[bytes, dict[str, str]]:
@@ -227,6 +242,44 @@ class Outbox:
             self.db.execute(insert, (now, *job))
             self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
 
+    def _advance_jobs(self, now: int) -> bool:
+        """Runs the jobs that the last poll took, and takes more. Returns whether to poll again.
+
+        A poll that crashes or times out leaves no trace. So one poll postpones the jobs, and the
+        next one runs them, but only within a window. After that, polls succeed again.
+        """
+        schedule = Schedule(**json.loads(self._value("SELECT schedule FROM outbox_state")))
+        gap_ms = now - schedule.polled
+        if schedule.missed_after_ms:
+            # The cluster is slow only if both gaps were long. One alone may be an outage.
+            schedule.window_ms = 2 * min(gap_ms, schedule.missed_after_ms)
+        is_missed = bool(schedule.taken) and gap_ms > max(schedule.window_ms, self._window_ms_min)
+        if not is_missed:
+            for number in schedule.taken:
+                self._run(number)
+        with self.db:
+            schedule.taken = [] if is_missed else self._take(schedule, now)
+            schedule.missed_after_ms = gap_ms if is_missed else 0
+            again = is_missed or bool(schedule.taken)
+            # An idle poll writes nothing.
+            schedule.polled = now if again else 0
+            update = "UPDATE outbox_state SET schedule = :new WHERE schedule != :new"
+            self.db.execute(update, {"new": json.dumps(asdict(schedule))})
+        return again
+
+    def _take(self, schedule: Schedule, now: int) -> list[int]:
+        """Takes new jobs, or in turn a single one that has had a try and may fail again."""
+        due = """SELECT number, tries FROM outbox_jobs WHERE (tries > 0) = ? AND due <= ?
+            ORDER BY due, number LIMIT ?"""
+        new = self.db.execute(due, (False, now, TAKEN_MAX)).fetchall()
+        tried = self.db.execute(due, (True, now, 1)).fetchall()
+        schedule.was_retry = bool(tried) and not (new and schedule.was_retry)
+        taken = tried if schedule.was_retry else new
+        postpone = "UPDATE outbox_jobs SET tries = tries + 1, due = ? WHERE number = ?"
+        for number, tries in taken:
+            self.db.execute(postpone, (now + min(PAUSE_MS_MIN * 2**tries, PAUSE_MS_MAX), number))
+        return [number for number, _ in taken]
+
     def _run(self, number: int) -> None:
         query = "SELECT job, context, destination, seed, start FROM outbox_jobs WHERE number = ?"
         row = self.db.execute(query, (number,)).fetchone()
@@ -245,6 +298,33 @@ class Outbox:
         except Exception:
             # The job is already postponed, and must not stop the others.
             current_app.logger.exception("a job failed")
+
+    def _list(self, destination: str, now: int) -> tuple[list[str], int | None]:
+        """Returns the IDs to deliver, and when that list changes without a request."""
+        first = """SELECT id, number, created FROM outbox_calls WHERE destination = ?
+            ORDER BY number LIMIT ?"""
+        rows = self.db.execute(first, (destination, OLDEST_MAX + 1)).fetchall()
+        oldest = [call_id for call_id, _, _ in rows[:OLDEST_MAX]]
+        if len(rows) <= OLDEST_MAX:
+            return oldest, None
+        (_, _, created), (_, first_other, _) = rows[0], rows[-1]
+        stuck_at = (created or now) + STUCK_MS
+        values = {"to": destination, "first": first_other, "now": now, "end": now + TURN_MS}
+        in_turn = "destination = :to AND turn_end > 0"
+        self.db.execute(f"""UPDATE outbox_calls SET turn_end = NULL
+            WHERE {in_turn} AND (turn_end <= :now OR number < :first)""", values)
+        if stuck_at <= now:
+            # The oldest calls may never end, so the others take turns beside them.
+            self.db.execute(f"""UPDATE outbox_calls SET turns = turns + 1, turn_end = :end
+                WHERE number IN (SELECT number FROM outbox_calls INDEXED BY outbox_calls_by_turn
+                    WHERE destination = :to AND turn_end IS NULL AND number >= :first
+                    ORDER BY turns, number
+                    LIMIT {OTHERS_MAX} - (SELECT count(*) FROM outbox_calls WHERE {in_turn})
+                )""", values)
+        query = f"SELECT id, turn_end FROM outbox_calls WHERE {in_turn} ORDER BY turn_end, number"
+        others = dict(self.db.execute(query, values).fetchall())
+        times = [stuck_at, *others.values()]
+        return [*oldest, *others], min(it for it in times if it > now)
 
 
 def now_ms() -> int:
