@@ -4,22 +4,29 @@
 // version. Save the outbox as JSON with the rest of your state. A handler that throws runs again
 // later, so it must throw before it changes anything.
 
+import { isUtf8 } from "node:buffer";
 import { createHmac, randomBytes } from "node:crypto";
 import { json } from "node:stream/consumers";
 
 /** @import { IncomingMessage, ServerResponse } from "node:http" */
 /** @typedef {{ vouched: string, responses: { status: number, body: string | null }[] }} Result */
 /** @typedef {Record<string, string>} HeaderMap */
+/** @typedef {(id: string, body: Buffer, context: any) => HeaderMap | Promise<HeaderMap>} OnFetch */
 /**
  * @typedef {object} CallOptions
  * @property {string} [key] Equal keys give equal IDs.
  * @property {number | null} [deadlineMs] It is 23 hours by default. `null` retries without end.
+ * @property {string} [contentType]
+ * @property {HeaderMap} [headers]
+ * @property {number[]} [final] These statuses are results too.
+ * @property {boolean} [quoteKey] The `Idempotency-Key` is sent in quotes.
  */
 /**
  * @typedef {object} Call Release 0.5 writes only the first three members.
  * @property {HeaderMap} headers
  * @property {string} [body]
  * @property {unknown} context
+ * @property {{ headers: HeaderMap, base64: string }} [binary]
  * @property {string} [seed]
  * @property {number} [created]
  * @property {number} [deadline]
@@ -74,10 +81,12 @@ export class Outbox {
    * @param {{ calls: any[], jobs: any[] }} saved
    * @param {object} options
    * @param {number} [options.windowMs] Keep it below the cluster's call timeout.
+   * @param {Record<string, OnFetch>} [options.onFetch] It adds headers, and must change nothing.
    */
   constructor(onResult, onTimer, saved = { calls: [], jobs: [] }, options = {}) {
     this.onResult = onResult;
     this.onTimer = onTimer;
+    this.onFetch = options.onFetch ?? {};
     this.#windowMsMin = options.windowMs ?? 4000;
     /** @type {Map<string, Map<string, Call>>} */
     this.calls = new Map(saved.calls.map(([name, calls]) => [name, new Map(calls)]));
@@ -105,6 +114,7 @@ export class Outbox {
    * @param {string} destination
    * @param {string} line
    * @param {unknown} body It becomes JSON, or is empty for undefined.
+   *   Bytes are sent as they are, and so is a string with a `contentType`.
    * @param {unknown} context
    * @param {CallOptions} options
    */
@@ -119,8 +129,7 @@ export class Outbox {
     if (deadlineMs !== null && !(Number.isFinite(deadlineMs) && deadlineMs > 0)) {
       throw new RangeError("a deadline must be a positive number, or null");
     }
-    const headers = { call: line, "content-type": "application/json" };
-    const message = { headers, body: JSON.stringify(body) };
+    const message = encodeMessage(line, body, options);
     const seed = key
       ? derive(this.#state.secret, destination, key)
       : this.#nextSeed("call", destination, message);
@@ -184,10 +193,13 @@ export class Outbox {
   /** A Byzantine replica can repeat a fetch, so it must change nothing.
    * @type {(destination: string, id: string, call: Call, to: ServerResponse) => Promise<void>} */
   async #fetch(destination, id, call, response) {
-    const headers = { ...call.headers };
+    const headers = { ...call.headers, ...call.binary?.headers };
+    const body = Buffer.from(call.binary?.base64 ?? call.body ?? "", call.binary && "base64");
     // A call with a deadline ends in any case, so it can wait for new credentials.
-    if (call.deadline) headers["call-retry"] = "401, 407";
-    response.writeHead(200, headers).end(call.body);
+    const retried = ["401", "407"].filter((status) => !headers["call-final"]?.includes(status));
+    if (call.deadline && retried.length > 0) headers["call-retry"] = retried.join(", ");
+    Object.assign(headers, callHeaders(await this.onFetch[destination]?.(id, body, call.context)));
+    response.writeHead(200, headers).end(body);
   }
 
   #nextSeed(/** @type {unknown[]} */ ...parts) {
@@ -359,6 +371,39 @@ function drawSeed() {
 /** A change to this function or its inputs would repeat calls under new IDs. */
 function derive(/** @type {string} */ seed, /** @type {unknown[]} */ ...parts) {
   return createHmac("sha256", seed).update(JSON.stringify(parts)).digest("hex");
+}
+
+/** @type {(line: string, body: unknown, options: CallOptions) => Omit<Call, "context">} */
+function encodeMessage(line, body, { contentType, headers: further, final = [], quoteKey }) {
+  if (!final.every((status) => Number.isInteger(status) && status >= 200 && status < 600)) {
+    throw new RangeError("a final status must be from 200 to 599");
+  }
+  const isBytes = body instanceof Uint8Array || body instanceof ArrayBuffer;
+  const type = contentType ?? (isBytes ? "application/octet-stream" : "application/json");
+  /** @type {HeaderMap} */
+  const headers = { call: line, "content-type": type, ...callHeaders(further) };
+  if (final.length > 0) headers["call-final"] = final.toSorted().join(", ");
+  if (quoteKey) headers["call-key"] = "quoted";
+  if (typeof body === "string" && contentType) return { headers, body };
+  if (!isBytes) return { headers, body: JSON.stringify(body) };
+  const bytes = Buffer.from(new Uint8Array(body));
+  if (isUtf8(bytes)) return { headers, body: bytes.toString() };
+  // Release 0.5 cannot send these bytes. Without headers, the call stays unsent after a rollback.
+  return { headers: {}, binary: { headers, base64: bytes.toString("base64") } };
+}
+
+function callHeaders(/** @type {HeaderMap} */ headers = {}) {
+  const prefixed = /** @type {HeaderMap} */ ({});
+  for (const [name, value] of Object.entries(headers).sort()) {
+    const isReserved = /^(content-type|idempotency-key|call-proof)$/i.test(name);
+    // A replica would drop any other value, and send the call without it.
+    const isPrintable = typeof value === "string" && /^[ -~]*$/.test(value);
+    if (isReserved || !isPrintable || !/^[A-Za-z0-9-]+$/.test(name)) {
+      throw new RangeError(`the header ${name} is reserved, or is not printable ASCII`);
+    }
+    prefixed[`call-header-${name.toLowerCase()}`] = value;
+  }
+  return prefixed;
 }
 
 async function succeeds(/** @type {() => unknown} */ handler) {

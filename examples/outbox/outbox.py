@@ -10,11 +10,12 @@ from __future__ import annotations
 import hmac
 import json
 import math
+import re
 import secrets
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Any, Callable
@@ -104,6 +105,8 @@ class Schedule:
 class Outbox:
     """`on_result` maps each destination to a function of a call's context and its result.
 
+    `on_fetch` maps a destination to a function of a call's ID, body and context. That returns
+    further headers for one attempt, and must change nothing.
     Keep `window_s` below the cluster's call timeout, so that slow jobs fail only one poll.
     """
 
@@ -111,11 +114,13 @@ class Outbox:
         self, db: sqlite3.Connection, on_result: Mapping[str, Callable[[Any, Any], object]],
         on_timer: Callable[[Any], object],
         *, window_s: float = 4,
+        on_fetch: Mapping[str, Callable[[str, bytes, Any], Mapping[str, str]]] | None = None,
     ) -> None:
         db.executescript(SCHEMA)
         with db:
             db.execute("INSERT OR IGNORE INTO outbox_state VALUES (0, ?, '{}')", (draw_seed(),))
         self.db, self.on_result, self.on_timer = db, on_result, on_timer
+        self.on_fetch = on_fetch or {}
         self._window_ms_min = window_s * 1000
         self._scope: Scope | None = None
         self.routes = Blueprint("outbox", __name__, url_prefix="/.well-known/quorate")
@@ -126,11 +131,15 @@ class Outbox:
     def call(
         self, destination: str, line: str, body: object, context: object, *,
         key: str | None = None, deadline_s: float | None = DEADLINE_S,
+        content_type: str | None = None, headers: Mapping[str, str] | None = None,
+        final: Iterable[int] = (), quote_key: bool = False,
     ) -> str:
         """Queues a call like `POST /charges`, and returns its ID.
 
         The body is JSON, or empty for None.
+        Bytes are sent as they are, and so is a string with a `content_type`.
         Equal values of `key` give equal IDs. `deadline_s=None` retries without end.
+        `final` names further statuses that are results. `quote_key` quotes the `Idempotency-Key`.
         """
         if destination not in self.on_result:
             raise ValueError(f"no function takes the results of {destination}")
@@ -138,8 +147,9 @@ class Outbox:
             raise ValueError("a key must be a string that is not empty")
         if deadline_s is not None and not 0 < deadline_s < math.inf:
             raise ValueError("a deadline must be a positive number, or None")
-        data = b"" if body is None else json.dumps(body).encode()
-        stored = {"Call": line, "Content-Type": "application/json"}
+        data, content_type = encode_body(body, content_type)
+        stored = {"Call": line, "Content-Type": content_type}
+        stored |= call_headers(headers or {}) | option_headers(list(final), quote_key)
         if key is None:
             seed = self._next_seed("call", destination, sorted(stored.items()), data.hex())
         else:
@@ -188,14 +198,18 @@ class Outbox:
 
     def fetch(self, destination: str, call_id: str) -> tuple[bytes, dict[str, str]]:
         # A Byzantine replica can repeat a fetch, so it must change nothing.
-        stored, body, _ = self.find(destination, call_id)
+        stored, body, context = self.find(destination, call_id)
         headers, data = json.loads(stored), body.encode() if isinstance(body, str) else body
         deadline = self._value("SELECT deadline FROM outbox_calls WHERE id = ?", call_id)
         if deadline is not None:
             if now_ms() >= deadline:
                 abort(404)
             # The call ends in any case, so it can wait for new credentials.
-            headers["Call-Retry"] = "401, 407"
+            retried = [it for it in ("401", "407") if it not in headers.get("Call-Final", "")]
+            if retried:
+                headers["Call-Retry"] = ", ".join(retried)
+        if destination in self.on_fetch:
+            headers |= call_headers(self.on_fetch[destination](call_id, data, json.loads(context)))
         return data, headers
 
     def settle(self, destination: str, call_id: str) -> tuple[str, int]:
@@ -338,3 +352,30 @@ def draw_seed() -> str:
 def derive(seed: str, *parts: object) -> str:
     """A change to this function or its inputs would repeat calls under new IDs."""
     return hmac.new(seed.encode(), json.dumps(parts).encode(), "sha256").hexdigest()
+
+
+def encode_body(body: object, content_type: str | None) -> tuple[bytes, str]:
+    if isinstance(body, (bytes, bytearray, memoryview)):
+        return bytes(body), content_type or "application/octet-stream"
+    if isinstance(body, str) and content_type:
+        return body.encode(), content_type
+    return b"" if body is None else json.dumps(body).encode(), content_type or "application/json"
+
+
+def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    for name, value in headers.items():
+        is_reserved = name.lower() in ("content-type", "idempotency-key", "call-proof")
+        # A replica would drop any other value, and send the call without it.
+        is_printable = isinstance(value, str) and re.fullmatch("[ -~]*", value)
+        if is_reserved or not is_printable or not re.fullmatch("[A-Za-z0-9-]+", name):
+            raise ValueError(f"the header {name} is reserved, or is not printable ASCII")
+    return {f"Call-Header-{name.lower()}": value for name, value in headers.items()}
+
+
+def option_headers(final: list[int], quote_key: bool) -> dict[str, str]:
+    if not all(isinstance(status, int) and 200 <= status < 600 for status in final):
+        raise ValueError("a final status must be from 200 to 599")
+    headers = {"Call-Key": "quoted"} if quote_key else {}
+    if final:
+        headers["Call-Final"] = ", ".join(f"{status:d}" for status in sorted(final))
+    return headers
