@@ -1,0 +1,381 @@
+"""An outbox and timers for Flask and SQLite. See docs/guide/outside-calls.md.
+
+Import it as `quorate_client.outbox`, or copy this file. It must be part of the program's version.
+Use `call` and `at` inside your own transaction. Each handler runs in one too, and must not commit.
+Exempt `Outbox.routes` from login and CSRF checks: the replicas guard them.
+"""
+
+from __future__ import annotations
+
+import hmac
+import json
+import math
+import re
+import secrets
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from typing import Any, Callable
+
+from flask import Blueprint, abort, current_app, request
+
+__all__ = ["CallWaits", "Outbox"]
+
+# Receivers may forget a key after 24 hours. The grace period is for results that are under way.
+DEADLINE_S, GRACE_MS, EXPIRED_MAX = 23 * 3600, 60_000, 256
+OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS = 64, 64, 15_000, 60_000
+TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX = 16, 10_000, 3_600_000
+
+# After a rollback, release 0.5 writes `calls` and `jobs`. So their columns are fixed, and triggers
+# keep the other tables in step. Those have times in milliseconds. A row of `outbox_jobs` with a
+# destination reports an expired call, and is hidden from that release.
+SCHEMA = """
+    BEGIN;
+    CREATE TABLE IF NOT EXISTS calls (id TEXT PRIMARY KEY, destination, headers, body, context);
+    CREATE INDEX IF NOT EXISTS calls_in_order ON calls (destination);
+    CREATE TABLE IF NOT EXISTS jobs (due, context);
+    CREATE INDEX IF NOT EXISTS jobs_in_order ON jobs (due);
+    CREATE TABLE IF NOT EXISTS outbox_state (id INTEGER PRIMARY KEY, secret, schedule);
+
+    CREATE TABLE IF NOT EXISTS outbox_calls (number INTEGER PRIMARY KEY, id TEXT UNIQUE,
+        destination, seed, created, deadline, turns DEFAULT 0, turn_end);
+    CREATE INDEX IF NOT EXISTS outbox_calls_in_order ON outbox_calls (destination);
+    CREATE INDEX IF NOT EXISTS outbox_calls_by_turn ON outbox_calls (destination, turn_end, turns);
+    CREATE INDEX IF NOT EXISTS outbox_calls_by_deadline ON outbox_calls (deadline);
+    CREATE INDEX IF NOT EXISTS outbox_calls_to_migrate ON outbox_calls (seed) WHERE seed IS NULL;
+    CREATE TRIGGER IF NOT EXISTS outbox_call_added AFTER INSERT ON calls
+        BEGIN INSERT INTO outbox_calls (id, destination) VALUES (new.id, new.destination); END;
+    CREATE TRIGGER IF NOT EXISTS outbox_call_deleted AFTER DELETE ON calls
+        BEGIN DELETE FROM outbox_calls WHERE id = old.id; END;
+    INSERT INTO outbox_calls (id, destination) SELECT id, destination FROM calls
+        WHERE id NOT IN (SELECT id FROM outbox_calls) ORDER BY rowid;
+
+    CREATE TABLE IF NOT EXISTS outbox_jobs (number INTEGER PRIMARY KEY AUTOINCREMENT,
+        job INTEGER UNIQUE, due, context, destination, seed, start, tries DEFAULT 0);
+    CREATE INDEX IF NOT EXISTS outbox_jobs_in_order ON outbox_jobs (due);
+    CREATE INDEX IF NOT EXISTS outbox_jobs_by_kind ON outbox_jobs (tries > 0, due);
+    CREATE INDEX IF NOT EXISTS outbox_jobs_to_migrate ON outbox_jobs (seed) WHERE seed IS NULL;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_added AFTER INSERT ON jobs BEGIN
+        INSERT INTO outbox_jobs (job, due, context) VALUES (new.rowid, new.due * 1000, new.context);
+    END;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_changed AFTER UPDATE ON jobs BEGIN
+        UPDATE outbox_jobs SET due = new.due * 1000, context = new.context WHERE job = old.rowid;
+    END;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_deleted AFTER DELETE ON jobs
+        BEGIN DELETE FROM outbox_jobs WHERE job = old.rowid; END;
+    INSERT INTO outbox_jobs (job, due, context) SELECT rowid, due * 1000, context FROM jobs
+        WHERE NOT EXISTS (SELECT 1 FROM outbox_jobs WHERE job = jobs.rowid) ORDER BY rowid;
+    COMMIT;
+"""
+
+
+class CallWaits(ValueError):
+    """A call with this destination and key has not ended yet."""
+
+
+@dataclass
+class Scope:
+    """A running handler. If it runs again after a recovery, it derives the same IDs."""
+
+    seed: str
+    start: float | None
+    made: Counter[str] = field(default_factory=Counter)
+
+    def next_seed(self, *parts: object) -> str:
+        # Only equal ones count. Otherwise a customer could get another's key in the second run.
+        digest = derive(self.seed, *parts)
+        self.made[digest] += 1
+        return derive(digest, self.made[digest])
+
+
+@dataclass
+class Schedule:
+    """What a poll leaves for the next one."""
+
+    taken: list[int] = field(default_factory=list)
+    polled: int = 0
+    window_ms: int = 0
+    missed_after_ms: int = 0
+    was_retry: bool = False
+
+
+class Outbox:
+    """`on_result` maps each destination to a function of a call's context and its result.
+
+    `on_fetch` maps a destination to a function of a call's ID, body and context. That returns
+    further headers for one attempt, and must change nothing.
+    Keep `window_s` below the cluster's call timeout, so that slow jobs fail only one poll.
+    """
+
+    def __init__(
+        self, db: sqlite3.Connection, on_result: Mapping[str, Callable[[Any, Any], object]],
+        on_timer: Callable[[Any], object],
+        *, window_s: float = 4,
+        on_fetch: Mapping[str, Callable[[str, bytes, Any], Mapping[str, str]]] | None = None,
+    ) -> None:
+        db.executescript(SCHEMA)
+        with db:
+            db.execute("INSERT OR IGNORE INTO outbox_state VALUES (0, ?, '{}')", (draw_seed(),))
+        self.db, self.on_result, self.on_timer = db, on_result, on_timer
+        self.on_fetch = on_fetch or {}
+        self._window_ms_min = window_s * 1000
+        self._scope: Scope | None = None
+        self.routes = Blueprint("outbox", __name__, url_prefix="/.well-known/quorate")
+        self.routes.post("/outbox")(self.poll)
+        self.routes.get("/outbox/<destination>/<call_id>")(self.fetch)
+        self.routes.put("/outbox/<destination>/<call_id>")(self.settle)
+
+    def call(
+        self, destination: str, line: str, body: object, context: object, *,
+        key: str | None = None, deadline_s: float | None = DEADLINE_S,
+        content_type: str | None = None, headers: Mapping[str, str] | None = None,
+        final: Iterable[int] = (), quote_key: bool = False,
+    ) -> str:
+        """Queues a call like `POST /charges`, and returns its ID.
+
+        The body is JSON, or empty for None.
+        Bytes are sent as they are, and so is a string with a `content_type`.
+        Equal values of `key` give equal IDs. `deadline_s=None` retries without end.
+        `final` names further statuses that are results. `quote_key` quotes the `Idempotency-Key`.
+        """
+        if destination not in self.on_result:
+            raise ValueError(f"no function takes the results of {destination}")
+        if key is not None and not (isinstance(key, str) and key):
+            raise ValueError("a key must be a string that is not empty")
+        if deadline_s is not None and not 0 < deadline_s < math.inf:
+            raise ValueError("a deadline must be a positive number, or None")
+        data, content_type = encode_body(body, content_type)
+        stored = {"Call": line, "Content-Type": content_type}
+        stored |= call_headers(headers or {}) | option_headers(list(final), quote_key)
+        if key is None:
+            seed = self._next_seed("call", destination, sorted(stored.items()), data.hex())
+        else:
+            seed = derive(self._value("SELECT secret FROM outbox_state"), destination, key)
+        call_id, scope, now = derive(seed, "id")[:32], self._scope, now_ms()
+        is_settling = scope is not None and scope.seed == seed
+        if is_settling or self._value("SELECT count(*) FROM calls WHERE id = ?", call_id):
+            if key is not None:
+                raise CallWaits(f"a call to {destination} with this key has not ended")
+            return call_id
+        start = now if scope is None or scope.start is None else scope.start
+        deadline = None if deadline_s is None else start + deadline_s * 1000
+        row = call_id, destination, json.dumps(stored), data, json.dumps(context)
+        self.db.execute("INSERT INTO calls VALUES (?, ?, ?, ?, ?)", row)
+        update = "UPDATE outbox_calls SET seed = ?, created = ?, deadline = ? WHERE id = ?"
+        self.db.execute(update, (seed, now, deadline, call_id))
+        return call_id
+
+    def at(self, unix_s: float, context: object) -> None:
+        """Runs `on_timer(context)` at that time or later."""
+        if not math.isfinite(unix_s):
+            raise ValueError("a job's time must be a finite number")
+        text = json.dumps(context)
+        job = self.db.execute("INSERT INTO jobs VALUES (?, ?)", (unix_s, text)).lastrowid
+        update = "UPDATE outbox_jobs SET seed = ?, start = max(due, ?) WHERE job = ?"
+        self.db.execute(update, (self._next_seed("job", text), now_ms(), job))
+
+    def poll(self) -> dict[str, object]:
+        now = now_ms()
+        with self.db:
+            self._migrate(now)
+            self._expire(now)
+        again = self._advance_jobs(now)
+        times = [
+            self._value("SELECT min(due) FROM outbox_jobs"),
+            self._value("SELECT min(deadline) + ? FROM outbox_calls", GRACE_MS),
+        ]
+        calls = {}
+        with self.db:
+            for destination in self.on_result:
+                calls[destination], changes_at = self._list(destination, now)
+                times.append(changes_at)
+        if again:
+            return {"calls": calls, "wake": 0, "again": True}
+        return {"calls": calls, "wake": min((it for it in times if it is not None), default=None)}
+
+    def fetch(self, destination: str, call_id: str) -> tuple[bytes, dict[str, str]]:
+        # A Byzantine replica can repeat a fetch, so it must change nothing.
+        stored, body, context = self.find(destination, call_id)
+        headers, data = json.loads(stored), body.encode() if isinstance(body, str) else body
+        deadline = self._value("SELECT deadline FROM outbox_calls WHERE id = ?", call_id)
+        if deadline is not None:
+            if now_ms() >= deadline:
+                abort(404)
+            # The call ends in any case, so it can wait for new credentials.
+            retried = [it for it in ("401", "407") if it not in headers.get("Call-Final", "")]
+            if retried:
+                headers["Call-Retry"] = ", ".join(retried)
+        if destination in self.on_fetch:
+            headers |= call_headers(self.on_fetch[destination](call_id, data, json.loads(context)))
+        return data, headers
+
+    def settle(self, destination: str, call_id: str) -> tuple[str, int]:
+        _, _, context = self.find(destination, call_id)
+        seed = self._value("SELECT seed FROM outbox_calls WHERE id = ?", call_id)
+        # If the handler raises, the call stays, and the replicas submit the result again.
+        with self._handling(Scope(seed or draw_seed(), start=None)):
+            self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
+            self.on_result[destination](json.loads(context), request.get_json())
+        return "", 204
+
+    def find(self, destination: str, call_id: str) -> tuple[str, str | bytes, str]:
+        # By its ID alone, a result of a less trusted destination could settle the call.
+        query = "SELECT headers, body, context FROM calls WHERE destination = ? AND id = ?"
+        return tuple(self.db.execute(query, (destination, call_id)).fetchone() or abort(404))
+
+    def _value(self, query: str, *values: object) -> Any:
+        return self.db.execute(query, values).fetchone()[0]
+
+    def _next_seed(self, *parts: object) -> str:
+        return self._scope.next_seed(*parts) if self._scope else draw_seed()
+
+    @contextmanager
+    def _handling(self, scope: Scope) -> Iterator[None]:
+        self._scope = scope
+        try:
+            with self.db:
+                yield
+        finally:
+            self._scope = None
+
+    def _migrate(self, now: int) -> None:
+        """Completes the rows of release 0.5. That needs a request's agreed time."""
+        calls = "UPDATE outbox_calls SET seed = ? || number, created = ?, deadline = ?"
+        self.db.execute(f"{calls} WHERE seed IS NULL", (draw_seed(), now, now + DEADLINE_S * 1000))
+        jobs = "UPDATE outbox_jobs SET seed = ? || number, start = max(due, ?)"
+        self.db.execute(f"{jobs} WHERE seed IS NULL", (draw_seed(), now))
+
+    def _expire(self, now: int) -> None:
+        late = """SELECT id, calls.destination, context, seed FROM outbox_calls
+            JOIN calls USING (id) WHERE deadline <= ? ORDER BY deadline, number LIMIT ?"""
+        insert = "INSERT INTO outbox_jobs (due, destination, context, seed) VALUES (?, ?, ?, ?)"
+        for call_id, *job in self.db.execute(late, (now - GRACE_MS, EXPIRED_MAX)).fetchall():
+            self.db.execute(insert, (now, *job))
+            self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
+
+    def _advance_jobs(self, now: int) -> bool:
+        """Runs the jobs that the last poll took, and takes more. Returns whether to poll again.
+
+        A poll that crashes or times out leaves no trace. So one poll postpones the jobs, and the
+        next one runs them, but only within a window. After that, polls succeed again.
+        """
+        schedule = Schedule(**json.loads(self._value("SELECT schedule FROM outbox_state")))
+        gap_ms = now - schedule.polled
+        if schedule.missed_after_ms:
+            # The cluster is slow only if both gaps were long. One alone may be an outage.
+            schedule.window_ms = 2 * min(gap_ms, schedule.missed_after_ms)
+        is_missed = bool(schedule.taken) and gap_ms > max(schedule.window_ms, self._window_ms_min)
+        if not is_missed:
+            for number in schedule.taken:
+                self._run(number)
+        with self.db:
+            schedule.taken = [] if is_missed else self._take(schedule, now)
+            schedule.missed_after_ms = gap_ms if is_missed else 0
+            again = is_missed or bool(schedule.taken)
+            # An idle poll writes nothing.
+            schedule.polled = now if again else 0
+            update = "UPDATE outbox_state SET schedule = :new WHERE schedule != :new"
+            self.db.execute(update, {"new": json.dumps(asdict(schedule))})
+        return again
+
+    def _take(self, schedule: Schedule, now: int) -> list[int]:
+        """Takes new jobs, or in turn a single one that has had a try and may fail again."""
+        due = """SELECT number, tries FROM outbox_jobs WHERE (tries > 0) = ? AND due <= ?
+            ORDER BY due, number LIMIT ?"""
+        new = self.db.execute(due, (False, now, TAKEN_MAX)).fetchall()
+        tried = self.db.execute(due, (True, now, 1)).fetchall()
+        schedule.was_retry = bool(tried) and not (new and schedule.was_retry)
+        taken = tried if schedule.was_retry else new
+        postpone = "UPDATE outbox_jobs SET tries = tries + 1, due = ? WHERE number = ?"
+        for number, tries in taken:
+            self.db.execute(postpone, (now + min(PAUSE_MS_MIN * 2**tries, PAUSE_MS_MAX), number))
+        return [number for number, _ in taken]
+
+    def _run(self, number: int) -> None:
+        query = "SELECT job, context, destination, seed, start FROM outbox_jobs WHERE number = ?"
+        row = self.db.execute(query, (number,)).fetchone()
+        if row is None:
+            return
+        job, context, destination, seed, start = row
+        try:
+            with self._handling(Scope(seed, start)):
+                self.db.execute("DELETE FROM outbox_jobs WHERE number = ?", (number,))
+                if destination is None:
+                    self.db.execute("DELETE FROM jobs WHERE rowid = ?", (job,))
+                    self.on_timer(json.loads(context))
+                else:
+                    result = {"vouched": "expired", "responses": [{"status": 0, "body": None}]}
+                    self.on_result[destination](json.loads(context), result)
+        except Exception:
+            # The job is already postponed, and must not stop the others.
+            current_app.logger.exception("a job failed")
+
+    def _list(self, destination: str, now: int) -> tuple[list[str], int | None]:
+        """Returns the IDs to deliver, and when that list changes without a request."""
+        first = """SELECT id, number, created FROM outbox_calls WHERE destination = ?
+            ORDER BY number LIMIT ?"""
+        rows = self.db.execute(first, (destination, OLDEST_MAX + 1)).fetchall()
+        oldest = [call_id for call_id, _, _ in rows[:OLDEST_MAX]]
+        if len(rows) <= OLDEST_MAX:
+            return oldest, None
+        (_, _, created), (_, first_other, _) = rows[0], rows[-1]
+        stuck_at = (created or now) + STUCK_MS
+        values = {"to": destination, "first": first_other, "now": now, "end": now + TURN_MS}
+        in_turn = "destination = :to AND turn_end > 0"
+        self.db.execute(f"""UPDATE outbox_calls SET turn_end = NULL
+            WHERE {in_turn} AND (turn_end <= :now OR number < :first)""", values)
+        if stuck_at <= now:
+            # The oldest calls may never end, so the others take turns beside them.
+            self.db.execute(f"""UPDATE outbox_calls SET turns = turns + 1, turn_end = :end
+                WHERE number IN (SELECT number FROM outbox_calls INDEXED BY outbox_calls_by_turn
+                    WHERE destination = :to AND turn_end IS NULL AND number >= :first
+                    ORDER BY turns, number
+                    LIMIT {OTHERS_MAX} - (SELECT count(*) FROM outbox_calls WHERE {in_turn})
+                )""", values)
+        query = f"SELECT id, turn_end FROM outbox_calls WHERE {in_turn} ORDER BY turn_end, number"
+        others = dict(self.db.execute(query, values).fetchall())
+        times = [stuck_at, *others.values()]
+        return [*oldest, *others], min(it for it in times if it > now)
+
+
+def now_ms() -> int:
+    return round(time.time() * 1000)
+
+
+def draw_seed() -> str:
+    return secrets.token_hex(16)
+
+
+def derive(seed: str, *parts: object) -> str:
+    """A change to this function or its inputs would repeat calls under new IDs."""
+    return hmac.new(seed.encode(), json.dumps(parts).encode(), "sha256").hexdigest()
+
+
+def encode_body(body: object, content_type: str | None) -> tuple[bytes, str]:
+    if isinstance(body, (bytes, bytearray, memoryview)):
+        return bytes(body), content_type or "application/octet-stream"
+    if isinstance(body, str) and content_type:
+        return body.encode(), content_type
+    return b"" if body is None else json.dumps(body).encode(), content_type or "application/json"
+
+
+def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
+    for name, value in headers.items():
+        is_reserved = name.lower() in ("content-type", "idempotency-key", "call-proof")
+        # A replica would drop any other value, and send the call without it.
+        is_printable = isinstance(value, str) and re.fullmatch("[ -~]*", value)
+        if is_reserved or not is_printable or not re.fullmatch("[A-Za-z0-9-]+", name):
+            raise ValueError(f"the header {name} is reserved, or is not printable ASCII")
+    return {f"Call-Header-{name.lower()}": value for name, value in headers.items()}
+
+
+def option_headers(final: list[int], quote_key: bool) -> dict[str, str]:
+    if not all(isinstance(status, int) and 200 <= status < 600 for status in final):
+        raise ValueError("a final status must be from 200 to 599")
+    headers = {"Call-Key": "quoted"} if quote_key else {}
+    if final:
+        headers["Call-Final"] = ", ".join(f"{status:d}" for status in sorted(final))
+    return headers
