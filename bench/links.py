@@ -182,7 +182,8 @@ class Cluster:
         targets = ",".join(self.targets())
         command = [self.options.binary, "bench", "--target", targets, "--output", "json"]
         command += ["--connections", str(connections), "--payload", str(self.options.payload)]
-        command += ["--keys", "20", "--warm-up", "3s", "--duration", f"{self.options.seconds}s"]
+        command += ["--keys", "20", "--warm-up", f"{self.options.warm_up}s"]
+        command += ["--duration", f"{self.options.seconds}s"]
         command += ["--soft"] if self.options.layer2 else []
         # Failed requests belong to the measurement, so only a missing report is an error.
         result = subprocess.run(command, check=False, capture_output=True, text=True)
@@ -315,6 +316,8 @@ def parse_options() -> argparse.Namespace:
     add("--payload", type=int, default=4096, help="the size of a write, in bytes")
     add("--connections", type=integers, default=[8], help="numbers, separated by commas")
     add("--seconds", type=int, default=15, help="the duration of each measurement")
+    # Only requests that begin after it count, so it must outlast those that wait from the start.
+    add("--warm-up", type=int, default=20, help="the seconds of load before each measurement")
     add("--ordering", nargs="*", default=[], metavar="KEY=VALUE", help="settings in [ordering]")
     add("--timeout", type=int, default=60, help="the seconds to wait for a write after the load")
     add("--inside", help=argparse.SUPPRESS)
