@@ -8,7 +8,9 @@ use crate::{
     Console, Failure, http,
     trust::{pin_failure, trust_failure},
 };
-use quorate_client::{Authorities, Call, Endpoint, Ground, Pins, TrustError, Trusted, plain_with};
+use quorate_client::{
+    Authorities, Call, Endpoint, Ground, PinError, Pins, TrustError, Trusted, plain_with,
+};
 use quorate_config::Config;
 use quorate_ledger::FileDisk;
 use quorate_proof::{
@@ -35,6 +37,7 @@ pub(crate) fn trusted(trusted: &Trusted) -> Result<PolicyTree, Failure> {
     match &trusted.ground {
         // A pipe cannot be read twice.
         Ground::Given(path) if path.is_file() => read(path),
+        Ground::Pinned(path) if Policy::parse(trusted.policy.text()).is_err() => read(path),
         _ => Ok(PolicyTree::of(trusted.policy.clone())?),
     }
 }
@@ -139,9 +142,16 @@ pub(crate) fn advance_pins(tree: &PolicyTree, endpoints: &[Endpoint], console: &
         let is_permanent = pins.path(endpoint).extension().is_some_and(|it| it == "policy");
         if is_permanent
             && pins.find(endpoint).is_ok_and(|it| it.is_some_and(is_earlier))
-            && let Err(error) = pins.advance(endpoint, tree)
+            && let Err(error) = advance_pin(&pins, endpoint, tree)
         {
             console.warning(error.code(), &error.to_string());
         }
     }
+}
+
+/// A client's chain may begin with policies that only the pin's own chain can store.
+fn advance_pin(pins: &Pins, endpoint: &Endpoint, tree: &PolicyTree) -> Result<(), PinError> {
+    let mut pinned = quorate_client::read_chain(&pins.path(endpoint))?;
+    let is_merged = pinned.has_changes() && pinned.merge(tree).is_ok();
+    pins.replace_with_chain(endpoint, if is_merged { &pinned } else { tree })
 }

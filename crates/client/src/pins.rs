@@ -207,21 +207,24 @@ impl Pins {
         self.replace_text(endpoint, policy.text())
     }
 
-    /// Moves a pin to the newest policies of a chain that continues it. If those make no file of
-    /// their own, the pin keeps the chain.
+    /// Like [`Self::replace`], with the newest policies of a chain. If those make no file of their
+    /// own, the pin keeps the chain.
     ///
     /// # Errors
-    /// If the pin cannot be read or written, or [`PinError::Changed`] if the chain is unrelated.
-    pub fn advance(&self, endpoint: &Endpoint, policies: &PolicyTree) -> Result<(), PinError> {
-        if let Ok(current) = policies.current_for_file() {
-            return self.replace(endpoint, &current);
+    /// [`PinError`] if the file cannot be written, or could not be read again.
+    pub fn replace_with_chain(
+        &self,
+        endpoint: &Endpoint,
+        policies: &PolicyTree,
+    ) -> Result<(), PinError> {
+        let current = policies
+            .current()
+            .map_err(|source| PinError::Malformed { path: self.path(endpoint), source })?;
+        if Policy::parse(current.text()).is_ok() {
+            self.replace(endpoint, &current)
+        } else {
+            self.replace_text(endpoint, &policies.text())
         }
-        let path = self.path(endpoint);
-        let mut chain = read_chain(&path)?;
-        chain
-            .merge(policies)
-            .map_err(|_| PinError::Changed { authority: endpoint.authority().to_owned(), path })?;
-        self.replace_text(endpoint, &chain.text())
     }
 
     fn replace_text(&self, endpoint: &Endpoint, text: &str) -> Result<(), PinError> {
@@ -254,6 +257,10 @@ impl Pins {
     }
 
     fn write_temporary(&self, path: &Path, text: &str) -> Result<PathBuf, PinError> {
+        // The policies of two groups with one key can be read only from their chain.
+        if let Err(PolicyChainError::Policy(source)) = PolicyTree::parse(text, &Strict) {
+            return Err(PinError::Malformed { path: path.to_owned(), source });
+        }
         let temporary = path.with_extension(format!("policy.{}", std::process::id()));
         let write = || {
             fs::create_dir_all(&self.dir)?;

@@ -212,7 +212,7 @@ impl<D: Disk> Restorer<D> {
             }
             schedule.scan_entry(self.history.rules.version, &item, self.layer2.as_mut());
         }
-        if !schedule.is_switch_due() {
+        if !schedule.is_switch_due() && !schedule.awaits_epoch() {
             self.metrics.first.publish_reach(schedule.scanned());
         }
         Ok(schedule.is_switch_due())

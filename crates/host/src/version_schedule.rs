@@ -15,6 +15,7 @@
 
 use super::{
     FIRST_INDEX,
+    agreed::AgreedValues,
     history::CallHistory,
     layer2::Unbatcher,
     program::{
@@ -100,6 +101,15 @@ impl VersionSchedule {
     /// Returns the first entry that has not been scanned.
     pub(super) fn scanned(&self) -> Index {
         self.scanned
+    }
+
+    /// Whether the scan has reached an epoch's end, and the next epoch may still restart the
+    /// program.
+    pub(super) fn awaits_epoch(&self) -> bool {
+        let is_unknown = |agreed: &AgreedValues| {
+            agreed.epochs.get().iter().all(|epoch| epoch.first < self.scanned)
+        };
+        self.epoch_end.is_some() && self.plan.agreed.as_ref().is_some_and(is_unknown)
     }
 
     /// Returns whether a new version or a checkpoint is due at the scanned position.
@@ -297,7 +307,7 @@ pub(super) async fn run_blocking<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LaterEpoch, agreed::AgreedValues, program::versions::tests::Fixture};
+    use crate::{LaterEpoch, program::versions::tests::Fixture};
     use quorate_proof::{PolicyTree, Strict};
 
     /// A schedule that has scanned an epoch's end, before the next epoch is known.
@@ -340,6 +350,7 @@ mod tests {
             let fixture = Fixture::new(&[]);
             let mut schedule = at_end(&fixture, 100);
             assert!(schedule.follow_epochs().is_ok() && !schedule.is_switch_due());
+            assert!(schedule.awaits_epoch());
             assert!(enter(&mut schedule, half, true).is_ok() && schedule.is_switch_due());
             schedule.switch(false, None).await.unwrap();
             assert!(schedule.follow_epochs().is_ok() && !schedule.is_switch_due());
@@ -355,6 +366,7 @@ mod tests {
         for (interval, restarts) in [(100, false), (0, true)] {
             let mut schedule = at_end(&Fixture::new(&[]), interval);
             assert!(enter(&mut schedule, 0, restarts).is_ok() && !schedule.is_switch_due());
+            assert!(!schedule.awaits_epoch());
         }
     }
 

@@ -8,11 +8,13 @@ use crate::{
     notices::notice_board,
 };
 use quorate_client::Endpoint;
+use quorate_config::MembershipConfig;
 use quorate_config::{AnswerRules, Config};
 use quorate_host::{
     CallRules, InstanceProblem, NoAnswer, ReplayProgram, ServiceInstance, Unbatcher,
     program::Mechanism,
 };
+use quorate_proof::Successor;
 use quorate_proof::{ChainRules, Entry, PolicyChain};
 use quorate_replica::{
     Limits, deploy,
@@ -306,6 +308,19 @@ fn load_cluster_config(path: &Path, policies: &PolicyChain) -> Result<Config, Fa
         let message =
             format!("{} belongs to a different cluster than the trusted policy", path.display());
         return Err(Failure::usage("config-policy-differs", message));
+    }
+    // The program's restarts and their seeds follow from the configuration's chain.
+    let (own, restarts) = (config.policies(), |next: &&Successor| {
+        MembershipConfig::of(next).is_ok_and(|config| config.restarts)
+    });
+    if policies
+        .successors()
+        .filter(restarts)
+        .any(|next| own.successors().all(|known| known != next))
+    {
+        let message = format!("{} lacks a split or a recovery of the audited log", path.display());
+        return Err(Failure::usage("config-policy-differs", message)
+            .hint("use a member of this group, with its newest policy.txt"));
     }
     Ok(config)
 }

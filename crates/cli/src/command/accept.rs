@@ -5,7 +5,7 @@ use crate::{
     members::{OwnReplica, printable},
     runtime::block_on,
 };
-use quorate_config::joint::change::{Accepted, id_of};
+use quorate_config::joint::change::{Accepted, id_of, rotation};
 use quorate_gateway::{AcceptedVersion, proposals::OpenProposal};
 use quorate_system::clock::wall_clock;
 use serde_json::json;
@@ -85,6 +85,7 @@ impl Withdraw {
         let id = Accepted::read(&config, wall_clock()).map(|it| id_of(&it));
         Accepted::remove(&config)
             .map_err(|error| Failure::file(&Accepted::path(&config), &error))?;
+        rotation::withdraw(&config).map_err(|error| Failure::file(&config.next_keys(), &error))?;
         let text = match &id {
             Some(id) => {
                 format!("withdrawn: {id}\nYour last approval may count for one more minute.")

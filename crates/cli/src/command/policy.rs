@@ -137,6 +137,9 @@ impl Show {
             }
         };
         if self.raw {
+            Policy::parse(policy.text()).map_err(|error| {
+                Failure::usage(error.code(), error).hint("use the chain file itself, or --group")
+            })?;
             console.bytes(policy.text().as_bytes());
             return Ok(Exit::Done);
         }
@@ -151,10 +154,10 @@ impl Show {
 
 impl Pin {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
-        let policy = trust::read_policy(&self.file)?;
+        let policies = crate::policies::read(&self.file)?;
         let url = parse_url(&self.url)?;
         let pins = Pins::of_user().map_err(pin_failure)?;
-        pins.replace(&url.endpoint, &policy).map_err(pin_failure)?;
+        pins.replace_with_chain(&url.endpoint, &policies).map_err(pin_failure)?;
         print_result(console, "pinned", &pins.path(&url.endpoint), true);
         Ok(Exit::Done)
     }

@@ -29,6 +29,7 @@ mod mounts;
 mod mutating;
 mod organisations;
 mod output;
+mod policy_chain;
 mod programs;
 mod proxy;
 mod pruning;

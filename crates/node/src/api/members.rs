@@ -90,12 +90,12 @@ impl Node {
         let peer = |new: Member| Peer { id: new.id, address: new.address, key: new.keys.tls };
         let learners =
             self.config.learners(self.own_successor(&successors)).into_iter().map(peer).collect();
-        let keys = self.get_ready(&successors, is_accepted, earlier_size);
+        let keys = self.prepare_epoch(&successors, is_accepted, earlier_size);
         (review(keys.map_or_else(Finding::NotReady, Finding::Ready), learners), successors)
     }
 
     /// It fetches secrets, calls gateways and starts a counter only once a quorum has accepted.
-    fn get_ready(
+    fn prepare_epoch(
         &self,
         successors: &[Config],
         is_accepted: bool,

@@ -125,8 +125,10 @@ impl Audit<'_> {
 
     fn verify_proof(&mut self, proof: &BatchProof) -> Result<BaseAnswer, AuditDefect> {
         let defect = |reason: String| AuditDefect::Proof(proof.facts.index.0, reason);
-        let verified = proof.verify(proof.policy_in(self.policies), &Strict);
+        let policy = proof.policy_in(self.policies);
+        let verified = proof.verify(policy, &Strict);
         verified.map_err(|error| defect(error.to_string()))?;
+        self.policies.check_end(policy, &proof.facts).map_err(|error| defect(error.to_string()))?;
         self.summary.batches += 1;
         BaseAnswer::parse(&proof.answer).ok_or_else(|| defect("it names no state".to_owned()))
     }

@@ -8,7 +8,7 @@ use quorate_client::{Authorities, Call, Client, Endpoint, Options, RequestSigner
 use quorate_proof::{
     Policy, ReadKind, ReceivedResponse, SentRequest, Strict,
     read::{READ, has_read_proof},
-    verify, verify_read,
+    verify, verify_read, verify_saved,
 };
 use std::{cell::Cell, time::Duration};
 
@@ -221,15 +221,17 @@ impl Load {
             return Ok(());
         };
         let check = || {
-            let tree = client.policies().filter(|it| it.has_changes());
-            let policy = tree
-                .as_ref()
-                .map(|it| it.for_request(sent))
-                .map_or(given, |chain| chain.for_response(response));
-            match has_read_proof(response) {
-                true => verify_read(policy, &Strict, sent, response).map(drop),
-                false => verify(policy, &Strict, sent, response).map(drop),
+            if let Some(tree) = client.policies().filter(|tree| tree.has_changes()) {
+                return verify_saved(&tree, &Strict, sent, response)
+                    .map(drop)
+                    .map_err(|error| error.code());
             }
+            let checked = if has_read_proof(response) {
+                verify_read(given, &Strict, sent, response).map(drop)
+            } else {
+                verify(given, &Strict, sent, response).map(drop)
+            };
+            checked.map_err(|error| error.code())
         };
         let mut checked = check();
         for gateway in gateways {
@@ -239,7 +241,7 @@ impl Load {
                 checked = check();
             }
         }
-        checked.map_err(|error| error.code())
+        checked
     }
 }
 

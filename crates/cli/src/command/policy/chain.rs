@@ -26,6 +26,10 @@ impl Chain {
         for url in &urls {
             block_on(policies::follow(&mut chain, &url.endpoint, &self.policy.authorities()))??;
         }
+        // A chain cannot begin where two groups list one key.
+        quorate_proof::Policy::parse(chain.root().text()).map_err(|error| {
+            Failure::usage(error.code(), error).hint("pass a file with the first policy")
+        })?;
         console.bytes(chain.text().as_bytes());
         Ok(Exit::Done)
     }

@@ -141,8 +141,10 @@ fn check_members(config: &Config, after: &Config) -> Result<(), ConfigError> {
         return Err(refused(format!("at most {} members can join at once", committee.n())));
     }
     let all = [&config.earlier_members()?, config.members()].concat();
+    // Only the first policies count, or a captured group could list a key to veto this change.
+    let tree = config.pinned_chain();
     let of_groups =
-        config.pinned_policy().parts().iter().flat_map(|it| it.witnesses().iter().chain(it.logs()));
+        tree.root().parts().iter().flat_map(|part| part.witnesses().iter().chain(part.logs()));
     let used: BTreeSet<_> =
         named_keys(&all).map(|(_, key)| key).chain(of_groups.map(|it| it.key)).collect();
 

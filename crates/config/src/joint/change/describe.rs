@@ -104,6 +104,12 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
     }
     let new_urls = after.public_urls().iter().skip(config.public_urls().len());
     lines.extend(new_urls.map(|it| format!("serve {}", url_text(it))));
+    // A member that configures no URLs takes this list instead.
+    if let Some(membership) = after.membership()
+        && !after.public_urls().iter().map(url_text).eq(membership.public_urls.iter().cloned())
+    {
+        lines.push(format!("list the public URLs as {}", membership.public_urls.join(", ")));
+    }
     let required = required_members(after.policy());
     let exempt = after.committee().replicas().filter(|it| !required.contains(it));
     lines.extend(exempt.map(|id| format!("begin without {id}")));

@@ -137,7 +137,7 @@ impl Recovery {
             [super::sequencers::describe(before, after), super::outbox::describe(before, after)]
                 .concat();
         if self.secrets.len() > before.secrets().len().max(1) {
-            lines.push("use the newer common secret".to_owned());
+            lines.push("use the newer common secret from the next start on".to_owned());
         }
         lines
     }

@@ -2,7 +2,7 @@
 //!
 //! The newest are in `keys/next`. Earlier ones may have leaked with a backup, so they are never
 //! proposed again. But a withdrawn proposal can still be decided, so they stay in
-//! `keys/next-EPOCH-N` until that epoch has ended.
+//! `keys/next-EPOCH-N` until a rotation has happened.
 
 use super::Accepted;
 use crate::config::{Config, MembershipConfig};
@@ -26,19 +26,27 @@ pub(super) fn next_keys(config: &Config) -> Result<ReplicaKeys, KeyError> {
     if let Some(keys) = accepted_keys(config) {
         return Ok(keys);
     }
-    let (folder, epoch) = (config.next_keys(), config.policies().epoch().0);
+    let folder = config.next_keys();
     let io_error = |source| KeyError::Io { path: folder.clone(), source };
+    withdraw(config).map_err(io_error)?;
+    let keys = ReplicaKeys::generate()?;
+    keys.save(&folder)?;
+    files::sync_parent(&folder).map_err(io_error)?;
+    Ok(keys)
+}
+
+/// Sets the proposed keys aside, so that the replica is never ready with them again.
+pub fn withdraw(config: &Config) -> io::Result<()> {
+    let (folder, epoch) = (config.next_keys(), config.policies().epoch().0);
     let mut names =
         (1..=u32::MAX).map(|number| config.keys().join(format!("next-{epoch}-{number}")));
     if folder.exists()
         && let Some(unused) = names.find(|name| !name.exists())
     {
-        fs::rename(&folder, unused).map_err(io_error)?;
+        fs::rename(&folder, unused)?;
+        files::sync_parent(&folder)?;
     }
-    let keys = ReplicaKeys::generate()?;
-    keys.save(&folder)?;
-    files::sync_parent(&folder).map_err(io_error)?;
-    Ok(keys)
+    Ok(())
 }
 
 /// Finishes a rotation, which erases the old keys. After a crash it moves the remaining ones.
@@ -49,6 +57,7 @@ pub fn install(config: &Config) -> io::Result<bool> {
     let folders = Vec::from_iter(
         earlier.iter().map(|(_, folder)| folder.clone()).chain([config.next_keys()]),
     );
+    let mut has_rotated = false;
     for (role, listed) in [
         (Role::Vote, keys.vote),
         (Role::Cosign, keys.cosign),
@@ -63,13 +72,15 @@ pub fn install(config: &Config) -> io::Result<bool> {
             let current = config.keys().join(role.file_name());
             fs::rename(folder.join(role.file_name()), &current)?;
             files::sync_parent(&current)?;
+            has_rotated = true;
             is_stale |= *folder != config.next_keys();
         }
         is_complete &= holds(&config.keys());
     }
-    // No policy lists what is left, so a folder that cannot be removed must not prevent a start.
+    // After a restore, a folder's name may have too early an epoch, so only a rotation erases them.
+    // One that cannot be removed must not prevent a start.
     for (epoch, folder) in earlier {
-        if is_complete && epoch < config.policies().epoch().0 {
+        if has_rotated && is_complete && epoch < config.policies().epoch().0 {
             let _ = fs::remove_dir_all(folder);
         }
     }

@@ -1,7 +1,7 @@
 //! One row for each refusal, with words that only it has.
 //!
-//! Two have no row. A half's outbox is refused by the function that refuses the group's own. A
-//! policy chain of 16 MiB would need thousands of epochs.
+//! Two have no row, because they need a long history: a policy chain of 16 MiB, and a group's name
+//! with too many digits.
 
 use super::*;
 use crate::config::{Layer2Membership, halves::Half};
@@ -157,7 +157,7 @@ fn members_that_endanger_the_next_epoch_are_refused() {
         ("has no layer 2", Change::LayerVersion(2)),
         ("only a program with a common secret", NEW_SECRET),
         ("only the ordering group", lost(lost::Step::Close)),
-        ("a split needs 8 members", split()),
+        ("a split needs 8 members", Change::Split(Split::default())),
     ]);
 }
 
@@ -310,6 +310,13 @@ fn a_split_only_divides_the_members() {
         &[
             ("keep all members", &|draft| draft.first.members[3] = cluster.entry(3)),
             ("make both halves equal", &move_two),
+            ("groups must keep", &|draft| draft.first.public_urls.push("https://a".into())),
+            ("with an outbox cannot split", &|draft| draft.first.outbox = Some(destination("a"))),
+            ("--request-field", &|draft| {
+                for half in draft.halves() {
+                    half.group.as_mut().unwrap().by = Some("header:x-shop".into());
+                }
+            }),
             ("halves differ", &|draft| draft.halves()[1].draw = seeds().next()),
             ("draws other halves", &|draft| {
                 draft.halves().into_iter().for_each(|half| half.draw.clone_from(&other_seed))
@@ -338,12 +345,15 @@ fn a_group_keeps_its_tenants_and_follows_its_draw() {
     );
     let other_seed =
         seeds().find(|seed| !seed.assigns(&new.keys.cosign, cluster.reader.policies().group()));
+    let other_group = &cluster.reader.pinned_policy().parts()[1];
     let same_group = Half { own: "g0".into(), by: by.clone(), shared: Vec::new() };
     cluster.refuses(
         &cluster.replace(3, "new"),
         &[
             ("only a split changes", &|draft| draft.first.group = Some(same_group.clone())),
-            ("groups must keep", &|draft| draft.first.public_urls.push("https://a".into())),
+            ("once had", &|draft| {
+                draft.first.members[3].log = other_group.logs()[0].key.to_string()
+            }),
             ("does not assign", &|draft| draft.first.draw.clone_from(&other_seed)),
         ],
     );

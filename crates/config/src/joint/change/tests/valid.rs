@@ -80,11 +80,11 @@ fn changes_of_layer_2_are_described() {
 fn changes_of_groups_are_described() {
     let expected = [
         "split the group in two; this cannot be undone",
-        "find the tenant by path:/shops/{tenant}",
+        "find the tenant by path:/kv/{tenant}",
         "g0 gets r0, r2, r4, r6",
         "g1 gets r1, r3, r5, r7",
     ];
-    Cluster::of(8).shows(&split(), &expected);
+    Cluster::of(8).shows(&Change::Split(Split::default()), &expected);
     let ring = Cluster::with_ring();
     ring.shows(&lost(lost::Step::Close), &["close g0: it orders nothing more"]);
     ring.after(|_| lost(lost::Step::Close)).shows(&lost(lost::Step::Open), &["open g0 again"]);
@@ -133,6 +133,7 @@ fn a_key_in_two_groups_gets_a_warning_and_leaves_their_chains_usable() {
     let next = second.propose(&second.replace(3, "new"));
     let warnings = shared_keys(&second.reader, &check_next(&second.reader, &next).unwrap(), &known);
     assert_eq!(warnings, ["org-new.example/r0 has a key of g0; each group needs its own"]);
+    check_next(&second.reader.clone().with_tree(known.clone(), None).unwrap(), &next).unwrap();
     let second = second.decide(next);
     known.merge(&second.reader.pinned_chain()).unwrap();
     assert_eq!(known.current_for_file().unwrap_err().code(), "key-twice");
@@ -153,6 +154,6 @@ fn a_key_in_two_groups_gets_a_warning_and_leaves_their_chains_usable() {
     let pins = quorate_client::Pins::at(second.folders.dir("pins"));
     let endpoint = quorate_client::Url::parse("https://shop.example").unwrap().endpoint;
     pins.add(&endpoint, known.root()).unwrap();
-    pins.advance(&endpoint, &known).unwrap();
+    pins.replace_with_chain(&endpoint, &known).unwrap();
     assert_eq!(pins.find(&endpoint).unwrap(), Some(current));
 }
