@@ -74,6 +74,12 @@ impl Recover {
         let member = self.own.member(&self.dir, console)?;
         let (old, source) = self.open(program, console)?;
         self.check_program(&old, &member, &source, console)?;
+        if old.destinations().is_some() {
+            console.note(
+                "warning: the new cluster sends the backup's calls and runs its jobs, also in a \
+                 rehearsal; for one, cut it off from the destinations",
+            );
+        }
         let state = source.state.as_ref().map(|file| file.state);
         let recovery =
             Recovery::new(old, &source.chain, &source.last, state, &self.member, &self.secret)
