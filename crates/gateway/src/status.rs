@@ -176,7 +176,10 @@ pub struct DestinationStatus {
     pub listed: usize,
     /// For how long this replica has known the oldest of them.
     pub oldest_seconds: u64,
-    /// The last error of one of them.
+    /// Whether this operator adds credentials to its calls.
+    #[serde(default)]
+    pub credentials: bool,
+    /// The last error of one of them, or else this replica's last failure since its last success.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<ProgramWarning>,
 }

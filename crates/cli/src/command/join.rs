@@ -81,7 +81,7 @@ impl Join {
     fn join_sequencer(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         let check = |command: &str| self.check_first_version(member, command, console);
         let config =
-            self.wait_until_listed(console, |chain, _| member.join_sequencer(chain, &check))?;
+            self.wait_until_listed(console, |chain, _, _| member.join_sequencer(chain, &check))?;
         if config.is_removed() {
             return Err(Failure::failed("retired", "this sequencer was removed from the cluster"));
         }
@@ -98,8 +98,9 @@ impl Join {
     fn join_replica(&self, member: &LateMember, console: &Console) -> Result<bool, Failure> {
         let path = member.config_path();
         let check = |command: &str| self.check_first_version(member, command, console);
-        let config =
-            self.wait_until_listed(console, |chain, next| member.join(chain, next, &check))?;
+        let config = self.wait_until_listed(console, |chain, next, credentials| {
+            LateMember { credentials, ..member.clone() }.join(chain, next, &check)
+        })?;
         if config.is_retired() {
             return Err(Failure::failed("retired", "this member was removed from the cluster"));
         }
@@ -124,10 +125,8 @@ impl Join {
             None => format!("replica {me} in epoch {epoch}"),
         };
         console.result(&json, text);
-        if config.destinations().is_some_and(|it| !it.is_empty()) && !console.is_json() {
-            console.note(
-                "note: if destinations need credentials, add [outbox.headers] before the start",
-            );
+        if !console.is_json() {
+            LateMemberArguments::note_credentials(&config, console);
         }
         Ok(exposed)
     }
@@ -154,11 +153,12 @@ impl Join {
     }
 
     /// Extends the chain, and returns the proposal that a quorum of its newest members accepts.
+    /// It also returns the destinations for which the gateway has credentials.
     async fn fetch(
         &self,
         chain: &mut PolicyTree,
         endpoint: &Endpoint,
-    ) -> Result<Option<NextEpoch>, Failure> {
+    ) -> Result<(Option<NextEpoch>, Vec<String>), Failure> {
         let authorities = self.policy.authorities();
         policies::follow(chain, endpoint, &authorities).await?;
         let open = crate::members::fetch(&authorities, endpoint).await?.proposals;
@@ -169,13 +169,19 @@ impl Join {
                 .clone()
                 .any(|own| it.proves_acceptance(own, &Strict) && it.next.check(own).is_ok())
         });
-        Ok(accepted.map(|it| NextEpoch::clone(&it.next)))
+        let outbox = crate::status::fetch(&authorities, endpoint).await?.outbox.unwrap_or_default();
+        let with_credentials =
+            outbox.destinations.into_iter().filter(|to| to.credentials).map(|to| to.name);
+        Ok((
+            accepted.map(|approvals| NextEpoch::clone(&approvals.next)),
+            with_credentials.collect(),
+        ))
     }
 
     fn wait_until_listed<T>(
         &self,
         console: &Console,
-        join: impl Fn(&PolicyTree, Option<&NextEpoch>) -> Result<Option<T>, InitError>,
+        join: impl Fn(&PolicyTree, Option<&NextEpoch>, Vec<String>) -> Result<Option<T>, InitError>,
     ) -> Result<T, Failure> {
         let given = self.policy.given().ok_or_else(|| {
             Failure::usage("policy-needed", "joining needs a trusted policy")
@@ -185,7 +191,7 @@ impl Join {
         let (started, mut reported) = (Instant::now(), None);
         loop {
             let obstacle = match block_on(self.fetch(&mut chain, &endpoint))? {
-                Ok(accepted) => match join(&chain, accepted.as_ref())
+                Ok((accepted, credentials)) => match join(&chain, accepted.as_ref(), credentials)
                     .map_err(|error| failure(&error))?
                 {
                     Some(config) => return Ok(config),

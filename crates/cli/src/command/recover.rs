@@ -73,6 +73,10 @@ impl Recover {
     pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
         let member = self.own.member(&self.dir, console)?;
         let (old, source) = self.open(program, console)?;
+        let member = LateMember {
+            credentials: old.file().outbox.headers.keys().cloned().collect(),
+            ..member
+        };
         self.check_program(&old, &member, &source, console)?;
         if old.destinations().is_some() {
             console.note(
@@ -118,6 +122,9 @@ impl Recover {
             self.dir.join("policy.txt").display()
         );
         let exit = report(&recovery, &source, Some(config.me()), &next, console);
+        if !console.is_json() {
+            LateMemberArguments::note_credentials(&config, console);
+        }
         if config.is_exposed() && !console.is_json() {
             print_tls_advice(program, console);
         }

@@ -27,6 +27,22 @@ impl LateMemberArguments {
         self.service.is_some()
     }
 
+    /// Names the files with credentials that the operator has yet to write.
+    pub(crate) fn note_credentials(config: &quorate_config::Config, console: &Console) {
+        for name in config.destinations().into_iter().flatten().map(|(name, _)| name) {
+            match config.file().outbox.headers.get(name).map(|file| config.folder().join(file)) {
+                Some(path) if path.exists() => {}
+                Some(path) => console.note(format_args!(
+                    "note: your calls to {name} wait until {} has your credentials",
+                    path.display()
+                )),
+                None => console.note(format_args!(
+                    "note: if {name} needs credentials, add [outbox.headers] before the start"
+                )),
+            }
+        }
+    }
+
     pub(crate) fn member(&self, dir: &Path, console: &Console) -> Result<LateMember, Failure> {
         self.program.warn_without_run(console);
         Ok(LateMember {
@@ -34,6 +50,7 @@ impl LateMemberArguments {
             program: self.program.cluster_spec(None)?,
             service: self.service.clone(),
             counter_identity: self.counter_identity.clone(),
+            credentials: Vec::new(),
         })
     }
 

@@ -26,8 +26,9 @@ pub struct OutboxTable {
     /// A PEM file with the only certificate authorities to trust for destinations.
     pub cacert: Option<PathBuf>,
     /// For a destination's name, a file with lines such as `Authorization: Bearer TOKEN`. They are
-    /// added to its calls, and enter no log but that of a receiving Quorate service. The file is
-    /// read for each call.
+    /// added to its calls, and the file is read for each call. They enter the log of a receiving
+    /// Quorate service. If an ordinary server's error quotes a value of 12 bytes or more, that
+    /// becomes `[credential]`. Quotes in a success, and encoded ones, enter every operator's log.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, PathBuf>,
     /// The agreed destinations.

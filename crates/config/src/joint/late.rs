@@ -40,6 +40,8 @@ pub struct LateMember {
     pub service: Option<String>,
     /// The file with its counter's identity key, if the cluster has such identities.
     pub counter_identity: Option<PathBuf>,
+    /// The destinations whose calls must wait for the file `NAME.headers`. The names need no trust.
+    pub credentials: Vec<String>,
 }
 
 impl LateMember {
@@ -165,7 +167,7 @@ impl LateMember {
         number: u16,
         own: &Contact,
     ) -> Result<(ClusterPlan, ConfigFile), ConfigError> {
-        let MembershipConfig { mut settings, members, layer2, group, .. } = membership;
+        let MembershipConfig { mut settings, members, layer2, group, outbox, .. } = membership;
         if let Some(program) = &self.program {
             prefer_own_choices(&mut settings, program);
         }
@@ -177,7 +179,12 @@ impl LateMember {
         let mut file = config_file(&plan, &cluster, number, own.port, &own.host());
         layer2.into_iter().for_each(|it| it.apply(&mut file));
         file.joined_group = group.map(|it| it.own);
-        Ok((plan, with_settings(file, &settings)?))
+        let mut file = with_settings(file, &settings)?;
+        let agreed = outbox.or(file.outbox.destinations.clone()).unwrap_or_default().into_keys();
+        let names = agreed.filter(|name| self.credentials.contains(name));
+        file.outbox.headers =
+            names.map(|name| (name.clone(), format!("{name}.headers").into())).collect();
+        Ok((plan, file))
     }
 
     fn parse(&self, text: &str) -> Result<Config, ConfigError> {

@@ -125,8 +125,11 @@ impl Deliveries {
             };
         let delivery = locked(&self.sender).on_fetched(name, proven, began.elapsed());
         if let Some(delivery) = delivery {
-            let (status, body) = self.receivers.send(delivery).await?;
-            locked(&self.sender).on_response(name, status, body.as_deref());
+            let options = delivery.options.clone();
+            match self.receivers.send(delivery).await {
+                Ok(reply) => locked(&self.sender).on_reply(self.now(), name, &options, &reply),
+                Err(problem) => locked(&self.sender).on_failure(self.now(), name, problem),
+            }
         }
         Ok(())
     }

@@ -27,6 +27,9 @@ pub(super) struct ListedCall {
     /// At most one for each replica, in their order.
     observations: Vec<CallObservation>,
     result: Option<CallResult>,
+    /// The status with which the receiver refused this replica in its previous turn, and in this
+    /// one.
+    refusals: [Option<u16>; 2],
 }
 
 impl ListedCall {
@@ -40,6 +43,7 @@ impl ListedCall {
             pause: None,
             observations: Vec::new(),
             result: None,
+            refusals: [None; 2],
         }
     }
 
@@ -62,7 +66,14 @@ impl ListedCall {
         }
         let pause = self.pause.map_or(turns(connected.committee().n()), |it| it * 2).min(PAUSE_MAX);
         (self.due, self.pause) = (now.plus(pause), Some(pause));
+        self.refusals = [self.refusals[1], None];
         true
+    }
+
+    /// Notes a refusal of this operator. Returns whether it has lasted through the others' turns.
+    pub(super) fn on_refusal(&mut self, status: u16) -> bool {
+        self.refusals[1] = Some(status);
+        self.refusals[0] == Some(status)
     }
 
     pub(super) fn on_logged_fetch(&mut self, now: Time) {

@@ -12,15 +12,18 @@
 //!   15 s for every connected replica before it that has no observation in the log.
 //! - **An observation** is a receiver's response, signed by the replica that got it. A replica
 //!   orders it in a poll, until enough of them form a result (rule `signed-results`).
+//! - **A refusal of one operator is no result,** unless it lasts until that replica's next turn.
 //! - **Admission** lets nothing else reach the three routes (rule `guarded-outbox`).
 
 mod call;
 mod listing;
+mod options;
 mod polls;
 mod request;
 mod rules;
 mod sender;
 
+pub use options::CallOptions;
 pub use request::{CallObservation, CallResult, OutboxRequest, Vouched, is_outbox_path};
 pub use rules::{Destination, OutboxRules};
-pub use sender::{ATTEMPT_TIME, Backlog, CallProblem, CallSender, Delivery, is_final_status};
+pub use sender::{ATTEMPT_TIME, Backlog, CallProblem, CallSender, Delivery, ReceiverReply};

@@ -3,11 +3,13 @@
 use super::{
     call::ListedCall,
     listing::{LISTED_MAX, Listing},
+    options::CallOptions,
     polls::Polls,
-    request::OutboxRequest,
+    request::{OutboxRequest, Vouched},
     rules::OutboxRules,
 };
 use crate::entries::lacks_exchange;
+use bytes::Bytes;
 use quorate_crypto::Cosigner;
 use quorate_proof::{
     ReceivedResponse, SentRequest,
@@ -23,12 +25,6 @@ use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 /// The longest time from a fetch to the receiver's response.
 pub const ATTEMPT_TIME: Duration = Duration::from_secs(10);
 
-/// Whether a response without a proof is an observation. Otherwise, the call is sent again.
-#[must_use]
-pub fn is_final_status(status: u16) -> bool {
-    (200..500).contains(&status) && !matches!(status, 408 | 409 | 425 | 429)
-}
-
 /// A call to send now.
 #[derive(Clone, Debug)]
 pub struct Delivery {
@@ -38,6 +34,17 @@ pub struct Delivery {
     pub request: SentRequest,
     /// What is left of the attempt's time.
     pub timeout: Duration,
+    /// What to pass to [`CallSender::on_reply`].
+    pub options: CallOptions,
+}
+
+/// A receiver's response.
+#[derive(Clone, Debug, Default)]
+pub struct ReceiverReply {
+    /// Its status.
+    pub status: u16,
+    /// Its body, unless that was too long to read.
+    pub body: Option<Bytes>,
 }
 
 /// Why calls are not delivered.
@@ -75,7 +82,7 @@ pub struct Backlog {
     pub listed: usize,
     /// For how long this replica has known the oldest.
     pub oldest: Duration,
-    /// The last problem of one of them.
+    /// The last problem of one of them, or else this replica's last failure since its last success.
     pub problem: Option<CallProblem>,
 }
 
@@ -93,6 +100,8 @@ pub struct CallSender {
     polls: Polls,
     calls: BTreeMap<CallName, ListedCall>,
     problems: BTreeMap<CallName, (Time, CallProblem)>,
+    /// By destination. Other replicas may settle every call, and so hide an expired token.
+    failures: BTreeMap<String, CallProblem>,
     listing_problem: Option<CallProblem>,
     /// The calls whose observation or result need not wait for a turn.
     to_report: Vec<CallName>,
@@ -112,6 +121,7 @@ impl CallSender {
             polls,
             calls: BTreeMap::new(),
             problems: BTreeMap::new(),
+            failures: BTreeMap::new(),
             listing_problem: None,
             to_report: Vec::new(),
         }
@@ -172,6 +182,7 @@ impl CallSender {
             return None;
         }
         let mut request = outgoing_call(&destination.url, &proven.response).ok()?;
+        let options = CallOptions::of(&proven.response).ok()?;
         request.fields.push((idempotency::HEADER.to_owned(), name.id().to_owned()));
         if destination.has_proof {
             let fetch = OutboxRequest::Fetch(name.clone(), destination.url.clone());
@@ -180,19 +191,47 @@ impl CallSender {
             let proof = call_proof(&fetch, &response, self.rules.service_name());
             request.fields.push((CALL_PROOF.to_owned(), proof));
         }
-        Some(Delivery { name: name.clone(), request, timeout })
+        Some(Delivery { name: name.clone(), request, timeout, options })
     }
 
-    /// Takes a receiver's final response. `body` is `None` if it was too long to read.
-    pub fn on_response(&mut self, name: &CallName, status: u16, body: Option<&[u8]>) {
+    /// Takes a receiver's response, which becomes an observation if it is final.
+    pub fn on_reply(
+        &mut self,
+        now: Time,
+        name: &CallName,
+        options: &CallOptions,
+        reply: &ReceiverReply,
+    ) {
+        let (status, is_final) = (reply.status, options.is_final(reply.status));
+        let is_ordinary =
+            self.rules.destination(name).is_some_and(|to| to.vouched != Vouched::Proven);
+        let is_refusal = is_ordinary && matches!(status, 401 | 403 | 407);
+        if is_refusal || !is_final {
+            self.on_failure(
+                now,
+                name,
+                CallProblem::failed(format!("the receiver answered {status}")),
+            );
+        } else {
+            self.failures.remove(name.destination());
+        }
         let Some(call) = self.calls.get_mut(name) else { return };
+        if !is_final || is_refusal && !call.on_refusal(status) {
+            return;
+        }
         call.add(
             name,
-            self.rules.observe(name, (self.me, &self.cosigner), status, body),
+            self.rules.observe(name, (self.me, &self.cosigner), status, reply.body.as_deref()),
             &self.rules,
         );
         self.problems.remove(name);
         self.to_report.push(name.clone());
+    }
+
+    /// Notes that this replica could not deliver a call that it has fetched.
+    pub fn on_failure(&mut self, now: Time, name: &CallName, problem: CallProblem) {
+        self.failures.insert(name.destination().to_owned(), problem.clone());
+        self.on_problem(now, name, problem);
     }
 
     /// Notes why a call waits for its next turn.
@@ -222,7 +261,11 @@ impl CallSender {
             let backlog = Backlog {
                 listed: calls.clone().count(),
                 oldest: calls.map(|(_, call)| now.since(call.since())).max().unwrap_or_default(),
-                problem: problems.max_by_key(|(at, _)| at).map(|(_, problem)| problem.clone()),
+                problem: problems
+                    .max_by_key(|(at, _)| at)
+                    .map(|(_, problem)| problem)
+                    .or(self.failures.get(name))
+                    .cloned(),
             };
             (name.as_str(), backlog)
         })
@@ -247,6 +290,8 @@ impl CallSender {
                 let may_be_deleted = response.status == 404 && self.polls.is_wanted();
                 if let (Err(error), false) = (outgoing_call(&to, response), may_be_deleted) {
                     self.on_problem(now, &name, CallProblem::invalid(error));
+                } else if let Err(reason) = CallOptions::of(response) {
+                    self.on_problem(now, &name, CallProblem::invalid(reason));
                 }
             }
             Some(OutboxRequest::Result(name, result)) => {

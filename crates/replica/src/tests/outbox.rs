@@ -7,6 +7,7 @@ use quorate_crypto::{Membership, VoteKeys};
 use quorate_proof::{PolicyChain, call::CallName};
 use quorate_types::{Exchange, Response, Tally, Time};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const SALT: Salt = Salt([1; 16]);
 
@@ -177,4 +178,49 @@ fn a_sender_keeps_64_calls_of_a_backlog_and_names_invalid_ones() {
     let sender = sender_after(0, 200, &json!({ "calls": { "bank": ids, "mail": [name(0).id()] } }));
     assert_eq!(sender.backlogs(Time(0)).next().unwrap().1.listed, 64);
     assert!(sender.listing_problem().unwrap().reason.ends_with("no destination \"mail\""));
+}
+
+/// Gives a replica's attempts these statuses. Returns after how many it reports an observation.
+fn attempts(option: (&str, &str), statuses: &[u16]) -> (Option<usize>, CallSender) {
+    let mut sender = sender_after(0, 200, &json!({ "calls": { "bank": [name(0).id()] } }));
+    let options = CallOptions::of(&Response::new(200).with_field(option.0, option.1)).unwrap();
+    let (alone, mut now) = (Tally::new(committee()), Time(0));
+    for (count, status) in (1..).zip(statuses) {
+        now = now.plus(Duration::from_secs(600));
+        assert!(matches!(sender.step(now, UnixMillis(0), &alone)[..], [OutboxRequest::Fetch(..)]));
+        sender.on_reply(
+            now,
+            &name(0),
+            &options,
+            &ReceiverReply { status: *status, ..Default::default() },
+        );
+        if !sender.step(now, UnixMillis(0), &alone).is_empty() {
+            return (Some(count), sender);
+        }
+    }
+    (None, sender)
+}
+
+const NO_OPTION: (&str, &str) = ("call", "POST /");
+
+#[test]
+fn a_refusal_of_the_operator_counts_only_in_two_turns_in_a_row_and_if_the_call_allows_it() {
+    assert_eq!(attempts(NO_OPTION, &[402]).0, Some(1));
+    assert_eq!(attempts(NO_OPTION, &[401, 503, 401, 403, 403]).0, Some(5));
+    assert_eq!(attempts(("call-retry", "407, 401"), &[401; 4]).0, None);
+    assert!(CallOptions::of(&Response::new(200).with_field("call-retry", "4xx")).is_err());
+}
+
+#[test]
+fn a_failure_outlasts_its_call_until_the_next_success() {
+    let (_, mut sender) = attempts(NO_OPTION, &[401, 401]);
+    let problem = |sender: &CallSender| sender.backlogs(Time(0)).next().unwrap().1.problem;
+    assert_eq!(problem(&sender).unwrap().reason, "the receiver answered 401");
+    sender.on_reply(
+        Time(0),
+        &name(1),
+        &CallOptions::default(),
+        &ReceiverReply { status: 200, ..Default::default() },
+    );
+    assert_eq!(problem(&sender), None);
 }

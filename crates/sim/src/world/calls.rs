@@ -13,13 +13,16 @@ use promises::CallHistory;
 use quorate_proof::{call::CallName, verify_call};
 use quorate_replica::{
     Reply, Ticket,
-    outbox::{CallSender, Delivery, OutboxRequest, Vouched},
+    outbox::{CallSender, Delivery, OutboxRequest, ReceiverReply, Vouched},
 };
 use quorate_types::{FaultModel, Index, LogItem, Proven, Request, Salt, Tally, Time};
 use service::{BANK, Caller, HOOK, RATES, destination};
 use std::{collections::BTreeMap, time::Duration};
 
 const STEP: Duration = Duration::from_millis(50);
+
+/// How long the receivers refuse one operator. No round of turns is so short.
+const REFUSAL: Duration = Duration::from_secs(14);
 
 /// How long a starved sender takes to read a reply, at most.
 const STALL_MS_MAX: u64 = 60_000;
@@ -172,15 +175,22 @@ impl World {
         if self.fails_now("receiver-down") {
             return;
         }
+        if self.plan.seed % 8 == u64::from(id.0) && self.now < Time(0).plus(REFUSAL) {
+            self.outcome.count_injected("operator-refused");
+            return self.reply_to_call(id, delivery, 403, String::new());
+        }
         let sent = self.calls.history.check_sent(self.now, &delivery.name);
         match sent.and_then(|()| self.receive_call(id, delivery)) {
             Err(reason) => self.report(id, Err(Check::Calls.broken(reason))),
             Ok(_) if self.fails_now("response-lost") => {}
-            Ok(body) => {
-                if let Some(it) = self.calls.senders.get_mut(&id) {
-                    it.sender.on_response(&delivery.name, 200, Some(body.as_bytes()));
-                }
-            }
+            Ok(body) => self.reply_to_call(id, delivery, 200, body),
+        }
+    }
+
+    fn reply_to_call(&mut self, id: MachineId, delivery: &Delivery, status: u16, body: String) {
+        if let Some(Sender { sender, .. }) = self.calls.senders.get_mut(&id) {
+            let reply = ReceiverReply { status, body: Some(body.into()) };
+            sender.on_reply(self.now, &delivery.name, &delivery.options, &reply);
         }
     }
 

@@ -5,7 +5,7 @@ use quorate_gateway::{DestinationStatus, OutboxStatus, ProgramWarning};
 pub(super) fn lines(OutboxStatus { destinations, error }: &OutboxStatus) -> Vec<String> {
     let describe = |it: &ProgramWarning| format!("{} ({})", it.reason, it.code);
     let mut lines = Vec::from_iter(error.iter().map(describe));
-    for DestinationStatus { name, listed, oldest_seconds, error } in destinations {
+    for DestinationStatus { name, listed, oldest_seconds, error, .. } in destinations {
         lines.push(match listed {
             0 => format!("{name}: no call waits"),
             _ => format!("{name}: {listed} listed, the oldest for {oldest_seconds} s"),

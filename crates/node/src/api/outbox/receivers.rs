@@ -1,19 +1,18 @@
 //! Sends a call to its destination, with the operator's credentials.
 
 use super::proving::ProvingReceiver;
-use bytes::Bytes;
 use quorate_client::{
     Authorities, Endpoint, Url,
     transport::{PlainClient, Received},
 };
 use quorate_config::Config;
-use quorate_proof::SentRequest;
-use quorate_replica::outbox::{CallProblem, Delivery, OutboxRules, is_final_status};
+use quorate_proof::{ReceivedResponse, SentRequest};
+use quorate_replica::outbox::{CallProblem, Delivery, OutboxRules, ReceiverReply};
 use std::{collections::BTreeMap, time::Duration};
 use tracing::warn;
 
-/// A final response's status, and its body unless that is too long.
-type Observed = (u16, Option<Bytes>);
+/// A shorter value could be an ordinary part of a response.
+const CREDENTIAL_BYTES_MIN: usize = 12;
 
 pub(super) struct Receivers {
     config: Config,
@@ -55,23 +54,22 @@ impl Receivers {
     }
 
     /// The host comes only from the configuration (rule `agreed-destinations`).
-    pub(super) async fn send(&self, delivery: Delivery) -> Result<Observed, CallProblem> {
-        let Delivery { name, mut request, timeout } = delivery;
+    pub(super) async fn send(&self, delivery: Delivery) -> Result<ReceiverReply, CallProblem> {
+        let Delivery { name, mut request, timeout, .. } = delivery;
         let credentials = self.add_credentials(name.destination(), &mut request)?;
-        let (status, body) = match self.proving.get(name.destination()) {
-            Some(receiver) => {
-                let sent =
-                    tokio::time::timeout(timeout, receiver.send(request, &credentials)).await;
-                let response =
-                    sent.map_err(|_| CallProblem::failed("no proven response came in time"))??;
-                (response.status, Some(response.body))
-            }
-            None => self.send_plainly(name.destination(), request, timeout).await?,
+        let Some(receiver) = self.proving.get(name.destination()) else {
+            return Ok(without_credentials(
+                self.send_plainly(name.destination(), request, timeout).await?,
+                &credentials,
+            ));
         };
-        match is_final_status(status) {
-            true => Ok((status, body)),
-            false => Err(CallProblem::failed(format!("the receiver answered {status}"))),
-        }
+        let names = Vec::from_iter(credentials.into_iter().map(|(name, _)| name));
+        let sent = tokio::time::timeout(timeout, receiver.send(request, &names)).await;
+        Ok(reply_of(sent.map_err(|_| CallProblem::failed("no proven response came in time"))??))
+    }
+
+    pub(super) fn has_credentials(&self, destination: &str) -> bool {
+        self.config.file().outbox.headers.contains_key(destination)
     }
 
     async fn send_plainly(
@@ -79,7 +77,7 @@ impl Receivers {
         destination: &str,
         mut request: SentRequest,
         timeout: Duration,
-    ) -> Result<Observed, CallProblem> {
+    ) -> Result<ReceiverReply, CallProblem> {
         let endpoint = self
             .endpoints
             .get(destination)
@@ -90,18 +88,18 @@ impl Receivers {
         }
         Ok(
             match self.plain.send(endpoint, &request, timeout).await.map_err(CallProblem::failed)? {
-                Received::Whole(response) => (response.status, Some(response.body)),
-                Received::TooLarge { status } => (status, None),
+                Received::Whole(response) => reply_of(response),
+                Received::TooLarge { status } => ReceiverReply { status, ..Default::default() },
             },
         )
     }
 
-    /// Returns the names of the added headers.
+    /// Returns the added headers.
     fn add_credentials(
         &self,
         destination: &str,
         request: &mut SentRequest,
-    ) -> Result<Vec<String>, CallProblem> {
+    ) -> Result<Vec<(String, String)>, CallProblem> {
         let credentials = self.config.call_credentials(destination).map_err(|error| {
             warn!(code = "outbox-call-failed", "{error}");
             CallProblem::failed(format!("`outbox.headers.{destination}` is unusable; see the log"))
@@ -112,6 +110,53 @@ impl Receivers {
             return Err(CallProblem::invalid(format!("the replica sets the header `{name}`")));
         }
         request.fields.extend_from_slice(&credentials);
-        Ok(credentials.into_iter().map(|(name, _)| name).collect())
+        Ok(credentials)
+    }
+}
+
+fn reply_of(response: ReceivedResponse) -> ReceiverReply {
+    ReceiverReply { status: response.status, body: Some(response.body) }
+}
+
+/// Some servers quote a token that they refuse, and every operator's log would then have it. A
+/// success stays as it is, because the credentials may also hold an account's ID.
+fn without_credentials(reply: ReceiverReply, credentials: &[(String, String)]) -> ReceiverReply {
+    // A body that is not text enters no result.
+    let (400.., Some(Ok(text))) = (reply.status, reply.body.as_deref().map(str::from_utf8)) else {
+        return reply;
+    };
+    let values = credentials.iter().map(|(_, value)| value.as_str());
+    let tokens = values.clone().filter_map(|value| value.split_whitespace().nth(1));
+    let mut secrets =
+        Vec::from_iter(values.chain(tokens).filter(|secret| secret.len() >= CREDENTIAL_BYTES_MIN));
+    // One may be a part of another.
+    secrets.sort_by_key(|secret| secret.len());
+    let text = secrets
+        .into_iter()
+        .rfold(text.to_owned(), |text, secret| text.replace(secret, "[credential]"));
+    ReceiverReply { body: Some(text.into()), ..reply }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reply(status: u16, fields: &[(&str, &str)], body: &'static str) -> ReceiverReply {
+        let fields =
+            fields.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        reply_of(ReceivedResponse { status, fields, body: body.into() })
+    }
+
+    #[test]
+    fn only_an_error_loses_the_credentials_that_it_quotes() {
+        let credentials = ["acct_1234567", "Bearer acct_1234567:key", "v2"]
+            .map(|value| (String::new(), value.to_owned()));
+        let body = "Bearer acct_1234567:key or acct_1234567:key of acct_1234567 in v2";
+        let logged =
+            |status| without_credentials(reply(status, &[], body), &credentials).body.unwrap();
+        assert_eq!(
+            [logged(200), logged(401)],
+            [body, "[credential] or [credential] of [credential] in v2"]
+        );
     }
 }

@@ -18,6 +18,7 @@ impl Deliveries {
         let destinations = sender.backlogs(self.now()).map(|(name, backlog)| DestinationStatus {
             name: name.to_owned(),
             listed: backlog.listed,
+            credentials: self.receivers.has_credentials(name),
             oldest_seconds: backlog.oldest.as_secs(),
             error: backlog.problem.map(warning),
         });
@@ -41,7 +42,9 @@ impl Node {
         };
         add("outbox_listed", "Calls that the service lists, up to 64", |it| it.listed as u64);
         add("outbox_oldest_seconds", "The age of the oldest listed call", |it| it.oldest_seconds);
-        add("outbox_failing", "1 while a listed call has an error", |it| it.error.is_some().into());
+        add("outbox_failing", "1 while a call or the last attempt has an error", |it| {
+            it.error.is_some().into()
+        });
         let help = "1 while the response to a poll is invalid";
         metrics.gauge("outbox_poll_failing", help, u8::from(status.error.is_some()));
     }

@@ -39,3 +39,21 @@ fn the_newest_destinations_stay_and_so_does_the_newest_secret_if_replays_allow_i
         assert!(earlier.iter().all(|epoch| !epoch.restarts && epoch.secret_dir == folders[0]));
     }
 }
+
+#[test]
+fn a_new_member_holds_calls_back_until_it_has_their_credentials() {
+    let cluster = Cluster::with_program(4, None).after(|_| Change::Outbox(destination("bank")));
+    let recovery =
+        cluster.recover(&cluster.backup(), &[cluster.proposer.keys().join("common.key")]);
+    let member = crate::joint::late::LateMember {
+        dir: cluster.folders.dir("n0"),
+        program: Some(program("shop {port}")),
+        service: None,
+        counter_identity: None,
+        credentials: vec!["bank".into(), "../keys/vote".into()],
+    };
+    member.join(&cluster.complete(&recovery), None, &|_| Ok(())).unwrap();
+    let config = Config::load(&member.config_path()).unwrap();
+    assert_eq!(config.file().outbox.headers, [("bank".into(), "bank.headers".into())].into());
+    assert!(config.call_credentials("bank").is_err());
+}

@@ -1,0 +1,35 @@
+//! A call's options, which are headers of its fetch's response. Verifiers ignore them.
+
+use quorate_types::Response;
+
+/// What the service asks for one call.
+#[derive(Clone, Debug, Default)]
+pub struct CallOptions {
+    retried: Vec<u16>,
+}
+
+impl CallOptions {
+    /// Reads the options. The error is public, so it quotes no value.
+    pub fn of(fetched: &Response) -> Result<Self, String> {
+        Ok(Self { retried: statuses(fetched, "call-retry")? })
+    }
+
+    /// Whether a response with this status may be an observation. Otherwise, the call is sent
+    /// again.
+    pub(super) fn is_final(&self, status: u16) -> bool {
+        let is_usual = (200..500).contains(&status) && !matches!(status, 408 | 409 | 425 | 429);
+        is_usual && !self.retried.contains(&status)
+    }
+}
+
+fn statuses(fetched: &Response, name: &str) -> Result<Vec<u16>, String> {
+    let values = fetched
+        .fields
+        .iter()
+        .filter(|(field, _)| field == name)
+        .flat_map(|(_, list)| list.split(','));
+    let parse = |text: &str| text.parse().ok().filter(|status| (200..600).contains(status));
+    let statuses: Option<_> =
+        values.map(str::trim).filter(|text| !text.is_empty()).map(parse).collect();
+    statuses.ok_or_else(|| format!("the header `{name}` must list statuses, as in `401, 407`"))
+}
