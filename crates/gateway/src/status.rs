@@ -172,7 +172,7 @@ pub struct OutboxStatus {
 pub struct DestinationStatus {
     /// The destination's name.
     pub name: String,
-    /// How many calls the service lists, up to 64.
+    /// How many calls the service lists, up to 128.
     pub listed: usize,
     /// For how long this replica has known the oldest of them.
     pub oldest_seconds: u64,

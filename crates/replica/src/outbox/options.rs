@@ -6,19 +6,23 @@ use quorate_types::Response;
 #[derive(Clone, Debug, Default)]
 pub struct CallOptions {
     retried: Vec<u16>,
+    also_final: Vec<u16>,
 }
 
 impl CallOptions {
     /// Reads the options. The error is public, so it quotes no value.
     pub fn of(fetched: &Response) -> Result<Self, String> {
-        Ok(Self { retried: statuses(fetched, "call-retry")? })
+        Ok(Self {
+            retried: statuses(fetched, "call-retry")?,
+            also_final: statuses(fetched, "call-final")?,
+        })
     }
 
     /// Whether a response with this status may be an observation. Otherwise, the call is sent
     /// again.
     pub(super) fn is_final(&self, status: u16) -> bool {
         let is_usual = (200..500).contains(&status) && !matches!(status, 408 | 409 | 425 | 429);
-        is_usual && !self.retried.contains(&status)
+        (is_usual || self.also_final.contains(&status)) && !self.retried.contains(&status)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// How long a replica waits before a poll, and again for each replica that goes before it.
 const STAGGER: Duration = Duration::from_millis(100);
 
-/// The shortest time between a poll and the timer that it sets.
+/// The shortest time between a poll and the timer that it sets, unless it asks for no pause.
 const WAKE_MIN: Duration = Duration::from_secs(1);
 
 const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -28,8 +28,9 @@ impl Polls {
     }
 
     /// Notes anybody's successful poll.
-    pub(super) fn on_listed(&mut self, now: Time, wake: Option<UnixMillis>) {
-        *self = Self { wake: wake.map(|it| (it, now.plus(WAKE_MIN))), ..Self::default() };
+    pub(super) fn on_listed(&mut self, now: Time, wake: Option<UnixMillis>, again: bool) {
+        let earliest = if again { now } else { now.plus(WAKE_MIN) };
+        *self = Self { wake: wake.map(|at| (at, earliest)), ..Self::default() };
     }
 
     /// Whether to poll now. `ahead` replicas go first.

@@ -78,7 +78,7 @@ impl CallProblem {
 /// The calls that wait for one destination.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Backlog {
-    /// How many are listed, up to 64.
+    /// How many are listed, up to 128.
     pub listed: usize,
     /// For how long this replica has known the oldest.
     pub oldest: Duration,
@@ -289,7 +289,9 @@ impl CallSender {
                 self.calls.get_mut(&name).into_iter().for_each(|it| it.on_logged_fetch(now));
                 let may_be_deleted = response.status == 404 && self.polls.is_wanted();
                 if let (Err(error), false) = (outgoing_call(&to, response), may_be_deleted) {
-                    self.on_problem(now, &name, CallProblem::invalid(error));
+                    let cause =
+                        if response.status == 404 { "; its deadline may be over" } else { "" };
+                    self.on_problem(now, &name, CallProblem::invalid(format!("{error}{cause}")));
                 } else if let Err(reason) = CallOptions::of(response) {
                     self.on_problem(now, &name, CallProblem::invalid(reason));
                 }
@@ -317,7 +319,7 @@ impl CallSender {
                 return self.polls.want(now);
             }
         };
-        self.polls.on_listed(now, listing.wake());
+        self.polls.on_listed(now, listing.wake, listing.again);
         let (mut known, mut problem) = (mem::take(&mut self.calls), None);
         for (destination, id) in listing.calls() {
             if !self.rules.destinations.contains_key(destination) {
@@ -334,7 +336,8 @@ impl CallSender {
                 ));
             }
         }
-        self.listing_problem = problem.map(CallProblem::invalid);
+        self.listing_problem =
+            listing.problem().map(CallProblem::of_service).or(problem.map(CallProblem::invalid));
         self.problems.retain(|name, _| self.calls.contains_key(name));
     }
 }

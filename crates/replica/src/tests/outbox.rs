@@ -143,6 +143,7 @@ fn only_timers_and_failures_make_an_idle_replica_poll() {
     assert!(submissions(sender_after(0, 200, &json!({})), 100).is_empty());
     assert_eq!(submissions(sender_after(2, 200, &json!({ "wake": 4_999.5 })), 6), [53]);
     assert_eq!(submissions(sender_after(0, 200, &json!({ "wake": 0 })), 2), [11]);
+    assert_eq!(submissions(sender_after(0, 200, &json!({ "wake": 0, "again": true })), 1), [1]);
     assert_eq!(
         submissions(sender_after(0, 500, &json!({})), 200),
         [1, 12, 33, 74, 155, 316, 637, 1_238, 1_839]
@@ -173,10 +174,10 @@ fn replicas_take_turns_with_growing_pauses() {
 }
 
 #[test]
-fn a_sender_keeps_64_calls_of_a_backlog_and_names_invalid_ones() {
+fn a_sender_keeps_128_calls_of_a_backlog_and_names_invalid_ones() {
     let ids = Vec::from_iter((0..100_000).map(|it| name(it).id().to_owned()));
     let sender = sender_after(0, 200, &json!({ "calls": { "bank": ids, "mail": [name(0).id()] } }));
-    assert_eq!(sender.backlogs(Time(0)).next().unwrap().1.listed, 64);
+    assert_eq!(sender.backlogs(Time(0)).next().unwrap().1.listed, 128);
     assert!(sender.listing_problem().unwrap().reason.ends_with("no destination \"mail\""));
 }
 
@@ -223,4 +224,44 @@ fn a_failure_outlasts_its_call_until_the_next_success() {
         &ReceiverReply { status: 200, ..Default::default() },
     );
     assert_eq!(problem(&sender), None);
+}
+
+#[test]
+fn a_call_can_make_further_statuses_final() {
+    assert_eq!(attempts(NO_OPTION, &[409, 500]).0, None);
+    assert_eq!(attempts(("call-final", "409, 500"), &[503, 500]).0, Some(2));
+}
+
+#[test]
+fn every_form_of_nothing_is_an_empty_list() {
+    for nothing in [json!(null), json!([]), json!({})] {
+        for calls in [json!({ "bank": nothing }), nothing] {
+            assert_eq!(sender_after(0, 200, &json!({ "calls": calls })).listing_problem(), None);
+        }
+    }
+}
+
+fn any_json() -> impl Strategy<Value = Value> {
+    let leaf = prop_oneof![
+        Just(Value::Null),
+        any::<bool>().prop_map(Value::from),
+        any::<f64>().prop_map(Value::from),
+        ".{0,9}".prop_map(Value::from)
+    ];
+    leaf.prop_recursive(4, 16, 3, |inner| {
+        let list = prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from);
+        prop_oneof![list, inner.prop_map(|value| json!({ "a": value }))]
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn a_bad_member_of_a_listing_is_reported_and_stops_no_other_call(bad in any_json()) {
+        let calls = json!({ "bank": [bad, name(0).id()], "mail": bad });
+        let sender = sender_after(0, 200, &json!({ "calls": calls, "wake": bad, "again": bad }));
+        prop_assert_eq!(sender.backlogs(Time(0)).next().unwrap().1.listed, 1);
+        prop_assert!(sender.listing_problem().is_some());
+    }
 }

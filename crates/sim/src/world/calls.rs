@@ -16,7 +16,7 @@ use quorate_replica::{
     outbox::{CallSender, Delivery, OutboxRequest, ReceiverReply, Vouched},
 };
 use quorate_types::{FaultModel, Index, LogItem, Proven, Request, Salt, Tally, Time};
-use service::{BANK, Caller, HOOK, RATES, destination};
+use service::{BANK, Caller, HOOK, RATES, destination, is_stuck};
 use std::{collections::BTreeMap, time::Duration};
 
 const STEP: Duration = Duration::from_millis(50);
@@ -178,6 +178,9 @@ impl World {
         if self.plan.seed % 8 == u64::from(id.0) && self.now < Time(0).plus(REFUSAL) {
             self.outcome.count_injected("operator-refused");
             return self.reply_to_call(id, delivery, 403, String::new());
+        }
+        if is_stuck(&delivery.name) {
+            return self.reply_to_call(id, delivery, 500, String::new());
         }
         let sent = self.calls.history.check_sent(self.now, &delivery.name);
         match sent.and_then(|()| self.receive_call(id, delivery)) {

@@ -40,7 +40,7 @@ impl Node {
                 status.destinations.iter().map(|it| (&*it.name, value(it))),
             );
         };
-        add("outbox_listed", "Calls that the service lists, up to 64", |it| it.listed as u64);
+        add("outbox_listed", "Calls that the service lists, up to 128", |it| it.listed as u64);
         add("outbox_oldest_seconds", "The age of the oldest listed call", |it| it.oldest_seconds);
         add("outbox_failing", "1 while a call or the last attempt has an error", |it| {
             it.error.is_some().into()

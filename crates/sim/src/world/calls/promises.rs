@@ -1,6 +1,6 @@
 //! Compares the calls and results in the log with what the receivers have taken and answered.
 
-use super::service::{HOOK, call_of, named_call};
+use super::service::{HOOK, call_of, is_stuck, named_call};
 use quorate_proof::{SentRequest, call::CallName};
 use quorate_replica::outbox::{ATTEMPT_TIME, CallResult, Vouched};
 use quorate_types::{Exchange, Index, LogItem, Time};
@@ -26,7 +26,7 @@ impl CallHistory {
     }
 
     pub(super) fn is_settled(&self, log: &[LogItem]) -> bool {
-        self.open.is_empty() && self.entries == log.len()
+        self.open.iter().all(is_stuck) && self.entries == log.len()
     }
 
     /// Checks the new results, and returns who vouches for each. A Byzantine replica may forge

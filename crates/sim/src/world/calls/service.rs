@@ -41,6 +41,11 @@ pub(super) fn call_of(index: Index, request: &Request, response: &Response) -> O
         .filter(|_| has_written && index.0 < CALLING_ENTRIES)
 }
 
+/// Whether the receiver never settles a call.
+pub(super) fn is_stuck(name: &CallName) -> bool {
+    name.destination() == BANK && name.id().ends_with("14")
+}
+
 /// The call that a request names. Like many frameworks, the service ignores the letter case.
 pub(super) fn named_call(request: &Request) -> Option<CallName> {
     CallName::of_path(&request.path.to_ascii_lowercase())
