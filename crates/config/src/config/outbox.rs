@@ -31,6 +31,10 @@ pub struct OutboxTable {
     /// becomes `[credential]`. Quotes in a success, and encoded ones, enter every operator's log.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, PathBuf>,
+    /// For the name of an ordinary server, the loopback URL of your own reverse proxy, which gets
+    /// its calls. Their path, `Host` and proof stay the same.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub via: BTreeMap<String, String>,
     /// The agreed destinations.
     pub destinations: Option<DestinationTables>,
 }
@@ -137,6 +141,17 @@ fn parse_url(text: &str, development: bool) -> Result<DestinationUrl, &'static s
     }
 }
 
+fn check_proxy(name: &str, text: &str) -> Result<(), ConfigError> {
+    if text
+        .parse::<DestinationUrl>()
+        .is_ok_and(|url| is_loopback(url.host()) && url.path().is_empty())
+    {
+        return Ok(());
+    }
+    let reason = "expected a loopback URL without a path, such as http://127.0.0.1:8080";
+    Err(invalid(format!("outbox.via.{name}"), text, reason))
+}
+
 pub(crate) fn unsupported(reason: &str) -> ConfigError {
     ConfigError::Referenced { code: "outbox-unsupported", message: reason.to_owned() }
 }
@@ -144,6 +159,7 @@ pub(crate) fn unsupported(reason: &str) -> ConfigError {
 pub(super) fn parse_destinations(
     file: &ConfigFile,
 ) -> Result<Option<BTreeMap<String, Destination>>, ConfigError> {
+    file.outbox.via.iter().try_for_each(|(name, url)| check_proxy(name, url))?;
     let Some(tables) = &file.outbox.destinations else { return Ok(None) };
     if !file.layer2.is_empty() || file.rules < 2 {
         return Err(unsupported("a chain with layer 2 or with rules 1 cannot have an outbox"));
@@ -251,5 +267,12 @@ mod tests {
             assert_eq!(parse_url(url, false).is_ok(), is_allowed, "{url}");
             assert!(parse_url(url, true).is_ok());
         }
+    }
+
+    #[test]
+    fn a_proxy_is_on_the_loopback_and_has_no_path() {
+        let urls =
+            ["http://127.0.0.1:8080", "https://proxy.example", "http://localhost/v1", "8080"];
+        assert_eq!(urls.map(|url| check_proxy("bank", url).is_ok()), [true, false, false, false]);
     }
 }

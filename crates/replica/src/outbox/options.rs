@@ -7,15 +7,28 @@ use quorate_types::Response;
 pub struct CallOptions {
     retried: Vec<u16>,
     also_final: Vec<u16>,
+    quotes_key: bool,
 }
 
 impl CallOptions {
     /// Reads the options. The error is public, so it quotes no value.
     pub fn of(fetched: &Response) -> Result<Self, String> {
+        let quotes_key = match fetched.field("call-key") {
+            None => false,
+            Some(form) if form.eq_ignore_ascii_case("quoted") => true,
+            Some(_) => return Err("the header `call-key` can only be `quoted`".to_owned()),
+        };
         Ok(Self {
             retried: statuses(fetched, "call-retry")?,
             also_final: statuses(fetched, "call-final")?,
+            quotes_key,
         })
+    }
+
+    /// The call's `Idempotency-Key`. Quotes are never the default, or a call would arrive under two
+    /// keys during an upgrade.
+    pub(crate) fn key(&self, id: &str) -> String {
+        if self.quotes_key { format!("\"{id}\"") } else { id.to_owned() }
     }
 
     /// Whether a response with this status may be an observation. Otherwise, the call is sent

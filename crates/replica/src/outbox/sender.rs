@@ -22,8 +22,14 @@ use quorate_types::{
 };
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
-/// The longest time from a fetch to the receiver's response.
+/// The longest time from a fetch to its call.
 pub const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+
+/// How long a receiver may take. Standard Webhooks recommends 15 to 30 s.
+const RECEIVER_TIME: Duration = Duration::from_secs(30);
+
+/// The longest pause that a receiver can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
 /// A call to send now.
 #[derive(Clone, Debug)]
@@ -32,7 +38,7 @@ pub struct Delivery {
     pub name: CallName,
     /// The request, without the operator's credentials.
     pub request: SentRequest,
-    /// What is left of the attempt's time.
+    /// How long the receiver may take.
     pub timeout: Duration,
     /// What to pass to [`CallSender::on_reply`].
     pub options: CallOptions,
@@ -45,6 +51,8 @@ pub struct ReceiverReply {
     pub status: u16,
     /// Its body, unless that was too long to read.
     pub body: Option<Bytes>,
+    /// Its `Retry-After`.
+    pub retry_after: Option<Duration>,
 }
 
 /// Why calls are not delivered.
@@ -102,6 +110,8 @@ pub struct CallSender {
     problems: BTreeMap<CallName, (Time, CallProblem)>,
     /// By destination. Other replicas may settle every call, and so hide an expired token.
     failures: BTreeMap<String, CallProblem>,
+    /// Until when each destination has asked this replica to wait.
+    paused_until: BTreeMap<String, Time>,
     listing_problem: Option<CallProblem>,
     /// The calls whose observation or result need not wait for a turn.
     to_report: Vec<CallName>,
@@ -122,6 +132,7 @@ impl CallSender {
             calls: BTreeMap::new(),
             problems: BTreeMap::new(),
             failures: BTreeMap::new(),
+            paused_until: BTreeMap::new(),
             listing_problem: None,
             to_report: Vec::new(),
         }
@@ -150,7 +161,14 @@ impl CallSender {
         assert!(self.calls.len() <= LISTED_MAX * self.rules.destinations.len());
         assert!(self.problems.len() <= self.calls.len(), "only listed calls have problems");
         let (mut requests, to_report) = (Vec::new(), mem::take(&mut self.to_report));
+        self.paused_until.retain(|_, until| now < *until);
         for (name, call) in &mut self.calls {
+            // Its turn stays due, so all calls go out together after the pause.
+            if self.paused_until.contains_key(name.destination())
+                && call.report(name, self.me).is_none()
+            {
+                continue;
+            }
             if call.take_turn(now, self.me, connected) || to_report.contains(name) {
                 let fetch = || {
                     Some(OutboxRequest::Fetch(
@@ -176,14 +194,13 @@ impl CallSender {
         elapsed: Duration,
     ) -> Option<Delivery> {
         let destination = self.rules.destination(name)?;
-        let timeout = ATTEMPT_TIME.saturating_sub(elapsed);
         let is_open = self.calls.get(name).is_some_and(|it| it.report(name, self.me).is_none());
-        if (timeout.is_zero() || !is_open) && !seeded(Bug::OldFetchSent) {
+        if (elapsed >= ATTEMPT_TIME || !is_open) && !seeded(Bug::OldFetchSent) {
             return None;
         }
         let mut request = outgoing_call(&destination.url, &proven.response).ok()?;
         let options = CallOptions::of(&proven.response).ok()?;
-        request.fields.push((idempotency::HEADER.to_owned(), name.id().to_owned()));
+        request.fields.push((idempotency::HEADER.to_owned(), options.key(name.id())));
         if destination.has_proof {
             let fetch = OutboxRequest::Fetch(name.clone(), destination.url.clone());
             let fetch = SentRequest::from(&fetch.into_request(proven.facts.salt));
@@ -191,7 +208,7 @@ impl CallSender {
             let proof = call_proof(&fetch, &response, self.rules.service_name());
             request.fields.push((CALL_PROOF.to_owned(), proof));
         }
-        Some(Delivery { name: name.clone(), request, timeout, options })
+        Some(Delivery { name: name.clone(), request, timeout: RECEIVER_TIME, options })
     }
 
     /// Takes a receiver's response, which becomes an observation if it is final.
@@ -206,6 +223,10 @@ impl CallSender {
         let is_ordinary =
             self.rules.destination(name).is_some_and(|to| to.vouched != Vouched::Proven);
         let is_refusal = is_ordinary && matches!(status, 401 | 403 | 407);
+        if let (429 | 503, Some(pause)) = (status, reply.retry_after) {
+            let until = self.paused_until.entry(name.destination().to_owned()).or_default();
+            *until = now.plus(pause.min(RETRY_AFTER_MAX)).max(*until);
+        }
         if is_refusal || !is_final {
             self.on_failure(
                 now,

@@ -265,3 +265,28 @@ proptest! {
         prop_assert!(sender.listing_problem().is_some());
     }
 }
+
+#[test]
+fn a_receiver_pauses_all_its_calls_for_at_most_an_hour() {
+    for (status, seconds, first) in [(429, 120, 1_200), (503, u64::MAX, 36_000)] {
+        let mut sender =
+            sender_after(0, 200, &json!({ "calls": { "bank": [name(0).id(), name(1).id()] } }));
+        let reply =
+            ReceiverReply { status, body: None, retry_after: Some(Duration::from_secs(seconds)) };
+        sender.on_reply(Time(0), &name(0), &CallOptions::default(), &reply);
+        assert_eq!(submissions(sender, first / 10 + 50), [first]);
+    }
+}
+
+#[test]
+fn a_key_has_quotes_only_if_the_call_asks_for_them() {
+    let key = |name, value| {
+        CallOptions::of(&Response::new(200).with_field(name, value))
+            .map(|options| options.key("id"))
+    };
+    assert_eq!(
+        [key("call", "GET /").unwrap(), key("call-key", "quoted").unwrap()],
+        ["id", "\"id\""]
+    );
+    assert!(key("call-key", "yes").is_err());
+}

@@ -192,7 +192,7 @@ impl World {
 
     fn reply_to_call(&mut self, id: MachineId, delivery: &Delivery, status: u16, body: String) {
         if let Some(Sender { sender, .. }) = self.calls.senders.get_mut(&id) {
-            let reply = ReceiverReply { status, body: Some(body.into()) };
+            let reply = ReceiverReply { status, body: Some(body.into()), retry_after: None };
             sender.on_reply(self.now, &delivery.name, &delivery.options, &reply);
         }
     }

@@ -8,7 +8,11 @@ use quorate_client::{
 use quorate_config::Config;
 use quorate_proof::{ReceivedResponse, SentRequest};
 use quorate_replica::outbox::{CallProblem, Delivery, OutboxRules, ReceiverReply};
-use std::{collections::BTreeMap, time::Duration};
+use quorate_system::clock::since_epoch;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
 use tracing::warn;
 
 /// A shorter value could be an ordinary part of a response.
@@ -18,6 +22,8 @@ pub(super) struct Receivers {
     config: Config,
     plain: PlainClient,
     endpoints: BTreeMap<String, Endpoint>,
+    /// The operator's own proxies, which get the calls instead.
+    proxies: BTreeMap<String, Endpoint>,
     proving: BTreeMap<String, ProvingReceiver>,
 }
 
@@ -27,7 +33,7 @@ impl Receivers {
         let cacert = table.cacert.as_ref().map(|it| config.folder().join(it));
         let authorities = cacert.map_or_else(Authorities::of_system, Authorities::of_file);
         let destinations = table.destinations.iter().flatten();
-        let proving = destinations
+        let proving: BTreeMap<_, _> = destinations
             .clone()
             .filter_map(|(name, it)| {
                 Some((name.clone(), ProvingReceiver::new(config, it, &authorities)?))
@@ -45,7 +51,19 @@ impl Receivers {
                 warn!(code = "outbox-call-failed", "outbox.headers.{name}: {reason}");
             }
         }
+        for name in table
+            .via
+            .keys()
+            .filter(|name| !endpoints.contains_key(*name) || proving.contains_key(*name))
+        {
+            warn!(code = "outbox-call-failed", "outbox.via.{name} names no ordinary server");
+        }
+        let proxies = table
+            .via
+            .iter()
+            .filter_map(|(name, url)| Some((name.clone(), Url::parse(url).ok()?.endpoint)));
         Self {
+            proxies: proxies.collect(),
             config: config.clone(),
             plain: PlainClient::new(&authorities, OutboxRules::BODY_BYTES_MAX),
             endpoints,
@@ -82,10 +100,8 @@ impl Receivers {
             .endpoints
             .get(destination)
             .ok_or_else(|| CallProblem::failed("the URL is unusable"))?;
-        // Some servers refuse a write without a length.
-        if request.body.is_empty() && matches!(&*request.method, "POST" | "PUT" | "PATCH") {
-            request.fields.push(("content-length".to_owned(), "0".to_owned()));
-        }
+        add_usual_headers(&mut request, endpoint);
+        let endpoint = self.proxies.get(destination).unwrap_or(endpoint);
         Ok(
             match self.plain.send(endpoint, &request, timeout).await.map_err(CallProblem::failed)? {
                 Received::Whole(response) => reply_of(response),
@@ -114,8 +130,33 @@ impl Receivers {
     }
 }
 
+fn add_usual_headers(request: &mut SentRequest, destination: &Endpoint) {
+    let default_port = if destination.is_by_tls() { ":443" } else { ":80" };
+    let host =
+        destination.authority().strip_suffix(default_port).unwrap_or(destination.authority());
+    // A result holds only text, and some servers refuse a request without an agent.
+    let mut usual =
+        vec![("host", host), ("accept-encoding", "identity"), ("user-agent", "quorate")];
+    // Some refuse a write without a length.
+    if request.body.is_empty() && matches!(&*request.method, "POST" | "PUT" | "PATCH") {
+        usual.push(("content-length", "0"));
+    }
+    for (name, value) in usual {
+        if request.fields.iter().all(|(own, _)| own != name) {
+            request.fields.push((name.to_owned(), value.to_owned()));
+        }
+    }
+}
+
 fn reply_of(response: ReceivedResponse) -> ReceiverReply {
-    ReceiverReply { status: response.status, body: Some(response.body) }
+    let header = response.fields.iter().find(|(name, _)| name == "retry-after");
+    let retry_after = header.and_then(|(_, value)| match value.parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => {
+            httpdate::parse_http_date(value).ok()?.duration_since(UNIX_EPOCH + since_epoch()).ok()
+        }
+    });
+    ReceiverReply { status: response.status, body: Some(response.body), retry_after }
 }
 
 /// Some servers quote a token that they refuse, and every operator's log would then have it. A
@@ -157,6 +198,31 @@ mod tests {
         assert_eq!(
             [logged(200), logged(401)],
             [body, "[credential] or [credential] of [credential] in v2"]
+        );
+    }
+
+    #[test]
+    fn a_pause_is_read_as_seconds_or_as_a_date() {
+        let pause = |value| reply(429, &[("retry-after", value)], "").retry_after;
+        assert_eq!(pause("120"), Some(Duration::from_secs(120)));
+        assert!(pause("Fri, 01 Jan 2100 00:00:00 GMT") > pause("120"));
+        assert_eq!(["Sun, 06 Nov 1994 08:49:37 GMT", "soon", "-1"].map(pause), [None; 3]);
+    }
+
+    #[test]
+    fn a_call_names_its_destination_and_keeps_its_own_agent() {
+        let fields = vec![("user-agent".to_owned(), "shop".to_owned())];
+        let mut call = SentRequest {
+            method: "GET".into(),
+            path: "/".into(),
+            query: "?".into(),
+            fields,
+            body: Default::default(),
+        };
+        add_usual_headers(&mut call, &Url::parse("https://bank.example").unwrap().endpoint);
+        assert_eq!(
+            Vec::from_iter(call.fields.iter().map(|(_, value)| value)),
+            ["shop", "bank.example", "identity"]
         );
     }
 }
