@@ -74,7 +74,7 @@ impl Recover {
         let member = self.own.member(&self.dir, console)?;
         let (old, source) = self.open(program, console)?;
         let member = LateMember {
-            credentials: old.file().outbox.headers.keys().cloned().collect(),
+            credentials: old.file().outbox.with_credentials().cloned().collect(),
             ..member
         };
         self.check_program(&old, &member, &source, console)?;

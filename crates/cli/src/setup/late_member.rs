@@ -33,7 +33,8 @@ impl LateMemberArguments {
             match config.file().outbox.headers.get(name).map(|file| config.folder().join(file)) {
                 Some(path) if path.exists() => {}
                 Some(path) => console.note(format_args!(
-                    "note: your calls to {name} wait until {} has your credentials",
+                    "note: your calls to {name} wait until {} has your credentials; if your \
+                     proxy adds them, replace that line of [outbox.headers] with [outbox.via]",
                     path.display()
                 )),
                 None => console.note(format_args!(

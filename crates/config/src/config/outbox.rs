@@ -188,6 +188,11 @@ pub(super) fn parse_destinations(
 }
 
 impl OutboxTable {
+    /// The destinations whose calls get something of this operator's own. A proxy may add it.
+    pub fn with_credentials(&self) -> impl Iterator<Item = &String> {
+        self.headers.keys().chain(self.via.keys())
+    }
+
     /// The shared keys with their values, one by one, so that a difference names its key.
     pub(crate) fn shared(&self) -> Vec<(String, toml::Value)> {
         let Some(tables) = &self.destinations else { return Vec::new() };

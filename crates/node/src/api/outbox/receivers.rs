@@ -87,7 +87,7 @@ impl Receivers {
     }
 
     pub(super) fn has_credentials(&self, destination: &str) -> bool {
-        self.config.file().outbox.headers.contains_key(destination)
+        self.config.file().outbox.with_credentials().any(|name| name == destination)
     }
 
     async fn send_plainly(
