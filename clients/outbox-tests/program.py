@@ -22,7 +22,9 @@ class Program:
 
     def start(self, saved, is_released, secret, window_ms):
         self.db = sqlite3.connect(":memory:")
-        if saved:
+        if saved and "number" not in saved:
+            self.db.executescript(saved["text"])
+        elif saved:
             self.backups[saved["number"]].backup(self.db)
             self.db.execute("VACUUM")
         handlers = dict.fromkeys(["bank", "stripe", "hooks"], self.handle)

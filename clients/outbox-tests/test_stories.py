@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -88,7 +89,7 @@ def test_no_customer_gets_the_key_of_another_after_a_recovery(shop, charge):
 def test_a_key_fixes_the_id_for_one_service_and_destination(shop):
     backup = shop.save()
     [first] = shop.act(call("noon", key="7"))
-    assert "has not ended" in shop.act(call(key="7"))
+    assert "already used" in shop.act(call(key="7"))
     shop.scripts = {"call": [call(key="7")]}
     assert shop.settle(first) == 500
     shop.start(backup)
@@ -96,6 +97,28 @@ def test_a_key_fixes_the_id_for_one_service_and_destination(shop):
     others = shop.act(call(key="8"), call(key="7", to="stripe"), call(), call())
     shop.start()
     assert len({first, *others, *shop.act(call(key="7"))}) == 6
+
+
+def test_a_key_stays_used_after_its_call_has_ended(shop):
+    paid, _ = shop.act(call(key="paid"), call(key="lost"))
+    shop.settle(paid)
+    # The second poll expires a call, and the third one reports that.
+    for gap in [0, 24 * HOUR, 0, 10_000 * HOUR]:
+        shop.poll(gap)
+        shop.start(shop.save())
+        assert all("already used" in shop.act(call(key=key)) for key in ["paid", "lost"])
+
+
+@pytest.mark.parametrize("context", ["job", "call"])
+def test_a_handler_that_fails_leaves_no_call_job_or_key(shop, context):
+    first, _ = shop.act(call(), at(shop.now))
+    shop.scripts = {context: [call(), call(key="7"), at(0, "child"), ["fail"]]}
+    for _ in range(3):
+        shop.settle(first)
+        assert set(shop.drain(MINUTE)) <= {first}
+    shop.scripts[context].pop()
+    shop.settle(first)
+    assert len(shop.drain(MINUTE)) == 2 and shop.handled().count("child") == 1
 
 
 def test_ids_are_derived_as_in_earlier_versions(shop):
@@ -140,6 +163,13 @@ def test_only_a_call_with_a_deadline_waits_for_credentials(shop):
     assert [shop.fetch(it)[1].get("call-retry") for it in ids] == ["401, 407", None, "407"]
 
 
+def test_further_statuses_are_retried_but_not_after_a_rollback(shop):
+    [call_id] = shop.act(call(retry=[404, 403]))
+    for is_released, retried in [(False, "401, 407, 403, 404"), (True, None)]:
+        shop.start(shop.save(), is_released)
+        assert [shop.fetch(call_id)[1].get("call-retry") for _ in range(2)] == [retried] * 2
+
+
 def test_neither_a_fetch_nor_the_result_of_another_destination_changes_state(shop):
     [hook] = shop.act(call(to="hooks"))
     before = shop.save()["text"]
@@ -159,7 +189,7 @@ def test_ten_thousand_due_jobs_run_once_and_in_order(shop):
 
 
 # Replicas of release 0.5 ignore `again`, and poll after 1.1 s.
-@pytest.mark.parametrize("gap", [1100, 6 * SECOND, 10 * MINUTE])
+@pytest.mark.parametrize("gap", [1100, 6 * SECOND, MINUTE])
 def test_jobs_run_although_polls_are_far_apart(shop, gap):
     shop.act(*(at(shop.now, number) for number in range(100)))
     shop.drain(gap=gap)
@@ -171,6 +201,53 @@ def test_the_window_is_an_argument_and_an_outage_does_not_widen_it(shop):
     shop.act(at(shop.now))
     for gap in [0, 2 * SECOND, HOUR, 5 * SECOND]:
         assert shop.poll(gap)["again"] and not shop.events
+
+
+def test_an_extra_poll_after_each_miss_does_not_starve_a_job(shop):
+    shop.act(at(shop.now))
+    for _ in range(3):
+        while not shop.poll(6 * SECOND).get("again"):
+            pass
+        shop.poll(6 * SECOND)
+        shop.poll(1)
+    assert shop.handled() == ["job"]
+
+
+def test_the_window_has_a_cap_and_shrinks_after_timely_runs(shop):
+    shop.act(at(shop.now))
+    for gap in [HOUR, MINUTE + 1] * 10:
+        assert shop.poll(gap)["again"] and not shop.events
+    shop.drain(HOUR, gap=MINUTE)
+    shop.act(*[at(shop.now)] * 64)
+    shop.drain()
+    shop.act(at(shop.now, "missed"))
+    shop.poll()
+    shop.poll(4 * SECOND + 1)
+    assert shop.handled() == ["job"] * 65
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_jobs_run_once_after_a_dump_is_restored(shop, is_released):
+    shop.act(*(at(shop.now + step * HOUR + 1, name) for step, name in enumerate("abc")))
+    shop.drain(SECOND)
+    shop.start({"text": shop.save()["text"]}, is_released)
+    shop.act(at(shop.now + 3 * HOUR, "d"))
+    shop.drain(HOUR)
+    shop.start(shop.save())
+    shop.drain(3 * HOUR)
+    shop.start(shop.save(), is_released=True)
+    shop.drain()
+    assert shop.handled() == list("abcd")
+
+
+def test_equal_jobs_keep_their_ids_if_one_overtakes_another(shop):
+    shop.scripts = {"job": [call()]}
+    shop.act(*[at(shop.now)] * 17)
+    backup, ids = shop.save(), shop.drain()
+    shop.start(backup)
+    shop.poll()
+    assert shop.drain(5 * SECOND) == ids[16:]
+    assert shop.drain(MINUTE) == ids[16:] + ids[:16]
 
 
 def test_a_job_that_crashes_its_poll_stops_no_other(shop):
@@ -271,7 +348,7 @@ def test_a_rollback_and_a_second_upgrade_lose_nothing(shop):
     assert shop.drain() == waiting
     assert shop.handled() == ["taken", "call", "lost"] and shop.events[-1][1] == EXPIRED
     shop.drain(HOUR)
-    assert shop.handled()[3:] == ["later"] and shop.act(call(key="7")) == [keyed]
+    assert shop.handled()[3:] == ["later"] and "already used" in shop.act(call(key="7"))
     assert_deadline(shop, kept, deadline)
 
 
@@ -293,10 +370,21 @@ def test_options_and_bytes_survive_a_restart(shop):
 @pytest.mark.parametrize("options", [
     {"to": "nobody"}, {"key": ""}, {"deadlineMs": 0}, {"final": [99]}, {"headers": {"a b": "c"}},
     {"headers": {"a": "b\n"}}, {"headers": {"a": "é"}}, {"headers": {"Idempotency-Key": "a"}},
-    {"key": 7},
+    {"key": 7}, {"headers": {"1a": "b"}}, {"retry": [99]}, {"retry": [403], "deadlineMs": None},
+    {"retry": [403], "final": [403]},
 ])
 def test_an_invalid_option_is_refused(shop, options):
     assert isinstance(shop.act(call(**options)), str) and shop.drain() == []
+
+
+def test_the_headers_that_replicas_refuse_are_refused(shop):
+    source = (CHECKOUT / "crates/proof/src/passing.rs").read_text()
+    rules = source[source.index("fn is_hop_by_hop"):source.index("fn response_field_passes")]
+    names = [re.sub("-$", "-a", name).title() for name in re.findall('"([a-z0-9-]+)"', rules)]
+    assert "Date" in names
+    for name in [*names, "Content-Type", "Call-Proof"]:
+        assert "is reserved" in shop.act(call(headers={name: "a"})), name
+    assert shop.act(call(headers={"Webhook-Signature": "a", "Tenant": "b"})) == shop.drain()
 
 
 def test_an_invalid_line_fails_only_its_own_fetch(shop):

@@ -2,7 +2,7 @@
 //
 // Import it as `quorate-client/outbox`, or copy this file. It must be part of the program's
 // version. Save the outbox as JSON with the rest of your state. A handler that throws runs again
-// later, so it must throw before it changes anything.
+// later. Its calls and jobs are removed, but it must throw before it changes your own state.
 
 import { isUtf8 } from "node:buffer";
 import { createHmac, randomBytes } from "node:crypto";
@@ -14,11 +14,12 @@ import { json } from "node:stream/consumers";
 /** @typedef {(id: string, body: Buffer, context: any) => HeaderMap | Promise<HeaderMap>} OnFetch */
 /**
  * @typedef {object} CallOptions
- * @property {string} [key] Equal keys give equal IDs.
+ * @property {string} [key] It fixes the ID, and works only once.
  * @property {number | null} [deadlineMs] It is 23 hours by default. `null` retries without end.
  * @property {string} [contentType]
  * @property {HeaderMap} [headers]
  * @property {number[]} [final] These statuses are results too.
+ * @property {number[]} [retry] These statuses are never results. It needs a deadline.
  * @property {boolean} [quoteKey] The `Idempotency-Key` is sent in quotes.
  */
 /**
@@ -47,12 +48,22 @@ import { json } from "node:stream/consumers";
 const [DEADLINE_MS, GRACE_MS, EXPIRED_MAX] = [23 * 3_600_000, 60_000, 256];
 const [OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS] = [64, 64, 15_000, 60_000];
 const [TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX] = [16, 10_000, 3_600_000];
+const WINDOW_MS_MAX = 60_000;
+// Replicas refuse a call with one of these headers.
+const RESERVED = new RegExp(`^(${[
+  "accept-encoding|access-control-request-.*|baggage|call-proof|cdn-loop|client-ip|connection",
+  "content-digest|content-encoding|content-length|content-range|content-type|date|expect",
+  "forwarded|front-end-https|host|http2-settings|idempotency-key|keep-alive|proxy|proxy-.*",
+  "quorate-.*|signature|signature-input|te|traceparent|tracestate|trailer|transfer-encoding",
+  "true-client-ip|upgrade|via|x-client-ip|x-cluster-client-ip|x-forwarded-.*|x-host",
+  "x-original-host|x-original-url|x-real-ip|x-rewrite-url|x-scheme|x-url-scheme",
+].join("|")})$`, "i");
 const NEVER = Number.MAX_SAFE_INTEGER;
 const ROUTE = /^\/\.well-known\/quorate\/outbox(?:\/([\w-]+)\/([\w-]+))?(?:\?|$)/;
 
-/** A call with this destination and key has not ended yet. */
-export class CallWaits extends Error {
-  name = "CallWaits";
+/** A call with this destination and key waits, or has ended. */
+export class KeyUsed extends Error {
+  name = "KeyUsed";
 }
 
 export class Outbox {
@@ -66,12 +77,16 @@ export class Outbox {
     /** What a poll leaves for the next one. */
     schedule: {
       taken: /** @type {number[]} */ ([]),
-      polled: 0, windowMs: 0, missedAfterMs: 0, wasRetry: false,
+      polled: 0, windowMs: 0, hasMissed: false, wasRetry: false,
     },
   };
   /** The running handler. If it runs again after a recovery, it derives the same IDs.
-   * @type {{ seed: string, start?: number, made: Map<string, number> } | undefined} */
+   * @type {{ seed: string, start?: number, made: Map<string, number>, undo: (() => void)[] }
+   *   | undefined} */
   #scope;
+  /** The IDs of all calls that have had a key.
+   * @type {Set<string>} */
+  #keyed;
   #isMigrated = false;
   #windowMsMin;
 
@@ -90,8 +105,9 @@ export class Outbox {
     this.#windowMsMin = options.windowMs ?? 4000;
     /** @type {Map<string, Map<string, Call>>} */
     this.calls = new Map(saved.calls.map(([name, calls]) => [name, new Map(calls)]));
-    const { state, expired = [] } = saved.jobs.find((job) => job.state) ?? {};
+    const { state, expired = [], keyed = [] } = saved.jobs.find((job) => job.state) ?? {};
     Object.assign(this.#state, state);
+    this.#keyed = new Set(keyed);
     /** @type {Job[]} */
     this.jobs = [...saved.jobs.filter((job) => !job.state), ...expired];
     for (const job of this.jobs) job.number ??= this.#state.jobCount++;
@@ -102,7 +118,7 @@ export class Outbox {
     // After a rollback, release 0.5 saves only calls and jobs. So a job that is never due holds
     // the rest, including the jobs that are not for `onTimer`.
     const expired = this.jobs.filter((job) => job.destination);
-    const rest = { due: NEVER, state: this.#state, expired };
+    const rest = { due: NEVER, state: this.#state, expired, keyed: [...this.#keyed] };
     return {
       calls: [...this.calls].map(([name, calls]) => [name, [...calls]]),
       jobs: [...this.jobs.filter((job) => !job.destination), rest],
@@ -119,7 +135,7 @@ export class Outbox {
    * @param {CallOptions} options
    */
   call(destination, line, body, context, options = {}) {
-    const { key, deadlineMs = DEADLINE_MS } = options;
+    const { key, deadlineMs = DEADLINE_MS, final = [], retry = [] } = options;
     if (!this.onResult[destination]) {
       throw new RangeError(`no function takes the results of ${destination}`);
     }
@@ -129,20 +145,28 @@ export class Outbox {
     if (deadlineMs !== null && !(Number.isFinite(deadlineMs) && deadlineMs > 0)) {
       throw new RangeError("a deadline must be a positive number, or null");
     }
+    if (retry.some((status) => deadlineMs === null || final.includes(status))) {
+      throw new RangeError("a retried status needs a deadline, and cannot be final");
+    }
     const message = encodeMessage(line, body, options);
     const seed = key
       ? derive(this.#state.secret, destination, key)
       : this.#nextSeed("call", destination, message);
     const id = derive(seed, "id").slice(0, 32);
     const calls = this.calls.get(destination) ?? new Map();
-    if (calls.has(id) || this.#scope?.seed === seed) {
-      if (key) throw new CallWaits(`a call to ${destination} with this key has not ended`);
-      return id;
+    if (this.#keyed.has(id)) {
+      throw new KeyUsed(`a call to ${destination} has already used this key`);
     }
+    if (calls.has(id)) return id;
     const created = Date.now();
     const deadline = deadlineMs === null ? undefined : (this.#scope?.start ?? created) + deadlineMs;
     this.#noteDeadline(deadline);
     this.calls.set(destination, calls.set(id, { context, seed, created, deadline, ...message }));
+    if (key) this.#keyed.add(id);
+    this.#scope?.undo.push(() => {
+      calls.delete(id);
+      this.#keyed.delete(id);
+    });
     return id;
   }
 
@@ -150,7 +174,9 @@ export class Outbox {
   at(/** @type {number} */ due, /** @type {unknown} */ context) {
     if (!Number.isFinite(Number(due))) throw new RangeError("a job's time must be a finite number");
     const [seed, start] = [this.#nextSeed("job", context), Math.max(due, Date.now())];
-    this.#insert({ due: Number(due), context, number: this.#state.jobCount++, seed, start });
+    const job = { due: Number(due), context, number: this.#state.jobCount++, seed, start };
+    this.#insert(job);
+    this.#scope?.undo.push(() => this.#remove(job));
   }
 
   /** Returns whether it has answered the request. Call it before any login or CSRF check. */
@@ -193,10 +219,11 @@ export class Outbox {
   /** A Byzantine replica can repeat a fetch, so it must change nothing.
    * @type {(destination: string, id: string, call: Call, to: ServerResponse) => Promise<void>} */
   async #fetch(destination, id, call, response) {
-    const headers = { ...call.headers, ...call.binary?.headers };
+    const { "further-retry": further, ...headers } = { ...call.headers, ...call.binary?.headers };
     const body = Buffer.from(call.binary?.base64 ?? call.body ?? "", call.binary && "base64");
     // A call with a deadline ends in any case, so it can wait for new credentials.
     const retried = ["401", "407"].filter((status) => !headers["call-final"]?.includes(status));
+    if (further) retried.push(further);
     if (call.deadline && retried.length > 0) headers["call-retry"] = retried.join(", ");
     Object.assign(headers, callHeaders(await this.onFetch[destination]?.(id, body, call.context)));
     response.writeHead(200, headers).end(body);
@@ -213,9 +240,11 @@ export class Outbox {
 
   /** @type {(of: { seed?: string, start?: number }, handler: () => unknown) => Promise<boolean>} */
   async #handle({ seed = drawSeed(), start }, handler) {
-    this.#scope = { seed, start, made: new Map() };
+    const undo = /** @type {(() => void)[]} */ ([]);
+    this.#scope = { seed, start, made: new Map(), undo };
     const isDone = await succeeds(handler);
     this.#scope = undefined;
+    if (!isDone) for (const step of undo) step();
     return isDone;
   }
 
@@ -275,15 +304,19 @@ export class Outbox {
   async #advanceJobs(/** @type {number} */ now) {
     const { schedule } = this.#state;
     const gapMs = now - schedule.polled;
-    // The cluster is slow only if both gaps were long. One alone may be an outage.
-    if (schedule.missedAfterMs) schedule.windowMs = 2 * Math.min(gapMs, schedule.missedAfterMs);
     const windowMs = Math.max(schedule.windowMs, this.#windowMsMin);
     const isMissed = schedule.taken.length > 0 && gapMs > windowMs;
-    if (!isMissed) {
+    if (isMissed) {
+      // One miss alone may be an outage. Only a run resets this, so an extra poll cannot.
+      if (schedule.hasMissed) schedule.windowMs = Math.min(2 * windowMs, WINDOW_MS_MAX);
+      schedule.hasMissed = true;
+    } else if (schedule.taken.length > 0) {
+      const halfMs = Math.floor(schedule.windowMs / 2);
+      schedule.windowMs = Math.min(schedule.windowMs, Math.max(halfMs, 2 * gapMs));
+      schedule.hasMissed = false;
       for (const number of schedule.taken) await this.#run(number);
     }
     schedule.taken = isMissed ? [] : this.#take(now);
-    schedule.missedAfterMs = isMissed ? gapMs : 0;
     schedule.polled = now;
     return isMissed || schedule.taken.length > 0;
   }
@@ -374,15 +407,18 @@ function derive(/** @type {string} */ seed, /** @type {unknown[]} */ ...parts) {
 }
 
 /** @type {(line: string, body: unknown, options: CallOptions) => Omit<Call, "context">} */
-function encodeMessage(line, body, { contentType, headers: further, final = [], quoteKey }) {
-  if (!final.every((status) => Number.isInteger(status) && status >= 200 && status < 600)) {
-    throw new RangeError("a final status must be from 200 to 599");
+function encodeMessage(line, body, options) {
+  const { contentType, headers: further, final = [], retry = [], quoteKey } = options;
+  if (![...final, ...retry].every((it) => Number.isInteger(it) && it >= 200 && it < 600)) {
+    throw new RangeError("a status must be from 200 to 599");
   }
   const isBytes = body instanceof Uint8Array || body instanceof ArrayBuffer;
   const type = contentType ?? (isBytes ? "application/octet-stream" : "application/json");
   /** @type {HeaderMap} */
   const headers = { call: line, "content-type": type, ...callHeaders(further) };
   if (final.length > 0) headers["call-final"] = final.toSorted().join(", ");
+  // Replicas ignore this name. After a rollback, no deadline would end the retries.
+  if (retry.length > 0) headers["further-retry"] = retry.toSorted().join(", ");
   if (quoteKey) headers["call-key"] = "quoted";
   if (typeof body === "string" && contentType) return { headers, body };
   if (!isBytes) return { headers, body: JSON.stringify(body) };
@@ -395,10 +431,10 @@ function encodeMessage(line, body, { contentType, headers: further, final = [], 
 function callHeaders(/** @type {HeaderMap} */ headers = {}) {
   const prefixed = /** @type {HeaderMap} */ ({});
   for (const [name, value] of Object.entries(headers).sort()) {
-    const isReserved = /^(content-type|idempotency-key|call-proof)$/i.test(name);
+    const isReserved = RESERVED.test(name);
     // A replica would drop any other value, and send the call without it.
     const isPrintable = typeof value === "string" && /^[ -~]*$/.test(value);
-    if (isReserved || !isPrintable || !/^[A-Za-z0-9-]+$/.test(name)) {
+    if (isReserved || !isPrintable || !/^[A-Za-z][A-Za-z0-9-]*$/.test(name)) {
       throw new RangeError(`the header ${name} is reserved, or is not printable ASCII`);
     }
     prefixed[`call-header-${name.toLowerCase()}`] = value;

@@ -11,7 +11,7 @@ export interface Result {
 export type HeaderMap = Record<string, string>;
 
 export interface CallOptions {
-  /** Equal keys give equal IDs. */
+  /** It fixes the ID, and works only once. */
   key?: string;
   /** It is 23 hours by default. `null` retries without end. */
   deadlineMs?: number | null;
@@ -19,6 +19,8 @@ export interface CallOptions {
   headers?: HeaderMap;
   /** These statuses are results too. */
   final?: number[];
+  /** These statuses are never results. It needs a deadline. */
+  retry?: number[];
   /** The `Idempotency-Key` is sent in quotes. */
   quoteKey?: boolean;
 }
@@ -39,11 +41,12 @@ export interface Saved {
   jobs: unknown[];
 }
 
-/** A call with this destination and key has not ended yet. */
-export class CallWaits extends Error {}
+/** A call with this destination and key waits, or has ended. */
+export class KeyUsed extends Error {}
 
 export class Outbox {
-  /** A handler that throws runs again later, so it must throw before it changes anything. */
+  /** A handler that throws runs again later. Its calls and jobs are removed, but it must throw
+   * before it changes your own state. */
   constructor(
     onResult: Record<string, (context: any, result: Result) => unknown>,
     onTimer: (context: any) => unknown,

@@ -22,16 +22,27 @@ from typing import Any, Callable
 
 from flask import Blueprint, abort, current_app, request
 
-__all__ = ["CallWaits", "Outbox"]
+__all__ = ["KeyUsed", "Outbox"]
 
 # Receivers may forget a key after 24 hours. The grace period is for results that are under way.
 DEADLINE_S, GRACE_MS, EXPIRED_MAX = 23 * 3600, 60_000, 256
 OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS = 64, 64, 15_000, 60_000
 TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX = 16, 10_000, 3_600_000
+WINDOW_MS_MAX = 60_000
+# Replicas refuse a call with one of these headers.
+RESERVED = re.compile(
+    "accept-encoding|access-control-request-.*|baggage|call-proof|cdn-loop|client-ip|connection|"
+    "content-digest|content-encoding|content-length|content-range|content-type|date|expect|"
+    "forwarded|front-end-https|host|http2-settings|idempotency-key|keep-alive|proxy|proxy-.*|"
+    "quorate-.*|signature|signature-input|te|traceparent|tracestate|trailer|transfer-encoding|"
+    "true-client-ip|upgrade|via|x-client-ip|x-cluster-client-ip|x-forwarded-.*|x-host|"
+    "x-original-host|x-original-url|x-real-ip|x-rewrite-url|x-scheme|x-url-scheme"
+)
 
 # After a rollback, release 0.5 writes `calls` and `jobs`. So their columns are fixed, and triggers
 # keep the other tables in step. Those have times in milliseconds. A row of `outbox_jobs` with a
 # destination reports an expired call, and is hidden from that release.
+# Any other one matches a row of `jobs` by `job_due` and `context`, because a dump changes rowids.
 SCHEMA = """
     BEGIN;
     CREATE TABLE IF NOT EXISTS calls (id TEXT PRIMARY KEY, destination, headers, body, context);
@@ -39,6 +50,7 @@ SCHEMA = """
     CREATE TABLE IF NOT EXISTS jobs (due, context);
     CREATE INDEX IF NOT EXISTS jobs_in_order ON jobs (due);
     CREATE TABLE IF NOT EXISTS outbox_state (id INTEGER PRIMARY KEY, secret, schedule);
+    CREATE TABLE IF NOT EXISTS outbox_keys (id TEXT PRIMARY KEY) WITHOUT ROWID;
 
     CREATE TABLE IF NOT EXISTS outbox_calls (number INTEGER PRIMARY KEY, id TEXT UNIQUE,
         destination, seed, created, deadline, turns DEFAULT 0, turn_end);
@@ -54,26 +66,32 @@ SCHEMA = """
         WHERE id NOT IN (SELECT id FROM outbox_calls) ORDER BY rowid;
 
     CREATE TABLE IF NOT EXISTS outbox_jobs (number INTEGER PRIMARY KEY AUTOINCREMENT,
-        job INTEGER UNIQUE, due, context, destination, seed, start, tries DEFAULT 0);
+        job_due, due, context, destination, seed, start, tries DEFAULT 0);
     CREATE INDEX IF NOT EXISTS outbox_jobs_in_order ON outbox_jobs (due);
     CREATE INDEX IF NOT EXISTS outbox_jobs_by_kind ON outbox_jobs (tries > 0, due);
     CREATE INDEX IF NOT EXISTS outbox_jobs_to_migrate ON outbox_jobs (seed) WHERE seed IS NULL;
+    CREATE INDEX IF NOT EXISTS outbox_jobs_by_job ON outbox_jobs (job_due, context);
     CREATE TRIGGER IF NOT EXISTS outbox_job_added AFTER INSERT ON jobs BEGIN
-        INSERT INTO outbox_jobs (job, due, context) VALUES (new.rowid, new.due * 1000, new.context);
+        INSERT INTO outbox_jobs (job_due, due, context)
+            VALUES (new.due, new.due * 1000, new.context);
     END;
     CREATE TRIGGER IF NOT EXISTS outbox_job_changed AFTER UPDATE ON jobs BEGIN
-        UPDATE outbox_jobs SET due = new.due * 1000, context = new.context WHERE job = old.rowid;
+        UPDATE outbox_jobs SET job_due = new.due, due = new.due * 1000, context = new.context
+            WHERE number = (SELECT min(number) FROM outbox_jobs
+                WHERE job_due = old.due AND context = old.context);
     END;
-    CREATE TRIGGER IF NOT EXISTS outbox_job_deleted AFTER DELETE ON jobs
-        BEGIN DELETE FROM outbox_jobs WHERE job = old.rowid; END;
-    INSERT INTO outbox_jobs (job, due, context) SELECT rowid, due * 1000, context FROM jobs
-        WHERE NOT EXISTS (SELECT 1 FROM outbox_jobs WHERE job = jobs.rowid) ORDER BY rowid;
+    CREATE TRIGGER IF NOT EXISTS outbox_job_deleted AFTER DELETE ON jobs BEGIN
+        DELETE FROM outbox_jobs WHERE number = (SELECT min(number) FROM outbox_jobs
+            WHERE job_due = old.due AND context = old.context);
+    END;
+    INSERT INTO outbox_jobs (job_due, due, context) SELECT due, due * 1000, context FROM jobs
+        WHERE NOT EXISTS (SELECT 1 FROM outbox_jobs) ORDER BY rowid;
     COMMIT;
 """
 
 
-class CallWaits(ValueError):
-    """A call with this destination and key has not ended yet."""
+class KeyUsed(ValueError):
+    """A call with this destination and key waits, or has ended."""
 
 
 @dataclass
@@ -97,8 +115,8 @@ class Schedule:
 
     taken: list[int] = field(default_factory=list)
     polled: int = 0
-    window_ms: int = 0
-    missed_after_ms: int = 0
+    window_ms: float = 0
+    has_missed: bool = False
     was_retry: bool = False
 
 
@@ -132,14 +150,15 @@ class Outbox:
         self, destination: str, line: str, body: object, context: object, *,
         key: str | None = None, deadline_s: float | None = DEADLINE_S,
         content_type: str | None = None, headers: Mapping[str, str] | None = None,
-        final: Iterable[int] = (), quote_key: bool = False,
+        final: Iterable[int] = (), retry: Iterable[int] = (), quote_key: bool = False,
     ) -> str:
         """Queues a call like `POST /charges`, and returns its ID.
 
         The body is JSON, or empty for None.
         Bytes are sent as they are, and so is a string with a `content_type`.
-        Equal values of `key` give equal IDs. `deadline_s=None` retries without end.
-        `final` names further statuses that are results. `quote_key` quotes the `Idempotency-Key`.
+        A `key` fixes the ID, and works only once. `deadline_s=None` retries without end.
+        `final` names further statuses that are results, and `retry` those that never are.
+        `quote_key` quotes the `Idempotency-Key`.
         """
         if destination not in self.on_result:
             raise ValueError(f"no function takes the results of {destination}")
@@ -147,18 +166,20 @@ class Outbox:
             raise ValueError("a key must be a string that is not empty")
         if deadline_s is not None and not 0 < deadline_s < math.inf:
             raise ValueError("a deadline must be a positive number, or None")
+        final, retry = list(final), list(retry)
+        if retry and (deadline_s is None or set(retry) & set(final)):
+            raise ValueError("a retried status needs a deadline, and cannot be final")
         data, content_type = encode_body(body, content_type)
         stored = {"Call": line, "Content-Type": content_type}
-        stored |= call_headers(headers or {}) | option_headers(list(final), quote_key)
+        stored |= call_headers(headers or {}) | option_headers(final, retry, quote_key)
         if key is None:
             seed = self._next_seed("call", destination, sorted(stored.items()), data.hex())
         else:
             seed = derive(self._value("SELECT secret FROM outbox_state"), destination, key)
         call_id, scope, now = derive(seed, "id")[:32], self._scope, now_ms()
-        is_settling = scope is not None and scope.seed == seed
-        if is_settling or self._value("SELECT count(*) FROM calls WHERE id = ?", call_id):
-            if key is not None:
-                raise CallWaits(f"a call to {destination} with this key has not ended")
+        if self._value("SELECT count(*) FROM outbox_keys WHERE id = ?", call_id):
+            raise KeyUsed(f"a call to {destination} has already used this key")
+        if self._value("SELECT count(*) FROM calls WHERE id = ?", call_id):
             return call_id
         start = now if scope is None or scope.start is None else scope.start
         deadline = None if deadline_s is None else start + deadline_s * 1000
@@ -166,6 +187,8 @@ class Outbox:
         self.db.execute("INSERT INTO calls VALUES (?, ?, ?, ?, ?)", row)
         update = "UPDATE outbox_calls SET seed = ?, created = ?, deadline = ? WHERE id = ?"
         self.db.execute(update, (seed, now, deadline, call_id))
+        if key is not None:
+            self.db.execute("INSERT INTO outbox_keys VALUES (?)", (call_id,))
         return call_id
 
     def at(self, unix_s: float, context: object) -> None:
@@ -173,9 +196,10 @@ class Outbox:
         if not math.isfinite(unix_s):
             raise ValueError("a job's time must be a finite number")
         text = json.dumps(context)
-        job = self.db.execute("INSERT INTO jobs VALUES (?, ?)", (unix_s, text)).lastrowid
-        update = "UPDATE outbox_jobs SET seed = ?, start = max(due, ?) WHERE job = ?"
-        self.db.execute(update, (self._next_seed("job", text), now_ms(), job))
+        self.db.execute("INSERT INTO jobs VALUES (?, ?)", (unix_s, text))
+        update = """UPDATE outbox_jobs SET seed = ?, start = max(due, ?)
+            WHERE number = (SELECT max(number) FROM outbox_jobs)"""
+        self.db.execute(update, (self._next_seed("job", text), now_ms()))
 
     def poll(self) -> dict[str, object]:
         now = now_ms()
@@ -206,6 +230,8 @@ class Outbox:
                 abort(404)
             # The call ends in any case, so it can wait for new credentials.
             retried = [it for it in ("401", "407") if it not in headers.get("Call-Final", "")]
+            if "Further-Retry" in headers:
+                retried.append(headers.pop("Further-Retry"))
             if retried:
                 headers["Call-Retry"] = ", ".join(retried)
         if destination in self.on_fetch:
@@ -264,16 +290,20 @@ class Outbox:
         """
         schedule = Schedule(**json.loads(self._value("SELECT schedule FROM outbox_state")))
         gap_ms = now - schedule.polled
-        if schedule.missed_after_ms:
-            # The cluster is slow only if both gaps were long. One alone may be an outage.
-            schedule.window_ms = 2 * min(gap_ms, schedule.missed_after_ms)
-        is_missed = bool(schedule.taken) and gap_ms > max(schedule.window_ms, self._window_ms_min)
-        if not is_missed:
+        window_ms = max(schedule.window_ms, self._window_ms_min)
+        is_missed = bool(schedule.taken) and gap_ms > window_ms
+        if is_missed:
+            # One miss alone may be an outage. Only a run resets this, so an extra poll cannot.
+            if schedule.has_missed:
+                schedule.window_ms = min(2 * window_ms, WINDOW_MS_MAX)
+            schedule.has_missed = True
+        elif schedule.taken:
+            schedule.window_ms = min(schedule.window_ms, max(schedule.window_ms // 2, 2 * gap_ms))
+            schedule.has_missed = False
             for number in schedule.taken:
                 self._run(number)
         with self.db:
             schedule.taken = [] if is_missed else self._take(schedule, now)
-            schedule.missed_after_ms = gap_ms if is_missed else 0
             again = is_missed or bool(schedule.taken)
             # An idle poll writes nothing.
             schedule.polled = now if again else 0
@@ -295,18 +325,22 @@ class Outbox:
         return [number for number, _ in taken]
 
     def _run(self, number: int) -> None:
-        query = "SELECT job, context, destination, seed, start FROM outbox_jobs WHERE number = ?"
+        query = """SELECT job_due, context, destination, seed, start FROM outbox_jobs
+            WHERE number = ?"""
         row = self.db.execute(query, (number,)).fetchone()
         if row is None:
             return
-        job, context, destination, seed, start = row
+        job_due, context, destination, seed, start = row
         try:
             with self._handling(Scope(seed, start)):
-                self.db.execute("DELETE FROM outbox_jobs WHERE number = ?", (number,))
                 if destination is None:
-                    self.db.execute("DELETE FROM jobs WHERE rowid = ?", (job,))
+                    # Among equal jobs, the trigger deletes the one with the lowest number.
+                    self.db.execute("UPDATE outbox_jobs SET number = 0 WHERE number = ?", (number,))
+                    self.db.execute("""DELETE FROM jobs WHERE rowid = (SELECT rowid FROM jobs
+                        WHERE due = ? AND context = ? ORDER BY rowid)""", (job_due, context))
                     self.on_timer(json.loads(context))
                 else:
+                    self.db.execute("DELETE FROM outbox_jobs WHERE number = ?", (number,))
                     result = {"vouched": "expired", "responses": [{"status": 0, "body": None}]}
                     self.on_result[destination](json.loads(context), result)
         except Exception:
@@ -364,18 +398,21 @@ def encode_body(body: object, content_type: str | None) -> tuple[bytes, str]:
 
 def call_headers(headers: Mapping[str, str]) -> dict[str, str]:
     for name, value in headers.items():
-        is_reserved = name.lower() in ("content-type", "idempotency-key", "call-proof")
+        is_reserved = RESERVED.fullmatch(name.lower())
         # A replica would drop any other value, and send the call without it.
         is_printable = isinstance(value, str) and re.fullmatch("[ -~]*", value)
-        if is_reserved or not is_printable or not re.fullmatch("[A-Za-z0-9-]+", name):
+        if is_reserved or not is_printable or not re.fullmatch("[A-Za-z][A-Za-z0-9-]*", name):
             raise ValueError(f"the header {name} is reserved, or is not printable ASCII")
     return {f"Call-Header-{name.lower()}": value for name, value in headers.items()}
 
 
-def option_headers(final: list[int], quote_key: bool) -> dict[str, str]:
-    if not all(isinstance(status, int) and 200 <= status < 600 for status in final):
-        raise ValueError("a final status must be from 200 to 599")
+def option_headers(final: list[int], retry: list[int], quote_key: bool) -> dict[str, str]:
+    if not all(isinstance(status, int) and 200 <= status < 600 for status in final + retry):
+        raise ValueError("a status must be from 200 to 599")
     headers = {"Call-Key": "quoted"} if quote_key else {}
     if final:
         headers["Call-Final"] = ", ".join(f"{status:d}" for status in sorted(final))
+    if retry:
+        # Replicas ignore this name. After a rollback, no deadline would end the retries.
+        headers["Further-Retry"] = ", ".join(f"{status:d}" for status in sorted(retry))
     return headers
