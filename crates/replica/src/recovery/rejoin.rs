@@ -32,6 +32,9 @@ use std::{collections::BTreeMap, sync::Arc};
 /// could name the highest possible view.
 pub(crate) const VIEWS_APART_MAX: u64 = 1 << 32;
 
+/// The bytes of offers, to all peers together, for which the next offer waits one tick.
+const OFFER_BYTES_PER_TICK: usize = 128 << 10;
+
 /// After this many ticks without progress, the replica assumes that the others need it.
 const STALLED_TICKS: u32 = 20;
 
@@ -60,11 +63,13 @@ pub(crate) struct Rejoining {
     offer: Option<Rejoin>,
     /// The ticks since the offer was complete.
     ticks: u32,
+    /// The tick from which the offer may be sent again.
+    repeat_at: u32,
 }
 
 impl Rejoining {
     pub(crate) fn new(nonce: Digest) -> Self {
-        Self { nonce, reports: BTreeMap::new(), offer: None, ticks: 0 }
+        Self { nonce, reports: BTreeMap::new(), offer: None, ticks: 0, repeat_at: 0 }
     }
 
     /// Adds a report if it answers this start's nonce.
@@ -105,6 +110,18 @@ impl Rejoining {
 
     pub(crate) fn tick(&mut self) {
         self.ticks = self.ticks.saturating_add(self.offer.is_some().into());
+    }
+
+    /// Returns the offer, if it is time to send it. It holds a quorum of certificates, so its
+    /// repeats would fill a large cluster's links.
+    pub(crate) fn due_offer(&mut self, n: usize) -> Option<Rejoin> {
+        if self.ticks < self.repeat_at {
+            return None;
+        }
+        let offer = self.offer.clone()?;
+        let pause = borsh::object_length(&offer).unwrap_or(0) * n / OFFER_BYTES_PER_TICK;
+        self.repeat_at = self.ticks.saturating_add(u32::try_from(pause).unwrap_or(u32::MAX));
+        Some(offer)
     }
 
     /// Whether to vote before the rejoin is ordered, after `stalled` ticks at this stable slot.

@@ -501,3 +501,27 @@ fn a_backup_passes_on_only_a_part_of_a_peers_flood() {
         || timers.check(now, &mut batcher, Excuse::default(), Path::Link).to_proposer.len();
     assert_eq!([relayed(), relayed()], [3, 0]);
 }
+
+#[test]
+fn a_busy_program_does_not_hide_an_overload_but_a_pause_is_none() {
+    let after = |seconds| Time(0).plus(std::time::Duration::from_secs(seconds));
+    for (commits, is_refused) in [(&[2, 4, 6][..], true), (&[1], false), (&[1, 6], false)] {
+        let mut batcher = batcher_of(Limits::default());
+        let add = |batcher: &mut Batcher, now, number: u8| {
+            batcher.add(
+                now,
+                Source::Window(Ticket(number.into())),
+                admitted(put(number, "a", &"v".repeat(15_000))),
+                AT,
+            )
+        };
+        (1..=2).for_each(|number| add(&mut batcher, Time(0), number).unwrap());
+        batcher.release(Time(0));
+        batcher.set_backlog(
+            Time(0),
+            Some(crate::pipeline::batch::Backlog { first: Slot(1), last: Slot(1) }),
+        );
+        commits.iter().for_each(|seconds| batcher.on_committed(after(*seconds)));
+        assert_eq!(add(&mut batcher, after(6), 3).is_err(), is_refused, "{commits:?}");
+    }
+}

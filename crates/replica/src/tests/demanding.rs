@@ -150,3 +150,16 @@ fn a_proposer_has_a_budget_unless_more_than_f_peers_run_an_older_release() {
         assert_eq!(batch.unwrap().items.len(), proposed);
     }
 }
+
+#[test]
+fn a_rejoining_replica_takes_only_a_few_requests() {
+    let submission = |number: u8| {
+        let message = Arc::new(put(number, "a", &"v".repeat(40_000)));
+        let inbound = vec![Inbound { via: ReplicaId(1), message }];
+        let verified = verify_batch(&verifier(), &config().domain, inbound).pop().unwrap().unwrap();
+        Submission { ticket: Ticket(number.into()), request: verified.message }
+    };
+    let (mut submissions, mut refusals) = ((0..5).map(submission).collect(), Effects::new());
+    Demand::new(Arc::new(config())).refuse_excess(&mut submissions, &mut refusals);
+    assert_eq!((submissions.len(), refusals.len()), (2, 3));
+}
