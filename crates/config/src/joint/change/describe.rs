@@ -111,8 +111,8 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
         lines.push(format!("list the public URLs as {}", membership.public_urls.join(", ")));
     }
     let required = required_members(after.policy());
-    let exempt = after.committee().replicas().filter(|it| !required.contains(it));
-    lines.extend(exempt.map(|id| format!("begin without {id}")));
+    let exempt = after.members().iter().filter(|member| !required.contains(&member.id));
+    lines.extend(exempt.map(|Member { id, name, .. }| format!("begin without {id} {name}")));
     lines
 }
 

@@ -313,6 +313,10 @@ fn read_secrets(
         return if given.len() == 1 { Ok(given) } else { Err(missing(&old.keys()).into()) };
     }
 
+    let is_known = |secret: &CommonSecret| {
+        configs.iter().any(|config| config.secret == Some(secret.hash().to_string()))
+    };
+    let unknown = files.iter().zip(&given).find(|(_, secret)| !is_known(secret));
     let find = |hash: &String| {
         given
             .iter()
@@ -321,6 +325,14 @@ fn read_secrets(
             .ok_or_else(|| missing(&old.secret_folder(hash, hashes.first())).into())
     };
     let mut secrets = hashes.iter().map(find).collect::<Result<Vec<_>, InitError>>()?;
+    if let Some((path, _)) = unknown {
+        return Err(invalid(format!(
+            "no known epoch names the secret in {}; get a newer old policy.txt, or leave the file \
+             out, and run `quorate propose renew --new-secret` afterwards",
+            path.display()
+        ))
+        .into());
+    }
     // The first config names the secret of epoch 0, so a recovery of that epoch must keep it.
     if old.membership().is_some()
         && let Some(MembershipConfig { secret: Some(newest), .. }) = configs.last()

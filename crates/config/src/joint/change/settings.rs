@@ -51,7 +51,14 @@ pub(crate) fn difference(file: &ConfigFile, published: &Settings) -> Option<Sett
 
 /// Returns all published settings that differ from this file's. `join` writes them all.
 pub(super) fn differences(file: &ConfigFile, published: &Settings) -> Vec<SettingDifference> {
-    let own = of(file);
+    let (mut own, mut published) = (of(file), published.clone());
+    // Each member begins with another gateway of a group.
+    for settings in [&mut own, &mut published] {
+        let groups = settings.get_mut("groups.gateways").and_then(Value::as_table_mut);
+        for urls in groups.into_iter().flatten().filter_map(|(_, urls)| urls.as_array_mut()) {
+            urls.sort_by_cached_key(Value::to_string);
+        }
+    }
     let fields = BTreeSet::from_iter(own.keys().chain(published.keys()));
     let compare = |field: &String| SettingDifference {
         field: field.clone(),

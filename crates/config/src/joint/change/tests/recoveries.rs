@@ -57,3 +57,14 @@ fn a_new_member_holds_calls_back_until_it_has_their_credentials() {
     assert_eq!(config.file().outbox.headers, [("bank".into(), "bank.headers".into())].into());
     assert!(config.call_credentials("bank").is_err());
 }
+
+#[test]
+fn a_secret_of_an_unknown_epoch_shows_that_the_policy_file_is_old() {
+    let cluster = Cluster::with_program(4, None).after(|_| RENEW);
+    let (old, hash) = (&cluster.proposer, cluster.draft(&NEW_SECRET).first.secret.unwrap());
+    let files =
+        ["common.key", &format!("secret-{hash}/common.key")].map(|name| old.keys().join(name));
+    let refused =
+        recovery::Recovery::new(old.clone(), old.policies(), &cluster.backup(), None, &[], &files);
+    assert!(refused.err().unwrap().to_string().contains("get a newer old policy.txt"));
+}
