@@ -137,7 +137,8 @@ impl Plan {
             plan.share_uplinks(size, sites);
         }
         let timeout = plan.tuning.view_timeout;
-        if transmission / u32::try_from(clients).unwrap_or(1) < timeout / 2 {
+        // With sites, the copies must fit into a turn, which is much shorter than the view timeout.
+        if transmission / u32::try_from(clients).unwrap_or(1) < TIMEOUT / 2 {
             plan.end = plan.healed.plus(transmission * 3 + timeout * 8);
         }
         plan

@@ -70,7 +70,11 @@ pub(super) fn add_outbox(cluster: &mut Cluster) {
 
 impl World {
     pub(crate) fn are_calls_settled(&self) -> bool {
-        !self.plan.has_outbox || self.calls.history.is_settled(self.reference_log.items())
+        !self.plan.has_outbox
+            || self
+                .calls
+                .history
+                .is_settled(self.reference_log.items(), !self.plan.faults.is_empty())
     }
 
     pub(super) fn start_sender(&mut self, id: MachineId) {
@@ -175,11 +179,12 @@ impl World {
         if self.fails_now("receiver-down") {
             return;
         }
-        if self.plan.seed % 8 == u64::from(id.0) && self.now < Time(0).plus(REFUSAL) {
+        let has_faults = !self.plan.faults.is_empty();
+        if has_faults && self.plan.seed % 8 == u64::from(id.0) && self.now < Time(0).plus(REFUSAL) {
             self.outcome.count_injected("operator-refused");
             return self.reply_to_call(id, delivery, 403, String::new());
         }
-        if is_stuck(&delivery.name) {
+        if has_faults && is_stuck(&delivery.name) {
             return self.reply_to_call(id, delivery, 500, String::new());
         }
         let sent = self.calls.history.check_sent(self.now, &delivery.name);

@@ -25,8 +25,8 @@ impl CallHistory {
         self.settled.values().map(|(_, result)| result)
     }
 
-    pub(super) fn is_settled(&self, log: &[LogItem]) -> bool {
-        self.open.iter().all(is_stuck) && self.entries == log.len()
+    pub(super) fn is_settled(&self, log: &[LogItem], has_faults: bool) -> bool {
+        self.open.iter().all(|name| has_faults && is_stuck(name)) && self.entries == log.len()
     }
 
     /// Checks the new results, and returns who vouches for each. A Byzantine replica may forge

@@ -41,7 +41,7 @@ pub(super) fn call_of(index: Index, request: &Request, response: &Response) -> O
         .filter(|_| has_written && index.0 < CALLING_ENTRIES)
 }
 
-/// Whether the receiver never settles a call.
+/// Whether the receiver never settles a call, in a run with faults.
 pub(super) fn is_stuck(name: &CallName) -> bool {
     name.destination() == BANK && name.id().ends_with("14")
 }
