@@ -33,7 +33,11 @@ const UNCOVERABLE: u16 = 0;
 
 /// How many times the call timeout a replayed request may take. No client waits for it, and all
 /// instances on a machine may replay at the same time.
-pub(super) const REPLAY_TIMEOUT_FACTOR: u32 = 10;
+pub const REPLAY_TIMEOUT_FACTOR: u32 = 10;
+
+/// How many times the call timeout a request gets if the instance is lost without its answer. With
+/// a layer 2, it also keeps a request with a soft receipt from narrowly timing out at a replica.
+pub(super) const SLOW_TIMEOUT_FACTOR: u32 = 3;
 
 /// The rules for calling an instance. Except for the timeout, they are equal at all replicas.
 #[derive(Clone, Debug)]
@@ -239,6 +243,10 @@ impl ServiceInstance {
             Ok(None) => self.covered_response(&head, self.too_long.clone()),
             Err(_) => Response::new(UNCOVERABLE),
         })
+    }
+
+    pub(super) fn call_timeout(&self) -> Duration {
+        self.rules.call_timeout
     }
 
     /// Returns whether the instance has stopped responding.

@@ -19,10 +19,6 @@ use std::sync::Arc;
 /// The number of consecutive unanswered entries after which an overdue request is given up.
 const UNANSWERED_MAX: u32 = 3;
 
-/// How many times a sequencer's call timeout a replica's instance gets. A request with a soft
-/// receipt must not fail because it narrowly times out there.
-pub(super) const LAYER2_TIMEOUT_FACTOR: u32 = 3;
-
 /// Turns the call for a log entry into one call to the instance per layer 2 request in it.
 #[derive(Debug)]
 pub struct Unbatcher {

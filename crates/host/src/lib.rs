@@ -91,7 +91,7 @@ mod worker;
 pub use body_rules::{BodyRule, BodyRules};
 pub use epochs::{LaterEpoch, LaterEpochs};
 pub use history::CallHistory;
-pub use instance::{CallRules, NoAnswer, ServiceInstance};
+pub use instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance};
 pub use json::canonical_json;
 pub use layer2::Unbatcher;
 pub use metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics};

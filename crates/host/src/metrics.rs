@@ -76,6 +76,8 @@ pub struct InstanceMetrics {
     pub calls: Counter,
     /// The number of those requests that got no answer.
     pub failures: Counter,
+    /// The number of those that were answered only after the plain timeout.
+    pub(super) slow_calls: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -258,6 +260,8 @@ pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Expositio
     let time = instance.map(|instance| locked(&instance.published).replay_time).unwrap_or_default();
     let help = "The time that the instance took for the requests that a restore would replay";
     metrics.gauge("replay_seconds", help, time.as_secs_f64());
+    let slow = instance.map_or(0, |instance| instance.slow_calls.get());
+    metrics.counter("copy_slow_calls_total", "Requests answered only after call_timeout_ms", slow);
     let findings = instance.and_then(InstanceMetrics::findings);
     let (entry, parts) = findings.map(|it| (it.first.entry.0, it.first.parts)).unwrap_or_default();
     let help = "The first entry at which the instance's replay differs from the log, or 0";

@@ -11,11 +11,13 @@ use super::{
     layer2::Unbatcher,
     metrics::{InstanceMetrics, InstanceProblem},
     program::{Program, ProgramError, ProgramPlan, ServedFiles, versions::StartPoint},
+    route,
     state_loss::StateLoss,
     version_schedule::{VersionSchedule, run_blocking},
 };
 use quorate_client::Endpoint;
 use quorate_ledger::Disk;
+use quorate_replica::instance::HarmlessReads;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
@@ -38,6 +40,7 @@ pub(super) struct OwnProgram {
     pub(super) process: Program,
     pub(super) served: ServedFiles,
     has_layer2: bool,
+    read_routes: Vec<String>,
     /// Whether the program got a call since its start. Only then a switch keeps its files.
     was_called: bool,
     /// Whether the program has exited before, without a call since the last switch.
@@ -59,16 +62,36 @@ struct Outage {
 }
 
 impl OwnProgram {
-    pub(super) fn new(plan: ProgramPlan, has_layer2: bool, metrics: Arc<InstanceMetrics>) -> Self {
+    pub(super) fn new(
+        plan: ProgramPlan,
+        has_layer2: bool,
+        read_routes: Vec<String>,
+        metrics: Arc<InstanceMetrics>,
+    ) -> Self {
         Self {
             schedule: VersionSchedule::new(plan.clone()),
             served: ServedFiles::of(&plan.home),
             process: Program::new(plan),
             has_layer2,
+            read_routes,
             was_called: false,
             has_exited_unused: false,
             outage: None,
             metrics,
+        }
+    }
+
+    /// Returns the rule of the version that was started last.
+    pub(super) fn harmless_reads(&self) -> HarmlessReads {
+        if self.has_layer2 {
+            HarmlessReads::None
+        } else if self.process.plan().rules().edition < 2 {
+            HarmlessReads::All
+        } else {
+            HarmlessReads::Promised {
+                routes: self.read_routes.clone(),
+                covers: route::is_read_path,
+            }
         }
     }
 

@@ -5,7 +5,7 @@
 //! starts, follows it through the log, and stops at every slot that has reads.
 
 use crate::{
-    CallHistory, CallRules, InstanceMetrics, InstanceState, ServiceInstance,
+    CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     pacing::Pacing,
     program::{Program, ProgramPlan},
     route,
@@ -272,8 +272,11 @@ impl<D: Disk> Follower<D> {
                     sleep(pause).await;
                 }
                 running.client.announce(running.program, &call).await;
-                let answer =
-                    running.client.call_scaled(&call, 2).await.map_err(|it| it.to_string())?;
+                let answer = running
+                    .client
+                    .call_scaled(&call, REPLAY_TIMEOUT_FACTOR)
+                    .await
+                    .map_err(|it| it.to_string())?;
                 if let Some(answer) = differing_answer(&self.history.rules, answer, &logged)
                     && let parts = Difference::between(index, &logged, &answer).parts
                     && !locked(lessons).accepted.get(&index).is_some_and(|it| it.contains(parts))

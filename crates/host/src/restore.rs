@@ -6,8 +6,8 @@ use super::{
     batch_answers::BatchAnswers,
     crashing_requests::CrashingRequests,
     history::CallHistory,
-    instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
-    layer2::{LAYER2_TIMEOUT_FACTOR, Unbatcher, finish_entry},
+    instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
+    layer2::{Unbatcher, finish_entry},
     metrics::{InstanceMetrics, InstanceState},
     own_program::OwnProgram,
     program::ProgramPlan,
@@ -23,7 +23,9 @@ use quorate_replica::{
     answers::slot_bytes_max,
     difference::{Difference, Parts},
     differing_answer,
-    instance::{CallFailure, CallLog as _, InstanceTracker, ReplayOrigin, is_read_only},
+    instance::{
+        CallFailure, CallLog as _, HarmlessReads, InstanceTracker, ReplayOrigin, is_read_only,
+    },
 };
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
@@ -63,9 +65,12 @@ impl<D: Disk> Restorer<D> {
             _ => None,
         };
         let review = ReplayReview::new(review, plan.as_ref(), history.end(), Arc::clone(&metrics));
-        let program = plan.map(|it| OwnProgram::new(it, layer2.is_some(), Arc::clone(&metrics)));
+        let program = plan.map(|plan| {
+            OwnProgram::new(plan, layer2.is_some(), parts.read_routes, Arc::clone(&metrics))
+        });
+        let harmless = if layer2.is_some() { HarmlessReads::None } else { HarmlessReads::All };
         let mut restorer = Self {
-            tracker: InstanceTracker::new(layer2.is_none()),
+            tracker: InstanceTracker::new(harmless),
             instance,
             layer2,
             batch_answers: BatchAnswers::default(),
@@ -432,7 +437,9 @@ impl<D: Disk> Restorer<D> {
                 return Ok(None);
             }
             // After a restore, this read may be the only request that shows a lost write.
-            Err(loss) if self.is_harmless(call, &loss) => {
+            Err(loss)
+                if is_read && self.layer2.is_none() && self.failure(&loss) == CallFailure::Late =>
+            {
                 Difference::unanswered(index, logged, &loss.to_string())
             }
             // No batch can be skipped, because all later ones build on it.
@@ -561,6 +568,7 @@ impl<D: Disk> Restorer<D> {
         if let Some(program) = &mut self.program {
             program.start(&self.history, self.layer2.as_mut(), &mut self.instance).await?;
             next = program.schedule.scanned();
+            self.tracker.set_harmless(program.harmless_reads());
         } else {
             self.layer2.iter_mut().for_each(Unbatcher::reset);
             reset.run().await?;
@@ -601,7 +609,6 @@ impl<D: Disk> Restorer<D> {
     pub(super) async fn serve(&mut self, slot: Slot, calls: &[Call]) -> Vec<Option<Response>> {
         let mut answers = Vec::with_capacity(calls.len());
         let mut served = self.tracker.begin_slot(slot, calls);
-        let factor = if self.layer2.is_some() { LAYER2_TIMEOUT_FACTOR } else { 1 };
         let bytes_max = slot_bytes_max(self.history.rules.version);
         let mut bytes = 0_usize;
         for call in calls {
@@ -618,7 +625,7 @@ impl<D: Disk> Restorer<D> {
                 answers.push(Some(answer));
                 continue;
             }
-            match self.execute(call, factor).await {
+            match self.execute_for_client(call).await {
                 Ok(mut answer) => {
                     bytes = bytes.saturating_add(answer.body.len());
                     if bytes > bytes_max && !answer.body.is_empty() {
@@ -643,6 +650,20 @@ impl<D: Disk> Restorer<D> {
         answers.resize(calls.len(), None);
         self.publish();
         answers
+    }
+
+    /// Executes a call for which a client waits, and reports it if it is slow.
+    async fn execute_for_client(&mut self, call: &Call) -> Result<Response, StateLoss> {
+        let factor = if self.tracker.waits_longer(&call.request) { SLOW_TIMEOUT_FACTOR } else { 1 };
+        let began = Instant::now();
+        let answer = self.execute(call, factor).await?;
+        // A batch of layer 2 has the timeout for each of its requests.
+        if self.layer2.is_none() && factor > 1 && began.elapsed() > self.instance.call_timeout() {
+            self.metrics.slow_calls.inc();
+            let (entry, ms) = (call.index.0, began.elapsed().as_millis());
+            warn!(entry, ms, code = "copy-slow", "a slow request has delayed all others");
+        }
+        Ok(answer)
     }
 
     /// Returns whether another process has replaced the one that executed the earlier requests.

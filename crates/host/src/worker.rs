@@ -40,6 +40,8 @@ pub struct HostParts<D> {
     pub instance: ServiceInstance,
     /// The unbatcher, on a chain with a layer 2.
     pub layer2: Option<Unbatcher>,
+    /// The routes whose reads promise to change nothing.
+    pub read_routes: Vec<String>,
     /// The log.
     pub history: CallHistory<D>,
     /// The way to reset the instance, if there is one.

@@ -271,12 +271,17 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          ready, and yields to its standby. Either its program or its files differ from theirs, or \
          all those requests had answers that are not deterministic. Compare the versions in \
          `quorate status`, and run `quorate doctor determinism`.";
+    "copy-slow":
+        "A request took longer than `call_timeout_ms`, and all others waited for it. After three \
+         times that, every instance would have been restored. Make the request faster, raise the \
+         timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
-        "This version of the program has edition 0. So Python and Node processes with the same \
-         command draw the same random values, unless they handle the request themselves. That \
-         affects scripts that run at startup, or that another server starts. Upgrade all replicas \
-         and sequencers. Then each operator runs `quorate deploy --edition 1` with the command \
-         line and the files. Afterwards, replace the keys and tokens that such scripts drew.";
+        "This version of the program has edition 0 or 1. Under both, instances finish a GET that \
+         timed out, but replays skip it. If it changed anything, the program may never restart. \
+         Under edition 0, Python and Node processes with the same command also draw the same \
+         random values, unless they handle the request themselves. Upgrade all replicas and \
+         sequencers. Then each operator runs `quorate deploy --edition 2` with the command line \
+         and the files. After edition 0, replace the keys and tokens that such scripts drew.";
     "program-old-folder-rules":
         "This version of the program lacks folder preservation. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \

@@ -57,6 +57,22 @@ pub enum Mismatch {
     ExecutedAlone,
 }
 
+/// The reads after which an instance counts as unchanged, whether or not it has executed them.
+#[derive(Clone, Debug)]
+pub enum HarmlessReads {
+    /// None. With a layer 2, every request moves the clock.
+    None,
+    /// Those that operators have named. Other reads may move counters, generators and sessions.
+    Promised {
+        /// The read routes.
+        routes: Vec<String>,
+        /// Whether a path belongs to them.
+        covers: fn(&[String], &str) -> bool,
+    },
+    /// All, because the program may have reads that never end.
+    All,
+}
+
 /// A slot that the instance executes, with its answers.
 #[derive(Debug)]
 pub struct ServedSlot {
@@ -72,8 +88,7 @@ pub struct ServedSlot {
 /// What a replica knows about the state of its instance.
 #[derive(Debug)]
 pub struct InstanceTracker {
-    /// With a layer 2, every request moves the clock, so even a read changes the state.
-    reads_are_harmless: bool,
+    harmless: HarmlessReads,
     next: Index,
     /// The origin to assume for the next replay. After a start on an empty log, the replay of
     /// fetched requests counts as a restore, and gets the same checks.
@@ -88,9 +103,9 @@ pub struct InstanceTracker {
 impl InstanceTracker {
     /// Tracks an instance in its initial state.
     #[must_use]
-    pub fn new(reads_are_harmless: bool) -> Self {
+    pub fn new(harmless: HarmlessReads) -> Self {
         Self {
-            reads_are_harmless,
+            harmless,
             next: FIRST_INDEX,
             replay_origin: ReplayOrigin::Lagging,
             has_executed: false,
@@ -98,6 +113,18 @@ impl InstanceTracker {
             served: None,
             holdback: Holdback::default(),
         }
+    }
+
+    /// Takes the rule of the version that has just started.
+    pub fn set_harmless(&mut self, harmless: HarmlessReads) {
+        self.harmless = harmless;
+    }
+
+    /// Whether a call gets more than the plain timeout, because only a restore could replace its
+    /// answer.
+    #[must_use]
+    pub fn waits_longer(&self, request: &Request) -> bool {
+        !matches!(self.harmless, HarmlessReads::All) && !self.changes_nothing(request)
     }
 
     /// The instance has executed everything before this position, unless it is lost.
@@ -321,7 +348,14 @@ impl InstanceTracker {
     }
 
     fn changes_nothing(&self, request: &Request) -> bool {
-        self.reads_are_harmless && is_read_only(request)
+        is_read_only(request)
+            && match &self.harmless {
+                HarmlessReads::None => false,
+                HarmlessReads::Promised { routes, covers } => {
+                    covers(routes, &request.path) || seeded(Bug::UnansweredReadHarmless)
+                }
+                HarmlessReads::All => true,
+            }
     }
 }
 

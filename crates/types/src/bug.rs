@@ -172,6 +172,8 @@ bugs! {
     OwnAnswerKept = "own-answer-kept",
     /// An instance stays in step although it has not answered a write.
     UnansweredWriteHarmless = "unanswered-write-harmless",
+    /// An instance stays in step after a read that it answered too late, or alone.
+    UnansweredReadHarmless = "unanswered-read-harmless",
     /// An instance's late answer is not compared with the log.
     LateAnswerUncompared = "late-answer-uncompared",
     /// An instance that is still executing counts as one of the silent ones.

@@ -11,8 +11,8 @@ use quorate_client::Endpoint;
 use quorate_config::MembershipConfig;
 use quorate_config::{AnswerRules, Config};
 use quorate_host::{
-    CallRules, InstanceProblem, NoAnswer, ReplayProgram, ServiceInstance, Unbatcher,
-    program::Mechanism,
+    CallRules, InstanceProblem, NoAnswer, REPLAY_TIMEOUT_FACTOR, ReplayProgram, ServiceInstance,
+    Unbatcher, program::Mechanism,
 };
 use quorate_proof::Successor;
 use quorate_proof::{ChainRules, Entry, PolicyChain};
@@ -30,7 +30,7 @@ use std::{
     time::Duration,
 };
 
-/// The timeout for one request. It is generous, because only the audit waits.
+/// The shortest timeout for one request. It is generous, because only the audit waits.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A service instance that replays the log, and its differences from the logged responses.
@@ -122,6 +122,7 @@ impl FreshInstance {
             AnswerRules::from_policy(policies.first().text()).map_err(|error| invalid(&error))?;
         let chain = ChainRules::of_policy(policies.first().text()).unwrap_or_default();
         let body_max = config.map(|config| config.file().limits.body_bytes_max);
+        let configured = config.and_then(Config::instance_rules).map(|rules| rules.call_timeout);
         let rules = CallRules {
             authority: policies.first().origin().name.clone(),
             epochs: config.map(|it| it.later_epochs().clone()).unwrap_or_default(),
@@ -131,7 +132,7 @@ impl FreshInstance {
             volatile: answers.volatile_fields.into_iter().collect(),
             canonical_json: answers.canonical_json,
             body_max: body_max.unwrap_or(Limits::of(chain).body_max),
-            call_timeout: CALL_TIMEOUT,
+            call_timeout: CALL_TIMEOUT.max(configured.unwrap_or_default() * REPLAY_TIMEOUT_FACTOR),
             reserved_paths: config
                 .and_then(|it| it.instance())
                 .map(|it| it.reserved_paths.clone())

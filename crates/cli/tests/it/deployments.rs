@@ -2,6 +2,7 @@
 
 mod accepting;
 mod late_programs;
+mod restarts;
 
 use crate::{
     binary::{Run, User},

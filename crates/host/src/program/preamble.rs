@@ -64,7 +64,7 @@ impl Preamble {
     pub const NEWEST: Self = Self {
         folder: true,
         contained: true,
-        edition: 1,
+        edition: 2,
         mechanisms: None,
         replace: None,
         own_ports: None,

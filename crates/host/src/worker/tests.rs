@@ -150,6 +150,7 @@ impl Fixture {
             reset,
             snapshots,
             review: differences::plan(data.path()),
+            read_routes: Vec::new(),
             is_at_genesis: fresh,
             on_answers: Arc::new(move |slot, answers| {
                 let _ = sender.send((slot, answers));

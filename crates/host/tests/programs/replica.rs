@@ -136,6 +136,7 @@ impl Replica {
                 wait_max,
                 data_dir,
             },
+            read_routes: Vec::new(),
             is_at_genesis: items.len() == 1,
             on_answers: Arc::new(move |_, answers| _ = sender.send(answers)),
         });

@@ -195,6 +195,7 @@ fn start_host(
         reset: instance.reset.clone(),
         snapshots: snapshots.transpose()?,
         review: config.review_plan(),
+        read_routes: config.file().instance.read_routes.clone(),
         is_at_genesis,
         on_answers,
     });

@@ -268,7 +268,7 @@ fn twins(seed: u64, replicas: Option<u16>) -> Plan {
 fn instances(seed: u64, replicas: Option<u16>) -> Plan {
     let mut plan = calm(seed, replicas);
     let last = ReplicaId(plan.n.saturating_sub(1));
-    plan.instances = Some(Instances { faults: BTreeMap::from([(last, InstanceFault::Lies)]) });
+    plan.instances = Some(Instances::with(BTreeMap::from([(last, InstanceFault::Lies)])));
     plan
 }
 

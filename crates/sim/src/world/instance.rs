@@ -11,10 +11,11 @@ pub use faults::{InstanceFault, InstanceHealth, Instances};
 pub(crate) use log::ProcessLog;
 
 use crate::world::rng::Rng;
+use log::ServiceState;
 use quorate_replica::instance::{
-    CallFailure, CallLog as _, FIRST_INDEX, InstanceTracker, ReplayOrigin,
+    CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, InstanceTracker, ReplayOrigin,
 };
-use quorate_service::State;
+
 use quorate_types::{Call, Index, Response, Slot, Time};
 use std::time::Duration;
 
@@ -59,28 +60,35 @@ enum Phase {
 pub struct SimulatedInstance {
     fault: Option<InstanceFault>,
     rng: Rng,
-    state: State,
+    counts_reads: bool,
+    state: ServiceState,
     tracker: InstanceTracker,
     /// The latest agreed slot, and whether the instance kept up. The tracker learns of it with the
     /// next call, when the log has that slot.
     agreed: Option<(Slot, bool)>,
     /// The state that the log implies before an entry. Only the check uses it.
-    implied: (State, Index),
+    implied: (ServiceState, Index),
     busy_until: Time,
     phase: (Phase, u64),
+}
+
+fn tracker(counts_reads: bool) -> InstanceTracker {
+    let promised = HarmlessReads::Promised { routes: Vec::new(), covers: |_, _| false };
+    InstanceTracker::new(if counts_reads { promised } else { HarmlessReads::All })
 }
 
 impl SimulatedInstance {
     /// Creates an instance in its initial state.
     #[must_use]
-    pub fn new(fault: Option<InstanceFault>, rng: Rng) -> Self {
+    pub fn new(fault: Option<InstanceFault>, counts_reads: bool, rng: Rng) -> Self {
         Self {
             fault,
+            counts_reads,
             rng,
-            state: State::new(),
-            tracker: InstanceTracker::new(true),
+            state: ServiceState::default(),
+            tracker: tracker(counts_reads),
             agreed: None,
-            implied: (State::new(), FIRST_INDEX),
+            implied: (ServiceState::default(), FIRST_INDEX),
             busy_until: Time::default(),
             phase: (Phase::Healthy, 0),
         }
@@ -88,7 +96,7 @@ impl SimulatedInstance {
 
     /// Marks the state as unknown, because the replica's process has restarted.
     pub fn begin_incarnation(&mut self) {
-        (self.tracker, self.agreed) = (InstanceTracker::new(true), None);
+        (self.tracker, self.agreed) = (tracker(self.counts_reads), None);
         self.tracker.mark_lost();
         self.busy_until = Time::default();
     }
@@ -142,7 +150,7 @@ impl SimulatedInstance {
         result: &mut CallResult,
     ) {
         if self.decides_to(InstanceFault::Forgets, 150, result) {
-            self.state = State::new();
+            self.state = ServiceState::default();
         }
         let dies = self.decides_to(InstanceFault::Dies, 150, result);
         let dies_at = dies.then(|| self.rng.below(calls.len() as u64));
@@ -153,16 +161,18 @@ impl SimulatedInstance {
             }
             // It crashes after executing the call, but before answering.
             let answer = silence.is_none().then(|| log.execute(call, &mut self.state));
-            if let Some(answer) = answer.filter(|_| dies_at != Some(position)) {
+            let is_late =
+                call.seed.0[0] < 32 && self.decides_to(InstanceFault::Late, 1_000, result);
+            let failure = if is_late { CallFailure::Late } else { CallFailure::Other };
+            if let Some(answer) = answer
+                && !is_late
+                && dies_at != Some(position)
+            {
                 let answer = self.apply_fault(answer, log.rules.body_max, result);
                 self.tracker.mark_executed();
                 self.tracker.on_answer(&mut served, call, answer.clone());
                 result.answers.push(Some(answer));
-            } else if self.tracker.on_no_answer(
-                &mut served,
-                call,
-                silence.unwrap_or(CallFailure::Other),
-            ) {
+            } else if self.tracker.on_no_answer(&mut served, call, silence.unwrap_or(failure)) {
                 result.answers.push(None);
             } else {
                 break;
@@ -217,7 +227,8 @@ impl SimulatedInstance {
         silence.map_or(Ok(()), Err)?;
         if self.tracker.is_lost() {
             result.injected.push("copy-restored");
-            (self.state, self.implied) = (State::new(), (State::new(), FIRST_INDEX));
+            (self.state, self.implied) =
+                (ServiceState::default(), (ServiceState::default(), FIRST_INDEX));
             self.tracker.on_restored(ReplayOrigin::Reset, FIRST_INDEX);
         }
         let mut duration = Duration::ZERO;
@@ -246,7 +257,20 @@ impl SimulatedInstance {
             log.replay(*next, state)?;
             *next = next.next();
         }
-        Some(state.iter().eq(self.state.iter()))
+        let has_reads = !self.counts_reads || state.reads == self.state.reads;
+        Some(has_reads && state.values.iter().eq(self.state.values.iter()))
+    }
+
+    /// Whether a restart would reach this instance's state. Returns `None` unless it is in step.
+    pub(crate) fn survives_restart(&mut self, log: &ProcessLog) -> Option<bool> {
+        if self.tracker.is_served_slot_logged(log) {
+            self.tracker.check_served(log);
+        }
+        if !self.tracker.is_settled(log) {
+            return None;
+        }
+        self.implied = (ServiceState::default(), FIRST_INDEX);
+        self.has_implied_state(self.tracker.next(), log)
     }
 
     /// Alters an answer according to the instance's fault.

@@ -47,13 +47,32 @@ impl World {
         self.schedule(result.at, Event::Input { id, incarnation, input });
     }
 
+    /// Compares each instance that is in step with a fresh replay of its log.
+    pub(crate) fn check_replays(&mut self) {
+        let correct: Vec<_> = self.layout.all().filter(|id| self.is_correct(*id)).collect();
+        for id in correct {
+            let machine = &mut self.machines[id.position()];
+            let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) else {
+                continue;
+            };
+            match instance.survives_restart(&log_of(process)) {
+                Some(true) => self.outcome.count_checked("copies-replayed"),
+                Some(false) => {
+                    let reason = format!("no replay reaches the state of {}", self.name(id));
+                    self.fail(Check::Instances.broken(reason));
+                }
+                None => {}
+            }
+        }
+    }
+
     /// Answers reads from a new instance that replays the log. Slots go on in the meantime.
     pub(crate) fn call_read_instance(&mut self, id: MachineId, batch: ReadCalls) {
         let machine = &self.machines[id.position()];
         let Some(log) = machine.process.as_ref().map(log_of) else { return };
         let numbered = batch.calls.into_iter().zip(batch.size..);
         let calls: Vec<_> = numbered.map(|(call, at)| Call { index: Index(at), ..call }).collect();
-        let mut instance = SimulatedInstance::new(None, self.rng.fork());
+        let mut instance = SimulatedInstance::new(None, false, self.rng.fork());
         let result = instance.call(self.now, Slot(0), &calls, &log);
         let input = Input::ReadsAnswered { id: batch.id, answers: result.answers };
         self.schedule(result.at, Event::Input { id, incarnation: machine.incarnation, input });

@@ -105,7 +105,11 @@ impl Machine {
         // A separate stream keeps plans without instances unchanged.
         let instance = plan.instances.as_ref().map(|instances| {
             let seed = plan.seed ^ INSTANCE_STREAM.rotate_left(u32::from(id.0));
-            SimulatedInstance::new(instances.faults.get(&replica).copied(), Rng::new(seed))
+            SimulatedInstance::new(
+                instances.faults.get(&replica).copied(),
+                instances.counts_reads,
+                Rng::new(seed),
+            )
         });
         Self {
             disk: MemoryDisk::new(),

@@ -65,7 +65,7 @@ fn two_pairs_of_instances_that_differ_stop_nothing() {
     for seed in 0..5 {
         let mut plan = Scenario::named("copies").unwrap().plan(seed, None);
         let faults = (0..4).map(|at| (ReplicaId(at), variant(at))).collect();
-        plan.instances = Some(Instances { faults });
+        plan.instances = Some(Instances::with(faults));
         let (outcome, trace) = record(plan);
         assert_eq!(outcome.failures, [], "seed {seed}");
         assert!(trace.tolerance.wrong_answers && outcome.entries > 1);
@@ -76,7 +76,7 @@ fn two_pairs_of_instances_that_differ_stop_nothing() {
 fn silent_instances_turn_every_answer_into_a_no_agreement_error() {
     let mut plan = Scenario::named("copies").unwrap().plan(1, None);
     let faults = (0..4).map(|at| (ReplicaId(at), InstanceFault::Silent)).collect();
-    plan.instances = Some(Instances { faults });
+    plan.instances = Some(Instances::with(faults));
     let (outcome, trace) = record(plan);
     assert_eq!(outcome.failures, []);
     let answers = trace.history.iter().filter_map(|operation| operation.returned.as_ref());
@@ -92,7 +92,7 @@ fn silent_instances_turn_every_answer_into_a_no_agreement_error() {
 fn slow_rounds_batch_many_requests_and_replace_no_leader() {
     for engine in [EngineKind::Pbft, EngineKind::DqPbft, EngineKind::Hybster, EngineKind::Destiny] {
         let mut plan = Scenario::named("copies").unwrap().plan(1, None);
-        plan.instances = Some(Instances { faults: [(ReplicaId(3), InstanceFault::Silent)].into() });
+        plan.instances = Some(Instances::with([(ReplicaId(3), InstanceFault::Silent)].into()));
         plan.network = Network::even(Duration::from_millis(100), Duration::from_millis(25));
         (plan.clients, plan.requests, plan.checks_blame) = (24, 10, true);
         (plan.tuning.window, plan.tuning.batch_items_max) = (128, 512);
@@ -114,4 +114,17 @@ fn a_needless_no_agreement_error_is_detected() {
     }
     let message = trace.check().expect_err("the change must be noticed").to_string();
     assert!(message.starts_with("copies"), "{message}");
+}
+
+#[test]
+fn a_fresh_replay_reaches_the_state_of_each_instance_however_many_were_late() {
+    for late in 0..=4 {
+        let mut plan = Scenario::named("copies").unwrap().plan(late.into(), None);
+        let faults = (0..late).map(|at| (ReplicaId(at), InstanceFault::Late)).collect();
+        plan.instances = Some(Instances { faults, counts_reads: true });
+        let (outcome, _) = record(plan);
+        assert_eq!(outcome.failures, [], "{late} late");
+        assert_eq!(outcome.injected.contains_key("copy-late"), late > 0);
+        assert!(outcome.checked.contains_key("copies-replayed"), "{late}: {:?}", outcome.checked);
+    }
 }

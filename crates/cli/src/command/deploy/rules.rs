@@ -88,6 +88,8 @@ fn check(
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }
+    let has_edition =
+        rules.iter().flat_map(|rules| &rules.agree).any(|name| name.starts_with("edition-"));
     let warnings = rules.into_iter().flat_map(|it| it.warnings);
     let notes = warnings.map(|warning| match warning.code.as_str() {
         "program-old-folder-rules" if asked.folder => {
@@ -95,10 +97,17 @@ fn check(
             that the version ships, and resets file times and modes, one last time"
                 .to_owned()
         }
-        "program-old-edition" if asked.edition > 0 => "warning: after this deployment, replace \
+        "program-old-edition" if has_edition && asked.edition > 1 => {
+            "warning: from edition 2 on, a GET that never ends restores all instances, unless \
+             `read_routes` names it"
+                .to_owned()
+        }
+        "program-old-edition" if !has_edition && asked.edition > 0 => {
+            "warning: after this deployment, replace \
             the secrets that Python or Node scripts have drawn; see `quorate explain \
             program-old-edition`"
-            .to_owned(),
+                .to_owned()
+        }
         _ => format!("warning: {warning}"),
     });
     Ok(notes.collect())

@@ -18,7 +18,9 @@ const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files
 const OLD_EDITION: &str = "program-old-edition";
 const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
     random values; upgrade all members, and then run \
-    `quorate deploy --edition 1 --run .. --files ..`";
+    `quorate deploy --edition 2 --run .. --files ..`";
+const EDITION_1_REASON: &str = "one GET that times out can keep the program from ever restarting; \
+    upgrade all members, and then run `quorate deploy --edition 2 --run .. --files ..`";
 
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
@@ -134,7 +136,11 @@ impl ProgramVersions {
 /// Returns a warning for each fix that these rules lack.
 fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
     let folder = (!rules.folder).then(|| warning(OLD_RULES, OLD_RULES_REASON));
-    let edition = (rules.edition == 0).then(|| warning(OLD_EDITION, OLD_EDITION_REASON));
+    let edition = match rules.edition {
+        0 => Some(warning(OLD_EDITION, OLD_EDITION_REASON)),
+        1 => Some(warning(OLD_EDITION, EDITION_1_REASON)),
+        _ => None,
+    };
     folder.into_iter().chain(edition)
 }
 

@@ -80,7 +80,7 @@ fn proposal_lost_with_its_site(seed: u64) -> Plan {
 
 fn instances_of_a_site_differ(seed: u64) -> Plan {
     let faults = (0..4).map(|it| (ReplicaId(it), InstanceFault::SpeaksA)).collect();
-    Plan { instances: Some(Instances { faults }), ..losing(seed, 2, 700) }
+    Plan { instances: Some(Instances::with(faults)), ..losing(seed, 2, 700) }
 }
 
 /// No site reaches another for many view timeouts.

@@ -25,10 +25,12 @@ pub enum InstanceFault {
     Forgets,
     /// It sometimes gives an answer that is too long, or that no proof can cover.
     Unfit,
+    /// It finishes some requests only after their timeout. Those are the same at all instances.
+    Late,
 }
 
 impl InstanceFault {
-    /// All faults.
+    /// The faults that are drawn for each instance alone.
     pub const ALL: [Self; 8] = [
         Self::Lies,
         Self::SpeaksA,
@@ -52,6 +54,7 @@ impl InstanceFault {
             Self::Dies => "copy-dies",
             Self::Forgets => "copy-forgets",
             Self::Unfit => "copy-unfit",
+            Self::Late => "copy-late",
         }
     }
 
@@ -68,9 +71,18 @@ pub struct Instances {
     /// The faulty instances, by replica.
     #[serde(rename = "habits", default, with = "crate::faults::plain")]
     pub faults: BTreeMap<ReplicaId, InstanceFault>,
+    /// Whether reads change the service's state. It then runs under the rule of edition 2.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_reads: bool,
 }
 
 impl Instances {
+    /// Returns instances with these faults, whose reads change nothing.
+    #[must_use]
+    pub fn with(faults: BTreeMap<ReplicaId, InstanceFault>) -> Self {
+        Self { faults, counts_reads: false }
+    }
+
     /// Draws the faults of `n` instances. In four seeds of five, only faulty replicas have faulty
     /// instances. In the other seeds any replica may, and sometimes two groups answer differently.
     #[must_use]
@@ -89,6 +101,13 @@ impl Instances {
                 instances.faults.insert(replica, variant);
             } else if chosen && (!within || faulty.contains(&replica)) {
                 instances.faults.insert(replica, fault);
+            }
+        }
+        instances.counts_reads = rng.permille(500);
+        if instances.counts_reads && rng.permille(400) {
+            let late = rng.range(0, n.into());
+            for replica in (0..n).filter(|replica| u64::from(*replica) < late) {
+                instances.faults.entry(ReplicaId(replica)).or_insert(InstanceFault::Late);
             }
         }
         instances
