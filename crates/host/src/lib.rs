@@ -36,6 +36,7 @@
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `switch_time` | tells how long requests wait for a checkpoint or a deployment |
+//! | `checkpoint_status` | tells what the comparison of checkpoints has found |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
 //! | `pacing` | slows a replay down where it has differed before |
 //! | `progress` | estimates how long a replay will still take |
@@ -54,6 +55,7 @@ pub mod agreed;
 mod batch_answers;
 mod body_rules;
 mod call_queue;
+mod checkpoint_status;
 mod coding;
 mod connection;
 mod crashing_requests;
@@ -89,6 +91,7 @@ mod version_schedule;
 mod worker;
 
 pub use body_rules::{BodyRule, BodyRules};
+pub use checkpoint_status::{CheckpointStatus, Compared};
 pub use epochs::{LaterEpoch, LaterEpochs};
 pub use history::CallHistory;
 pub use instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance};

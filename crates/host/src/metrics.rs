@@ -1,7 +1,7 @@
 //! Publishes the instance's state for status pages and metrics.
 
 use super::{
-    FIRST_INDEX, SwitchTime, findings::ReplayFindings, progress::ReplayProgress,
+    CheckpointStatus, FIRST_INDEX, SwitchTime, findings::ReplayFindings, progress::ReplayProgress,
     read_host::FirstInstance, state_loss::REPLAY_DIFFERS,
 };
 use prometheus_client::metrics::counter::Counter;
@@ -72,6 +72,8 @@ pub struct InstanceMetrics {
     pub(super) first: FirstInstance,
     /// The last checkpoint or deployment.
     pub switch: SwitchTime,
+    /// How its states compare with those of other replicas.
+    pub checkpoints: CheckpointStatus,
     /// The number of requests that were sent to the instance.
     pub calls: Counter,
     /// The number of those requests that got no answer.
@@ -262,6 +264,11 @@ pub fn write_metrics(instance: Option<&InstanceMetrics>, metrics: &mut Expositio
     metrics.gauge("replay_seconds", help, time.as_secs_f64());
     let slow = instance.map_or(0, |instance| instance.slow_calls.get());
     metrics.counter("copy_slow_calls_total", "Requests answered only after call_timeout_ms", slow);
+    let none = CheckpointStatus::default();
+    instance.map_or(&none, |instance| &instance.checkpoints).write_metrics(metrics);
+    let pause = instance.map(|instance| instance.switch.last_pause()).unwrap_or_default();
+    let help = "How long the instance paused at its last checkpoint or deployment";
+    metrics.gauge("checkpoint_pause_seconds", help, pause.as_secs_f64());
     let findings = instance.and_then(InstanceMetrics::findings);
     let (entry, parts) = findings.map(|it| (it.first.entry.0, it.first.parts)).unwrap_or_default();
     let help = "The first entry at which the instance's replay differs from the log, or 0";

@@ -282,6 +282,7 @@ impl OwnProgram {
 
     fn connect(&self, endpoint: Endpoint, instance: &mut ServiceInstance) {
         self.metrics.publish_address(&endpoint);
+        self.metrics.switch.on_started();
         instance.set_endpoint(endpoint);
     }
 }

@@ -11,7 +11,8 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_rollup::units::Position;
-use quorate_types::{Index, UnixMillis};
+use quorate_types::{Digest, Index, UnixMillis};
+use std::{collections::BTreeMap, path::PathBuf};
 
 /// One version of a program, with a store of its own beside its folder.
 #[derive(Debug)]
@@ -85,10 +86,11 @@ impl ReplayProgram {
         Ok(())
     }
 
-    /// Replaces the last checkpoint with what another replica would fetch of it.
-    pub fn pack_and_unpack(&mut self) -> Result<(), InstanceProblem> {
-        self.versions.repack().map_err(problem)?;
+    /// Replaces the last checkpoint with what another replica would fetch of it. Returns the hash
+    /// of each of its entries.
+    pub fn pack_and_unpack(&mut self) -> Result<BTreeMap<PathBuf, Digest>, InstanceProblem> {
+        let hashes = self.versions.repack().map_err(problem)?;
         self.start = self.versions.start_point(&self.plan).map_err(problem)?;
-        Ok(())
+        Ok(hashes)
     }
 }

@@ -23,6 +23,9 @@ struct Ends {
     own: Instant,
     /// When enough instances do.
     all: Instant,
+    /// The start of the pause, while that lasts.
+    paused_at: Option<Instant>,
+    last_pause: Duration,
 }
 
 impl SwitchTime {
@@ -39,7 +42,21 @@ impl SwitchTime {
 
     pub(crate) fn begin(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
-        *locked(&self.0) = Some(Ends { own: deadline, all: deadline });
+        let (paused_at, last_pause) = (Some(Instant::now()), self.last_pause());
+        *locked(&self.0) = Some(Ends { own: deadline, all: deadline, paused_at, last_pause });
+    }
+
+    /// Ends the pause, because the program runs again. A replay may still follow.
+    pub(crate) fn on_started(&self) {
+        if let Some(ends) = &mut *locked(&self.0)
+            && let Some(began) = ends.paused_at.take()
+        {
+            ends.last_pause = began.elapsed();
+        }
+    }
+
+    pub(crate) fn last_pause(&self) -> Duration {
+        locked(&self.0).map(|ends| ends.last_pause).unwrap_or_default()
     }
 
     pub(crate) fn on_restarted(&self) {

@@ -271,6 +271,13 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          ready, and yields to its standby. Either its program or its files differ from theirs, or \
          all those requests had answers that are not deterministic. Compare the versions in \
          `quorate status`, and run `quorate doctor determinism`.";
+    "checkpoints-differ":
+        "At a checkpoint or deployment, the program's files differed from those of a correct \
+         replica. It still serves. If only this replica warns, its data may be wrong: compare \
+         data/versions/kept-ENTRY with a peer's. If all warn, no log is pruned, and no replica can \
+         fetch that state. The usual causes are log files, which belong on standard output or in \
+         TMPDIR; different versions of SQLite; and `chmod` without the mechanism `namespaces`. \
+         `quorate doctor determinism` names files that differ on one machine.";
     "copy-slow":
         "A request took longer than `call_timeout_ms`, and all others waited for it. After three \
          times that, every instance would have been restored. Make the request faster, raise the \

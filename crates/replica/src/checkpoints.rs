@@ -3,14 +3,18 @@
 //! A [`CheckpointSync`] compares a replica's checkpoints with those of its peers. It fetches one
 //! with a [`Fetcher`], as a sequencer does. The driver runs both beside the replica.
 
+mod dissent;
 mod fetch;
+mod retention;
 pub mod signatures;
 mod sync;
 #[cfg(test)]
 mod tests;
 mod times;
 
+pub use dissent::Dissent;
 pub use fetch::{FetchEffect, FetchInput, Fetcher};
+pub use retention::StoredStates;
 pub use sync::{CheckpointSync, PERIOD_MS, StateMessage, SyncEffect, SyncInput, Vouched};
 pub use times::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 

@@ -20,13 +20,14 @@ use super::{
     FilesError,
     folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
     kept_layer,
-    versions::{Manifest, PYTHON_CACHE, is_same},
+    versions::{Manifest, PYTHON_CACHE, hash_entry, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     fs::{self, File},
     io::{self, BufReader, BufWriter, Read, Write},
@@ -117,6 +118,18 @@ pub(super) fn hash_packed(path: &Path) -> io::Result<Digest> {
     let hashed = File::open(path)?.take(times_offset(&head, path.metadata()?.len()));
     io::copy(&mut BufReader::with_capacity(64 << 10, hashed), &mut hash)?;
     Ok(Digest(hash.finalize().into()))
+}
+
+/// Hashes each entry of a kept state that replicas compare.
+pub(super) fn hash_entries(
+    folder: &Path,
+    manifest: &Manifest,
+) -> io::Result<BTreeMap<PathBuf, Digest>> {
+    let entries = list(folder, manifest, None, FolderIndex::read(folder)?.as_ref())?;
+    entries
+        .into_iter()
+        .map(|(path, _)| hash_entry(&folder.join(&path)).map(|(_, hash)| (path, hash)))
+        .collect()
 }
 
 /// Lists the entries to pack, sorted by path.

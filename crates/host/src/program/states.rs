@@ -2,7 +2,7 @@
 //!
 //! Each replica packs the state that it kept last. If f + 1 replicas name the same hash, at least
 //! one of them is correct, and the state replaces all requests before it. A replica keeps that file
-//! until a later one is confirmed in the same way, and it always keeps the newest.
+//! until a later one is confirmed in the same way, and it always keeps the newest two.
 //!
 //! A sequencer fetches such files too. It only unpacks them, because nobody trusts its states.
 
@@ -13,15 +13,16 @@ pub use backup::{OpenState, StateFile};
 use super::{
     FilesError,
     kept_layer::{self, KeptLayer},
-    packed::{hash_packed, pack, unpack},
+    packed::{hash_entries, hash_packed, pack, unpack},
     versions::{
         KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, remove, sync_all, write_manifest,
     },
 };
 pub use quorate_replica::checkpoints::PackedState;
-use quorate_system::files::rename;
-use quorate_types::{Digest, Index};
+use quorate_system::files::{rename, write};
+use quorate_types::{Digest, Index, Wire as _};
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read as _, Seek as _, SeekFrom},
     os::unix::fs::FileExt as _,
@@ -30,6 +31,9 @@ use std::{
 
 /// The prefix of the file names, which have the form `state-ENTRY-HASH`.
 const STATE_PREFIX: &str = "state-";
+
+/// The file that names the newest state that f + 1 replicas held.
+const VOUCHED_FILE: &str = "vouched";
 
 /// The file that is being fetched.
 const FETCH_FILE: &str = "unfinished-state";
@@ -75,16 +79,17 @@ impl ProgramVersions {
         to.commit_file(&unfinished, manifest.next, &digest)
     }
 
-    /// Packs the newest state, and adopts the result in its place.
-    pub(crate) fn repack(&self) -> Result<(), FilesError> {
+    /// Packs the newest state, and adopts the result in its place. Returns its entries' hashes.
+    pub(crate) fn repack(&self) -> Result<BTreeMap<PathBuf, Digest>, FilesError> {
         self.pack_newest()?;
-        let Some(((_, folder), state)) = self.newest().zip(self.states().pop()) else {
-            return Ok(());
+        let Some(((manifest, folder), state)) = self.newest().zip(self.states().pop()) else {
+            return Ok(BTreeMap::new());
         };
+        let hashes = hash_entries(&folder, &manifest).map_err(FilesError::at(&folder))?;
         let file = self.state_path(state.next, &state.digest);
         fs::rename(&file, self.0.join(FETCH_FILE)).map_err(FilesError::at(&file))?;
         remove(&folder)?;
-        self.adopt_fetched(&state).map(drop)
+        self.adopt_fetched(&state).and(Ok(hashes))
     }
 
     /// Returns the path of a packed state.
@@ -97,17 +102,23 @@ impl ProgramVersions {
         rename(file, &state_path).map_err(FilesError::at(&state_path))
     }
 
-    /// Removes the packed states before entry `from`, except for the newest one.
-    pub fn prune_states(&self, from: Index) -> Result<(), FilesError> {
-        let states = self.states();
-        let newest = states.last().copied();
-        for old in states.iter().filter(|it| it.next < from && Some(**it) != newest) {
-            let state_path = self.state_path(old.next, &old.digest);
-            // A leftover only wastes space.
-            let _ = fs::remove_file(self.signatures_path(old));
-            fs::remove_file(&state_path).map_err(FilesError::at(&state_path))?;
-        }
-        Ok(())
+    /// Removes a packed state with its signatures.
+    pub fn remove_state(&self, state: &PackedState) -> Result<(), FilesError> {
+        let path = self.state_path(state.next, &state.digest);
+        // A leftover only wastes space.
+        let _ = fs::remove_file(self.signatures_path(state));
+        fs::remove_file(&path).map_err(FilesError::at(&path))
+    }
+
+    /// Stores that f + 1 replicas hold this state.
+    pub fn note_vouched(&self, state: &PackedState) -> Result<(), FilesError> {
+        let path = self.0.join(VOUCHED_FILE);
+        write(&path, state.to_wire()).map_err(FilesError::at(&path))
+    }
+
+    /// Returns the state that was noted last.
+    pub fn vouched(&self) -> Option<PackedState> {
+        PackedState::from_wire(&fs::read(self.0.join(VOUCHED_FILE)).ok()?, 64).ok()
     }
 
     /// Reads up to `bytes_max` bytes at the offset `from`. The result is empty at the end.
@@ -269,19 +280,5 @@ mod tests {
         assert_eq!(kept(&recovered), (9, "milk".to_owned()));
         assert!(recovered.states().contains(&state), "it is not fetched again");
         assert!(!recovered.names().any(|name| name.starts_with(UNFINISHED_PREFIX)));
-    }
-
-    #[test]
-    fn pruning_keeps_the_newest_file_and_those_that_are_still_needed() {
-        let folder = tempfile::tempdir().unwrap();
-        for next in [5, 9, 12] {
-            with_checkpoint(&folder, next, "tea");
-        }
-        let versions = with_checkpoint(&folder, 15, "coffee");
-        let positions = || versions.states().iter().map(|state| state.next.0).collect::<Vec<_>>();
-        versions.prune_states(Index(9)).unwrap();
-        assert_eq!(positions(), [9, 12, 15]);
-        versions.prune_states(Index(100)).unwrap();
-        assert_eq!(positions(), [15]);
     }
 }

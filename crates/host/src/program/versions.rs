@@ -15,6 +15,7 @@
 //!     note                       the manifest: the next version, and whose files `work/` has
 //! DATA/versions/state-ENTRY-HASH the same state in one file, which other replicas can fetch
 //! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on that file
+//! DATA/versions/vouched          the newest state that f + 1 members held
 //! ```
 //!
 //! Every version is kept forever, so that each request can be replayed by its original version. A

@@ -379,6 +379,7 @@ impl Node {
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
             rules.warnings.extend(instance.replay_warning());
+            rules.warnings.extend(instance.checkpoints.warning());
             rules
         });
         if let Some((rules, reason)) = rules.as_mut().zip(instance.read_routes_problem()) {

@@ -3,11 +3,11 @@
 
 use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
-use quorate_host::{InstanceMetrics, program::versions::ProgramVersions};
+use quorate_host::{Compared, InstanceMetrics, program::versions::ProgramVersions};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
-    CheckpointSync, FetchEffect, PART_BYTES, PERIOD_MS, PackedState, StateMessage, SyncEffect,
-    SyncInput, Vouched, signatures::SignatureCollector,
+    CheckpointSync, FetchEffect, PART_BYTES, PERIOD_MS, PackedState, StateMessage, StoredStates,
+    SyncEffect, SyncInput, Vouched, signatures::SignatureCollector,
 };
 use quorate_system::locked;
 use quorate_types::{Committee, Index, ReplicaId};
@@ -132,7 +132,11 @@ impl Checkpoints {
                     let up = members.chain(learners).collect();
                     let blocked = status.instance().and_then(InstanceMetrics::blocked_at);
                     let needed = blocked.map_or(0, |entry| entry.next().0);
-                    sync.tick(up, needed.max(log.pruned_below())).await
+                    let outgoing = sync.tick(up, log.pruned_below(), needed).await;
+                    if let Some(instance) = status.instance() {
+                        instance.checkpoints.publish(sync.compared());
+                    }
+                    outgoing
                 }
                 Some((from, message)) = waiting.recv() => {
                     sync.handle(SyncInput::Message(from, message)).await
@@ -164,22 +168,29 @@ impl SyncDriver {
     }
 
     /// Packs the newest state, and begins a period. `needed` is as in [`SyncInput::Tick`].
-    async fn tick(&mut self, up: Vec<ReplicaId>, needed: u64) -> Outgoing {
-        if self.checkpoints.interval().is_none() {
-            // Peers may not understand announcements, but one that has sent any can be asked.
-            let own = self.checkpoints.versions.states();
-            let mut outgoing =
-                self.handle(SyncInput::Tick { own, up, needed: Index(needed) }).await;
-            outgoing.retain(|(_, message)| matches!(message, StateMessage::Ask { .. }));
-            return outgoing;
+    async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64, needed: u64) -> Outgoing {
+        let announces = self.checkpoints.interval().is_some();
+        if announces {
+            self.in_background(ProgramVersions::pack_newest).await;
         }
-        let own = self.in_background(|versions| versions.pack_newest().map(|()| versions.states()));
-        let own = own.await.unwrap_or_default();
+        let (store, pruned_below) = (&self.checkpoints.versions, Index(pruned));
+        let own = StoredStates { all: store.states(), vouched: store.vouched(), pruned_below };
         // Signatures come first, so that a state is signed before it replaces an older one.
-        let mut outgoing = self.signatures.tick(&own, &up);
-        self.store_signatures(&own).await;
-        outgoing.extend(self.handle(SyncInput::Tick { own, up, needed: Index(needed) }).await);
+        let mut outgoing = self.signatures.tick(&own.all, &up);
+        self.store_signatures(&own.all).await;
+        let needed = Index(needed.max(pruned));
+        outgoing.extend(self.handle(SyncInput::Tick { own, up, needed }).await);
+        // Peers may not understand announcements, but one that has sent any can be asked.
+        outgoing.retain(|(_, message)| announces || matches!(message, StateMessage::Ask { .. }));
         outgoing
+    }
+
+    fn compared(&self) -> Compared {
+        Compared {
+            newest: self.checkpoints.versions.states().pop(),
+            vouched: self.sync.vouched(),
+            dissent: self.sync.dissent().cloned(),
+        }
     }
 
     async fn store_signatures(&mut self, own: &[PackedState]) {
@@ -227,7 +238,12 @@ impl SyncDriver {
                 let bytes = part.await?;
                 outgoing.push((to, StateMessage::Part { state, from, bytes }));
             }
-            SyncEffect::Prune(next) => self.in_background(move |it| it.prune_states(next)).await?,
+            SyncEffect::NoteVouched(state) => {
+                self.in_background(move |store| store.note_vouched(&state)).await?
+            }
+            SyncEffect::Remove(state) => {
+                self.in_background(move |store| store.remove_state(&state)).await?
+            }
             SyncEffect::Fetch(FetchEffect::Began(state)) => {
                 info!(next = state.next.0, bytes = state.bytes, "fetching the instance's state");
             }

@@ -164,6 +164,18 @@ impl Fetcher {
         self.announced.values().filter(|held| held.contains(state)).count()
     }
 
+    pub(super) fn holds(&self, replica: ReplicaId, state: &PackedState) -> bool {
+        self.announced.get(&replica).is_some_and(|held| held.contains(state))
+    }
+
+    /// The replicas that announce only other states for this one's entry.
+    pub(super) fn dissenters(&self, state: &PackedState) -> impl Iterator<Item = ReplicaId> {
+        let differs = |held: &[PackedState]| {
+            !held.contains(state) && held.iter().any(|other| other.next == state.next)
+        };
+        self.announced.iter().filter(move |(_, held)| differs(held)).map(|(replica, _)| *replica)
+    }
+
     /// The newest state that f + 1 replicas announce, if its `next` is at least `needed`.
     #[must_use]
     pub fn newest_vouched(&self, needed: Index) -> Option<PackedState> {

@@ -9,7 +9,7 @@
 //! These messages have their own kind of frame, which the replicas' protocol never sees. Up to
 //! 0.5.0, a replica without checkpoints closes its link at such a frame.
 
-use super::{ANNOUNCED_MAX, FetchEffect, FetchInput, Fetcher, PackedState};
+use super::{Dissent, FetchEffect, FetchInput, Fetcher, PackedState, StoredStates, dissent};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_types::{Committee, Index, ReplicaId, Signature, Tally, Wire as _, WireError};
@@ -76,8 +76,8 @@ impl StateMessage {
 pub enum SyncInput {
     /// A period has passed.
     Tick {
-        /// The states that this replica holds, oldest first.
-        own: Vec<PackedState>,
+        /// The states that this replica holds.
+        own: StoredStates,
         /// The peers whose links are up.
         up: Vec<ReplicaId>,
         /// The instance needs a state that replaces the requests before this entry.
@@ -106,8 +106,10 @@ pub enum SyncEffect {
         /// The part's offset.
         from: u64,
     },
-    /// Remove the states before this entry.
-    Prune(Index),
+    /// Store that this state is vouched for, and say so in the next tick.
+    NoteVouched(PackedState),
+    /// Remove a state with its signatures.
+    Remove(PackedState),
     /// Take a step of a fetch.
     Fetch(FetchEffect),
 }
@@ -138,6 +140,7 @@ pub struct CheckpointSync {
     committee: Committee,
     fetcher: Fetcher,
     vouched: Vouched,
+    dissent: Option<Dissent>,
 }
 
 impl CheckpointSync {
@@ -145,7 +148,7 @@ impl CheckpointSync {
     #[must_use]
     pub fn new(me: ReplicaId, committee: Committee) -> Self {
         let fetcher = Fetcher::new(committee, PART_TIMEOUT_MS);
-        Self { me, committee, fetcher, vouched: Vouched::default() }
+        Self { me, committee, fetcher, vouched: Vouched::default(), dissent: None }
     }
 
     /// The result of the last comparison.
@@ -154,12 +157,18 @@ impl CheckpointSync {
         self.vouched
     }
 
+    /// The peers whose files differ from this replica's, if one of them is correct.
+    #[must_use]
+    pub fn dissent(&self) -> Option<&Dissent> {
+        self.dissent.as_ref()
+    }
+
     /// Handles one input. `now` is in milliseconds and never decreases.
     pub fn handle(&mut self, now: u64, input: SyncInput, out: &mut Vec<SyncEffect>) {
         let input = match input {
             SyncInput::Tick { own, up, needed } => {
                 self.compare(&own, &up, out);
-                if own.last().map_or(Index(1), |state| state.next) >= needed {
+                if own.all.last().map_or(Index(1), |state| state.next) >= needed {
                     return;
                 }
                 FetchInput::Need { needed, up }
@@ -188,17 +197,29 @@ impl CheckpointSync {
         out.extend(effects.into_iter().map(SyncEffect::Fetch));
     }
 
-    /// Finds the newest of this replica's states that f + 1 replicas hold, and announces them all.
-    fn compare(&mut self, own: &[PackedState], up: &[ReplicaId], out: &mut Vec<SyncEffect>) {
+    /// Finds the newest of this replica's states that f + 1 replicas hold, and announces those that
+    /// it keeps. Only a noted state counts, because a restart must not forget what pruning needs.
+    fn compare(&mut self, own: &StoredStates, up: &[ReplicaId], out: &mut Vec<SyncEffect>) {
+        let mut needed = own.needed();
+        let noted = own.vouched.filter(|state| own.all.contains(state));
+        self.vouched.next = noted.map(|state| state.next).unwrap_or_default();
         let is_vouched =
             |state: &&PackedState| self.fetcher.holders(state) + 1 >= self.committee.one_correct();
-        if let Some(next) = own.iter().filter(is_vouched).map(|state| state.next).max() {
-            self.vouched.next = self.vouched.next.max(next);
-            out.push(SyncEffect::Prune(next));
+        if let Some(state) = own.all.iter().rfind(is_vouched)
+            && state.next > self.vouched.next
+        {
+            out.push(SyncEffect::NoteVouched(*state));
+            needed.push(*state);
         }
         self.vouched.has_compared =
             Tally::of(self.committee, self.fetcher.announcers().chain([self.me])).is_quorum();
-        let holds = StateMessage::Holds(own.iter().rev().take(ANNOUNCED_MAX).copied().collect());
-        out.extend(up.iter().map(|peer| SyncEffect::Send(*peer, holds.clone())));
+        self.dissent =
+            dissent::find(self.dissent.take(), &own.all, up, &self.fetcher, self.committee);
+        let (kept, expired): (Vec<_>, Vec<_>) =
+            own.all.iter().copied().rev().partition(|state| needed.contains(state));
+        out.extend(expired.into_iter().map(SyncEffect::Remove));
+        out.extend(
+            up.iter().map(|peer| SyncEffect::Send(*peer, StateMessage::Holds(kept.clone()))),
+        );
     }
 }

@@ -1,3 +1,5 @@
+mod cluster;
+
 use super::*;
 use quorate_types::{Committee, FaultModel, ReplicaId};
 

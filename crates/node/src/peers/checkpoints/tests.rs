@@ -46,7 +46,7 @@ impl Cluster {
         for (i, sync) in self.replicas.iter_mut().enumerate() {
             let me = all[i];
             let up = all.iter().copied().filter(|it| *it != me).collect();
-            let messages = sync.tick(up, pruned[i]).await;
+            let messages = sync.tick(up, pruned[i], 0).await;
             outgoing.extend(messages.into_iter().map(|(to, message)| (me, to, message)));
         }
         while let Some((from, to, mut message)) = outgoing.pop() {
@@ -66,8 +66,10 @@ impl Cluster {
 async fn requests_are_needed_until_a_correct_replica_holds_their_checkpoint() {
     let mut cluster = Cluster::new(&["tea", "coffee", "tea"], 4);
     assert_eq!(cluster.vouched(), [0; 4]);
-    cluster.run_round(&[0; 4], |_, _| {}).await;
-    cluster.run_round(&[0; 4], |_, _| {}).await;
+    // The states are announced, compared, and noted.
+    for _ in 0..3 {
+        cluster.run_round(&[0; 4], |_, _| {}).await;
+    }
     assert_eq!(cluster.vouched(), [9, 0, 9, 0], "one state is unique, and one is missing");
 }
 
