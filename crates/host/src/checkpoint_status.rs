@@ -3,6 +3,7 @@
 use quorate_gateway::ProgramWarning;
 use quorate_replica::checkpoints::{Dissent, PackedState, Vouched};
 use quorate_system::metrics::Exposition;
+use quorate_types::Index;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -15,6 +16,10 @@ pub struct Compared {
     pub vouched: Vouched,
     /// The peers whose files differ.
     pub dissent: Option<Dissent>,
+    /// Whether a state is on its way, for which the replay should wait.
+    pub pauses_replay: bool,
+    /// The entry of the last state that was fetched.
+    pub adopted: Index,
 }
 
 /// The newest such result.
@@ -29,6 +34,10 @@ impl CheckpointStatus {
         {
             warn!(code, "{reason}");
         }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Compared> {
+        self.0.subscribe()
     }
 
     /// Returns a warning if a correct replica has other files.

@@ -37,6 +37,7 @@
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `switch_time` | tells how long requests wait for a checkpoint or a deployment |
 //! | `checkpoint_status` | tells what the comparison of checkpoints has found |
+//! | `fetch_wait` | holds a replay back while a fetched state may replace it |
 //! | `metrics` | publishes the instance's state for status pages and metrics |
 //! | `pacing` | slows a replay down where it has differed before |
 //! | `progress` | estimates how long a replay will still take |
@@ -62,6 +63,7 @@ mod crashing_requests;
 mod epochs;
 #[cfg(test)]
 mod fake;
+mod fetch_wait;
 mod findings;
 mod git;
 mod history;

@@ -95,6 +95,12 @@ impl OwnProgram {
         }
     }
 
+    /// Returns the entries between checkpoints or 0, if peers announce their states.
+    pub(super) fn announced_interval(&self) -> Option<u64> {
+        // Layer 2 counts requests instead of entries.
+        self.schedule.announced_interval().map(|entries| if self.has_layer2 { 0 } else { entries })
+    }
+
     /// Returns why layer 2 runs without the program, if it does.
     pub(super) fn problem(&self) -> Option<InstanceProblem> {
         self.outage.as_ref().map(|outage| outage.cause.problem())

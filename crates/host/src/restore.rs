@@ -5,6 +5,7 @@ use super::{
     FIRST_INDEX,
     batch_answers::BatchAnswers,
     crashing_requests::CrashingRequests,
+    fetch_wait::FetchWait,
     history::CallHistory,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{Unbatcher, finish_entry},
@@ -51,6 +52,7 @@ pub(super) struct Restorer<D> {
     /// The sockets on which the instance listened at the last connect, if they are visible.
     listeners: Option<Vec<u64>>,
     review: ReplayReview,
+    fetch_wait: FetchWait,
     crashing: CrashingRequests,
     /// Whether the instance itself, and not a request, caused the last loss of its state.
     failed_by_itself: bool,
@@ -71,6 +73,7 @@ impl<D: Disk> Restorer<D> {
         let harmless = if layer2.is_some() { HarmlessReads::None } else { HarmlessReads::All };
         let mut restorer = Self {
             tracker: InstanceTracker::new(harmless),
+            fetch_wait: FetchWait::new(&metrics.checkpoints, history.end()),
             instance,
             layer2,
             batch_answers: BatchAnswers::default(),
@@ -386,6 +389,8 @@ impl<D: Disk> Restorer<D> {
             if self.scan()? || self.tracker.next() >= end {
                 return Ok(None);
             }
+            let interval = self.program.as_ref().and_then(OwnProgram::announced_interval);
+            self.fetch_wait.before(self.tracker.next(), end, interval).await?;
             let item = self.history.item(self.tracker.next())?;
             let mut found = None;
             if let Some((call, logged)) = self.history.call_at(self.tracker.next(), &item)? {

@@ -77,7 +77,10 @@ pub(super) enum StateLoss {
         .0.0
     )]
     Pruned(Index),
-    /// The log cannot be read, or is too short.
+    /// The entries up to the kept state are still on their way.
+    #[error("this replica's log has not yet reached the kept state at entry {0}")]
+    LogBehind(Index),
+    /// The log cannot be read.
     #[error("cannot read this replica's log: {0}")]
     Log(String),
 }
@@ -109,7 +112,7 @@ impl StateLoss {
             Self::Load(_) => "copy-load-failed",
             Self::SnapshotDiffers(_) => "copy-snapshot-unusable",
             Self::Pruned(_) => "state-missing",
-            Self::Log(_) => "log-unreadable",
+            Self::LogBehind(_) | Self::Log(_) => "log-unreadable",
         }
     }
 
@@ -120,7 +123,8 @@ impl StateLoss {
 
     /// Returns whether another attempt costs next to nothing for as long as the cause lasts.
     pub(super) fn is_cheap_to_retry(&self) -> bool {
-        matches!(self, Self::MissingVersion(_)) || self.code() == AgreedError::NoSecretYet.code()
+        matches!(self, Self::MissingVersion(_) | Self::LogBehind(_))
+            || self.code() == AgreedError::NoSecretYet.code()
     }
 
     /// Returns whether the program waits for the secret, because some replicas have never run.

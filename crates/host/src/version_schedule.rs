@@ -42,6 +42,8 @@ pub(super) struct VersionSchedule {
     start: Option<StartPoint>,
     /// The entries between that version's checkpoints. While it is missing, none is taken.
     interval: Option<u64>,
+    /// Whether replicas announce their states under that version.
+    announces: bool,
     /// Every entry before this one has been scanned.
     scanned: Index,
     /// The version that the slot being scanned has approved.
@@ -73,6 +75,7 @@ impl VersionSchedule {
             versions,
             start: None,
             interval: None,
+            announces: false,
             scanned: FIRST_INDEX,
             decided: None,
             due: None,
@@ -96,6 +99,10 @@ impl VersionSchedule {
     pub(super) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
         let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
         self.versions.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
+    }
+
+    pub(super) fn announced_interval(&self) -> Option<u64> {
+        if self.announces { self.interval } else { None }
     }
 
     /// Returns the first entry that has not been scanned.
@@ -227,10 +234,10 @@ impl VersionSchedule {
         self.scanned = start.next;
         self.is_restarted = self.plan.restarts_at(start.next);
         self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
+        self.announces = self.versions.announces_states(self.plan.checkpoint_entries);
         if start.next > history.end() && start.next > FIRST_INDEX {
             // Entries lost in a crash will return, from other replicas or from the vote log.
-            let reason = format!("it ends before the kept state at entry {}", start.next);
-            return Err(StateLoss::Log(reason));
+            return Err(StateLoss::LogBehind(start.next));
         }
         if self.start.replace(start.clone()).is_none() {
             self.versions.warn_of_old_rules(&start.version);

@@ -14,7 +14,7 @@ use std::{io, sync::Arc, thread, time::Duration};
 use tokio::{
     runtime::Builder,
     sync::mpsc::{self, Sender},
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until},
 };
 use tracing::warn;
 
@@ -241,15 +241,17 @@ impl<D: Disk> Worker<D> {
         Ok(())
     }
 
-    /// Pauses, and gives no answers to calls meanwhile. A new version of the program ends the
-    /// pause, because it may fix the instance.
+    /// Pauses, and gives no answers to calls meanwhile. A new version of the program or a fetched
+    /// state ends the pause, because it may fix the instance.
     async fn pause(&mut self, pause: Duration) -> Result<(), DriverGone> {
-        let next = Instant::now() + pause;
-        while !pause.is_zero()
-            && !self.restorer.has_new_version()
-            && let Ok(result) = timeout_at(next, self.queue.next_or_give_up(true)).await
-        {
-            result?;
+        let (end, mut compared) = (Instant::now() + pause, self.metrics.checkpoints.subscribe());
+        let adopted = compared.borrow().adopted;
+        while !pause.is_zero() && !self.restorer.has_new_version() {
+            tokio::select! {
+                () = sleep_until(end) => break,
+                _ = compared.wait_for(|compared| compared.adopted > adopted) => break,
+                result = self.queue.next_or_give_up(true) => result?,
+            }
             self.queue.give_up();
         }
         Ok(())

@@ -6,15 +6,18 @@
 mod dissent;
 mod fetch;
 mod retention;
+mod shortcut;
 pub mod signatures;
 mod sync;
 #[cfg(test)]
 mod tests;
 mod times;
+mod window;
 
 pub use dissent::Dissent;
 pub use fetch::{FetchEffect, FetchInput, Fetcher};
-pub use retention::StoredStates;
+pub use retention::{Requester, StoredStates};
+pub use shortcut::{InstanceProgress, MissingVersion, SHORT_REPLAY, STALL_MS};
 pub use sync::{CheckpointSync, PERIOD_MS, StateMessage, SyncEffect, SyncInput, Vouched};
 pub use times::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 

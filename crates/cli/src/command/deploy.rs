@@ -1,5 +1,6 @@
 //! `quorate deploy`: deploys a new version of the program that the replicas run.
 
+mod rollout;
 mod rules;
 mod sequencer;
 
@@ -15,6 +16,7 @@ use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
 use quorate_host::program::Preamble;
 use quorate_node::sign_version;
+use rollout::Rollout;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
@@ -144,7 +146,10 @@ impl Deploy {
         }
         let progress = match withdraws && !is_deployed(&reached, &version).await? {
             true => Progress::Kept,
-            false => wait_for_rollout(&reached, &version, is_running).await?,
+            false => {
+                wait_for_rollout(&reached, Rollout { version: &version, is_old: is_running })
+                    .await?
+            }
         };
         let sequencers = sequencers_of(&reached).await;
         let is_local = target.keys.is_none();
@@ -283,19 +288,15 @@ async fn send_version(
 
 /// Waits until the reached replicas run the version. Does not wait for other organisations, or for
 /// an old version that only the replay needs.
-async fn wait_for_rollout(
-    reached: &[Endpoint],
-    version: &str,
-    is_old: bool,
-) -> Result<Progress, Failure> {
-    let deadline = Instant::now() + ROLLOUT_TIMEOUT;
+async fn wait_for_rollout(reached: &[Endpoint], rollout: Rollout<'_>) -> Result<Progress, Failure> {
+    let (Rollout { version, is_old }, began) = (rollout, Instant::now());
     loop {
         let (mut lagging, mut any_unreachable, mut decided) = (None, false, 0);
         for endpoint in reached {
             let status = match status::fetch(&Authorities::of_system(), endpoint).await {
                 Ok(status) => status,
                 // The replica may be restarting.
-                Err(_) if Instant::now() < deadline => {
+                Err(_) if began.elapsed() < ROLLOUT_TIMEOUT => {
                     any_unreachable = true;
                     continue;
                 }
@@ -324,31 +325,8 @@ async fn wait_for_rollout(
             sleep(POLL_PERIOD).await;
             continue;
         };
-        let instance = status.instance.as_ref();
-        // The old version must replay its part of the log before the new one can start.
-        let reason =
-            instance.filter(|it| it.version.as_deref() == Some(version) || it.difference.is_some());
-        let reason = reason.and_then(|it| Some((it.code.clone()?, it.reason.clone()?)));
-        let timed_out = Instant::now() >= deadline;
-        match reason {
-            Some((code, reason)) if instance.is_some_and(|it| it.state == "stopped") => {
-                let message = format!("the new version waits at r{}: {reason}", status.replica);
-                return Err(Failure::failed(code, message));
-            }
-            // The failure may date from before the readiness settings were corrected.
-            Some((code, _)) if is_old && !timed_out && code == NOT_READY => {
-                sleep(POLL_PERIOD).await
-            }
-            Some((code, reason)) if timed_out || code.starts_with("program-") => {
-                return Err(start_failure(&format!("r{}", status.replica), code, &reason));
-            }
-            _ if timed_out => {
-                let message = format!("r{} does not run the new version yet", status.replica);
-                return Err(Failure::failed("deploy-unanswered", message)
-                    .hint("`quorate status` shows the progress"));
-            }
-            _ => sleep(POLL_PERIOD).await,
-        }
+        rollout.check(&status, began.elapsed())?;
+        sleep(POLL_PERIOD).await;
     }
 }
 

@@ -329,6 +329,11 @@ impl ProgramVersions {
         self.newest().is_some_and(|(manifest, _)| manifest.next >= next)
     }
 
+    /// Returns the entry before which the newest state was kept.
+    pub fn kept_entry(&self) -> Option<Index> {
+        self.newest().map(|(manifest, _)| manifest.next)
+    }
+
     /// Returns the position at which a sequencer's kept files end, or 0 if it has none.
     pub(crate) fn kept_position(&self) -> Position {
         Position(self.newest().map_or(0, |(manifest, _)| manifest.next.0))

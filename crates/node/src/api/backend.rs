@@ -66,6 +66,7 @@ pub(crate) struct NodeParts {
     pub(crate) replies: Arc<Replies>,
     pub(crate) published: PublishedLog,
     pub(crate) pruning: Arc<PruningStatus>,
+
     pub(crate) status: Arc<NodeStatus>,
     pub(crate) vote_signer: VoteSigner,
     pub(crate) links: Links,

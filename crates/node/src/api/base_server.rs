@@ -105,6 +105,11 @@ impl Server {
             }
             LinkEvent::Message(..) if self.removals.is_dismissed(sequencer) => {}
             LinkEvent::Message(message, _charge) => {
+                if let ToReplica::AskCheckpointPart { state, .. } = &message
+                    && let Some(checkpoints) = &self.checkpoints
+                {
+                    checkpoints.keep_for(sequencer, *state);
+                }
                 self.handle(ServerInput::Message(sequencer, message));
             }
             LinkEvent::Down => {

@@ -3,11 +3,12 @@
 
 use crate::{link::Links, status::NodeStatus};
 use quorate_config::Config;
-use quorate_host::{Compared, InstanceMetrics, program::versions::ProgramVersions};
+use quorate_host::{Compared, DEPLOY_MISSING, InstanceState, program::versions::ProgramVersions};
 use quorate_ledger::{FileDisk, LogReader};
 use quorate_replica::checkpoints::{
-    CheckpointSync, FetchEffect, PART_BYTES, PERIOD_MS, PackedState, StateMessage, StoredStates,
-    SyncEffect, SyncInput, Vouched, signatures::SignatureCollector,
+    CheckpointSync, FetchEffect, InstanceProgress, MissingVersion, PART_BYTES, PERIOD_MS,
+    PackedState, StateMessage, StoredStates, SyncEffect, SyncInput, Vouched,
+    signatures::SignatureCollector,
 };
 use quorate_system::locked;
 use quorate_types::{Committee, Index, ReplicaId};
@@ -24,7 +25,7 @@ use tokio::{
 use tracing::{info, warn};
 
 /// How many frames may wait. Further ones are dropped, and their senders repeat them.
-const WAITING_MAX: usize = 32;
+const WAITING_MAX: usize = 64;
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
@@ -34,8 +35,8 @@ pub(crate) struct Checkpoints {
     configured_interval: Option<u64>,
     has_layer2: bool,
     vouched: Mutex<Vouched>,
-    messages: Sender<(ReplicaId, StateMessage)>,
-    waiting: Mutex<Option<Receiver<(ReplicaId, StateMessage)>>>,
+    messages: Sender<SyncInput>,
+    waiting: Mutex<Option<Receiver<SyncInput>>>,
 }
 
 impl Checkpoints {
@@ -105,10 +106,39 @@ impl Checkpoints {
         let Some(decoded) = StateMessage::from_frame(frame) else { return false };
         match decoded {
             // The sender repeats a message that is dropped.
-            Ok(message) => _ = self.messages.try_send((from, message)),
+            Ok(message) => _ = self.messages.try_send(SyncInput::Message(from, message)),
             Err(error) => warn!(%from, %error, code = "state-malformed", "a frame is malformed"),
         }
         true
+    }
+
+    /// Keeps a state that a sequencer is fetching.
+    pub(crate) fn keep_for(&self, sequencer: u8, state: PackedState) {
+        // The sequencer asks again in the next period.
+        let _ = self.messages.try_send(SyncInput::SequencerAsked(sequencer, state));
+    }
+
+    fn progress(&self, status: &NodeStatus, log_end: Index) -> Option<InstanceProgress> {
+        let instance = status.instance()?;
+        let executed = match instance.state() {
+            InstanceState::InStep { next } | InstanceState::Restoring { next } => Some(next),
+            InstanceState::Stopped | InstanceState::Fenced => None,
+        };
+        let decided = status.latest().replica.and_then(|replica| replica.deployments.version);
+        let missing = if instance.problem().is_none_or(|problem| problem.code != DEPLOY_MISSING) {
+            None
+        } else if decided == instance.version() {
+            Some(MissingVersion::Running)
+        } else {
+            Some(MissingVersion::Replaced)
+        };
+        Some(InstanceProgress {
+            next: executed.max(self.versions.kept_entry()).unwrap_or_default(),
+            log_end,
+            interval: self.interval().filter(|entries| *entries > 0 && !self.has_layer2),
+            missing,
+            blocked_at: instance.blocked_at(),
+        })
     }
 
     /// Compares states with the peers until the process ends.
@@ -130,18 +160,14 @@ impl Checkpoints {
                     let members = links.states().filter(|link| link.up).map(|link| link.peer);
                     let learners = links.linked_learners().into_iter().map(|it| it.id);
                     let up = members.chain(learners).collect();
-                    let blocked = status.instance().and_then(InstanceMetrics::blocked_at);
-                    let needed = blocked.map_or(0, |entry| entry.next().0);
-                    let outgoing = sync.tick(up, log.pruned_below(), needed).await;
-                    if let Some(instance) = status.instance() {
-                        instance.checkpoints.publish(sync.compared());
-                    }
-                    outgoing
+                    let instance = sync.checkpoints.progress(&status, Index(log.size()));
+                    sync.tick(up, log.pruned_below(), instance.unwrap_or_default()).await
                 }
-                Some((from, message)) = waiting.recv() => {
-                    sync.handle(SyncInput::Message(from, message)).await
-                }
+                Some(input) = waiting.recv() => sync.handle(input).await,
             };
+            if let Some(instance) = status.instance() {
+                instance.checkpoints.publish(sync.compared());
+            }
             for (to, message) in outgoing {
                 links.send(to, message.frame());
             }
@@ -156,6 +182,8 @@ struct SyncDriver {
     signatures: SignatureCollector,
     /// The states whose signatures were stored in this epoch.
     signed: Vec<PackedState>,
+    newest: Option<PackedState>,
+    adopted: Index,
     started_at: Instant,
 }
 
@@ -164,12 +192,26 @@ type Outgoing = Vec<(ReplicaId, StateMessage)>;
 impl SyncDriver {
     fn new(checkpoints: Arc<Checkpoints>, signatures: SignatureCollector) -> Self {
         let sync = CheckpointSync::new(checkpoints.me, checkpoints.committee);
-        Self { checkpoints, sync, signatures, signed: Vec::new(), started_at: Instant::now() }
+        Self {
+            checkpoints,
+            sync,
+            signatures,
+            signed: Vec::new(),
+            newest: None,
+            adopted: Index(0),
+            started_at: Instant::now(),
+        }
     }
 
-    /// Packs the newest state, and begins a period. `needed` is as in [`SyncInput::Tick`].
-    async fn tick(&mut self, up: Vec<ReplicaId>, pruned: u64, needed: u64) -> Outgoing {
-        let announces = self.checkpoints.interval().is_some();
+    /// Packs the newest state, and begins a period.
+    async fn tick(
+        &mut self,
+        up: Vec<ReplicaId>,
+        pruned: u64,
+        instance: InstanceProgress,
+    ) -> Outgoing {
+        let announces =
+            self.checkpoints.versions.announces_states(self.checkpoints.configured_interval);
         if announces {
             self.in_background(ProgramVersions::pack_newest).await;
         }
@@ -178,16 +220,22 @@ impl SyncDriver {
         // Signatures come first, so that a state is signed before it replaces an older one.
         let mut outgoing = self.signatures.tick(&own.all, &up);
         self.store_signatures(&own.all).await;
-        let needed = Index(needed.max(pruned));
-        outgoing.extend(self.handle(SyncInput::Tick { own, up, needed }).await);
+        self.newest = own.all.last().copied();
+        outgoing.extend(self.handle(SyncInput::Tick { own, up, instance }).await);
         // Peers may not understand announcements, but one that has sent any can be asked.
         outgoing.retain(|(_, message)| announces || matches!(message, StateMessage::Ask { .. }));
         outgoing
     }
 
+    fn now(&self) -> u64 {
+        u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
     fn compared(&self) -> Compared {
         Compared {
-            newest: self.checkpoints.versions.states().pop(),
+            newest: self.newest,
+            pauses_replay: self.sync.pauses_replay(self.now()),
+            adopted: self.adopted,
             vouched: self.sync.vouched(),
             dissent: self.sync.dissent().cloned(),
         }
@@ -214,9 +262,8 @@ impl SyncDriver {
         }
         let (mut next, mut outgoing) = (Some(input), Vec::new());
         while let Some(input) = next.take() {
-            let now = u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
             let mut effects = Vec::new();
-            self.sync.handle(now, input, &mut effects);
+            self.sync.handle(self.now(), input, &mut effects);
             *locked(&self.checkpoints.vouched) = self.sync.vouched();
             for effect in effects {
                 if let Some(is_adopted) = self.apply(effect, &mut outgoing).await {
@@ -230,7 +277,7 @@ impl SyncDriver {
     }
 
     /// Performs an effect. If it ends the fetch, returns whether the state was adopted.
-    async fn apply(&self, effect: SyncEffect, outgoing: &mut Outgoing) -> Option<bool> {
+    async fn apply(&mut self, effect: SyncEffect, outgoing: &mut Outgoing) -> Option<bool> {
         match effect {
             SyncEffect::Send(to, message) => outgoing.push((to, message)),
             SyncEffect::SendPart { to, state, from } => {
@@ -261,10 +308,13 @@ impl SyncDriver {
         None
     }
 
-    async fn adopt(&self, state: PackedState, sender: Option<ReplicaId>) -> bool {
+    async fn adopt(&mut self, state: PackedState, sender: Option<ReplicaId>) -> bool {
         let is_adopted = self.in_background(move |versions| versions.adopt_fetched(&state)).await;
         match is_adopted {
-            Some(true) => info!(next = state.next.0, "fetched the instance's state"),
+            Some(true) => {
+                info!(next = state.next.0, "fetched the instance's state");
+                self.adopted = state.next;
+            }
             Some(false) => warn!(
                 from = sender.map(tracing::field::display),
                 code = "state-forged",

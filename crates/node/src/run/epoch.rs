@@ -133,6 +133,7 @@ impl RunningEpoch {
             secret,
             published: PublishedLog::new(config, keys.cosigner(), lasting.reader.clone()),
             pruning: Arc::clone(&lasting.pruning),
+
             status,
             vote_signer: keys.vote_signer(),
             links,

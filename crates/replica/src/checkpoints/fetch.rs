@@ -3,10 +3,14 @@
 //! One holder sends the file in parts. It earns time with each byte, and the next holder continues
 //! when it runs out. Only the hash of the whole file shows whether the parts were right.
 //! The [times](super::times) at its end come from all holders.
+//!
+//! A fetch may outlast several checkpoints. So it stays with its state while f + 1 replicas
+//! announce that, and reminds them to keep it: it asks for the empty part at the file's end.
 
 use super::{
-    ANNOUNCED_MAX, PART_BYTES, PackedState,
+    ANNOUNCED_MAX, PART_BYTES, PERIOD_MS, PackedState,
     times::{self, HEAD_BYTES, TIMES_PART_BYTES, times_offset},
+    window::Window,
 };
 use quorate_types::{Committee, Index, ReplicaId};
 use std::collections::BTreeMap;
@@ -81,6 +85,7 @@ pub enum FetchEffect {
 pub struct Fetcher {
     committee: Committee,
     part_timeout_ms: u64,
+    parts_max: usize,
     announced: BTreeMap<ReplicaId, Vec<PackedState>>,
     fetch: Option<Fetch>,
     /// The next fetch goes to the first holder from this replica on.
@@ -94,6 +99,10 @@ struct Fetch {
     source: ReplicaId,
     received: u64,
     deadline: u64,
+    window: Window,
+    remind_at: u64,
+    /// The number of sources in a row that have brought nothing.
+    stalls: usize,
     /// Whether an earlier source sent some of the parts.
     is_mixed: bool,
     is_adopting: bool,
@@ -114,7 +123,25 @@ impl Fetcher {
     #[must_use]
     pub fn new(committee: Committee, part_timeout_ms: u64) -> Self {
         let (announced, next_source) = (BTreeMap::new(), ReplicaId(0));
-        Self { committee, part_timeout_ms, announced, fetch: None, next_source, failures: 0 }
+        Self {
+            committee,
+            part_timeout_ms,
+            parts_max: 1,
+            announced,
+            fetch: None,
+            next_source,
+            failures: 0,
+        }
+    }
+
+    /// Keeps up to this many parts in flight. Sources must answer in order.
+    pub(super) fn with_window(self, parts_max: usize) -> Self {
+        Self { parts_max, ..self }
+    }
+
+    /// The bytes that the current fetch has received.
+    pub(super) fn received(&self) -> u64 {
+        self.fetch.as_ref().map_or(0, |fetch| fetch.received)
     }
 
     /// Handles one input. `now` is in milliseconds and never decreases.
@@ -179,8 +206,15 @@ impl Fetcher {
     /// The newest state that f + 1 replicas announce, if its `next` is at least `needed`.
     #[must_use]
     pub fn newest_vouched(&self, needed: Index) -> Option<PackedState> {
-        let useful = self.announced.values().flatten().filter(|state| state.next >= needed);
-        useful.filter(|state| self.holders(state) >= self.committee.one_correct()).max().copied()
+        self.vouched(needed).max()
+    }
+
+    /// All such states, with repetitions.
+    pub(super) fn vouched(&self, needed: Index) -> impl Iterator<Item = PackedState> {
+        let announced = self.announced.values().flatten().copied();
+        announced.filter(move |state| {
+            state.next >= needed && self.holders(state) >= self.committee.one_correct()
+        })
     }
 
     /// Whether the driver is checking a complete file.
@@ -203,16 +237,22 @@ impl Fetcher {
         let is_running =
             |it: &Fetch| it.is_adopting || now < it.deadline && up.contains(&it.source);
         if self.fetch.as_ref().is_some_and(is_running) {
-            return;
+            return self.remind(now, up, out);
         }
         let previous = self.fetch.take();
         self.failures += usize::from(previous.is_some());
-        let Some(state) = self.newest_vouched(needed) else { return };
-        let holds =
-            |peer: &ReplicaId| self.announced.get(peer).is_some_and(|it| it.contains(&state));
-        let sources = up.iter().copied().filter(holds);
+        // The last holders may never agree on the times, so a fetch must be able to move on.
+        let is_worth_keeping = |fetch: &&Fetch| {
+            fetch.received > 0
+                && fetch.stalls < self.committee.n()
+                && self.vouched(needed).any(|state| state == fetch.state)
+        };
+        let begun = previous.as_ref().filter(is_worth_keeping).map(|fetch| fetch.state);
+        let Some(state) = begun.or_else(|| self.newest_vouched(needed)) else { return };
+        let sources = up.iter().copied().filter(|peer| self.holds(*peer, &state));
         let Some(source) = sources.min_by_key(|it| (*it < self.next_source, *it)) else { return };
         let previous = previous.filter(|it| it.state == state);
+        let stalls = previous.as_ref().map_or(0, |fetch| fetch.stalls + 1);
         let (received, head, times) =
             previous.map(|it| (it.received, it.head, it.times)).unwrap_or_default();
         if received == 0 {
@@ -224,21 +264,41 @@ impl Fetcher {
             source,
             received,
             deadline,
+            window: Window::new(self.parts_max),
+            remind_at: now,
+            stalls,
             is_mixed,
             is_adopting: false,
             head,
             times,
         });
         self.next_source = source.next();
-        self.ask(out);
+        self.remind(now, up, out);
+        self.ask(now, out);
     }
 
-    /// Asks the source for the next part, or all holders for the next times.
-    fn ask(&self, out: &mut Vec<FetchEffect>) {
-        let Some(fetch) = &self.fetch else { return };
+    /// Reminds the other holders of the fetch, once per period. The source gets requests anyway.
+    fn remind(&mut self, now: u64, up: &[ReplicaId], out: &mut Vec<FetchEffect>) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if now < fetch.remind_at || fetch.is_adopting || fetch.state.bytes <= PART_BYTES {
+            return;
+        }
+        fetch.remind_at = now.saturating_add(PERIOD_MS);
+        let Fetch { state, source, .. } = *fetch;
+        let others = up.iter().filter(|peer| **peer != source && self.holds(**peer, &state));
+        out.extend(others.map(|&to| FetchEffect::Ask { to, state, from: state.bytes }));
+    }
+
+    /// Asks the source for the next parts, or all holders for the next times.
+    fn ask(&mut self, now: u64, out: &mut Vec<FetchEffect>) {
+        let Some(fetch) = &mut self.fetch else { return };
         let Fetch { state, source, received: from, .. } = *fetch;
         if fetch.hashed_bytes_left() > 0 {
-            return out.push(FetchEffect::Ask { to: source, state, from });
+            let end = from + fetch.hashed_bytes_left();
+            while let Some(from) = fetch.window.next(now, from, end) {
+                out.push(FetchEffect::Ask { to: source, state, from });
+            }
+            return;
         }
         let holders = self.announced.iter().filter(|(_, held)| held.contains(&state));
         out.extend(holders.map(|(&to, _)| FetchEffect::Ask { to, state, from }));
@@ -250,6 +310,7 @@ impl Fetcher {
         if length == 0 || length > PART_BYTES.min(fetch.state.bytes - fetch.received) {
             return;
         }
+        fetch.window.on_part(now);
         fetch.head.extend(bytes.iter().take(HEAD_BYTES - fetch.head.len()));
         bytes.truncate(usize::try_from(fetch.hashed_bytes_left()).unwrap_or(usize::MAX));
         self.write(now, bytes, out);
@@ -286,13 +347,14 @@ impl Fetcher {
         fetch.deadline =
             fetch.deadline.saturating_add(earned_ms).min(now.saturating_add(timeout_ms));
         fetch.received += length;
+        fetch.stalls = 0;
         fetch.is_adopting = fetch.received == state.bytes;
         out.push(FetchEffect::Write { from, bytes });
         match fetch.is_adopting {
             true => {
                 out.push(FetchEffect::Adopt { state, sender: (!fetch.is_mixed).then_some(source) })
             }
-            false => self.ask(out),
+            false => self.ask(now, out),
         }
     }
 }

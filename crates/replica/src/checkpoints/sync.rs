@@ -4,12 +4,15 @@
 //! then announce the hashes of those states. If f + 1 of them announce a state, a correct replica
 //! holds it, so the requests before it may be pruned. A replica fetches a state from one of its
 //! holders if its instance cannot reach that state from the log: it lacks the requests after a lost
-//! disk or a long absence, or its replay differs.
+//! disk or a long absence, or its replay differs. It also does so to skip a long replay.
 //!
 //! These messages have their own kind of frame, which the replicas' protocol never sees. Up to
 //! 0.5.0, a replica without checkpoints closes its link at such a frame.
 
-use super::{Dissent, FetchEffect, FetchInput, Fetcher, PackedState, StoredStates, dissent};
+use super::{
+    Dissent, FetchEffect, FetchInput, Fetcher, InstanceProgress, PackedState, Requester,
+    StoredStates, dissent, retention::Leases, shortcut::Shortcut,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use quorate_types::{Committee, Index, ReplicaId, Signature, Tally, Wire as _, WireError};
@@ -19,6 +22,9 @@ pub const PERIOD_MS: u64 = 2_000;
 
 /// How long a replica waits for a part before it asks another peer, at first.
 const PART_TIMEOUT_MS: u64 = 3 * PERIOD_MS;
+
+/// The most parts that a replica has in flight.
+const PARTS_MAX: usize = 4;
 
 /// A checkpoint is overdue once the log has grown by this many times their spacing.
 const OVERDUE_SPACINGS: u64 = 3;
@@ -80,9 +86,11 @@ pub enum SyncInput {
         own: StoredStates,
         /// The peers whose links are up.
         up: Vec<ReplicaId>,
-        /// The instance needs a state that replaces the requests before this entry.
-        needed: Index,
+        /// How far the instance has come.
+        instance: InstanceProgress,
     },
+    /// A sequencer has asked for a part of this state.
+    SequencerAsked(u8, PackedState),
     /// A peer sent a message.
     Message(ReplicaId, StateMessage),
     /// As [`FetchInput::Finished`].
@@ -124,6 +132,12 @@ pub struct Vouched {
 }
 
 impl Vouched {
+    /// Whether a quorum has announced its states.
+    #[must_use]
+    pub fn has_compared(self) -> bool {
+        self.has_compared
+    }
+
     /// Returns the entry from which requests are needed, if a log of this size should have a later
     /// checkpoint. A checkpoint was vouched for at `pruned`, possibly before the last restart.
     #[must_use]
@@ -141,14 +155,24 @@ pub struct CheckpointSync {
     fetcher: Fetcher,
     vouched: Vouched,
     dissent: Option<Dissent>,
+    leases: Leases,
+    shortcut: Shortcut,
 }
 
 impl CheckpointSync {
     /// Creates a replica that has heard of no state yet.
     #[must_use]
     pub fn new(me: ReplicaId, committee: Committee) -> Self {
-        let fetcher = Fetcher::new(committee, PART_TIMEOUT_MS);
-        Self { me, committee, fetcher, vouched: Vouched::default(), dissent: None }
+        let fetcher = Fetcher::new(committee, PART_TIMEOUT_MS).with_window(PARTS_MAX);
+        Self {
+            me,
+            committee,
+            fetcher,
+            vouched: Vouched::default(),
+            dissent: None,
+            leases: Leases::new(committee),
+            shortcut: Shortcut::default(),
+        }
     }
 
     /// The result of the last comparison.
@@ -163,15 +187,30 @@ impl CheckpointSync {
         self.dissent.as_ref()
     }
 
+    /// Whether the instance's replay should wait for a state that is on its way.
+    #[must_use]
+    pub fn pauses_replay(&self, now: u64) -> bool {
+        self.shortcut.pauses_replay(now)
+    }
+
     /// Handles one input. `now` is in milliseconds and never decreases.
     pub fn handle(&mut self, now: u64, input: SyncInput, out: &mut Vec<SyncEffect>) {
         let input = match input {
-            SyncInput::Tick { own, up, needed } => {
-                self.compare(&own, &up, out);
-                if own.all.last().map_or(Index(1), |state| state.next) >= needed {
+            SyncInput::Tick { own, up, instance } => {
+                self.compare(now, &own, &up, out);
+                let kept = own.all.last().map(|state| state.next);
+                let shortcut = self.shortcut.needed(now, &instance, kept, &self.fetcher);
+                let needed = shortcut
+                    .max(instance.blocked_at.map(Index::next))
+                    .unwrap_or_default()
+                    .max(own.pruned_below);
+                if kept.unwrap_or(Index(1)) >= needed {
                     return;
                 }
                 FetchInput::Need { needed, up }
+            }
+            SyncInput::SequencerAsked(sequencer, state) => {
+                return self.leases.renew(now, Requester::Sequencer(sequencer), state);
             }
             // Pruning and fetching do not depend on signatures.
             SyncInput::Message(_, StateMessage::Signed(_)) => return,
@@ -185,12 +224,21 @@ impl CheckpointSync {
                 FetchInput::Announced(peer, states)
             }
             SyncInput::Message(to, StateMessage::Ask { state, from }) => {
-                return out.push(SyncEffect::SendPart { to, state, from });
+                self.leases.renew(now, Requester::Replica(to), state);
+                if from < state.bytes {
+                    out.push(SyncEffect::SendPart { to, state, from });
+                }
+                return;
             }
             SyncInput::Message(sender, StateMessage::Part { state, from, bytes }) => {
                 FetchInput::Part { sender, state, from, bytes }
             }
-            SyncInput::Finished { is_adopted } => FetchInput::Finished { is_adopted },
+            SyncInput::Finished { is_adopted } => {
+                if is_adopted {
+                    self.shortcut.on_adopted();
+                }
+                FetchInput::Finished { is_adopted }
+            }
         };
         let mut effects = Vec::new();
         self.fetcher.handle(now, input, &mut effects);
@@ -199,8 +247,15 @@ impl CheckpointSync {
 
     /// Finds the newest of this replica's states that f + 1 replicas hold, and announces those that
     /// it keeps. Only a noted state counts, because a restart must not forget what pruning needs.
-    fn compare(&mut self, own: &StoredStates, up: &[ReplicaId], out: &mut Vec<SyncEffect>) {
+    fn compare(
+        &mut self,
+        now: u64,
+        own: &StoredStates,
+        up: &[ReplicaId],
+        out: &mut Vec<SyncEffect>,
+    ) {
         let mut needed = own.needed();
+        needed.extend(self.leases.states(now));
         let noted = own.vouched.filter(|state| own.all.contains(state));
         self.vouched.next = noted.map(|state| state.next).unwrap_or_default();
         let is_vouched =

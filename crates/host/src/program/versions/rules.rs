@@ -33,11 +33,15 @@ impl ProgramVersions {
         Some(self.rules_of(version)?.checkpoint_entries.or(configured).unwrap_or(0))
     }
 
-    /// Returns the running version's interval, if it or the configuration has one, even 0. Only
-    /// then do all peers understand messages about states.
+    /// Returns the running version's interval, if it or the configuration has one, even 0.
     pub fn stated_interval(&self, configured: Option<u64>) -> Option<u64> {
         let rules = self.newest().and_then(|(manifest, _)| self.rules_of(&manifest.version));
         rules.and_then(|rules| rules.checkpoint_entries).or(configured)
+    }
+
+    /// Whether all peers understand messages about states.
+    pub fn announces_states(&self, configured: Option<u64>) -> bool {
+        self.stated_interval(configured).is_some()
     }
 
     /// Whether the newest kept state belongs to a version that is missing here.

@@ -46,7 +46,7 @@ impl Cluster {
         for (i, sync) in self.replicas.iter_mut().enumerate() {
             let me = all[i];
             let up = all.iter().copied().filter(|it| *it != me).collect();
-            let messages = sync.tick(up, pruned[i], 0).await;
+            let messages = sync.tick(up, pruned[i], InstanceProgress::default()).await;
             outgoing.extend(messages.into_iter().map(|(to, message)| (me, to, message)));
         }
         while let Some((from, to, mut message)) = outgoing.pop() {

@@ -6,11 +6,16 @@ struct Member {
     sync: CheckpointSync,
     disk: StoredStates,
     is_silent: bool,
+    /// Otherwise the instance is in step.
+    behind: Option<InstanceProgress>,
 }
 
 struct Cluster {
     members: Vec<Member>,
     now: u64,
+    /// The parts on their way. One arrives in each period.
+    parts: Vec<(ReplicaId, SyncInput)>,
+    fetches: usize,
 }
 
 fn started(id: u16) -> CheckpointSync {
@@ -21,11 +26,35 @@ fn state(next: u64, files: u8) -> PackedState {
     PackedState { next: Index(next), digest: Digest([files; 32]), bytes: 12 * PART_BYTES }
 }
 
+fn at(next: u64) -> InstanceProgress {
+    InstanceProgress {
+        next: Index(next),
+        log_end: Index(1_000),
+        interval: Some(10),
+        ..InstanceProgress::default()
+    }
+}
+
 impl Cluster {
+    fn with_newcomer(instance: InstanceProgress) -> Self {
+        let mut cluster = Self::new();
+        cluster.members[3].behind = Some(instance);
+        cluster.checkpoint(50, b"aaa");
+        cluster
+    }
+
+    fn is_paused(&self) -> bool {
+        self.members[3].sync.pauses_replay(self.now)
+    }
+
     fn new() -> Self {
-        let member =
-            |id| Member { sync: started(id), disk: StoredStates::default(), is_silent: false };
-        Self { members: (0..4).map(member).collect(), now: 0 }
+        let member = |id| Member {
+            sync: started(id),
+            disk: StoredStates::default(),
+            is_silent: false,
+            behind: None,
+        };
+        Self { members: (0..4).map(member).collect(), now: 0, parts: Vec::new(), fetches: 0 }
     }
 
     /// Equal bytes in `files` stand for equal states.
@@ -38,10 +67,15 @@ impl Cluster {
 
     fn period(&mut self) {
         self.now += PERIOD_MS;
+        if !self.parts.is_empty() {
+            let (to, part) = self.parts.remove(0);
+            self.handle(to, part);
+        }
         for id in (0..4).map(ReplicaId) {
             let own = self.members[id.position()].disk.clone();
             let up = (0..4).map(ReplicaId).filter(|peer| *peer != id).collect();
-            self.handle(id, SyncInput::Tick { own, up, needed: Index(0) });
+            let instance = self.members[id.position()].behind.unwrap_or(at(1_000));
+            self.handle(id, SyncInput::Tick { own, up, instance });
         }
     }
 
@@ -56,6 +90,23 @@ impl Cluster {
                 }
                 SyncEffect::NoteVouched(state) => disk.vouched = Some(state),
                 SyncEffect::Remove(state) => disk.all.retain(|other| *other != state),
+                SyncEffect::SendPart { to, state, from }
+                    if !*is_silent && disk.all.contains(&state) =>
+                {
+                    let bytes = vec![0; usize::try_from(PART_BYTES).unwrap()];
+                    self.parts.push((
+                        to,
+                        SyncInput::Message(id, StateMessage::Part { state, from, bytes }),
+                    ));
+                }
+                SyncEffect::Fetch(FetchEffect::Ask { to, state, from }) => {
+                    self.handle(to, SyncInput::Message(id, StateMessage::Ask { state, from }))
+                }
+                SyncEffect::Fetch(FetchEffect::Began(_)) => self.fetches += 1,
+                SyncEffect::Fetch(FetchEffect::Adopt { state, .. }) => {
+                    disk.all.push(state);
+                    self.handle(id, SyncInput::Finished { is_adopted: true });
+                }
                 _ => {}
             }
         }
@@ -108,4 +159,75 @@ fn a_silent_peer_does_not_suppress_the_warning() {
     cluster.checkpoint(7, b"abcd");
     let expected = Dissent { next: Index(7), peers: vec![ReplicaId(1), ReplicaId(2)] };
     assert_eq!(cluster.members[0].sync.dissent(), Some(&expected));
+}
+
+#[test]
+fn a_fetch_outlasts_five_checkpoints_although_its_source_fails_and_asks_for_other_states() {
+    let mut cluster = Cluster::with_newcomer(at(1));
+    for next in (60..=150).step_by(10) {
+        cluster.members[0].is_silent = next >= 80;
+        for holder in [1, 2] {
+            let ask = StateMessage::Ask { state: state(60, b'a'), from: 12 * PART_BYTES };
+            cluster.handle(ReplicaId(holder), SyncInput::Message(ReplicaId(0), ask));
+        }
+        assert_eq!(cluster.is_paused(), cluster.members[3].disk.all.is_empty());
+        cluster.checkpoint(next, b"aaa");
+        assert!(cluster.members[1].disk.all.len() <= 5);
+    }
+    assert_eq!((cluster.fetches, &cluster.members[3].disk.all[..]), (1, &[state(50, b'a')][..]));
+}
+
+#[test]
+fn a_holder_keeps_few_states_for_others_and_only_for_a_minute() {
+    let mut cluster = Cluster::new();
+    for next in 1..=6 {
+        let state = state(next, b'a');
+        let ask = StateMessage::Ask { state, from: state.bytes };
+        let learner = ReplicaId(3 + u16::try_from(next).unwrap());
+        let input = if next == 1 {
+            SyncInput::SequencerAsked(0, state)
+        } else {
+            SyncInput::Message(learner, ask)
+        };
+        cluster.handle(ReplicaId(0), input);
+        cluster.checkpoint(next, b"aaaa");
+    }
+    assert_eq!(cluster.members[0].disk.all, [1, 2, 5, 6].map(|next| state(next, b'a')));
+    (0..30).for_each(|_| cluster.period());
+    assert_eq!(cluster.members[0].disk.all.len(), 2);
+}
+
+#[test]
+fn an_instance_fetches_a_state_only_if_that_saves_a_long_replay_or_an_old_version() {
+    let lacking = |next, missing| InstanceProgress { missing: Some(missing), ..at(next) };
+    for (instance, fetches, is_paused) in [
+        (at(40), 0, false),
+        (at(39), 1, true),
+        (lacking(45, MissingVersion::Replaced), 1, true),
+        (lacking(1, MissingVersion::Running), 0, false),
+        (InstanceProgress { log_end: Index(5), ..at(1) }, 0, true),
+    ] {
+        let cluster = Cluster::with_newcomer(instance);
+        assert_eq!((cluster.fetches, cluster.is_paused()), (fetches, is_paused), "{instance:?}");
+    }
+}
+
+#[test]
+fn a_replay_goes_on_if_no_holder_answers() {
+    let mut cluster = Cluster::with_newcomer(at(1));
+    cluster.members.iter_mut().for_each(|member| member.is_silent = true);
+    (0..=STALL_MS / PERIOD_MS).for_each(|_| cluster.period());
+    assert!(!cluster.is_paused());
+}
+
+#[test]
+fn more_parts_are_in_flight_while_answers_are_quick() {
+    let (mut window, mut now) = (window::Window::new(4), 0);
+    let asked = (0..).zip([9, 9, 9, 9, 600, 600, 600, 600]).map(|(part, delay)| {
+        let count = std::iter::from_fn(|| window.next(now, part * PART_BYTES, u64::MAX)).count();
+        now += delay;
+        window.on_part(now);
+        count
+    });
+    assert_eq!(Vec::from_iter(asked), [1, 2, 2, 2, 1, 0, 0, 0]);
 }
