@@ -197,6 +197,10 @@ pub struct NewVersion {
     /// Overrides `copy.start_wait_ms` for this version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_wait_ms: Option<u64>,
+    /// Asks for a copy of the running version, instead of `run` and `files`. This is the hash that
+    /// the copy must have, or empty for the first operator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub again: Option<String>,
     /// Whether the operator accepts the version. Otherwise the replica only stores it.
     pub accept: bool,
     /// A signature by the replica's vote key or the sequencer's seal key, so that other users of

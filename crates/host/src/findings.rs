@@ -34,6 +34,8 @@ pub(super) struct ReplayFindings {
     pub(super) others_answer: bool,
     /// Whether the program has checkpoints, so that its peers' files can replace the entry.
     pub(super) has_checkpoints: bool,
+    /// Whether the replica runs the program itself.
+    pub(super) has_program: bool,
     /// The folder in `data/program` with the last files that served.
     pub(super) served_folder: Option<String>,
 }
@@ -80,6 +82,7 @@ impl ReplayFindings {
             quorum,
             others_answer: false,
             has_checkpoints: false,
+            has_program: false,
             served_folder: None,
         }
     }
@@ -148,17 +151,13 @@ impl fmt::Display for ReplayFindings {
         if !self.others_answer {
             writeln!(f, "If other instances still serve, restart no other replica.")?;
         }
-        if self.served_folder.is_some() {
-            let deploy = "deploy the program with one more file, which loses state in memory";
-            writeln!(f, "To save the serving instances' files, {deploy}.")?;
-            if !self.has_checkpoints {
-                let condition = "Without layer 2 and releases up to 0.5.0";
-                writeln!(f, "{condition}, --checkpoint-entries 0 lets this replica fetch them.")?;
-            }
+        if self.has_program {
+            write!(f, "If other replicas serve, `quorate deploy --again` saves their files, and ")?;
+            writeln!(f, "this replica fetches them; state in memory is lost.")?;
         }
         if self.has_checkpoints {
             let fetch = "it fetches its peers' files at their next checkpoint";
-            writeln!(f, "If other replicas serve, wait: {fetch}.")?;
+            writeln!(f, "Or wait: {fetch}.")?;
         }
         writeln!(
             f,

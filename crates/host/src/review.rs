@@ -274,6 +274,7 @@ impl ReplayReview {
             .checkpoints
             .as_ref()
             .and_then(|store| store.stated_interval(self.configured_interval));
+        findings.has_program = self.checkpoints.is_some();
         findings.has_checkpoints = interval > Some(0);
         self.metrics.publish_findings(Some(findings.clone()));
     }

@@ -46,8 +46,8 @@ pub(crate) fn capture(
     let store = versions_in(&config.data());
     let is_running =
         TcpStream::connect_timeout(&config.file().listen.operations, POLL_PERIOD).is_ok();
-    let interval = store.stated_interval(config.file().instance.checkpoint_entries);
-    if is_running && interval.is_some() && store.has_kept_state() {
+    let announces = store.announces_states(config.file().instance.checkpoint_entries);
+    if is_running && announces && store.has_kept_state() {
         wait_for_signatures(config, &store);
     }
     let mut attempts_left = ATTEMPTS_MAX;

@@ -14,7 +14,7 @@ use crate::{
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
-use quorate_host::program::Preamble;
+use quorate_host::program::{Preamble, states::parse_digest};
 use quorate_node::sign_version;
 use rollout::Rollout;
 use serde_json::json;
@@ -38,7 +38,8 @@ const NOT_READY: &str = "program-not-ready";
 #[command(after_help = "Examples:\n  \
     quorate deploy --run 'flask --app shop run --port {port}' --files shop\n  \
     quorate deploy --config replica/quorate.toml --files shop-2 \\\n    \
-    --run 'flask --app shop run --port {port}'\n\n\
+    --run 'flask --app shop run --port {port}'\n  \
+    quorate deploy --config replica/quorate.toml --again\n\n\
     A local cluster (`quorate dev`) switches to the version at once. With several\n\
     organisations, each runs the command with --config, and with the same command line and\n\
     files. Once a quorum has done so, all instances switch at the same request. Files that the\n\
@@ -48,8 +49,16 @@ const NOT_READY: &str = "program-not-ready";
     That only stores the version: the replicas decide when it runs.")]
 pub(crate) struct Deploy {
     /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`
-    #[arg(long, value_name = "COMMAND")]
-    run: String,
+    #[arg(long, value_name = "COMMAND", required_unless_present = "again")]
+    run: Option<String>,
+    /// Restart the running version from its files, as at a checkpoint. State in memory is lost. The
+    /// first operator omits VERSION, and gets it for the others
+    #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
+    #[arg(conflicts_with_all = [
+        "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
+        "AgreementArguments",
+    ])]
+    again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
     /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
@@ -89,11 +98,26 @@ enum Progress {
 
 impl Deploy {
     /// Proposes the version, or accepts it.
-    pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self, console: &Console) -> Result<Exit, Failure> {
+        // In `--again URL`, the URL is the cluster's.
+        if let Some(again) = &mut self.again
+            && again.contains("://")
+            && self.target.config.is_empty()
+        {
+            self.target.url = std::mem::take(again);
+        }
+
         block_on(async {
             if let [path] = &self.target.config[..]
                 && let Some(config) = load_sequencer(path)?
             {
+                if self.again.is_some() {
+                    console.result(
+                        &json!({ "running": false }),
+                        "a sequencer makes that copy by itself",
+                    );
+                    return Ok(Exit::Done);
+                }
                 sequencer::deploy(path, &config, self.request(None)?, console).await?;
                 return Ok(Exit::Done);
             }
@@ -129,13 +153,9 @@ impl Deploy {
         }
         let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
         let authorities = self.target.cacert.authorities();
-        rules::check_replicas(
-            &target.operations,
-            &authorities,
-            &Preamble::of(&request.run),
-            console,
-        )
-        .await?;
+        let asked =
+            Preamble { again: self.again.is_some().then_some(true), ..Preamble::of(&request.run) };
+        rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
         let (StagedVersion { version, is_running, withdraws, .. }, reached) =
             propose(target, request, console).await?;
         if !console.is_json() {
@@ -158,17 +178,30 @@ impl Deploy {
                 .await?;
         }
         print_progress(console, target.group.as_deref(), &version, &progress, withdraws);
-        if !(is_local || is_running || sequencers.is_empty() || console.is_json()) {
+        if console.is_json() {
+            return Ok(());
+        }
+        if matches!(progress, Progress::AwaitingQuorum(_)) {
+            console.note(self.advice_for_others(&version));
+        }
+        if !(is_local || is_running || sequencers.is_empty() || self.again.is_some()) {
             console.note("the sequencers need the version too: their operators run this command");
         }
-        if is_running
-            && !withdraws
-            && !console.is_json()
-            && matches!(progress, Progress::Running(_))
-        {
+        if is_running && !withdraws && matches!(progress, Progress::Running(_)) {
             console.note("this version was already deployed: a quorum had accepted it");
         }
         Ok(())
+    }
+
+    fn advice_for_others(&self, version: &str) -> String {
+        if self.again.is_some() {
+            return format!(
+                "the other operators run, with their --config: quorate deploy --again {version}"
+            );
+        }
+        "the other operators must run the same command; if they get a different version, their \
+         command line or files differ"
+            .to_owned()
     }
 
     fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
@@ -188,8 +221,10 @@ impl Deploy {
             alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
             asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
+        let default_files = if self.again.is_some() { None } else { default_files };
         Ok(NewVersion {
-            run: asked.join(&self.run),
+            run: asked.join(self.run.as_deref().unwrap_or_default()),
+            again: self.again.as_deref().map(parse_again).transpose()?,
             files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
@@ -197,6 +232,15 @@ impl Deploy {
             signature: None,
         })
     }
+}
+
+fn parse_again(text: &str) -> Result<String, Failure> {
+    let version = text.trim().to_ascii_lowercase();
+    if version.is_empty() || parse_digest(&version).is_some() {
+        return Ok(version);
+    }
+    let message = "--again takes nothing, or the 64 hex digits that the first operator got";
+    Err(Failure::usage("program-options", message))
 }
 
 /// Returns the sequencers of layer 2, as the first replica that answers knows them.
@@ -222,6 +266,10 @@ async fn propose(
             Ok(staged) => {
                 is_change |= staged.is_new || !staged.is_running || staged.withdraws;
                 withdraws |= staged.withdraws;
+                // The copy may run before the last replica is asked, which must not make another.
+                if let Some(again) = &mut request.again {
+                    again.clone_from(&staged.version);
+                }
                 if staged.is_new && staged.is_running && !staged.withdraws {
                     supplied.push(endpoint);
                 }
@@ -246,8 +294,10 @@ async fn propose(
     }
     // One organisation cannot know whether the others already form a quorum, and any operator may
     // correct the readiness settings of a deployed version.
-    let may_repeat =
-        target.keys.is_some() || request.ready_output.is_some() || request.start_wait_ms.is_some();
+    let may_repeat = target.keys.is_some()
+        || request.again.is_some()
+        || request.ready_output.is_some()
+        || request.start_wait_ms.is_some();
     if !(is_change || may_repeat && is_deployed(&reached, &staged.version).await?) {
         let message = format!("the service already runs this version, {}", staged.version);
         return Err(Failure::failed("deploy-same-version", message).hint(
@@ -374,10 +424,13 @@ fn print_progress(
         json["group"] = group.into();
     }
     console.result(&json, text);
-    if matches!(progress, Progress::AwaitingQuorum(_)) && !console.is_json() {
-        console.note(
-            "the other operators must run the same command; if they get a different version, \
-             their command line or files differ",
-        );
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_copy_is_named_by_its_whole_hash_in_any_case() {
+        assert_eq!(super::parse_again(&"AB".repeat(32)), Ok("ab".repeat(32)));
+        assert!(super::parse_again("abab").is_err());
     }
 }

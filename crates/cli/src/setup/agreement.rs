@@ -80,12 +80,12 @@ impl AgreementArguments {
                 || self.has_body_rules()
                 || self.edition.is_some()
                 || own_ports.is_some(),
-            contained: false,
-            checkpoint_entries: None,
+
             edition: self.edition.unwrap_or_default(),
             mechanisms: (has_none || !named.is_empty()).then_some(named),
             replace: self.has_body_rules().then_some(rules),
             own_ports,
+            ..Preamble::default()
         })
     }
 

@@ -48,6 +48,10 @@ pub struct Preamble {
     /// value, and the configured one holds until a deployment has set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_entries: Option<u64>,
+    /// Gives the same program another hash, so that deploying it is a checkpoint. Other deployments
+    /// keep the value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub again: Option<bool>,
 }
 
 fn is_zero(edition: &u8) -> bool {
@@ -69,6 +73,7 @@ impl Preamble {
         replace: None,
         own_ports: None,
         checkpoint_entries: None,
+        again: None,
     };
 
     /// The most [`Self::own_ports`].

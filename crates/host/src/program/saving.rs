@@ -51,7 +51,7 @@ impl SaveAttempts {
             return Ok(());
         }
         let (Saving { timeout, keep_killed }, rules) = (&program.plan.saving, program.plan.rules());
-        let keeps = !rules.folder || *keep_killed == Some(version.to_string());
+        let keep_killed = keep_killed.clone();
         let grace = if rules.folder { self.needed.max(*timeout) } else { OLD_TIMEOUT };
         let versions = ProgramVersions::beside(&program.plan.home);
         if program.stop_after_saving(time, grace).await == Stopped::Clean {
@@ -62,7 +62,8 @@ impl SaveAttempts {
             "the program was killed at the checkpoint or deployment before {point}, because it did \
              not exit within {grace:?} of SIGTERM"
         );
-        if keeps {
+        if !rules.folder || keep_killed.is_some_and(|named| versions.is_named_by(&version, &named))
+        {
             versions.note_kill(Some(&format!("{killed}; whatever it had not saved is lost")));
             return Ok(());
         }

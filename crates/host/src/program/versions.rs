@@ -28,6 +28,7 @@
 //!
 //! A sequencer has the same store. Where a replica has an entry, it has a position.
 
+mod again;
 mod backup;
 mod first;
 mod rules;
@@ -301,6 +302,7 @@ impl ProgramVersions {
         if !self.contains(&version) {
             // After a lost disk, the configuration may name the missing version.
             self.first_version(plan)?;
+            self.derive(&version)?;
         }
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
         let kept = Some(KeptState { folder, shipped, position });

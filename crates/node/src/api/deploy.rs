@@ -1,6 +1,7 @@
 //! Handles an operator's deployment: the replica stores a copy of the program's new version, and
 //! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
+mod again;
 mod own_acceptance;
 
 use crate::api::backend::{Node, blocking};
@@ -61,7 +62,10 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     for mechanism in rules.mechanisms.unwrap_or_default() {
         mechanism.check().map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
     }
-    if line.trim().is_empty() {
+    if new.again.is_some() && (!new.run.is_empty() || new.files.is_some()) {
+        return Err(Refusal::new(400, "deploy-malformed", "`again` replaces `run` and `files`"));
+    }
+    if new.again.is_none() && line.trim().is_empty() {
         let detail = "a version of the program needs a command line";
         return Err(Refusal::new(400, "deploy-malformed", detail));
     }
@@ -77,6 +81,10 @@ pub(crate) async fn store(
     new: NewVersion,
     decided: Vec<Digest>,
 ) -> Result<(Digest, bool), Refusal> {
+    if let Some(expected) = new.again {
+        return blocking(move || again::store(&versions, decided.last().copied(), &expected))
+            .await?;
+    }
     let added = blocking(move || {
         let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
         // The command may still be refused, because this version already runs.
@@ -103,6 +111,9 @@ fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
     let fields = (&version.run, files, version.accept);
     match (&version.ready_output, version.start_wait_ms) {
+        readiness if version.again.is_some() => {
+            domain.statement("quorate-new-version/3", &(fields, readiness, &version.again))
+        }
         (None, None) => domain.statement("quorate-new-version/1", &fields),
         readiness => domain.statement("quorate-new-version/2", &(fields, readiness)),
     }
@@ -262,6 +273,8 @@ mod tests {
         assert!(!is_signed_by(&new, &key.public(), "another chain"));
         assert!(!is_signed(&NewVersion { run: "b".to_owned(), ..new.clone() }));
         assert!(!is_signed(&NewVersion { start_wait_ms: Some(1), ..new.clone() }));
+        let again = NewVersion { again: Some(String::new()), ..new.clone() };
+        assert!(!is_signed(&again) && check_form(&again, false).is_err());
         for malformed in ["", "a", "a\u{e9}a", &"z".repeat(128)] {
             let signature = Some(malformed.to_owned());
             assert!(!is_signed(&NewVersion { signature, ..new.clone() }));
@@ -276,6 +289,7 @@ mod tests {
             files: None,
             ready_output: None,
             start_wait_ms: None,
+            again: None,
             accept: false,
             signature: None,
         };

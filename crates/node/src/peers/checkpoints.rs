@@ -85,9 +85,9 @@ impl Checkpoints {
         self.interval().unwrap_or(0) == 0 && !self.versions.lacks_running_version()
     }
 
-    /// Returns the entry before which no request is needed any more.
+    /// Returns the entry before which no request is needed any more. That needs an interval.
     pub(crate) fn vouched(&self) -> u64 {
-        locked(&self.vouched).next.0
+        if self.interval().is_some() { locked(&self.vouched).next.0 } else { 0 }
     }
 
     /// Returns the entry from which requests are needed, if a log of this size should have a later

@@ -29,7 +29,10 @@ pub(super) async fn check_replicas(
     {
         notes.extend(check_sequencer(&url.endpoint, authorities, asked).await?);
     }
-    if asked.checkpoint_entries.is_some() {
+    if asked.again.is_some() {
+        notes.insert("warning: state that the program holds only in memory is lost".to_owned());
+    }
+    if needed_edition(asked) > 1 {
         let note = "note: all members must run a release after 0.5.0 before a quorum accepts this";
         notes.insert(note.to_owned());
     }
@@ -66,6 +69,9 @@ fn needs_check(asked: &Preamble) -> bool {
 }
 
 fn needed_edition(asked: &Preamble) -> u8 {
+    if asked.checkpoint_entries.is_some() || asked.again.is_some() {
+        return asked.edition.max(2);
+    }
     // These came with the release that brought edition 1.
     let is_newer = asked.own_ports.is_some()
         || [Mechanism::Java, Mechanism::Go, Mechanism::Offline].iter().any(|it| asked.has(*it));

@@ -35,3 +35,34 @@ fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
     fixture.kill(1);
     fixture.wait_for_count(2);
 }
+
+#[test]
+fn deploying_again_rescues_a_log_that_cannot_be_replayed() {
+    let options = ["--call-timeout", "3000", "--edition", "1"];
+    let Some((fixture, _dev)) = Fixture::start_with(&sleeping_counter(), &options) else { return };
+    let again = |operator: usize, version: &[&str]| {
+        let config = format!("--config=cluster/r{operator}/quorate.toml");
+        fixture.user.run(&[&["deploy", "--output=json", &config, "--again"], version].concat())
+    };
+    for round in 1..=3 {
+        assert!(fixture.sleep("GET", 4).contains("copies-silent"));
+        let count = 2 * round as u64;
+        assert_eq!(fixture.count(0).exits(0).stdout, count.to_string());
+        fixture.kill(round);
+        wait_for("the replay to differ", || fixture.log(round).contains("replay-differs"));
+        let first = again(round, &[]).exits(0).json();
+        // The last operator comes too late.
+        for operator in (0..4).filter(|operator| *operator != round) {
+            again(operator, &[first["version"].as_str().unwrap()]).exits(0);
+        }
+        fixture.wait_for_count(count);
+        let deployment = &fixture.status(0).unwrap()["deployment"];
+        assert!(
+            deployment["count"] == round && deployment["accepted"][0].is_null(),
+            "{deployment}"
+        );
+    }
+    fs::rename(fixture.data(0), fixture.user.home.path().join("lost")).unwrap();
+    fixture.kill(0);
+    fixture.wait_for_count(6);
+}

@@ -1,10 +1,10 @@
 //! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
 
-use super::{NOTICES_FILE, ProgramVersions, Unhashed, hash_files, hash_version};
+use super::{NOTICES_FILE, ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
 use crate::program::{FilesError, Mechanism, Preamble, notices::Notices};
 use quorate_gateway::{ProgramRules, ProgramWarning};
 use quorate_types::Digest;
-use std::{collections::BTreeSet, fs, io, path::Path};
+use std::{fs, io, path::Path};
 use tracing::warn;
 
 /// The file that says why the last switch may have lost writes.
@@ -41,7 +41,11 @@ impl ProgramVersions {
 
     /// Whether all peers understand messages about states.
     pub fn announces_states(&self, configured: Option<u64>) -> bool {
-        self.stated_interval(configured).is_some()
+        let running = self.newest().map(|(manifest, _)| manifest.version).or(self.stored_first());
+        let rules = running.and_then(|version| self.rules_of(&version)).unwrap_or_default();
+        rules.checkpoint_entries.or(configured).is_some()
+            || rules.again.is_some()
+            || rules.edition >= 2
     }
 
     /// Whether the newest kept state belongs to a version that is missing here.
@@ -58,7 +62,9 @@ impl ProgramVersions {
         files: Option<&Path>,
         decided: &[Digest],
     ) -> Result<(Digest, bool), FilesError> {
-        self.add_as(files, Unhashed::Keep, |copy| {
+        let derive = || decided.iter().try_for_each(|version| self.derive(version).map(drop));
+        derive()?;
+        let added = self.add_as(files, Unhashed::Keep, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
             let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
             let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
@@ -84,12 +90,13 @@ impl ProgramVersions {
             let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
             let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
             let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
-            let rules = Preamble { checkpoint_entries, ..base }
+            let rules = Preamble { checkpoint_entries, again: last.again, ..base }
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
             Ok(rules.join(line))
-        })
+        })?;
+        derive().and(Ok(added))
     }
 
     /// Logs a warning if a version that starts has outdated rules.
@@ -155,41 +162,54 @@ fn warning(code: &str, reason: &str) -> ProgramWarning {
 /// Returns the command line with the rules under which these files are a missing version.
 fn find_missing<'a>(
     missing: &[&Digest],
-    known: impl Iterator<Item = &'a Preamble> + Clone,
+    known: impl Iterator<Item = &'a Preamble>,
     line: &str,
     copy: &Path,
     from: Option<&Path>,
 ) -> io::Result<Option<String>> {
-    let own_ports: BTreeSet<_> =
-        known.clone().map(|it| it.own_ports.clone()).chain([None]).collect();
-    let intervals: BTreeSet<_> =
-        known.clone().map(|rules| rules.checkpoint_entries).chain([None]).collect();
-    let mut body_rules: Vec<_> =
-        known.filter_map(|it| it.replace.clone()).chain([Vec::new()]).collect();
-    body_rules.dedup();
-    let oldest = [Preamble::default(), Preamble { folder: true, ..Preamble::default() }];
+    if missing.is_empty() {
+        return Ok(None);
+    }
+    let none = Preamble::default();
+    let known: Vec<_> = known.cloned().chain([none.clone()]).collect();
+    let oldest = [none.clone(), Preamble { folder: true, ..none }];
     let editions =
         (0..=Preamble::NEWEST.edition).map(|edition| Preamble { edition, ..Preamble::NEWEST });
-    for base in oldest.into_iter().chain(editions).filter(|_| !missing.is_empty()) {
+    for base in editions.rev().chain(oldest) {
         let files = hash_files(&base, copy, from.unwrap_or(copy))?;
-        for mechanisms in Mechanism::combinations() {
-            for replace in &body_rules {
-                let rules = base.clone().with(mechanisms.clone(), replace.clone());
-                let all =
-                    own_ports.iter().map(|it| Preamble { own_ports: it.clone(), ..rules.clone() });
-                let all = all.flat_map(|rules| {
-                    intervals.iter().map(move |entries| Preamble {
-                        checkpoint_entries: *entries,
-                        ..rules.clone()
-                    })
-                });
-                for command in all.filter(|it| it.check().is_ok()).map(|it| it.join(line)) {
-                    if missing.contains(&&hash_version(&command, &files)?) {
-                        return Ok(Some(command));
-                    }
+        let mut all: Vec<_> = Mechanism::combinations()
+            .map(|mechanisms| base.clone().with(mechanisms, Vec::new()))
+            .collect();
+        all = vary(&all, &known, |rules| &mut rules.replace);
+        all = vary(&all, &known, |rules| &mut rules.own_ports);
+        all = vary(&all, &known, |rules| &mut rules.checkpoint_entries);
+        all.retain(|rules| rules.check().is_ok());
+        for again in AGAIN {
+            for command in all.iter().map(|rules| Preamble { again, ..rules.clone() }.join(line)) {
+                if missing.contains(&&hash_version(&command, &files)?) {
+                    return Ok(Some(command));
                 }
             }
         }
     }
     Ok(None)
+}
+
+/// Combines each of these rules with each value that one key has in the `known` ones.
+fn vary<T: Clone + Eq>(
+    all: &[Preamble],
+    known: &[Preamble],
+    key: fn(&mut Preamble) -> &mut T,
+) -> Vec<Preamble> {
+    let (mut values, mut varied) = (Vec::new(), Vec::new());
+    for value in known.iter().map(|rules| key(&mut rules.clone()).clone()) {
+        if !values.contains(&value) {
+            for mut rules in all.iter().cloned() {
+                *key(&mut rules) = value.clone();
+                varied.push(rules);
+            }
+            values.push(value);
+        }
+    }
+    varied
 }
