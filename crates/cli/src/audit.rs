@@ -16,6 +16,7 @@ pub(crate) mod archive;
 mod differences;
 pub(crate) mod folder;
 mod overlay;
+mod program;
 pub(crate) mod report;
 pub(crate) mod sequencer;
 pub(crate) mod source;

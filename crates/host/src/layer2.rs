@@ -97,23 +97,20 @@ impl Unbatcher {
         }
     }
 
-    /// Executes an entry. Each request in it gets `timeout_factor` times the call timeout.
+    /// Executes the rest of an entry.
     ///
     /// # Errors
     /// [`NoAnswer`]. The states of the unbatcher and of the instance are unknown then.
-    pub async fn call(
-        &mut self,
-        call: &Call,
+    pub async fn finish(
+        entry: PendingEntry<'_>,
         instance: &mut ServiceInstance,
         program: Option<&mut Program>,
-        timeout_factor: u32,
     ) -> Result<Response, NoAnswer> {
-        let answers = &mut BatchAnswers::default();
-        finish_entry(self.begin(call), instance, program, timeout_factor, answers).await
+        finish_entry(entry, instance, program, 1, &mut BatchAnswers::default()).await
     }
 
     /// Executes the part of an entry that needs no program.
-    pub(super) fn begin(&mut self, call: &Call) -> PendingEntry<'_> {
+    pub fn begin(&mut self, call: &Call) -> PendingEntry<'_> {
         self.next = call.index.next();
         self.epochs.get().iter().for_each(|it| self.layer.on_epoch(it.first, &it.policy));
         self.layer.begin(call, std::mem::take(&mut self.unanswered) >= UNANSWERED_MAX)

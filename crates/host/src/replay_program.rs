@@ -14,7 +14,7 @@ use quorate_rollup::units::Position;
 use quorate_types::{Digest, Index, UnixMillis};
 use std::{collections::BTreeMap, path::PathBuf};
 
-/// One version of a program, with a store of its own beside its folder.
+/// A program, with a store of its own beside its folder.
 #[derive(Debug)]
 pub struct ReplayProgram {
     plan: ProgramPlan,
@@ -22,6 +22,10 @@ pub struct ReplayProgram {
     start: StartPoint,
     /// `None` before the first start, and after a checkpoint.
     process: Option<Program>,
+    /// The version that runs after the next checkpoint.
+    deployed: Option<Digest>,
+    /// The auditor's own store, and that of the audited folder.
+    sources: [Option<ProgramVersions>; 2],
 }
 
 fn problem(error: FilesError) -> InstanceProblem {
@@ -30,15 +34,49 @@ fn problem(error: FilesError) -> InstanceProblem {
 
 impl ReplayProgram {
     /// Stores the program's files, without starting it.
-    pub fn new(mut plan: ProgramPlan) -> Result<Self, InstanceProblem> {
+    pub fn new(plan: ProgramPlan) -> Result<Self, InstanceProblem> {
         let versions = ProgramVersions::beside(&plan.home);
-        plan.checkpoint_entries = plan.rules().checkpoint_entries.or(plan.checkpoint_entries);
+
         Ok(Self {
             start: versions.start_point(&plan).map_err(problem)?,
             plan,
             versions,
             process: None,
+            deployed: None,
+            sources: [None, None],
         })
+    }
+
+    /// Takes later versions from the replica with this plan, or else from an audited store.
+    pub fn follow(
+        &mut self,
+        replica: &ProgramPlan,
+        audited: Option<ProgramVersions>,
+    ) -> Result<(), InstanceProblem> {
+        self.sources = [Some(ProgramVersions::beside(&replica.home)), audited];
+        self.plan.readiness = replica.readiness.clone();
+        self.deploy(self.start.version)
+    }
+
+    /// Lets a version take over at the next checkpoint.
+    pub fn deploy(&mut self, version: Digest) -> Result<(), InstanceProblem> {
+        self.deployed = Some(version);
+        let [own, audited] = &self.sources;
+        if let Some(own) = own
+            && own.contains(&version)
+        {
+            self.versions.copy_version(own, &version).map_err(problem)?;
+        }
+        // Through an unhashed part, the audited party would choose the code that checks it.
+        if let Some(audited) = audited {
+            self.versions.copy_if_fully_hashed(audited, &version).map_err(problem)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the version that would run now, if it is missing.
+    pub fn missing_version(&self) -> Option<Digest> {
+        Some(self.start.version).filter(|version| !self.versions.contains(version))
     }
 
     /// Returns the process, unless it must be started first.
@@ -56,7 +94,8 @@ impl ReplayProgram {
 
     /// Whether a replica without layer 2 takes a checkpoint if a slot ends before this entry.
     pub fn has_checkpoint(&self, next: Index) -> bool {
-        self.plan.has_checkpoint(self.plan.checkpoint_entries, self.start.next, next)
+        let interval = self.versions.interval_of(&self.start.version, self.plan.checkpoint_entries);
+        self.plan.has_checkpoint(interval, self.start.next, next)
     }
 
     /// Stops the program and keeps its files, as a replica does before the entry `next`.
@@ -80,6 +119,7 @@ impl ReplayProgram {
             })?;
             was_called = process.was_called();
         }
+        let version = self.deployed.take().unwrap_or(version);
         let state = NextState { next, time, version, layer: position.map(KeptLayer::at) };
         self.versions.switch(&self.plan.home, &self.start, was_called, &state).map_err(problem)?;
         self.start = self.versions.start_point(&self.plan).map_err(problem)?;

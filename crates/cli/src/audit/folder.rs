@@ -35,6 +35,7 @@ pub(crate) struct DataFolder {
     uncertified: u64,
     /// The slot of the snapshot that was checked.
     snapshot: Option<Slot>,
+    checked_early: Option<AuditResult<Option<Head>>>,
     /// The service, if the folder is a backup or is next to its replica's configuration.
     pub(crate) service: Option<String>,
 }
@@ -76,6 +77,7 @@ impl DataFolder {
                         pruned: 0,
                         uncertified: 0,
                         snapshot: None,
+                        checked_early: None,
                         service: configured_service(log),
                     });
                 }
@@ -127,8 +129,16 @@ impl DataFolder {
         Ok(witnessed(policies, &certificate))
     }
 
+    /// Checks the snapshot before any slow step, because a running replica replaces it.
+    pub(crate) fn check_snapshot_early(&mut self, policies: &PolicyChain) {
+        self.checked_early = Some(self.snapshot_head(policies));
+    }
+
     /// Checks the newest snapshot's state against its certificate, and returns its head.
     pub(super) fn snapshot_head(&mut self, policies: &PolicyChain) -> AuditResult<Option<Head>> {
+        if let Some(checked) = self.checked_early.take() {
+            return checked;
+        }
         let Some(snapshots) = &mut self.snapshots else { return Ok(None) };
         let loaded = snapshots.newest().map_err(snapshot_error)?;
         if let Some(damage) = loaded.warnings.first() {

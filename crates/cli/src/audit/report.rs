@@ -30,6 +30,9 @@ pub(crate) struct AuditReport {
     /// The fresh service instance that executed the requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     re_executed_by: Option<String>,
+    /// The last entry that it covered, if it stopped before the log's end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    re_executed_through: Option<u64>,
     /// How many of that instance's responses have a difference that a quorum of operators accepted.
     #[serde(skip_serializing_if = "Option::is_none")]
     accepted_differences: Option<u64>,
@@ -75,7 +78,9 @@ impl AuditReport {
             exchanges_checked: summary.exchanges,
             entries: summary.kinds,
             state: summary.state.map(|state| digest_value(&state)),
-            re_executed: summary.not_executed.is_none() || summary.executed_by.is_some(),
+            re_executed: summary.not_executed.is_none()
+                || summary.executed_by.is_some() && summary.executed_through.is_none(),
+            re_executed_through: summary.executed_through,
             not_re_executed: summary.not_executed.filter(|_| summary.executed_by.is_none()),
             re_executed_by: summary.executed_by,
             accepted_differences: Some(summary.accepted_differences).filter(|count| *count > 0),

@@ -1,19 +1,16 @@
 //! Replays the log on a fresh instance of an HTTP program.
 
-use super::{AuditResult, differences::Differences};
-use crate::{
-    Console, Failure,
-    arguments::parse_instance_url,
-    files::{create_temp_folder, load_config_for_log, remove_folder},
-    notices::notice_board,
+use super::{
+    AuditResult,
+    differences::Differences,
+    program::{OwnedProgram, failed},
+    walk::WalkSummary,
 };
+use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_for_log};
 use quorate_client::Endpoint;
 use quorate_config::MembershipConfig;
 use quorate_config::{AnswerRules, Config};
-use quorate_host::{
-    CallRules, InstanceProblem, NoAnswer, REPLAY_TIMEOUT_FACTOR, ReplayProgram, ServiceInstance,
-    Unbatcher, program::Mechanism,
-};
+use quorate_host::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher};
 use quorate_proof::Successor;
 use quorate_proof::{ChainRules, Entry, PolicyChain};
 use quorate_replica::{
@@ -21,14 +18,10 @@ use quorate_replica::{
     difference::{Difference, Parts},
     differing_answer,
     execute::seed,
-    retries::Retries,
     was_called,
 };
 use quorate_types::{Call, Digest, Exchange, Index, UnixMillis};
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 /// The shortest timeout for one request. It is generous, because only the audit waits.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,32 +33,17 @@ pub(crate) struct FreshInstance {
     rules: CallRules,
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
-    /// The entry that decided on a new version of the program, and the time of its slot.
-    next_version: Option<(Index, UnixMillis)>,
-    /// With a layer 2, the versions that were decided and have not taken over, by their entries.
-    decided: Vec<(Index, Digest)>,
+    /// Without a layer 2, the version that the current slot has decided.
+    decided: Option<Digest>,
+    /// The version that would execute the next request, if the audit cannot run it.
+    missing: Option<Digest>,
     /// The agreed time of the last entry.
     slot_time: Option<UnixMillis>,
     differences: Differences,
-    /// The entry that the instance did not answer. It executes nothing after that.
-    unanswered: Option<Index>,
-    /// The attempts at the first request, if the audit can restart the program.
-    retries: Option<Retries>,
+    /// The first entry that was not executed, and why. No later one is executed either.
+    ended: Option<(Index, String)>,
     /// The program, if the audit started it.
     owned: Option<OwnedProgram>,
-}
-
-/// A program and its temporary folder. Dropping this stops the program and removes the folder.
-struct OwnedProgram {
-    program: Option<ReplayProgram>,
-    folder: PathBuf,
-}
-
-impl Drop for OwnedProgram {
-    fn drop(&mut self) {
-        self.program = None;
-        remove_folder(&self.folder);
-    }
 }
 
 impl FreshInstance {
@@ -85,30 +63,25 @@ impl FreshInstance {
         Self::connect(parsed.endpoint, url.to_owned(), config.as_ref(), policies)
     }
 
-    /// Starts an instance of a replica's program, in the same way as that replica does.
-    pub(crate) async fn start(
+    /// Uses a replica's program, which it starts in the same way as that replica does.
+    pub(crate) fn of_replica(
         path: &Path,
+        audited: &Path,
         policies: &PolicyChain,
         console: &Console,
     ) -> Result<Self, Failure> {
         let config = load_cluster_config(path, policies)?;
-        let folder = create_temp_folder("quorate-audit")?;
-        let mut owned = OwnedProgram { program: None, folder: folder.clone() };
-        let mut plan = config.program_plan(folder.join("program")).ok_or_else(|| {
+        let (Some(owned), Some(instance)) =
+            (OwnedProgram::of(&config, audited, console)?, config.instance())
+        else {
             let message =
                 format!("{} does not configure a program for its replica to run", path.display());
-            Failure::usage("audit-upstream", message)
-                .hint("start a fresh instance of the service, and pass its URL with --upstream")
-        })?;
-        plan.notices = notice_board(plan.rules().has(Mechanism::Trace), console);
-        let retries = Retries::new(plan.start_timeout);
-        let program = owned.program.insert(ReplayProgram::new(plan).map_err(failed)?);
-        let endpoint = program.restart().await;
-        let endpoint = endpoint.map_err(failed)?;
-        let url = format!("http://{}", endpoint.authority());
-        let instance = Self::connect(endpoint, url, Some(&config), policies)?;
-        let retries = instance.layer2.is_none().then_some(retries);
-        Ok(Self { owned: Some(owned), retries, ..instance })
+            return Err(Failure::usage("audit-upstream", message)
+                .hint("start a fresh instance of the service, and pass its URL with --upstream"));
+        };
+        let name = quorate_config::PROGRAM_SERVICE.to_owned();
+        let instance = Self::connect(instance.endpoint.clone(), name, Some(&config), policies)?;
+        Ok(Self { owned: Some(owned), ..instance })
     }
 
     fn connect(
@@ -147,12 +120,11 @@ impl FreshInstance {
             layer2,
             rules,
             instance,
-            next_version: None,
-            decided: Vec::new(),
+            decided: None,
+            missing: None,
             slot_time: None,
             differences: Differences::new(policies),
-            unanswered: None,
-            retries: None,
+            ended: None,
             owned: None,
         })
     }
@@ -166,41 +138,29 @@ impl FreshInstance {
         &self.url
     }
 
-    /// Returns a description of the instance and how far it got, and the number of accepted
-    /// differences. Fails with the first difference that operators have not accepted.
-    pub(super) fn finish(&self) -> AuditResult<(String, u64)> {
+    /// Records how far the instance got. Fails with the first difference that operators have not
+    /// accepted.
+    pub(super) fn finish(&self, summary: &mut WalkSummary) -> AuditResult<()> {
         self.differences.check_all_accepted()?;
-        let url = &self.url;
-        let executed = match (self.unanswered, self.next_version) {
-            (Some(index), _) => {
-                format!("{url}, up to entry {index}, which operators chose to skip")
-            }
-            (_, Some((index, _))) => {
-                format!("{url}, up to the new version decided by entry {index}")
-            }
-            _ => url.clone(),
-        };
-        Ok((executed, self.differences.accepted))
+        summary.executed_by = Some(match &self.ended {
+            Some((index, reason)) => format!("{}, up to entry {index}, which {reason}", self.url),
+            None => self.url.clone(),
+        });
+        summary.executed_through = self.ended.as_ref().map(|(index, _)| index.0.saturating_sub(1));
+        summary.accepted_differences = self.differences.accepted;
+        Ok(())
     }
 
     /// Replays an entry's request and compares the response. Skips requests that the cluster's
-    /// instances did not execute with this version of the program.
+    /// instances did not execute.
     pub(super) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
         self.differences.observe(entry.index, exchange);
-        let decided = deploy::decided(self.rules.chain, exchange);
         match &mut self.layer2 {
             // The version takes over at its record, which a later slot executes.
-            Some(layer2) => {
-                layer2.scan(entry.index, exchange);
-                self.decided.extend(decided.map(|version| (entry.index, version)));
-            }
-            None => {
-                self.next_version = self.next_version.or(decided.map(|_| (entry.index, entry.time)))
-            }
+            Some(layer2) => layer2.scan(entry.index, exchange),
+            None => self.decided = deploy::decided(self.rules.chain, exchange).or(self.decided),
         }
-        let is_over = self.unanswered.is_some()
-            || self.next_version.is_some_and(|(_, time)| entry.time > time);
-        if is_over || !was_called(self.rules.chain, exchange) {
+        if self.ended.is_some() || !was_called(self.rules.chain, exchange) {
             self.layer2.iter_mut().for_each(|layer2| layer2.observe(exchange));
             return Ok(());
         }
@@ -208,52 +168,51 @@ impl FreshInstance {
         // A program may listen before it is ready. Its first response then has a different status.
         let may_be_unready =
             |it: &Difference| it.parts.contains(Parts::STATUS) || it.parts == Parts::NO_ANSWER;
-        while result.as_ref().is_some_and(may_be_unready) && self.restart().await? {
+        while self.layer2.is_none()
+            && result.as_ref().is_some_and(may_be_unready)
+            && let Some(owned) = &mut self.owned
+            && let Some(endpoint) = owned.retry().await?
+        {
+            self.instance = ServiceInstance::new(endpoint, self.rules.clone());
             result = self.compare(entry, exchange).await?;
         }
-        self.retries = None;
+        if let Some(owned) = &mut self.owned {
+            owned.retries = None;
+        }
         let Some(difference) = result else { return Ok(()) };
-        self.unanswered = (difference.parts == Parts::NO_ANSWER).then_some(entry.index);
+        if difference.parts == Parts::NO_ANSWER {
+            self.ended = Some((entry.index, "operators chose to skip".to_owned()));
+        }
         self.differences.add(difference, &exchange.request)
     }
 
     /// Precedes every entry. If a slot has ended, it follows that slot's deployment or checkpoint.
     pub(super) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
         let ended = self.slot_time.replace(entry.time).filter(|time| *time != entry.time);
-        let is_running = self.next_version.is_none() && self.unanswered.is_none();
-        let Some(ended) = ended.filter(|_| is_running) else { return Ok(()) };
+        let (Some(ended), None) = (ended, &self.ended) else { return Ok(()) };
         let switch = self.layer2.as_mut().and_then(|layer2| layer2.end_slot(ended));
-        if let Some(version) = switch.as_ref().and_then(|it| it.version) {
-            self.next_version =
-                self.decided.iter().find(|it| it.1 == version).map(|it| (it.0, ended));
-            return Ok(());
-        }
-        let Some(program) = self.owned.as_mut().and_then(|it| it.program.as_mut()) else {
+        let version = switch.as_ref().and_then(|switch| switch.version).or(self.decided.take());
+        let Some(OwnedProgram { program, .. }) = &mut self.owned else {
+            self.missing = version.or(self.missing);
             return Ok(());
         };
         let (time, position) = match switch {
             Some(switch) => (switch.time, Some(switch.next)),
-            None if self.layer2.is_none() && program.has_checkpoint(entry.index) => (ended, None),
+            None if version.is_some()
+                || self.layer2.is_none() && program.has_checkpoint(entry.index) =>
+            {
+                (ended, None)
+            }
             None => return Ok(()),
         };
+        if let Some(version) = version {
+            program.deploy(version).map_err(failed)?;
+        }
         // A server may wait for its open connections before it exits.
         self.instance.disconnect();
-        program.checkpoint(entry.index, time, position).await.map_err(failed)
-    }
-
-    /// Restarts the program and gives it more time. Returns `false` if no attempt is left.
-    async fn restart(&mut self) -> Result<bool, Failure> {
-        let program = self.owned.as_mut().and_then(|it| it.program.as_mut());
-        let (Some(retries), Some(program)) = (&mut self.retries, program) else { return Ok(false) };
-        retries.fail();
-        if retries.is_over() {
-            return Ok(false);
-        }
-        let endpoint = program.restart().await.map_err(failed)?;
-        self.url = format!("http://{}", endpoint.authority());
-        self.instance = ServiceInstance::new(endpoint, self.rules.clone());
-        tokio::time::sleep(retries.wait()).await;
-        Ok(true)
+        program.checkpoint(entry.index, time, position).await.map_err(failed)?;
+        self.missing = program.missing_version();
+        Ok(())
     }
 
     async fn compare(
@@ -264,16 +223,22 @@ impl FreshInstance {
         let request = exchange.request.clone();
         let seed = seed(&self.policies.first().origin().chain, entry.index, &request);
         let call = Call { index: entry.index, time: entry.time, seed, request };
-        let mut program = self.owned.as_mut().and_then(|it| it.program.as_mut());
-        if let Some(program) = &mut program
-            && program.process().is_none()
-        {
-            self.instance =
-                ServiceInstance::new(program.restart().await.map_err(failed)?, self.rules.clone());
+        let batch = self.layer2.as_mut().map(|layer2| layer2.begin(&call));
+        if batch.as_ref().is_none_or(|batch| batch.next_call().is_some()) {
+            if let Some(version) = self.missing {
+                self.ended = Some((entry.index, format!("needs the missing version {version}")));
+                return Ok(None);
+            }
+            if let Some(owned) = &mut self.owned
+                && let Some(endpoint) = owned.start().await?
+            {
+                self.url = format!("http://{}", endpoint.authority());
+                self.instance = ServiceInstance::new(endpoint, self.rules.clone());
+            }
         }
-        let program = program.and_then(ReplayProgram::process);
-        let answer = match &mut self.layer2 {
-            Some(layer2) => layer2.call(&call, &mut self.instance, program, 1).await,
+        let program = self.owned.as_mut().and_then(|owned| owned.program.process());
+        let answer = match batch {
+            Some(batch) => Unbatcher::finish(batch, &mut self.instance, program).await,
             None => {
                 if let Some(program) = program {
                     self.instance.announce(program, &call).await;
@@ -296,10 +261,6 @@ impl FreshInstance {
         let answer = differing_answer(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
     }
-}
-
-fn failed(problem: InstanceProblem) -> Failure {
-    Failure::failed(problem.code, problem.reason)
 }
 
 /// Loads a replica's configuration, which must belong to the audited cluster.

@@ -81,6 +81,8 @@ pub(super) struct WalkSummary {
     pub(super) not_executed: Option<String>,
     /// The fresh service instance that executed the requests again.
     pub(super) executed_by: Option<String>,
+    /// The last entry that it covered, if it stopped before the log's end.
+    pub(super) executed_through: Option<u64>,
     /// How many of its responses have a difference that a quorum of operators accepted.
     pub(super) accepted_differences: u64,
     /// The operators' acceptances, as notes.
@@ -429,9 +431,7 @@ impl<'a> LogWalk<'a> {
     /// Fails if the instance gave a different response that operators have not accepted.
     pub(super) fn finish(mut self) -> AuditResult<WalkSummary> {
         if let (Some(instance), None) = (&self.instance, &self.summary.withheld) {
-            let (executed, accepted) = instance.finish()?;
-            (self.summary.executed_by, self.summary.accepted_differences) =
-                (Some(executed), accepted);
+            instance.finish(&mut self.summary)?;
         }
         let acceptances = differences::notes(&self.acceptances);
         Ok(WalkSummary { tiles: self.tiles.compared, acceptances, ..self.summary })

@@ -123,11 +123,14 @@ impl Audit {
         {
             let mut policies = self.policy_for_files()?;
             files.add_policies(&mut policies)?;
-            let replayer = self.replayer(&policies, console).await?;
+            let replayer = self.replayer(&policies, console)?;
             return archive::audit(&policies, &files, self.from, services, replayer, console).await;
         }
         let (trusted, mut source) = self.open_source().await?;
         let policies = source.extended(trusted).await?;
+        if let LogSource::Folder(folder) = &mut source {
+            folder.check_snapshot_early(&policies);
+        }
         let policy = policies.newest();
         if let Some(group) =
             policy.group().filter(|_| self.group.group.is_none() && !console.is_json())
@@ -135,7 +138,7 @@ impl Audit {
             console
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
-        let replayer = self.replayer(&policies, console).await?;
+        let replayer = self.replayer(&policies, console)?;
         let result = audit(&policies, &mut source, self.from, services, replayer, console).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
             self.check_is_one_group(policy).await?;
@@ -177,11 +180,7 @@ impl Audit {
     }
 
     /// Chooses the service or instance that executes the requests again.
-    async fn replayer(
-        &self,
-        policies: &PolicyChain,
-        console: &Console,
-    ) -> Result<Replayer, Failure> {
+    fn replayer(&self, policies: &PolicyChain, console: &Console) -> Result<Replayer, Failure> {
         let upstream = match (&self.upstream, &self.config) {
             (None, None) => return Ok(Replayer::Service(self.service.clone())),
             _ if self.from > 1 => {
@@ -189,7 +188,9 @@ impl Audit {
                 return Err(Failure::usage("audit-from", message));
             }
             (Some(url), config) => FreshInstance::new(url, config.as_deref(), policies)?,
-            (None, Some(config)) => FreshInstance::start(config, policies, console).await?,
+            (None, Some(config)) => {
+                FreshInstance::of_replica(config, Path::new(&self.source), policies, console)?
+            }
         };
         Ok(Replayer::Instance(Box::new(upstream)))
     }

@@ -66,3 +66,36 @@ fn deploying_again_rescues_a_log_that_cannot_be_replayed() {
     fixture.kill(0);
     fixture.wait_for_count(6);
 }
+
+#[test]
+fn an_audit_executes_every_version_and_says_where_one_is_missing() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    let deploy_and_count = |line: &str| {
+        fixture.deploy(line).exits(0);
+        fixture.count(0).exits(0).stdout
+    };
+    fixture.count(0).exits(0);
+    assert_eq!(deploy_and_count(&format!("echo 'two {{}}' >form; {}", fixture.line)), "two 2\n");
+    fixture.deploy("exit 3").fails(1, "program-ended");
+    deploy_and_count(&fixture.line);
+    // Only the third version reads this file, which belongs to the machine.
+    fs::create_dir(fixture.user.path("machine")).unwrap();
+    fixture.user.write("machine/form", "three {}");
+    let third = format!("cat {} >form; {}", fixture.user.path("machine/form"), fixture.line);
+    assert_eq!(deploy_and_count(&third), "three 4");
+    fixture.wait_for_count(4);
+    let audit = |folder: &str| {
+        let options = ["--policy=cluster/policy.txt", "--config=cluster/r1/quorate.toml", folder];
+        fixture.user.run(&[&["audit", "--output=json"], &options[..]].concat())
+    };
+    let version = fixture.status(1).unwrap()["copy"]["version"].take();
+    fs::remove_dir_all(fixture.data(1).join("versions").join(version.as_str().unwrap())).unwrap();
+    assert_eq!(audit("cluster/r0/data").exits(0).json()["re_executed"], true);
+    let partial = audit("cluster/r1/data").exits(0).json();
+    assert!(
+        partial["re_executed"] == false && partial["re_executed_through"].is_u64(),
+        "{partial}"
+    );
+    fixture.user.write("machine/form", "other {}");
+    assert!(audit("cluster/r0/data").exits(3).stdout.contains("audit-upstream-differs"));
+}

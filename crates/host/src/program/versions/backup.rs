@@ -95,6 +95,26 @@ impl ProgramVersions {
         Ok(versions.len())
     }
 
+    /// Copies a version from a store that nobody trusts, if its hash covers all of it.
+    pub(crate) fn copy_if_fully_hashed(
+        &self,
+        source: &Self,
+        version: &Digest,
+    ) -> Result<(), FilesError> {
+        if self.contains(version) || !source.unhashed_parts(version).is_empty() {
+            return Ok(());
+        }
+        let (to, files) = (self.folder(version), self.folder(version).join("files"));
+        // The copy is checked too, because the source may change meanwhile.
+        if copy_version(&source.folder(version), &to, version).is_err()
+            || !self.unhashed_parts(version).is_empty()
+            || linked::folder_of(&files).exists()
+        {
+            remove(&to)?;
+        }
+        Ok(())
+    }
+
     fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {
         for _ in 0..ATTEMPTS_MAX {
             let newest = self.newest();
@@ -180,5 +200,20 @@ mod tests {
         assert_eq!(copy.stored_readiness(&version), (Some("up".to_owned()), None));
         fs::write(source.folder(&version).join("files/added"), "").unwrap();
         assert!(source.copy_to(&other).unwrap_err().to_string().contains("changed after"));
+    }
+
+    #[test]
+    fn an_untrusted_store_supplies_only_what_a_hash_covers() {
+        let folder = tempfile::tempdir().unwrap();
+        let [source, copy] = ["a", "b"].map(|name| store(folder.path(), name));
+        let files = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/usr", files.path().join("venv")).unwrap();
+        let (linked, _) = source.add("run", Some(files.path())).unwrap();
+        let [plain, changed] = ["one", "two"].map(|line| source.add(line, None).unwrap().0);
+        fs::write(source.folder(&changed).join("files/added"), "").unwrap();
+        for version in [plain, changed, linked, Digest::ZERO] {
+            copy.copy_if_fully_hashed(&source, &version).unwrap();
+        }
+        assert_eq!(copy.all(), [plain]);
     }
 }
