@@ -2,9 +2,12 @@
 //!
 //! Some programs answer a write, and finish it afterwards. Their clients paused, and a replay does
 //! not. So the next attempt keeps the logged time between the write and the entry that differed.
+//! If many entries differ, it does so after every write, up to a limit that grows with the attempts.
 
+use quorate_replica::instance::is_read_only;
 use quorate_types::{Call, Index, UnixMillis};
 use std::{collections::BTreeSet, time::Duration};
+use tokio::time::Instant;
 
 /// The longest pause after a write.
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -14,8 +17,8 @@ const ENTRIES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     differed: BTreeSet<Index>,
-    /// The last write of this attempt, unless a pause has followed it.
-    write: Option<(Index, UnixMillis)>,
+    /// The last write, and when it was answered.
+    write: Option<(Index, UnixMillis, Instant)>,
 }
 
 impl Pacing {
@@ -25,14 +28,29 @@ impl Pacing {
         }
     }
 
-    /// Returns how long to wait before this call of a replay.
-    pub(super) fn pause_before(&mut self, call: &Call) -> Option<Duration> {
-        let write =
-            self.write.take_if(|it| it.0 < call.index && self.differed.contains(&call.index));
-        if !matches!(call.request.method.as_str(), "GET" | "HEAD") {
-            self.write = Some((call.index, call.time));
+    pub(super) fn note_answer(&mut self, call: &Call, now: Instant) {
+        if !is_read_only(&call.request) {
+            self.write = Some((call.index, call.time, now));
         }
-        write.map(|it| call.time.distance(it.1).min(PAUSE_MAX))
+    }
+
+    /// Returns the longest pause after any write, in an attempt that waits this long to begin.
+    pub(super) fn limit(&self, wait: Duration) -> Duration {
+        if self.differed.len() < ENTRIES_MAX { Duration::ZERO } else { wait }
+    }
+
+    /// Returns how long to wait before this call of a replay.
+    pub(super) fn pause_before(
+        &self,
+        call: &Call,
+        limit: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
+        let (_, time, answered) = self.write.filter(|(index, ..)| *index < call.index)?;
+        let limit =
+            if self.differed.contains(&call.index) { PAUSE_MAX } else { limit.min(PAUSE_MAX) };
+        let pause = call.time.distance(time).min(limit).saturating_sub(now - answered);
+        (!pause.is_zero()).then_some(pause)
     }
 }
 
@@ -41,31 +59,47 @@ mod tests {
     use super::*;
     use quorate_types::{Digest, Request, Salt};
 
+    /// Replays calls whose entries are also their seconds. Returns the pauses in milliseconds.
+    fn replay<'a>(
+        pacing: &mut Pacing,
+        wait: Duration,
+        calls: impl IntoIterator<Item = (u64, &'a str)>,
+    ) -> Vec<u128> {
+        let (mut now, mut pauses) = (Instant::now(), Vec::new());
+        for (at, method) in calls {
+            let (path, query, fields, body, signature) = Default::default();
+            let (method, salt) = (method.into(), Salt([0; 16]));
+            let request = Request { method, path, query, fields, body, salt, signature }.into();
+            let call = Call {
+                index: Index(at),
+                time: UnixMillis(at * 1_000),
+                seed: Digest::ZERO,
+                request,
+            };
+            let pause = pacing.pause_before(&call, pacing.limit(wait), now).unwrap_or_default();
+            now += pause;
+            pacing.note_answer(&call, now);
+            pauses.push(pause.as_millis());
+        }
+        pauses
+    }
+
     #[test]
-    fn only_an_entry_that_differed_waits_and_only_once_after_a_write() {
+    fn only_an_entry_that_differed_keeps_its_distance_from_the_last_write() {
         let mut pacing = Pacing::default();
-        [3, 4, 60].into_iter().for_each(|it| pacing.note_difference(Index(it)));
-        let pauses =
-            [(1, "POST"), (2, "GET"), (3, "GET"), (4, "POST"), (60, "GET")].map(|(at, method)| {
-                let (path, query, fields, body, signature) = Default::default();
-                let request = Request {
-                    method: method.into(),
-                    path,
-                    query,
-                    fields,
-                    body,
-                    salt: Salt([0; 16]),
-                    signature,
-                }
-                .into();
-                let call = Call {
-                    index: Index(at),
-                    time: UnixMillis(at * 1_000),
-                    seed: Digest::ZERO,
-                    request,
-                };
-                pacing.pause_before(&call).map(|it| it.as_secs())
-            });
-        assert_eq!(pauses, [None, None, Some(2), None, Some(5)]);
+        [3, 4, 60].into_iter().for_each(|entry| pacing.note_difference(Index(entry)));
+        let calls = [(1, "POST"), (2, "GET"), (3, "GET"), (4, "POST"), (60, "GET")];
+        assert_eq!(replay(&mut pacing, PAUSE_MAX, calls), [0, 0, 2_000, 1_000, 5_000]);
+    }
+
+    #[test]
+    fn after_many_differences_every_write_gets_a_pause_up_to_the_attempts_wait() {
+        let mut pacing = Pacing::default();
+        (2..=201).for_each(|entry| pacing.note_difference(Index(entry)));
+        for (wait_ms, pause) in [(0, 0), (500, 500), (8_000, 1_000)] {
+            let calls = (1..=201).map(|at| (at, "POST"));
+            let pauses = replay(&mut pacing, Duration::from_millis(wait_ms), calls);
+            assert_eq!(pauses[1..], [vec![1_000; 64], vec![pause; 136]].concat());
+        }
     }
 }

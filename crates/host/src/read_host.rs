@@ -6,7 +6,7 @@
 
 use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
-    pacing::Pacing,
+    pacing::{PAUSE_MAX, Pacing},
     program::{Program, ProgramPlan},
     route,
 };
@@ -71,12 +71,31 @@ pub(crate) struct FirstInstance {
 #[derive(Debug, Default)]
 pub(crate) struct ReplayLessons {
     pub(crate) pacing: Pacing,
+    /// The longest pause after every write.
+    pub(crate) pause_limit: Duration,
+    /// How often the read instance has differed before its first read.
+    failures: u32,
     /// The entries whose differences operators have accepted.
     pub(crate) accepted: BTreeMap<Index, Parts>,
     /// The entries that the first instance did not execute, because they crash it.
     pub(crate) skipped: BTreeSet<Index>,
     /// How long it waited after its start. Both kinds of entry could hide that it was not ready.
     pub(crate) wait: Duration,
+}
+
+impl ReplayLessons {
+    fn pause_before(&self, call: &Call) -> Option<Duration> {
+        self.pacing.pause_before(call, self.pause_limit, Instant::now())
+    }
+
+    /// Each attempt of the read instance finds only one difference, so it soon paces all writes.
+    fn note_difference(&mut self, entry: Index) {
+        self.pacing.note_difference(entry);
+        self.failures = self.failures.saturating_add(1);
+        if self.failures > 2 {
+            self.pause_limit = (self.pause_limit * 4).clamp(PAUSE_MAX / 10, PAUSE_MAX);
+        }
+    }
 }
 
 impl FirstInstance {
@@ -267,7 +286,7 @@ impl<D: Disk> Follower<D> {
             if let Some((call, logged)) = found.map_err(|it| it.to_string())?
                 && !is_skipped
             {
-                let pause = locked(lessons).pacing.pause_before(&call);
+                let pause = locked(lessons).pause_before(&call);
                 if let Some(pause) = pause {
                     sleep(pause).await;
                 }
@@ -277,6 +296,7 @@ impl<D: Disk> Follower<D> {
                     .call_scaled(&call, REPLAY_TIMEOUT_FACTOR)
                     .await
                     .map_err(|it| it.to_string())?;
+                locked(lessons).pacing.note_answer(&call, Instant::now());
                 if let Some(answer) = differing_answer(&self.history.rules, answer, &logged)
                     && let parts = Difference::between(index, &logged, &answer).parts
                     && !locked(lessons).accepted.get(&index).is_some_and(|it| it.contains(parts))
@@ -284,7 +304,7 @@ impl<D: Disk> Follower<D> {
                     // Before the first read, no read route can be the cause.
                     match running.has_served {
                         true => _ = differences.fetch_add(1, Relaxed),
-                        false => locked(lessons).pacing.note_difference(index),
+                        false => locked(lessons).note_difference(index),
                     }
                     return Err(format!("it answers entry {index} differently"));
                 }

@@ -396,6 +396,7 @@ impl<D: Disk> Restorer<D> {
             if let Some((call, logged)) = self.history.call_at(self.tracker.next(), &item)? {
                 self.review.wait_before(&call, &logged, &self.history).await?;
                 found = self.replay(&call, &logged, origin).await?.map(|it| (it, logged));
+                self.review.note_answer(&call);
             }
             self.tracker.pass(self.tracker.next());
             if let Some(OwnProgram { schedule, .. }) = &mut self.program {

@@ -21,6 +21,7 @@ use quorate_replica::{
     retries::Retries,
     was_called,
 };
+use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Request};
 use std::{
     fs, io::Write as _, ops::Range, os::unix::fs::OpenOptionsExt as _, path::PathBuf, sync::Arc,
@@ -134,6 +135,15 @@ impl ReplayReview {
         self.retries.wait()
     }
 
+    /// The longest pause that the current attempt makes after every write.
+    pub(super) fn pause_limit(&self) -> Duration {
+        self.pacing.limit(self.retries.wait())
+    }
+
+    pub(super) fn note_answer(&mut self, call: &Call) {
+        self.pacing.note_answer(call, Instant::now());
+    }
+
     /// Gives the instance more time in the next attempt.
     pub(super) fn wait_longer(&mut self) {
         self.retries.wait_longer();
@@ -166,7 +176,8 @@ impl ReplayReview {
         logged: &Exchange,
         history: &CallHistory<D>,
     ) -> Result<(), StateLoss> {
-        if let Some(pause) = self.pacing.pause_before(call) {
+        if let Some(pause) = self.pacing.pause_before(call, self.pause_limit(), Instant::now()) {
+            self.metrics.add_replay_time(pause);
             sleep(pause).await;
         }
         if logged.response.status == 503 || !std::mem::take(&mut self.must_wait) {
@@ -297,6 +308,8 @@ impl ReplayReview {
 
     /// Resets the attempts, because the instance is in step.
     pub(super) fn caught_up(&mut self) {
+        let limit = &mut locked(&self.metrics.first.lessons).pause_limit;
+        *limit = self.pause_limit().max(*limit);
         self.retries.reset();
     }
 

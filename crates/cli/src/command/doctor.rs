@@ -215,6 +215,7 @@ impl Determinism {
 fn as_json(first: &Attempt, last: &Attempt) -> Value {
     let (mut json, options) = (first.report.json(), last.settings.options());
     json["survives_checkpoints"] = last.checkpoints.as_ref().map(Result::is_ok).into();
+    json["notes"] = json!(last.notes);
     json["untested"] = json!(last.untested);
     json["warnings"] = json!(last.settings.warnings());
     (json["command"], json["remaining"]) = match options {
@@ -253,6 +254,7 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
         console
             .note(format_args!("other requests may need `{name}` in --agree: without it, {loss}"));
     }
+    last.notes.iter().for_each(|note| console.note(note));
     if !has_requests {
         console.note("only a few probes were sent; use --replay to test real requests");
     } else if let Some(reason) = &last.untested {

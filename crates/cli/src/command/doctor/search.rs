@@ -24,6 +24,9 @@ const CONFIRMATIONS: usize = 2;
 /// The interval that the command gets if the program survives checkpoints.
 const CHECKPOINT_ENTRIES: u64 = 100_000;
 
+const SLOW_RESTARTS: &str = "warning: the program finishes writes after its responses, so restarts \
+    are slow: a replay must repeat the clients' pauses";
+
 /// A setting that no finding calls for. It stays only if it helps.
 #[derive(Clone, Copy)]
 enum Guess {
@@ -43,6 +46,8 @@ pub(super) struct Attempt {
     pub(super) seen: Observations,
     /// Why equal responses to these requests show little.
     pub(super) untested: Option<String>,
+    /// What else the user should know.
+    pub(super) notes: Vec<String>,
     /// Whether those ports and times may remove findings.
     has_changed: bool,
 }
@@ -116,21 +121,25 @@ impl Search<'_> {
         let report_on = |results: &[CallResult]| {
             Report::new(&replay.requests, &replay.schedule(), [&expected, results], ports)
         };
-        let (mut report, mut checkpoints) = (report_on(&results), None);
+        let (mut report, mut checkpoints, mut notes) = (report_on(&results), None, Vec::new());
         if let Some(spec) = settings.spec() {
             if report.is_clean() && !spec.read_routes.is_empty() {
                 report = report_on(&without_reads(&launcher, &settings, &calls, &expected).await?)
                     .blaming_reads();
             }
-            if report.is_clean() && !self.pause.is_zero() {
-                self.progress(&format!(
-                    "checking a slow start, and a pause of {} s",
-                    self.pause.as_secs()
-                ));
-                let check = TimingCheck::new(replay, &calls, self.pause);
-                report = check.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
+            let (timing, seconds) =
+                (TimingCheck::new(replay, &calls, self.pause), self.pause.as_secs());
+            if report.is_clean() && seconds > 0 {
+                self.progress(&format!("checking a slow start, and a pause of {seconds} s"));
+                report =
+                    timing.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
             }
             if report.is_clean() {
+                if checkpoint::is_meaningful(&calls)
+                    && timing.needs_pacing(&launcher, &settings, &expected).await?
+                {
+                    notes.push(SLOW_RESTARTS.to_owned());
+                }
                 let mut plan = launcher.plan(spec, 0, &settings);
                 if spec.checkpoint_entries.is_none() {
                     // A mere note is not worth a long wait.
@@ -151,7 +160,7 @@ impl Search<'_> {
                 _ => {}
             }
         }
-        Ok(Attempt { settings, report, checkpoints, seen, untested, has_changed })
+        Ok(Attempt { settings, report, checkpoints, seen, untested, notes, has_changed })
     }
 }
 

@@ -7,7 +7,7 @@
 use super::{
     cause::Cause,
     checkpoint::{is_write, pause_before},
-    compare::CallResult,
+    compare::{CallResult, compare},
     instances::{Instance, Launcher},
     replay::{self, Replay},
     report::Report,
@@ -78,6 +78,21 @@ impl<'a> TimingCheck<'a> {
             (false, true) => paused.blaming(Cause::Pause),
             (false, false) => paused.blaming(Cause::Timing),
         })
+    }
+
+    /// Whether the responses are only equal with the recorded pauses after writes.
+    pub(super) async fn needs_pacing(
+        &self,
+        launcher: &Launcher,
+        settings: &Settings,
+        expected: &[CallResult],
+    ) -> Result<bool, Failure> {
+        let (mut instance, mut differs) = (launcher.instance(settings, 0).await?, false);
+        for (call, expected) in self.plain.iter().zip(expected) {
+            differs |= !compare(expected, &instance.send(call).await, [0; 2]).is_empty();
+        }
+        instance.stop().await;
+        Ok(differs)
     }
 
     async fn send_quickly(&self, mut instance: Instance) -> Vec<CallResult> {
