@@ -16,7 +16,10 @@ use super::{
     json,
     listener::listeners,
 };
-use crate::{BodyRules, LaterEpochs, program::Program};
+use crate::{
+    BodyRules, LaterEpochs,
+    program::{Preamble, Program},
+};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, header, response::Parts};
 use http_body_util::Full;
@@ -24,7 +27,7 @@ use quorate_client::Endpoint;
 use quorate_gateway::{is_internal_path, may_reach_internal_path};
 use quorate_proof::{ChainRules, Coverage, Hardening, PublicUrl, passing, public_url::FORWARDED};
 use quorate_types::{Call, Request, Response};
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::time::Instant;
 
@@ -86,6 +89,20 @@ impl CallRules {
     }
 }
 
+/// What a version of the program removes from its responses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ResponseRules {
+    body: BodyRules,
+    volatile: Arc<BTreeSet<String>>,
+}
+
+impl ResponseRules {
+    pub(crate) fn of(rules: &Preamble) -> Result<Self, String> {
+        let body = BodyRules::new(rules.replace.as_deref().unwrap_or_default())?;
+        Ok(Self { body, volatile: Arc::new(rules.volatile.clone().unwrap_or_default()) })
+    }
+}
+
 /// The reason why an instance gave no answer.
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 pub enum NoAnswer {
@@ -137,7 +154,7 @@ pub struct ServiceInstance {
     too_long: Bytes,
     connection: Option<Connection>,
     overdue: OverdueRequests,
-    body_rules: BodyRules,
+    version: ResponseRules,
 }
 
 impl ServiceInstance {
@@ -151,7 +168,7 @@ impl ServiceInstance {
             too_long,
             connection: None,
             overdue: OverdueRequests::default(),
-            body_rules: BodyRules::default(),
+            version: ResponseRules::default(),
         }
     }
 
@@ -163,13 +180,13 @@ impl ServiceInstance {
             too_long: self.too_long.clone(),
             connection: None,
             overdue: OverdueRequests::default(),
-            body_rules: program.body_rules(),
+            version: program.response_rules(),
         }
     }
 
     /// Tells the program behind this client that a call follows, and adopts its version's rules.
     pub async fn announce(&mut self, program: &mut Program, call: &Call) {
-        self.body_rules = program.body_rules();
+        self.version = program.response_rules();
         program.begin_request(call.time, call.seed).await;
     }
 
@@ -226,7 +243,7 @@ impl ServiceInstance {
             return Ok(Response::new(UNCOVERABLE));
         };
         self.connection = connection;
-        if coding != ContentCoding::Identity || self.body_rules.covers(&call.request.path) {
+        if coding != ContentCoding::Identity || self.version.body.covers(&call.request.path) {
             // This is the length of another body than the one that clients get.
             head.headers.remove(header::CONTENT_LENGTH);
         }
@@ -292,7 +309,7 @@ impl ServiceInstance {
         });
         let body = repacked.unwrap_or(body);
         if is_text && head.status != 206 {
-            self.body_rules.apply(&request.path, body)
+            self.version.body.apply(&request.path, body)
         } else {
             body
         }
@@ -304,7 +321,8 @@ impl ServiceInstance {
         let is_json = head.headers.get(header::CONTENT_TYPE).is_some_and(is_json);
         let canonicalize = self.rules.canonical_json && is_json;
         let is_kept = |name: &str| {
-            let dropped = self.rules.volatile.iter().any(|volatile| volatile == name);
+            let dropped = self.rules.volatile.iter().any(|volatile| volatile == name)
+                || self.version.volatile.contains(name);
             // Canonicalizing changes the length of the body.
             !dropped && name != "quorate-covers" && !(canonicalize && name == "content-length")
         };

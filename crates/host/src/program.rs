@@ -87,8 +87,8 @@ pub(crate) use served::ServedFiles;
 pub use versions::InheritedFiles;
 
 use super::{
-    BodyRules,
     agreed::{self, AgreedError, AgreedValues, PreparedCommand},
+    instance::ResponseRules,
 };
 use clock_file::ClockFile;
 use file_times::FileTimes;
@@ -307,7 +307,7 @@ struct RunningProgram {
     clock_file: Option<ClockFile>,
     /// Whether the last announcement was that of unordered reads.
     is_reading: bool,
-    body_rules: BodyRules,
+    response_rules: ResponseRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
 }
@@ -399,8 +399,8 @@ impl Program {
         }
     }
 
-    pub(crate) fn body_rules(&self) -> BodyRules {
-        self.running.as_ref().map(|it| it.body_rules.clone()).unwrap_or_default()
+    pub(crate) fn response_rules(&self) -> ResponseRules {
+        self.running.as_ref().map(|running| running.response_rules.clone()).unwrap_or_default()
     }
 
     pub(crate) fn plan(&self) -> &ProgramPlan {
@@ -467,9 +467,8 @@ impl Program {
         claimed: ProgramPorts,
     ) -> io::Result<RunningProgram> {
         let (plan, rules) = (&self.plan, self.plan.rules());
-        let body_rules = BodyRules::new(rules.replace.as_deref().unwrap_or_default());
-        let (body_rules, is_traced) =
-            (body_rules.map_err(io::Error::other)?, rules.has(Mechanism::Trace));
+        let response_rules = ResponseRules::of(&rules).map_err(io::Error::other)?;
+        let is_traced = rules.has(Mechanism::Trace);
         let port = if is_traced { AGREED_PORT } else { claimed.main.number() };
         let sandbox = Sandbox::of(plan, &claimed)?;
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
@@ -526,7 +525,7 @@ impl Program {
             is_traced,
             clock_file,
             is_reading: false,
-            body_rules,
+            response_rules,
             file_times,
         })
     }

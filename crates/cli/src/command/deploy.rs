@@ -56,7 +56,7 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
-        "AgreementArguments",
+        "volatile_field", "AgreementArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
@@ -73,6 +73,10 @@ pub(crate) struct Deploy {
     /// Remove the body rules. Otherwise a version without rules keeps those of the last one
     #[arg(long, conflicts_with_all = ["replace_text", "replace_json"])]
     replace_nothing: bool,
+    /// A response header whose value differs between instances. This version drops it, besides
+    /// those of the policy. It may be repeated; '' names none [default: the running version's]
+    #[arg(long, value_name = "NAME")]
+    volatile_field: Vec<String>,
     /// The text that this version prints once it is ready; '' for none [default: as configured]
     #[arg(long, value_name = "TEXT")]
     ready_output: Option<String>,
@@ -215,6 +219,11 @@ impl Deploy {
         let mut asked = self.agreement.asked()?;
         if self.replace_nothing {
             asked = Preamble { folder: true, replace: Some(Vec::new()), ..asked };
+        }
+        if !self.volatile_field.is_empty() {
+            let names = self.volatile_field.iter().filter(|name| !name.is_empty());
+            let volatile = Some(names.map(|name| name.to_ascii_lowercase()).collect());
+            asked = Preamble { folder: true, volatile, ..asked };
         }
         if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
             let alone = Preamble { checkpoint_entries, ..Preamble::default() };

@@ -48,6 +48,10 @@ pub struct Preamble {
     /// value, and the configured one holds until a deployment has set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_entries: Option<u64>,
+    /// The response headers that are dropped besides those of the policy, in lower case. A
+    /// deployment without them keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volatile: Option<BTreeSet<String>>,
     /// Gives the same program another hash, so that deploying it is a checkpoint. Other deployments
     /// keep the value.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,6 +77,7 @@ impl Preamble {
         replace: None,
         own_ports: None,
         checkpoint_entries: None,
+        volatile: None,
         again: None,
     };
 

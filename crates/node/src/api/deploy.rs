@@ -6,7 +6,7 @@ mod own_acceptance;
 
 use crate::api::backend::{Node, blocking};
 use own_acceptance::OwnAcceptance;
-use quorate_config::START_WAIT_MS_MAX;
+use quorate_config::{AnswerRules, START_WAIT_MS_MAX};
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
 use quorate_host::{
@@ -59,6 +59,10 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     }
     quorate_host::BodyRules::new(&rules.replace.unwrap_or_default())
         .map_err(|reason| Refusal::new(400, "deploy-malformed", reason))?;
+    let volatile_fields = rules.volatile.unwrap_or_default();
+    AnswerRules { volatile_fields, ..AnswerRules::default() }
+        .check()
+        .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
     for mechanism in rules.mechanisms.unwrap_or_default() {
         mechanism.check().map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
     }
@@ -301,5 +305,17 @@ mod tests {
         let [given, missing] = [Digest([1; 32]), Digest([2; 32])];
         let detail = learner_refusal(given, Some(missing)).detail;
         assert!(detail.contains(&format!("not {given}; for {missing}")), "{detail}");
+    }
+
+    #[test]
+    fn a_version_drops_only_headers_that_clients_would_get() {
+        for (name, is_valid) in
+            [("x-served-by", true), ("date", false), ("quorate-covers", false), ("a b", false)]
+        {
+            let run = Preamble { volatile: Some([name.to_owned()].into()), ..Preamble::NEWEST }
+                .join("shop");
+            let new = serde_json::from_value(serde_json::json!({ "run": run, "accept": false }));
+            assert_eq!(check_form(&new.unwrap(), false).is_ok(), is_valid, "{name}");
+        }
     }
 }

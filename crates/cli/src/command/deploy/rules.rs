@@ -69,7 +69,7 @@ fn needs_check(asked: &Preamble) -> bool {
 }
 
 fn needed_edition(asked: &Preamble) -> u8 {
-    if asked.checkpoint_entries.is_some() || asked.again.is_some() {
+    if asked.checkpoint_entries.is_some() || asked.again.is_some() || asked.volatile.is_some() {
         return asked.edition.max(2);
     }
     // These came with the release that brought edition 1.

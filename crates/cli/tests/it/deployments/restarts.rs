@@ -99,3 +99,29 @@ fn an_audit_executes_every_version_and_says_where_one_is_missing() {
     fixture.user.write("machine/form", "other {}");
     assert!(audit("cluster/r0/data").exits(3).stdout.contains("audit-upstream-differs"));
 }
+
+#[test]
+fn a_version_drops_a_header_that_earlier_entries_keep() {
+    let header = "self.send_header('X-By', sys.argv[-1][:-5] or 'all'); self.end_headers()";
+    let Some((fixture, _dev)) =
+        Fixture::start_with(&COUNTER.replace("self.end_headers()", header), &[])
+    else {
+        return;
+    };
+    let (url, line) = (gateway(&fixture.ready, 0), format!("{} {{i}}.host", fixture.line));
+    let has_header =
+        || fixture.user.run(&["curl", "-i", "-X", "POST", &url]).exits(0).stdout.contains("x-by");
+    assert!(has_header());
+    fixture
+        .user
+        .run(&["deploy", "--run", &line, "--files=app", "--volatile-field=X-By", &url])
+        .exits(0);
+    assert!(!has_header());
+    fixture.user.run(&["deploy", "--again", &url]).exits(0);
+    fixture.deploy(&format!("{line} # later")).exits(0);
+    assert!(!has_header());
+    fixture.kill(1);
+    fixture.wait_for_count(3);
+    let audit = "audit --policy cluster/policy.txt --config cluster/r0/quorate.toml cluster/r0";
+    fixture.user.run(&Vec::from_iter(audit.split(' '))).exits(0);
+}

@@ -90,7 +90,8 @@ impl ProgramVersions {
             let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
             let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
             let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
-            let rules = Preamble { checkpoint_entries, again: last.again, ..base }
+            let volatile = asked.volatile.or(last.volatile).filter(|names| !names.is_empty());
+            let rules = Preamble { checkpoint_entries, volatile, again: last.again, ..base }
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
@@ -130,7 +131,10 @@ impl ProgramVersions {
         warnings.extend(notices.filter_map(|it| it.warning(names_addresses)));
         warnings.dedup();
         let rules = rules.unwrap_or_default();
-        let replace = rules.replace.iter().flatten().map(ToString::to_string).collect();
+        let dropped =
+            rules.volatile.iter().flatten().map(|name| format!("--volatile-field {name}"));
+        let replace =
+            rules.replace.iter().flatten().map(ToString::to_string).chain(dropped).collect();
         let first = self.first_hashes();
         ProgramRules {
             first_version: first.map(|first| first.version.to_string()),
@@ -183,6 +187,7 @@ fn find_missing<'a>(
         all = vary(&all, &known, |rules| &mut rules.replace);
         all = vary(&all, &known, |rules| &mut rules.own_ports);
         all = vary(&all, &known, |rules| &mut rules.checkpoint_entries);
+        all = vary(&all, &known, |rules| &mut rules.volatile);
         all.retain(|rules| rules.check().is_ok());
         for again in AGAIN {
             for command in all.iter().map(|rules| Preamble { again, ..rules.clone() }.join(line)) {
