@@ -10,7 +10,7 @@ use super::{
     timing::TimingCheck,
 };
 use crate::{Console, Failure};
-use quorate_host::{InstanceProblem, program::Mechanism, route};
+use quorate_host::{program::Mechanism, route};
 use quorate_replica::{instance::is_read_only, reads::is_eligible};
 use quorate_types::Call;
 use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
@@ -42,7 +42,7 @@ pub(super) struct Attempt {
     pub(super) settings: Settings,
     pub(super) report: Report,
     /// Whether the answers survive checkpoints, if that was tested.
-    pub(super) checkpoints: Option<Result<(), InstanceProblem>>,
+    pub(super) checkpoints: checkpoint::Verdict,
     pub(super) seen: Observations,
     /// Why equal responses to these requests show little.
     pub(super) untested: Option<String>,
@@ -50,6 +50,8 @@ pub(super) struct Attempt {
     pub(super) notes: Vec<String>,
     /// Whether those ports and times may remove findings.
     has_changed: bool,
+    /// Whether it got as far as the pause and the slow start.
+    has_paused: bool,
 }
 
 pub(super) struct Search<'a> {
@@ -73,7 +75,7 @@ impl Search<'_> {
             self.progress(&format!("trying {}", settings.options().unwrap_or_default()));
             match self.attempt(settings).await {
                 Ok(next) if guess.is_some() && next.report.is_like(&last.report) => {}
-                Ok(next) if guess.is_some() && self.was_luck(&next).await? => {}
+                Ok(next) if guess.is_some() && self.was_luck(&next, last).await? => {}
                 Ok(next) => best = Some(next),
                 Err(failure) => {
                     self.console.warning(
@@ -87,11 +89,12 @@ impl Search<'_> {
         Ok((first, best))
     }
 
-    /// Whether an attempt without findings may only have won a race.
-    async fn was_luck(&self, attempt: &Attempt) -> Result<bool, Failure> {
-        let quick = Search { pause: Duration::ZERO, ..*self };
+    /// Whether an attempt without findings may only have won a race in the check that `failed`.
+    async fn was_luck(&self, attempt: &Attempt, failed: &Attempt) -> Result<bool, Failure> {
+        let pause = if failed.has_paused { self.pause } else { Duration::ZERO };
+        let again = Search { pause, ..*self };
         for _ in (0..CONFIRMATIONS).filter(|_| attempt.report.is_clean()) {
-            if !quick.attempt(attempt.settings.clone()).await?.report.is_clean() {
+            if !again.attempt(attempt.settings.clone()).await?.report.is_clean() {
                 self.console.warning(
                     "answers-differ",
                     "only some runs differ, so threads or processes race",
@@ -122,6 +125,7 @@ impl Search<'_> {
             Report::new(&replay.requests, &replay.schedule(), [&expected, results], ports)
         };
         let (mut report, mut checkpoints, mut notes) = (report_on(&results), None, Vec::new());
+        let mut has_paused = false;
         if let Some(spec) = settings.spec() {
             if report.is_clean() && !spec.read_routes.is_empty() {
                 report = report_on(&without_reads(&launcher, &settings, &calls, &expected).await?)
@@ -130,6 +134,7 @@ impl Search<'_> {
             let (timing, seconds) =
                 (TimingCheck::new(replay, &calls, self.pause), self.pause.as_secs());
             if report.is_clean() && seconds > 0 {
+                has_paused = true;
                 self.progress(&format!("checking a slow start, and a pause of {seconds} s"));
                 report =
                     timing.run(&launcher, &settings, seen.start.min(seen_second.start)).await?;
@@ -140,16 +145,14 @@ impl Search<'_> {
                 {
                     notes.push(SLOW_RESTARTS.to_owned());
                 }
-                let mut plan = launcher.plan(spec, 0, &settings);
-                if spec.checkpoint_entries.is_none() {
-                    // A mere note is not worth a long wait.
-                    plan.saving.timeout = Duration::from_secs(5);
-                }
-                let checked = checkpoint::check(plan, &settings.rules, &calls, &expected).await;
                 checkpoints =
-                    Some(checked).filter(|it| it.is_err() || checkpoint::is_meaningful(&calls));
+                    checkpoint::check(&launcher, (spec, &settings), &calls, &expected, &mut notes)
+                        .await;
+                notes
+                    .push(format!("timers of more than {seconds} s were not checked; see --pause"));
             }
         }
+        notes.extend(settings.drop_version_headers(&expected));
         let untested = untested(&calls, &expected);
         if let Service::Managed(spec) = &mut settings.service {
             match checkpoints {
@@ -160,7 +163,16 @@ impl Search<'_> {
                 _ => {}
             }
         }
-        Ok(Attempt { settings, report, checkpoints, seen, untested, notes, has_changed })
+        Ok(Attempt {
+            settings,
+            report,
+            checkpoints,
+            seen,
+            untested,
+            notes,
+            has_changed,
+            has_paused,
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! The settings under which the doctor runs a service, and those that follow from watching it.
 
-use super::{command_line, instances::Service};
+use super::{command_line, compare::CallResult, instances::Service};
 use quorate_config::{InstanceTable, init::ProgramSpec};
 use quorate_gateway::ProgramWarning;
 use quorate_host::{
@@ -108,6 +108,20 @@ impl Settings {
         was_cut_short || self.warnings().len() < warnings
     }
 
+    /// Drops the headers that name a patch level, and returns a note on each.
+    pub(super) fn drop_version_headers(&mut self, results: &[CallResult]) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (name, value) in results.iter().flatten().flat_map(|response| &response.fields) {
+            if names_patch_level(name, value) && !self.rules.volatile.contains(name) {
+                self.rules.volatile.push(name.clone());
+                notes.push(format!(
+                    "use --volatile-field {name}: an update would change it, and break the replay"
+                ));
+            }
+        }
+        notes
+    }
+
     /// Returns the warnings that a cluster with these settings would give.
     pub(super) fn warnings(&self) -> Vec<ProgramWarning> {
         let is_own = |notice: &Notice| match (notice, self.spec()) {
@@ -123,6 +137,12 @@ impl Settings {
             .filter_map(|it| it.warning(true))
             .collect()
     }
+}
+
+fn names_patch_level(name: &str, value: &str) -> bool {
+    let mut numbers = value.split(|next: char| !next.is_ascii_digit() && next != '.');
+    (["x-powered-by", "x-generator"].contains(&name) || name.ends_with("-version"))
+        && numbers.any(|number| number.split('.').filter(|part| !part.is_empty()).count() >= 3)
 }
 
 fn round_up_ms(time: Duration, step_seconds: u64) -> u64 {
@@ -157,5 +177,16 @@ mod tests {
         );
         assert_eq!(fitted(false, 900, 5_000), ("--run x --call-timeout 30000".into(), true));
         assert_eq!(fitted(true, 15_000, 5_000), ("--run x".into(), false));
+    }
+
+    #[test]
+    fn only_a_version_header_with_three_numbers_names_a_patch_level() {
+        assert!(
+            names_patch_level("x-powered-by", "PHP/8.2.28")
+                && names_patch_level("app-version", "1.2.3-a")
+        );
+        assert!(
+            !names_patch_level("api-version", "1.2") && !names_patch_level("x-host", "10.0.0.1")
+        );
     }
 }
