@@ -8,6 +8,7 @@
 //! | [`walk`] | checks each entry |
 //! | [`tiles`] | compares the Merkle tree with the published tiles |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
+//! | [`program`] | starts that instance, in each version that the log names |
 //! | [`differences`] | collects that instance's differences from the log, and their acceptances |
 //! | [`report`] | prints the result |
 //! | [`sequencer`] | checks a sequencer's folder, which has no log |

@@ -30,7 +30,7 @@ pub(crate) struct TargetArguments {
     pub(crate) cacert: CacertArgument,
     /// A gateway of a cluster on this machine
     #[arg(default_value = "http://127.0.0.1:7400")]
-    url: String,
+    pub(crate) url: String,
 }
 
 impl TargetArguments {

@@ -33,7 +33,7 @@ fn run(mechanisms: &[Mechanism], requests: &[u8]) -> Option<(Vec<String>, Vec<u3
 }
 
 pub(crate) fn the_clock_file_gives_the_tracers_times_without_its_stops() {
-    let requests = b"prstecopn.";
+    let requests = b"prstecopnd.";
     let without = [Mechanism::Trace, Mechanism::Namespaces, Mechanism::FixedAddresses];
     let Some((expected, stops)) = run(&without, requests) else { return };
     let (hashes, waits) = run(&Mechanism::DEFAULT, requests).unwrap();

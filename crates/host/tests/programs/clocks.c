@@ -13,6 +13,7 @@
 #include <sys/resource.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
+#include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -43,6 +44,25 @@ static void sleeps(void) {
   clock_nanosleep(CLOCK_REALTIME, TIMER_ABSTIME, &last, NULL), reads(300, 0);
   last.tv_nsec += 110000000;
   sem_timedwait(&never, &last);
+}
+
+/* Waits for a deadline 20 ms away in each of the three ways, and then checks the clock. */
+static void deadlines(void) {
+  sem_t never;
+  sem_init(&never, 0, 0);
+  int timer = timerfd_create(CLOCK_REALTIME, 0);
+  for (int way = 0; way < 3; way++) {
+    clock_gettime(CLOCK_REALTIME, &last);
+    struct itimerspec end = {{0, 0}, {last.tv_sec, last.tv_nsec + 20000000}};
+    for (long count; last.tv_nsec < end.it_value.tv_nsec; clock_gettime(CLOCK_REALTIME, &last)) {
+      if (way == 0) sem_timedwait(&never, &end.it_value);
+      if (way == 1) clock_nanosleep(CLOCK_REALTIME, TIMER_ABSTIME, &end.it_value, NULL);
+      if (way == 2 && timerfd_settime(timer, TFD_TIMER_ABSTIME, &end, NULL) == 0)
+        assert(read(timer, &count, 8) == 8);
+    }
+    assert(last.tv_sec == end.it_value.tv_sec && last.tv_nsec == end.it_value.tv_nsec);
+  }
+  close(timer);
 }
 
 static void *race(void *count) {
@@ -93,6 +113,7 @@ static void scribble(void) {
 int main(int count, char **arguments) {
   reads(700, 0);
   if (count > 1) return printf("%s-%lx-", arguments[1], hash) < 0;
+  deadlines();
   struct sockaddr_in at = {AF_INET, htons(40000), {htonl(INADDR_LOOPBACK)}, {0}};
   int server = socket(AF_INET, SOCK_STREAM, 0), client;
   assert(bind(server, &at, sizeof at) == 0 && listen(server, 9) == 0);
@@ -102,6 +123,7 @@ int main(int count, char **arguments) {
     getrusage(RUSAGE_THREAD, &before);
     reads(300, how == 'r');
     if (how == 's') sleeps();
+    if (how == 'd') deadlines();
     if (how == 't') threads();
     if (how == 'x') scribble();
     if (strchr("econ", how)) child(how, client);

@@ -10,7 +10,10 @@ use crate::{
     error::{RunError, fatal::Fatal},
     inbox::Notice,
     link::duplex::{LinkEvent, Outbox},
-    peers::sequencers::{ServerEvent, ServerFeed},
+    peers::{
+        checkpoints::Checkpoints,
+        sequencers::{ServerEvent, ServerFeed},
+    },
     tasks,
     tasks::Tasks,
 };
@@ -24,7 +27,10 @@ use quorate_rollup::base::{
 use quorate_types::{Proven, Refusal, Request};
 use removals::Removals;
 use std::{
-    sync::mpsc::{Receiver, RecvTimeoutError},
+    sync::{
+        Arc,
+        mpsc::{Receiver, RecvTimeoutError},
+    },
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
@@ -39,6 +45,7 @@ const STATES_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) fn start(
     node: &Node,
     log: LogReader<FileDisk>,
+    checkpoints: Option<Arc<Checkpoints>>,
     feed: ServerFeed,
     events: Receiver<ServerEvent>,
     fatal: &Fatal,
@@ -52,6 +59,7 @@ pub(crate) fn start(
         outboxes: (0..sequencers).map(|_| None).collect(),
         removals: Removals::new(node.config.policies(), log),
         node: node.clone(),
+        checkpoints,
         feed,
         tasks: Tasks::current(),
         started: Instant::now(),
@@ -74,6 +82,7 @@ struct Server {
     /// The connection of each sequencer whose link is up.
     outboxes: Vec<Option<Outbox<FromReplica>>>,
     removals: Removals,
+    checkpoints: Option<Arc<Checkpoints>>,
     node: Node,
     feed: ServerFeed,
     tasks: Tasks,

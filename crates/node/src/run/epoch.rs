@@ -107,7 +107,7 @@ impl RunningEpoch {
         beginning: Beginning,
     ) -> Result<Self, RunError> {
         let Beginning { service, votes: (wal, recovered), previous } = beginning;
-        let Lasting { keys, coverage, fatal, log, .. } = lasting;
+        let Lasting { keys, coverage, fatal, log, reader, .. } = lasting;
         let (followed, trust) = (Followed::open(config)?, VoteTrust::of(config)?);
         let mut membership = membership(config);
         membership.ordering = followed.as_ref().and_then(|it| it.ordering_policy());
@@ -174,7 +174,7 @@ impl RunningEpoch {
         });
         let driver = fatal.spawn("replica", move || driver.run(recovered))?;
         if let Some((feed, events)) = server {
-            base_server::start(&node, lasting.reader.clone(), feed, events, fatal)?;
+            base_server::start(&node, reader.clone(), lasting.checkpoints(), feed, events, fatal)?;
         }
         Ok(Self { node, counter: trust.counter, driver, tasks: Tasks::current() })
     }

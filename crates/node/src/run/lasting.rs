@@ -6,6 +6,7 @@ use crate::{
     api::router,
     error::{RunError, fatal::Fatal},
     inbox::{Inbox, Notice},
+    peers::checkpoints::Checkpoints,
     process::{
         check_confinement,
         descriptors::{ConnectionLimits, connection_limits},
@@ -126,6 +127,10 @@ impl Lasting {
         self.host.iter().for_each(|host| host.on_log_grown());
         self.pruned_epoch.send_replace(PrunedEpoch::of(config));
         inbox
+    }
+
+    pub(super) fn checkpoints(&self) -> Option<Arc<Checkpoints>> {
+        self.pruned_epoch.borrow().checkpoints.clone()
     }
 
     /// The port stays open between epochs, so peers wait instead of backing off.

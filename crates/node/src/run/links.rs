@@ -55,8 +55,7 @@ pub(super) fn start_links(
         .map(|id| &config.members()[id.position()])
         .map(|member| Peer { id: member.id, address: member.address.clone(), key: member.keys.tls })
         .collect();
-    let (shares, checkpoints) =
-        (SecretShares::open(config), lasting.pruned_epoch.borrow().checkpoints.clone());
+    let (shares, checkpoints) = (SecretShares::open(config), lasting.checkpoints());
     let carrier = BodyCarrier::new(carrier::CarrierParts {
         me: config.me(),
         committee,

@@ -3,6 +3,7 @@
 //! Monotonic clocks stay real, so timers work. Loops that wait for the wall clock end too: it gains
 //! a little with a thread's calls, follows the thread's sleeps, and runs on after [`LEASE`].
 //! From edition 1 on, a start has no lease, because a slow one must give the same values.
+//! From edition 2 on, a thread that keeps waiting for one short deadline reaches it.
 
 mod rows;
 
@@ -37,6 +38,10 @@ const CALLS_PER_MICROSECOND: u64 = 512;
 /// Shorter sleeps do not move the clock. They poll for something, so their number varies.
 const SLEEP_MIN: Duration = Duration::from_millis(100);
 
+/// How long a thread must wait for one short deadline. A loop that polls repeats its deadline too,
+/// because the clock stands still, and must not move it by a varying amount.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+
 /// Without a request, the clock is real.
 #[derive(Default)]
 pub(super) struct Clock {
@@ -52,6 +57,15 @@ struct RequestClock {
     began: Instant,
     lease: Duration,
     threads: BTreeMap<Thread, ThreadClock>,
+    short_waits: BTreeMap<Thread, ShortWait>,
+}
+
+/// The last short deadline of a thread.
+struct ShortWait {
+    deadline: Duration,
+    since: Instant,
+    /// Whether the thread was stuck before in this request. Its later deadlines then come in time.
+    was_stuck: bool,
 }
 
 #[derive(Default)]
@@ -96,6 +110,7 @@ impl Clock {
         self.rows.iter_mut().for_each(|it| it.free(thread));
         if let Some(clock) = &mut self.request {
             clock.threads.remove(&thread);
+            clock.short_waits.remove(&thread);
         }
     }
 
@@ -151,7 +166,7 @@ impl Clock {
             }
             (libc::SYS_clock_nanosleep, [_, flags, address, ..]) if is_absolute(flags) => {
                 let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
-                clock.sleep(thread, length);
+                clock.wait(thread, length, edition);
                 Some(action)
             }
             (libc::SYS_clock_nanosleep, [_, _, address, ..]) => {
@@ -166,7 +181,7 @@ impl Clock {
                 let (length, action) = shift_deadline(thread, address, clock.now(thread))?;
                 // No request waits for a later timer.
                 if length < LEASE {
-                    clock.sleep(thread, length);
+                    clock.wait(thread, length, edition);
                 }
                 Some(action)
             }
@@ -193,15 +208,22 @@ impl Clock {
         self.request.as_ref().filter(|it| {
             it.start.number == wait.request && result == -i64::from(libc::ETIMEDOUT)
         })?;
+        let edition = self.edition;
         self.with_row(thread, |clock| {
-            clock.sleep(thread, wait.deadline.saturating_sub(clock.now(thread)))
+            clock.wait(thread, wait.deadline.saturating_sub(clock.now(thread)), edition)
         })
     }
 }
 
 impl RequestClock {
     fn new(start: RequestStart) -> Self {
-        Self { start, began: Instant::now(), lease: LEASE, threads: BTreeMap::new() }
+        Self {
+            start,
+            began: Instant::now(),
+            lease: LEASE,
+            threads: BTreeMap::new(),
+            short_waits: BTreeMap::new(),
+        }
     }
 
     fn overtime(&self) -> Duration {
@@ -219,6 +241,27 @@ impl RequestClock {
         let calls = &mut self.threads.entry(thread).or_default().calls;
         *calls = calls.saturating_add(1);
         self.now(thread)
+    }
+
+    /// Counts a wait for an absolute deadline that is this far away.
+    fn wait(&mut self, thread: Thread, length: Duration, edition: u8) {
+        if edition < 2 || length >= SLEEP_MIN || length.is_zero() {
+            return self.sleep(thread, length);
+        }
+        let (deadline, since) = (self.now(thread) + length, Instant::now());
+        let wait = self.short_waits.entry(thread).or_insert(ShortWait {
+            deadline,
+            since,
+            was_stuck: false,
+        });
+        if wait.deadline != deadline {
+            (wait.deadline, wait.since) = (deadline, since);
+        } else if wait.since.elapsed() >= if wait.was_stuck { length } else { STUCK_AFTER } {
+            wait.was_stuck = true;
+            // The number of calls in the loop varies, so they no longer count.
+            let slept = deadline.saturating_sub(self.start.time).min(self.lease);
+            self.threads.insert(thread, ThreadClock { calls: 0, slept });
+        }
     }
 
     fn sleep(&mut self, thread: Thread, length: Duration) {
@@ -288,6 +331,23 @@ mod tests {
             assert_eq!(runs_on(&mut clock), edition == 0);
             clock.begin(UnixMillis(8));
             assert!(runs_on(&mut clock));
+        }
+    }
+
+    #[test]
+    fn a_short_deadline_arrives_from_edition_2_on_but_a_short_poll_moves_nothing() {
+        let (thread, length) = (Thread(nix::unistd::Pid::from_raw(1)), Duration::from_millis(50));
+        for edition in [1, 2] {
+            let mut clock = RequestClock::new(RequestStarts::default().begin(UnixMillis(7)));
+            for (waited, moved) in [(Duration::ZERO, 0), (STUCK_AFTER, 1), (length, 2)] {
+                clock.wait(thread, length, edition);
+                clock.short_waits.values_mut().for_each(|wait| wait.since -= waited);
+                clock.wait(thread, length, edition);
+                assert_eq!(
+                    clock.now(thread) - clock.start.time,
+                    length * moved * u32::from(edition - 1)
+                );
+            }
         }
     }
 }
