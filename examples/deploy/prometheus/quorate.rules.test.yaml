@@ -183,3 +183,18 @@ tests:
           - exp_labels: {job: quorate, instance: r0, destination: bank, severity: ticket}
             exp_annotations:
               summary: "r0 has a call to bank that has waited 10 minutes; `quorate status` says why"
+
+  - name: checkpoints that keep differing alert, and those that agree again do not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_checkpoints_differ{job="quorate",instance="r0"}', values: 1x8}
+      - {series: 'quorate_checkpoints_differ{job="quorate",instance="r1"}', values: 1x2 0x5}
+    alert_rule_test:
+      - alertname: QuorateCheckpointsDiffer
+        eval_time: 4m
+      - alertname: QuorateCheckpointsDiffer
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: ticket}
+            exp_annotations:
+              summary: "r0 has other program files than its peers; see `quorate explain checkpoints-differ`"

@@ -118,6 +118,13 @@ groups:
           summary: '{{ $labels.instance }} is not serving: its replay differs from the log at entry {{ $value | printf "%.0f" }} ({{ $labels.differs }})'
           description: '`quorate status` has details. Undo the change and restart the replica. If the difference is harmless, a quorum of operators can instead run `quorate accept-difference --config quorate.toml --entry {{ $value | printf "%.0f" }} --differs {{ $labels.differs }}`.'
 
+      - alert: QuorateCheckpointsDiffer
+        expr: quorate_checkpoints_differ == 1
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has other program files than its peers; see `quorate explain checkpoints-differ`"
+
       - alert: QuorateForwardsFail
         expr: rate(quorate_forwards_failed_total[2m]) > 0
         for: 5m
