@@ -11,6 +11,9 @@
 # Build the image as the Dockerfile says. User 1000 must be able to read and write the folders.
 # A gateway accepts only its own host names. So clients outside the container `client` need an alias
 # in each quorate.toml, or a reverse proxy that sends one of those names.
+#
+# `quorate audit --config` runs a program in /tmp, which therefore allows `exec`. For a program's
+# default mechanisms, add compose.namespaces.yaml.
 
 name: quorate
 
@@ -29,6 +32,8 @@ services:
     restart: always
     stop_grace_period: 20s
     read_only: true
+    tmpfs:
+      - /tmp:exec,mode=1777
     cap_drop:
       - ALL
     security_opt:
@@ -55,6 +60,8 @@ services:
     restart: always
     stop_grace_period: 20s
     read_only: true
+    tmpfs:
+      - /tmp:exec,mode=1777
     cap_drop:
       - ALL
     security_opt:
@@ -81,6 +88,8 @@ services:
     restart: always
     stop_grace_period: 20s
     read_only: true
+    tmpfs:
+      - /tmp:exec,mode=1777
     cap_drop:
       - ALL
     security_opt:
@@ -107,6 +116,8 @@ services:
     restart: always
     stop_grace_period: 20s
     read_only: true
+    tmpfs:
+      - /tmp:exec,mode=1777
     cap_drop:
       - ALL
     security_opt:
