@@ -657,9 +657,11 @@ stage_deploy() {
     fi
     if docker compose version > /dev/null 2>&1; then
         docker compose --file examples/deploy/compose.yaml config --quiet
-        count=$((count + 1))
+        docker compose --file examples/deploy/compose.yaml \
+            --file examples/deploy/compose.namespaces.yaml config --quiet
+        count=$((count + 2))
     else
-        echo "left out: the compose file, because docker compose is not installed"
+        echo "left out: the compose files, because docker compose is not installed"
     fi
     if has_promtool; then
         promtool check config examples/deploy/prometheus/prometheus.yml
@@ -670,6 +672,22 @@ stage_deploy() {
     fi
     [ $count -gt 0 ] || skipped "no validator is installed"
     executed $count "deployment examples validated"
+}
+
+# Runs the cases in the folder QUORATE_VIRTUAL_CASES, which boot the virtual machine in the folder
+# GUEST. They change their directory, so they get absolute paths.
+stage_virtual() {
+    [ -n "${QUORATE_VIRTUAL_CASES:-}" ] || skipped "QUORATE_VIRTUAL_CASES is not set"
+    [ -n "${GUEST:-}" ] || skipped "GUEST is not set"
+    local machine script count=0 failed=0
+    machine=$(realpath --canonicalize-existing "$GUEST")
+    for script in "$QUORATE_VIRTUAL_CASES"/guest-*.sh; do
+        echo "case: $script"
+        GUEST=$machine Q=$BINARY PORT=${QUORATE_PORT:-9000} bash "$script" || failed=1
+        count=$((count + 1))
+    done
+    [ $failed -eq 0 ]
+    executed $count "cases passed in a virtual machine"
 }
 
 # Runs one round of each slow test. This happens only before a release, because `tests`, `comet` and
