@@ -198,3 +198,18 @@ tests:
           - exp_labels: {job: quorate, instance: r0, severity: ticket}
             exp_annotations:
               summary: "r0 has other program files than its peers; see `quorate explain checkpoints-differ`"
+
+  - name: changed system files alert at once, and until the next checkpoint
+    interval: 1m
+    input_series:
+      - {series: 'quorate_system_files_changed{job="quorate",instance="r0"}', values: 0 3 3 0 0}
+      - {series: 'quorate_system_files_changed{job="quorate",instance="r1"}', values: 0x4}
+    alert_rule_test:
+      - alertname: QuorateSystemFilesChanged
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: ticket}
+            exp_annotations:
+              summary: "r0 replayed its program with changed system files; see `quorate explain program-system-changed`"
+      - alertname: QuorateSystemFilesChanged
+        eval_time: 4m

@@ -125,6 +125,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has other program files than its peers; see `quorate explain checkpoints-differ`"
 
+      # It does not wait, because the next checkpoint resets the gauge.
+      - alert: QuorateSystemFilesChanged
+        expr: quorate_system_files_changed > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} replayed its program with changed system files; see `quorate explain program-system-changed`"
+
       - alert: QuorateForwardsFail
         expr: rate(quorate_forwards_failed_total[2m]) > 0
         for: 5m
