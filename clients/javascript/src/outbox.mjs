@@ -357,12 +357,18 @@ export class Outbox {
    * @param {Map<string, Call>} calls
    * @param {number} now */
   #list(destination, calls, now) {
-    const [keys, length] = [calls.keys(), Math.min(calls.size, OLDEST_MAX)];
-    const oldest = Array.from({ length }, () => /** @type {string} */ (keys.next().value));
+    const oldest = /** @type {string[]} */ ([]);
+    for (const id of calls.keys()) {
+      if (oldest.length === OLDEST_MAX) break;
+      oldest.push(id);
+    }
     if (calls.size <= OLDEST_MAX) return { ids: oldest, changesAt: NEVER };
     const stuckAt = (calls.get(oldest[0])?.created ?? now) + STUCK_MS;
-    const turns = (this.#state.turns[destination] ?? [])
-      .filter(({ id, end }) => now < end && calls.has(id) && !oldest.includes(id));
+    let turns = this.#state.turns[destination] ?? [];
+    if (turns.length > 0) {
+      const listed = new Set(oldest);
+      turns = turns.filter(({ id, end }) => now < end && calls.has(id) && !listed.has(id));
+    }
     const ids = [...oldest, ...turns.map(({ id }) => id)];
     if (stuckAt <= now) {
       // The oldest calls may never end, so the others take turns beside them.
