@@ -2,7 +2,8 @@
 //!
 //! Some programs answer a write, and finish it afterwards. Their clients paused, and a replay does
 //! not. So the next attempt keeps the logged time between the write and the entry that differed.
-//! If many entries differ, it does so after every write, up to a limit that grows with the attempts.
+//! If many entries differ, it does so after every write, up to a limit that grows with each attempt.
+//! Only the last attempt keeps all of that time, because it cannot gain on steady writes.
 
 use quorate_replica::instance::is_read_only;
 use quorate_types::{Call, Index, UnixMillis};
@@ -19,6 +20,9 @@ pub(super) struct Pacing {
     differed: BTreeSet<Index>,
     /// The last write, and when it was answered.
     write: Option<(Index, UnixMillis, Instant)>,
+    /// When the last call was sent, and how long the last write took.
+    sent: Option<Instant>,
+    write_time: Duration,
 }
 
 impl Pacing {
@@ -31,25 +35,34 @@ impl Pacing {
     pub(super) fn note_answer(&mut self, call: &Call, now: Instant) {
         if !is_read_only(&call.request) {
             self.write = Some((call.index, call.time, now));
+            self.write_time = now - self.sent.unwrap_or(now);
         }
     }
 
     /// Returns the longest pause after any write, in an attempt that waits this long to begin.
+    /// [`Duration::MAX`] stands for the last attempt.
     pub(super) fn limit(&self, wait: Duration) -> Duration {
         if self.differed.len() < ENTRIES_MAX { Duration::ZERO } else { wait }
     }
 
     /// Returns how long to wait before this call of a replay.
     pub(super) fn pause_before(
-        &self,
+        &mut self,
         call: &Call,
         limit: Duration,
         now: Instant,
     ) -> Option<Duration> {
+        self.sent = Some(now);
         let (_, time, answered) = self.write.filter(|(index, ..)| *index < call.index)?;
-        let limit =
-            if self.differed.contains(&call.index) { PAUSE_MAX } else { limit.min(PAUSE_MAX) };
-        let pause = call.time.distance(time).min(limit).saturating_sub(now - answered);
+        let mut distance = call.time.distance(time);
+        if !self.differed.contains(&call.index) {
+            distance = distance.saturating_sub(self.write_time);
+            if limit < Duration::MAX {
+                distance = (distance / 4 * 3).min(limit);
+            }
+        }
+        let pause = distance.min(PAUSE_MAX).saturating_sub(now - answered);
+        self.sent = Some(now + pause);
         (!pause.is_zero()).then_some(pause)
     }
 }
@@ -96,9 +109,11 @@ mod tests {
     fn after_many_differences_every_write_gets_a_pause_up_to_the_attempts_wait() {
         let mut pacing = Pacing::default();
         (2..=201).for_each(|entry| pacing.note_difference(Index(entry)));
-        for (wait_ms, pause) in [(0, 0), (500, 500), (8_000, 1_000)] {
+        for (wait, pause) in
+            [(Duration::ZERO, 0), (PAUSE_MAX / 10, 500), (PAUSE_MAX, 750), (Duration::MAX, 1_000)]
+        {
             let calls = (1..=201).map(|at| (at, "POST"));
-            let pauses = replay(&mut pacing, Duration::from_millis(wait_ms), calls);
+            let pauses = replay(&mut pacing, wait, calls);
             assert_eq!(pauses[1..], [vec![1_000; 64], vec![pause; 136]].concat());
         }
     }

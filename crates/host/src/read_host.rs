@@ -84,7 +84,7 @@ pub(crate) struct ReplayLessons {
 }
 
 impl ReplayLessons {
-    fn pause_before(&self, call: &Call) -> Option<Duration> {
+    fn pause_before(&mut self, call: &Call) -> Option<Duration> {
         self.pacing.pause_before(call, self.pause_limit, Instant::now())
     }
 
@@ -92,9 +92,12 @@ impl ReplayLessons {
     fn note_difference(&mut self, entry: Index) {
         self.pacing.note_difference(entry);
         self.failures = self.failures.saturating_add(1);
-        if self.failures > 2 {
-            self.pause_limit = (self.pause_limit * 4).clamp(PAUSE_MAX / 10, PAUSE_MAX);
-        }
+        self.pause_limit = self.pause_limit.max(match self.failures {
+            ..3 => Duration::ZERO,
+            3 => PAUSE_MAX / 10,
+            4 => PAUSE_MAX,
+            _ => Duration::MAX,
+        });
     }
 }
 

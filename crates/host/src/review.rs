@@ -137,7 +137,7 @@ impl ReplayReview {
 
     /// The longest pause that the current attempt makes after every write.
     pub(super) fn pause_limit(&self) -> Duration {
-        self.pacing.limit(self.retries.wait())
+        self.pacing.limit(if self.retries.is_last() { Duration::MAX } else { self.retries.wait() })
     }
 
     pub(super) fn note_answer(&mut self, call: &Call) {

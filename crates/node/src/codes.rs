@@ -274,9 +274,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "checkpoints-differ":
         "At a checkpoint or deployment, the program's files differed from those of a correct \
          replica. It still serves. If only this replica warns, its data may be wrong: compare \
-         data/versions/kept-ENTRY with a peer's. If all warn, no log is pruned, and no replica can \
-         fetch that state. The usual causes are log files, which belong on standard output or in \
-         TMPDIR; different versions of SQLite; and `chmod` without the mechanism `namespaces`. \
+         data/versions/kept-ENTRY with a peer's. Unless f + 1 replicas agree, no log is pruned, \
+         and nobody can fetch that state. The usual causes are log files, which belong on standard \
+         output or in TMPDIR; different versions of SQLite; and `chmod` without `namespaces`. \
          `quorate doctor determinism` names files that differ on one machine.";
     "copy-slow":
         "A request took longer than `call_timeout_ms`, and all others waited for it. After three \

@@ -210,7 +210,16 @@ impl FreshInstance {
         }
         // A server may wait for its open connections before it exits.
         self.instance.disconnect();
-        program.checkpoint(entry.index, time, position).await.map_err(failed)?;
+        match program.checkpoint(entry.index, time, position).await {
+            // Replicas may have waited longer, or have kept the files of a killed version.
+            Err(problem) if problem.code == "program-not-saved" => {
+                self.ended = Some((
+                    entry.index,
+                    format!("needs a higher save_timeout_ms: {}", problem.reason),
+                ))
+            }
+            kept => kept.map_err(failed)?,
+        }
         self.missing = program.missing_version();
         Ok(())
     }

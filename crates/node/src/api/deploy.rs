@@ -66,8 +66,13 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     for mechanism in rules.mechanisms.unwrap_or_default() {
         mechanism.check().map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
     }
-    if new.again.is_some() && (!new.run.is_empty() || new.files.is_some()) {
-        return Err(Refusal::new(400, "deploy-malformed", "`again` replaces `run` and `files`"));
+    if new.again.is_some()
+        && (!new.run.is_empty()
+            || new.files.is_some()
+            || new.ready_output.is_some()
+            || new.start_wait_ms.is_some())
+    {
+        return Err(Refusal::new(400, "deploy-malformed", "`again` takes no other setting"));
     }
     if new.again.is_none() && line.trim().is_empty() {
         let detail = "a version of the program needs a command line";
@@ -96,7 +101,7 @@ pub(crate) async fn store(
             return Ok((version, is_new));
         }
         let saved = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
-        saved.map(|()| (version, is_new))
+        saved.and_then(|()| versions.share_readiness(&version)).map(|()| (version, is_new))
     });
     added.await?.map_err(|error| Refusal::new(400, error.code(), error.to_string()))
 }

@@ -239,6 +239,10 @@ impl Fetcher {
         if self.fetch.as_ref().is_some_and(is_running) {
             return self.remind(now, up, out);
         }
+        // What has arrived outlasts an outage of this replica's links.
+        if up.is_empty() {
+            return;
+        }
         let previous = self.fetch.take();
         self.failures += usize::from(previous.is_some());
         // The last holders may never agree on the times, so a fetch must be able to move on.

@@ -45,6 +45,7 @@ pub enum Requester {
 /// The states that others are fetching: one for each, and f + 1 in all.
 #[derive(Debug)]
 pub(super) struct Leases {
+    committee: Committee,
     states_max: usize,
     /// Each lease's state and deadline.
     granted: BTreeMap<Requester, (PackedState, u64)>,
@@ -54,14 +55,24 @@ impl Leases {
     pub(super) fn new(committee: Committee) -> Self {
         // An announcement also names the noted state, and the one that is about to be noted.
         let states_max = committee.one_correct().min(ANNOUNCED_MAX - NEWEST_KEPT - 2);
-        Self { states_max, granted: BTreeMap::new() }
+        Self { committee, states_max, granted: BTreeMap::new() }
     }
 
     pub(super) fn renew(&mut self, now: u64, requester: Requester, state: PackedState) {
         self.granted.remove(&requester);
-        let leased = self.states(now);
-        if leased.len() < self.states_max || leased.contains(&state) {
-            self.granted.insert(requester, (state, now.saturating_add(LEASE_MS)));
+        // Only the members' faults are bounded, so the others must not crowd them out.
+        let committee = self.committee;
+        let rank = |requester: &Requester| match requester {
+            Requester::Sequencer(_) => 0,
+            Requester::Replica(id) => 1 + u8::from(committee.contains(*id)),
+        };
+        for lowest in 0..=rank(&requester) {
+            self.granted.retain(|other, _| rank(other) >= lowest);
+            let leased = self.states(now);
+            if leased.len() < self.states_max || leased.contains(&state) {
+                self.granted.insert(requester, (state, now.saturating_add(LEASE_MS)));
+                return;
+            }
         }
     }
 

@@ -10,6 +10,9 @@ use quorate_types::Index;
 /// How long a replay waits for a fetch that makes no progress.
 pub const STALL_MS: u64 = 30_000;
 
+/// The longest pause in all. A Byzantine source can send wrong bytes for much longer.
+const PAUSE_MS_MAX: u64 = 300_000;
+
 /// Without an interval, a new replica replays up to this many entries rather than fetch a state.
 pub const SHORT_REPLAY: u64 = 100;
 
@@ -53,6 +56,7 @@ struct Attempt {
     log_end: Index,
     has_log: bool,
     deadline: u64,
+    began: u64,
 }
 
 impl Shortcut {
@@ -89,6 +93,7 @@ impl Shortcut {
             received: 0,
             log_end,
             has_log: false,
+            began: now,
             deadline,
         }));
         if fetcher.received() > attempt.received || !attempt.has_log && log_end > attempt.log_end {
@@ -105,6 +110,8 @@ impl Shortcut {
     }
 
     pub(super) fn pauses_replay(&self, now: u64) -> bool {
-        self.attempt.as_ref().is_some_and(|attempt| now < attempt.deadline)
+        self.attempt.as_ref().is_some_and(|attempt| {
+            now < attempt.deadline.min(attempt.began.saturating_add(PAUSE_MS_MAX))
+        })
     }
 }

@@ -119,3 +119,12 @@ fn a_byzantine_source_cannot_choose_the_time_of_a_file() {
         assert_eq!(FileTime::new(lie, 5).parts(), (lie, 5));
     }
 }
+
+#[test]
+fn a_fetch_continues_after_all_links_were_down() {
+    let mut fetcher = fetcher(&[0, 1]);
+    step(&mut fetcher, 0, need(9));
+    step(&mut fetcher, 0, part(0, 0, PART_BYTES));
+    step(&mut fetcher, TIMEOUT_MS, FetchInput::Need { needed: Index(9), up: Vec::new() });
+    assert_eq!(step(&mut fetcher, 2 * TIMEOUT_MS, need(9)), ask(1, PART_BYTES));
+}

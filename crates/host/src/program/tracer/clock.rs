@@ -3,7 +3,8 @@
 //! Monotonic clocks stay real, so timers work. Loops that wait for the wall clock end too: it gains
 //! a little with a thread's calls, follows the thread's sleeps, and runs on after [`LEASE`].
 //! From edition 1 on, a start has no lease, because a slow one must give the same values.
-//! From edition 2 on, a thread that keeps waiting for one short deadline reaches it.
+//! From edition 2 on, a thread that keeps waiting for one short deadline reaches it. A thread that
+//! polls in that way for over a second therefore gets varying times, also during a start.
 
 mod rows;
 

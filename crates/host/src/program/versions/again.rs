@@ -54,6 +54,19 @@ impl ProgramVersions {
         Ok(self.contains(version))
     }
 
+    /// Gives a version's readiness settings to its stored copies, from which later ones may derive.
+    pub fn share_readiness(&self, version: &Digest) -> Result<(), FilesError> {
+        let (output, wait_ms) = self.stored_readiness(version);
+        if output.is_none() && wait_ms.is_none() {
+            return Ok(());
+        }
+        let copies = self.copies_of(version).unwrap_or_default();
+        copies
+            .iter()
+            .filter(|(copy, _)| self.contains(copy))
+            .try_for_each(|(copy, _)| self.set_readiness(copy, output.clone(), wait_ms))
+    }
+
     /// Whether `named`, in hex, is this version or one of its copies.
     pub(crate) fn is_named_by(&self, version: &Digest, named: &str) -> bool {
         version.to_string() == named
@@ -80,6 +93,9 @@ mod tests {
             assert_eq!(own.versions.add_again(&third), Ok((second, false)));
             assert_eq!(own.versions.all().len(), 3);
             assert_eq!(own.versions.stored_readiness(&third), (None, Some(7)));
+            own.versions.set_readiness(&third, None, Some(8)).unwrap();
+            own.versions.share_readiness(&third).unwrap();
+            assert_eq!(own.versions.stored_readiness(&second), (None, Some(8)));
             assert!(own.versions.is_named_by(&third, &first.to_string()));
             assert_eq!(
                 [third, Digest::ZERO].map(|version| peer.versions.derive(&version)),

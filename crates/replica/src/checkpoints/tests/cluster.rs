@@ -184,7 +184,7 @@ fn a_holder_keeps_few_states_for_others_and_only_for_a_minute() {
         let state = state(next, b'a');
         let ask = StateMessage::Ask { state, from: state.bytes };
         let learner = ReplicaId(3 + u16::try_from(next).unwrap());
-        let input = if next == 1 {
+        let input = if next == 1 || next == 4 {
             SyncInput::SequencerAsked(0, state)
         } else {
             SyncInput::Message(learner, ask)
@@ -192,7 +192,11 @@ fn a_holder_keeps_few_states_for_others_and_only_for_a_minute() {
         cluster.handle(ReplicaId(0), input);
         cluster.checkpoint(next, b"aaaa");
     }
-    assert_eq!(cluster.members[0].disk.all, [1, 2, 5, 6].map(|next| state(next, b'a')));
+    assert_eq!(
+        cluster.members[0].disk.all,
+        [2, 3, 5, 6].map(|next| state(next, b'a')),
+        "learners come first"
+    );
     (0..30).for_each(|_| cluster.period());
     assert_eq!(cluster.members[0].disk.all.len(), 2);
 }
