@@ -25,6 +25,7 @@
 //! | `packed` | defines the format of a packed state |
 //! | `output` | keeps the end of the program's output |
 //! | `notices` | tells operators what the tracer has noticed, such as outside calls |
+//! | `system` | notices that the machine's files have changed |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `supervisor` | waits in those processes for children, signals and messages |
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
@@ -61,6 +62,7 @@ mod saving;
 mod served;
 pub mod states;
 mod supervisor;
+mod system;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
 mod tracer;
 pub mod versions;
@@ -84,6 +86,7 @@ pub use sandbox::{
 pub(crate) use saving::SaveAttempts;
 pub use saving::Saving;
 pub(crate) use served::ServedFiles;
+pub use system::{SystemChanges, SystemWatch};
 pub use versions::InheritedFiles;
 
 use super::{
@@ -151,6 +154,8 @@ pub struct ProgramPlan {
     pub gate_port: Option<u16>,
     /// Where the tracer's notices go.
     pub notices: NoticeBoard,
+    /// Where the machine's files that it uses are recorded.
+    pub system: Option<SystemWatch>,
     /// The operator's exceptions from the sandbox.
     pub exceptions: SandboxExceptions,
     /// Additional environment variables. They override the default ones.
@@ -242,9 +247,11 @@ impl ProgramPlan {
         Preamble::split(&self.command).map_or(&self.command, |it| it.1)
     }
 
-    fn watch_times(&self, start: Option<SystemTime>) -> io::Result<FileTimes> {
-        let times = FileTimes::watch(&self.home, start)?;
-        Ok(if self.rules().folder { times.with_user_home(&self.home) } else { times })
+    fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
+        let times = FileTimes::watch(&self.home, start);
+        let times =
+            times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
+        Some(if self.rules().folder { times.with_user_home(&self.home) } else { times })
     }
 
     /// Replaces the placeholders in a command line.
@@ -303,6 +310,7 @@ struct RunningProgram {
     guard: Child,
     output: ProgramOutput,
     _ports: ProgramPorts,
+    _system_watch: Option<std::sync::mpsc::Sender<()>>,
     is_traced: bool,
     clock_file: Option<ClockFile>,
     /// Whether the last announcement was that of unordered reads.
@@ -475,6 +483,10 @@ impl Program {
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
         let clock_file = is_fast.then(ClockFile::create).and_then(Result::ok);
+        let system_watch = match &plan.system {
+            Some(watch) if is_traced => Some(watch.start(plan)?),
+            _ => None,
+        };
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
             lock: files::lock(&plan.home),
@@ -487,17 +499,14 @@ impl Program {
                 folders,
                 edition: rules.edition,
                 clock_file: clock_file.as_ref().map(ClockFile::path),
+                opened: system_watch.is_some().then(|| files::opened(&plan.home)),
                 edits_go: rules.has(Mechanism::Go),
             }),
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
             signals_daemons: rules.edition > 0,
         };
         let role = ProcessRole::Guard(job, sandbox);
-        let start = plan.agreed.as_ref().map(AgreedValues::start_time);
-        let file_times = plan.watch_times(start);
-        let file_times = file_times
-            .inspect_err(|error| info!(%error, "written files keep their real times"))
-            .ok();
+        let file_times = plan.watch_times(plan.agreed.as_ref().map(AgreedValues::start_time));
         let (reader, writer) = io::pipe()?;
         let mut command = Command::from(role.command()?);
         command
@@ -522,6 +531,7 @@ impl Program {
             guard,
             output,
             _ports: claimed,
+            _system_watch: system_watch,
             is_traced,
             clock_file,
             is_reading: false,

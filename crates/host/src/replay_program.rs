@@ -88,7 +88,8 @@ impl ReplayProgram {
     pub async fn restart(&mut self) -> Result<Endpoint, InstanceProblem> {
         let plan = self.versions.plan(&self.start, &self.plan);
         let plan = plan.ok_or_else(|| StateLoss::MissingVersion(self.start.version).problem())?;
-        let process = self.process.get_or_insert_with(|| Program::new(plan));
+        let process =
+            self.process.get_or_insert_with(|| Program::new(ProgramPlan { system: None, ..plan }));
         process.restart().await.map_err(|error| StateLoss::Program(error).problem())
     }
 

@@ -278,6 +278,13 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          and nobody can fetch that state. The usual causes are log files, which belong on standard \
          output or in TMPDIR; different versions of SQLite; and `chmod` without `namespaces`. \
          `quorate doctor determinism` names files that differ on one machine.";
+    "program-system-changed":
+        "Files of this machine that the program uses have changed since its last checkpoint, \
+         usually by an update. The replay may then store other values than before, even if its \
+         responses match. Check that before you update another member: `quorate deploy --again` \
+         compares all members' files. The warning ends at the next checkpoint or deployment. \
+         data/versions/VERSION/system-changed lists the files. Only a version with `--root` is \
+         safe from updates.";
     "copy-slow":
         "A request took longer than `call_timeout_ms`, and all others waited for it. After three \
          times that, every instance would have been restored. Make the request faster, raise the \

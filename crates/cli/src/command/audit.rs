@@ -79,7 +79,12 @@ impl Audit {
             Err(AuditError::Failed(failure)) => {
                 Err(files::note_missing_path(&self.source, failure))
             }
-            Err(AuditError::Finding(finding)) => {
+            Err(AuditError::Finding(mut finding)) => {
+                if finding.code == "audit-upstream-differs"
+                    && let Some(changes) = self.system_changes()
+                {
+                    finding.reason += &format!("; {changes}");
+                }
                 let (index, code) = (finding.index, &*finding.code);
                 let failure = finding.failure();
                 if console.is_json() {
@@ -96,6 +101,14 @@ impl Audit {
                 Err(failure.hint(format!("{advice}`quorate explain {code}` has details")))
             }
         }
+    }
+
+    /// Describes the machine's files that have changed since the replica's program used them.
+    fn system_changes(&self) -> Option<String> {
+        let config = files::load_config_for_log(self.config.as_deref()?).ok()?;
+        let changes =
+            quorate_node::backup::versions_in(&config.data()).all_system_changes(config.program()?);
+        changes.warning(true).map(|warning| warning.reason)
     }
 
     fn audit_sequencer(

@@ -155,6 +155,7 @@ pub(super) fn plan(
         number,
         files: spec.files.clone(),
         inherits: None,
+        system: None,
         saving: Default::default(),
         home,
         secret_folders: SecretFolders { keys: blocked.keys.clone(), data: Vec::new() },

@@ -3,6 +3,7 @@
 mod accepting;
 mod late_programs;
 mod restarts;
+mod updates;
 
 use crate::{
     binary::{Run, User},

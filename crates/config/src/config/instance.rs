@@ -347,6 +347,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
         files: table.files.as_ref().map(|files| folder.join(files)),
         inherits: None,
+        system: None,
         home: data.join("program"),
         closed,
         secret_folders,

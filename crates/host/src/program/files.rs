@@ -7,6 +7,7 @@
 //! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
+//! HOME/opened       the machine's files that it uses; written by the tracer
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
@@ -103,6 +104,10 @@ pub(super) fn agreed(home: &Path) -> PathBuf {
 
 pub(super) fn log(home: &Path) -> PathBuf {
     home.join("output.log")
+}
+
+pub(super) fn opened(home: &Path) -> PathBuf {
+    home.join("opened")
 }
 
 pub(super) fn lock(home: &Path) -> PathBuf {

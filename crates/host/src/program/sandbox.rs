@@ -113,23 +113,36 @@ impl Sandbox {
         if !kernel.has_landlock() {
             return Ok(None);
         }
-        let linked = plan.secret_folders.link_targets(&plan.home)?;
-        let is_equal = plan.rules().has(Mechanism::Namespaces);
+        let sandbox = Self::with_paths(plan)?;
         Ok(Some(Self {
-            kernel: KernelFeatures { pids: kernel.pids || is_equal, ..kernel.clone() },
-            is_equal,
+            kernel: KernelFeatures { pids: kernel.pids || sandbox.is_equal, ..kernel.clone() },
+            closed_ports: plan.closed_ports.clone(),
+            ports: [ports.spares(), vec![ports.main.number()]].concat(),
+            is_offline: plan.rules().has(Mechanism::Offline),
+            gate_port: plan.gate_port,
+            ..sandbox
+        }))
+    }
+
+    /// Returns the part of the sandbox that decides on paths.
+    fn with_paths(plan: &ProgramPlan) -> io::Result<Self> {
+        let linked = plan.secret_folders.link_targets(&plan.home)?;
+        Ok(Self {
+            is_equal: plan.rules().has(Mechanism::Namespaces),
             edition: plan.rules().edition,
             home: absolute(&plan.home)?,
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
             user_temporary: env::temp_dir(),
             closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
-            closed_ports: plan.closed_ports.clone(),
-            ports: [ports.spares(), vec![ports.main.number()]].concat(),
-            is_offline: plan.rules().has(Mechanism::Offline),
-            gate_port: plan.gate_port,
-            exceptions,
-        }))
+            exceptions: plan.exceptions.with_environment()?,
+            ..Self::default()
+        })
+    }
+
+    /// Returns the machine's files and folders that a program may read.
+    pub(super) fn readable(plan: &ProgramPlan) -> io::Result<Vec<PathBuf>> {
+        Ok(AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))?.open)
     }
 
     /// Lets the next child of this process enter the sandbox. The process must have one thread, and

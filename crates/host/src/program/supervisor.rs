@@ -60,6 +60,8 @@ pub(super) struct TracedProgram {
     pub(super) gate_port: Option<u16>,
     pub(super) edits_go: bool,
     pub(super) clock_file: Option<PathBuf>,
+    /// Where to report the machine's files that it uses.
+    pub(super) opened: Option<PathBuf>,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
     pub(super) folders: Vec<(PathBuf, String)>,
     /// The edition of its version.

@@ -13,6 +13,7 @@
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
 //! | `vdso` | gives each process the clock file |
 //! | `go` | edits Go's runtime |
+//! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order |
 
@@ -23,6 +24,7 @@ mod filter;
 mod go;
 mod identities;
 mod network;
+mod opened;
 mod randomness;
 mod thread;
 mod vdso;
@@ -41,6 +43,7 @@ use nix::{
     sys::ptrace::{self, Options},
     unistd::Pid,
 };
+use opened::OpenedFiles;
 use quorate_system::ptrace::{Resume, listen, resume};
 use quorate_types::{Digest, UnixMillis};
 use randomness::Streams;
@@ -122,7 +125,10 @@ impl Tracer {
             is_running: false,
             clock: Clock::new(program.edition, clock_file),
             streams: Streams::default(),
-            devices: Devices::new(program.edition),
+            devices: Devices::new(
+                program.edition,
+                program.opened.as_deref().and_then(OpenedFiles::open),
+            ),
             network: Network::new(&program),
             attributes: Attributes::new(program.folders, program.edition),
             go: program.edits_go.then(GoEditor::default),
@@ -204,6 +210,11 @@ impl Tracer {
                     }
                 }
                 [libc::AT_ENTRY, entry] => _ = self.go.as_mut().map(|it| it.edit(thread, entry)),
+                [libc::AT_EXECFN, address] => {
+                    // For a script, the second is its interpreter.
+                    let paths = [thread.read_path(address), thread.entry("exe").read_link().ok()];
+                    paths.iter().flatten().for_each(|path| self.devices.note_opened(path));
+                }
                 [libc::AT_RANDOM, address] => {
                     _ = self.streams.seed_image(thread, address, self.edition)
                 }

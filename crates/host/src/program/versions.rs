@@ -6,6 +6,7 @@
 //! DATA/versions/VERSION/files.linked/   under the rule `contained`: what they link to
 //! DATA/versions/VERSION/ready    its readiness settings, if its deployment had any
 //! DATA/versions/VERSION/notices  what the tracer has noticed about it
+//! DATA/versions/VERSION/system, system-changed   the machine's files that it uses
 //! DATA/versions/VERSION/files-hash   of the first version: the hash without the command line
 //! DATA/versions/first            the version that `quorate.toml` names
 //! DATA/versions/kept-ENTRY/      the instance's state before that entry
@@ -37,7 +38,7 @@ pub use backup::CopiedVersions;
 pub use first::VersionHashes;
 
 use super::{
-    FilesError, Preamble, ProgramPlan, Readiness, copy_files, files,
+    FilesError, Preamble, ProgramPlan, Readiness, SystemWatch, copy_files, files,
     folder::{FolderIndex, normalise},
     kept_layer::{self, KeptLayer},
     linked::{self, LinkedFiles},
@@ -356,7 +357,17 @@ impl ProgramVersions {
         let files = Some(files(&start.version));
         let readiness = self.readiness(&start.version, &plan.readiness);
         let notices = plan.notices.recording_in(self.folder(&start.version).join(NOTICES_FILE));
-        Some(ProgramPlan { command, files, inherits, agreed, readiness, notices, ..plan.clone() })
+        let system = Some(SystemWatch { folder: self.folder(&start.version), start: start.next });
+        Some(ProgramPlan {
+            command,
+            system,
+            files,
+            inherits,
+            agreed,
+            readiness,
+            notices,
+            ..plan.clone()
+        })
     }
 
     /// Keeps a state. `has_executed` says whether the program has executed a request since `start`.

@@ -110,6 +110,7 @@ impl Site {
             number: 0,
             files: Some(self.path("shop")),
             inherits: None,
+            system: None,
             saving: Default::default(),
             home: self.path("data/program"),
             closed: vec![self.keys()],

@@ -29,7 +29,11 @@ use quorate_gateway::{
     ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
     proposals::Proposals, wait_for_response,
 };
-use quorate_host::{InstanceState, READ_ROUTE_WRITES, program::versions::ProgramVersions, route};
+use quorate_host::{
+    InstanceState, READ_ROUTE_WRITES,
+    program::{SystemChanges, versions::ProgramVersions},
+    route,
+};
 use quorate_proof::{GroupId, ReadKind, idempotency};
 use quorate_protocol::dqbft::LaneStatus;
 use quorate_replica::{
@@ -346,7 +350,7 @@ impl Node {
             divergent,
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
-            instance: self.instance(),
+            instance: self.instance(self.config.file().development),
             deployment: deploy::status(&self.deployments(), config.committee()),
             answers: self.answers(),
             log: self.log(),
@@ -362,7 +366,17 @@ impl Node {
         }
     }
 
-    fn instance(&self) -> Option<InstanceStatus> {
+    /// Returns the status with the paths that a gateway does not show.
+    pub(crate) fn operators_status(&self) -> Status {
+        Status { instance: self.instance(true), ..self.current_status() }
+    }
+
+    fn system_changes(&self) -> Option<SystemChanges> {
+        let store = ProgramVersions::beside(&self.config.program()?.home);
+        Some(store.system_changes(self.status.instance()?.version()))
+    }
+
+    fn instance(&self, names_paths: bool) -> Option<InstanceStatus> {
         let instance = self.status.instance()?;
         let state = instance.state();
         let next = match state {
@@ -370,16 +384,22 @@ impl Node {
             InstanceState::Stopped | InstanceState::Fenced => None,
         };
         let url = instance.address().unwrap_or_else(|| self.config.file().service.clone());
-        let (code, reason) = instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
+        let (code, mut reason) =
+            instance.problem().map(|it| (it.code.to_owned(), it.reason)).unzip();
         let version = instance.version().map(|version| version.to_string());
         let (state, difference) = (state.name().to_owned(), instance.difference());
         let sandbox = self.config.sandbox().ok().flatten();
+        let changes = self.system_changes().and_then(|changes| changes.warning(names_paths));
+        if let (Some(reason), Some(changes), Some(_)) = (&mut reason, &changes, &difference) {
+            *reason += &format!("\nThe likely cause: {}", changes.reason);
+        }
         let mut rules = self.config.program().map(|plan| {
             let (store, version) = (ProgramVersions::beside(&plan.home), instance.version());
             let mut rules = store.status(version, self.config.file().development);
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
             rules.warnings.extend(instance.replay_warning());
+            rules.warnings.extend(changes);
             rules.warnings.extend(instance.checkpoints.warning());
             rules
         });
@@ -646,6 +666,12 @@ impl Node {
         self.write_site_metrics(&latest, &mut metrics);
         self.write_outbox_metrics(&mut metrics);
         quorate_host::write_metrics(self.status.instance(), &mut metrics);
+        let help = "The program's system files that have changed since its last checkpoint";
+        metrics.gauge(
+            "system_files_changed",
+            help,
+            self.system_changes().unwrap_or_default().0.len(),
+        );
         sequencers::write_metrics(self.sequencers.as_ref(), &mut metrics);
         let mut text = metrics.into_text();
         if let Some(counters) = self.counters.get() {

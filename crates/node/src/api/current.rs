@@ -119,7 +119,7 @@ impl OperationsBackend for CurrentNode {
     }
 
     async fn status(&self) -> Status {
-        self.get().current_status()
+        self.get().operators_status()
     }
 
     async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {

@@ -115,7 +115,9 @@ impl Front {
         let mut report = report::status(&self.name, origin, epoch, self.replicas().n(), &status);
         if let Some((versions, instance)) = self.versions.as_ref().zip(report.instance.as_mut()) {
             let version = status.sequencer.instance.and_then(|it| it.version);
-            instance.rules = Some(versions.status(version, self.policy.is_development()));
+            let is_private = self.policy.is_development();
+            let rules = instance.rules.insert(versions.status(version, is_private));
+            rules.warnings.extend(versions.system_changes(version).warning(is_private));
         }
         Ok(page(200, JSON, json!(report).to_string()))
     }

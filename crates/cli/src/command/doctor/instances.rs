@@ -244,6 +244,7 @@ impl Launcher {
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             inherits: None,
+            system: None,
             saving: Default::default(),
             home: self.dir.join(INSTANCE_NAMES[number]),
             closed: Vec::new(),

@@ -3,7 +3,7 @@
 //! Opening a random device returns an inherited descriptor, so that few other reads have to stop.
 //! The program cannot close that descriptor by the usual means.
 
-use super::{Action, SystemCall, Thread, randomness::Streams};
+use super::{Action, OpenedFiles, SystemCall, Thread, randomness::Streams};
 use crate::program::clock_file;
 use rustix::io::{FdFlags, fcntl_dupfd_cloexec, fcntl_setfd};
 use std::{
@@ -55,11 +55,18 @@ pub(super) struct Devices {
     edition: u8,
     /// What each process has not read yet of its UUID.
     uuids: BTreeMap<Thread, Vec<u8>>,
+    opened: Option<OpenedFiles>,
 }
 
 impl Devices {
-    pub(super) fn new(edition: u8) -> Self {
-        Self { edition, uuids: BTreeMap::new() }
+    pub(super) fn new(edition: u8, opened: Option<OpenedFiles>) -> Self {
+        Self { edition, uuids: BTreeMap::new(), opened }
+    }
+
+    pub(super) fn note_opened(&mut self, path: &std::path::Path) {
+        if let Some(opened) = &mut self.opened {
+            opened.note(path);
+        }
     }
 
     pub(super) fn forget(&mut self, process: Thread) {
@@ -108,6 +115,7 @@ impl Devices {
 
     fn open(&mut self, thread: Thread, address: u64) -> Option<Action> {
         let path = thread.read_path(address)?;
+        self.note_opened(&path);
         let is = |known: &str| path == std::path::Path::new(known);
         let descriptor = if is(RANDOM_PATH) || is("/dev/random") {
             RANDOM

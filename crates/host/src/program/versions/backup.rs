@@ -7,7 +7,7 @@ use super::{
     FIRST_FILE, KEPT_PREFIX, PYTHON_CACHE, ProgramVersions, READY_FILE, copy_all, copy_entry,
     list_entries, remove, version_digest,
 };
-use crate::program::{FilesError, linked, states::parse_digest};
+use crate::program::{FilesError, linked, states::parse_digest, system};
 use quorate_rollup::units::Position;
 use quorate_system::files::{ignore_not_found, make_folder};
 use quorate_types::Digest;
@@ -88,6 +88,10 @@ impl ProgramVersions {
         for version in versions.iter().filter(|version| !to.contains(version)) {
             let from = self.folder(version);
             copy_version(&from, &to.folder(version), version).map_err(FilesError::at(&from))?;
+        }
+        for version in &versions {
+            let folder = to.folder(version);
+            system::copy_record(&self.folder(version), &folder).map_err(FilesError::at(&folder))?;
         }
         if !versions.is_empty() {
             super::sync_all(&to.0).map_err(FilesError::at(&to.0))?;

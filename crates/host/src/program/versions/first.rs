@@ -60,8 +60,16 @@ impl ProgramVersions {
     /// knows it. Writes nothing, because the replica may be running.
     pub fn first_plan(&self, plan: &ProgramPlan) -> ProgramPlan {
         let first = self.stored_first().filter(|first| self.has_others(first));
-        let first = first.and_then(|version| self.plan(&StartPoint::genesis(version), plan));
+        let first = first.and_then(|version| self.plan_at_genesis(version, plan));
         first.unwrap_or_else(|| plan.clone())
+    }
+
+    pub(in crate::program) fn plan_at_genesis(
+        &self,
+        version: Digest,
+        plan: &ProgramPlan,
+    ) -> Option<ProgramPlan> {
+        self.plan(&StartPoint::genesis(version), plan)
     }
 
     /// Returns the version that executed the start of the log, if the store names it.

@@ -21,6 +21,7 @@ impl Fixture {
             number: 0,
             files: Some(source),
             inherits: None,
+            system: None,
             saving: Default::default(),
             home: folder.path().join("data/program"),
             closed: Vec::new(),

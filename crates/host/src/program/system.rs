@@ -1,0 +1,208 @@
+//! Notices that files of the machine have changed since a program executed requests with them.
+//!
+//! The tracer reports the paths. A thread hashes those that the sandbox opens to the program, so
+//! neither a program nor another member's backup can have a key hashed.
+
+mod record;
+
+use super::{
+    ProgramPlan, files,
+    sandbox::Sandbox,
+    versions::{ProgramVersions, hash_file},
+};
+use crate::FIRST_INDEX;
+use quorate_gateway::ProgramWarning;
+use quorate_system::{
+    files::{ignore_not_found, write},
+    locked,
+};
+use quorate_types::{Digest, Index, Wire as _};
+use record::{Sighting, SystemRecord};
+use std::{
+    cell::OnceCell,
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex,
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+    },
+    thread,
+    time::Duration,
+};
+use tracing::{debug, warn};
+
+/// The record in a version's folder, and the paths that had changed at its last start.
+const RECORD_FILE: &str = "system";
+const CHANGED_FILE: &str = "system-changed";
+
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// How many paths a warning names.
+const NAMED_MAX: usize = 5;
+
+/// Where a start of a stored version records the machine's files.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct SystemWatch {
+    /// The version's folder.
+    pub(super) folder: PathBuf,
+    pub(super) start: Index,
+}
+
+/// The files of the machine that have changed.
+#[derive(Debug, Default)]
+pub struct SystemChanges(pub Vec<String>);
+
+impl SystemChanges {
+    /// Returns a warning if there are any. Public pages must not name paths.
+    #[must_use]
+    pub fn warning(&self, names_paths: bool) -> Option<ProgramWarning> {
+        self.0.first()?;
+        let mut reason = format!(
+            "an update may have changed the effect of answered requests: {} of the system files \
+             that the program uses changed",
+            self.0.len()
+        );
+        if names_paths {
+            let named = self.0.iter().take(NAMED_MAX).map(|path| path.escape_debug().to_string());
+            let more = if self.0.len() > NAMED_MAX { ", .." } else { "" };
+            reason += &format!(" ({}{more})", Vec::from_iter(named).join(", "));
+        }
+        Some(ProgramWarning { code: "program-system-changed".to_owned(), reason })
+    }
+}
+
+/// The machine's files, as far as one program may read them.
+struct Machine {
+    plan: ProgramPlan,
+    readable: OnceCell<Vec<PathBuf>>,
+}
+
+impl Machine {
+    fn look(&self, path: &str, last: Sighting) -> Option<Sighting> {
+        let Ok(metadata) = fs::metadata(path) else { return Some(Sighting::default()) };
+        let stamp = (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec());
+        if stamp == last.stamp {
+            return Some(last);
+        }
+        let real = fs::canonicalize(path).ok()?;
+        let readable =
+            self.readable.get_or_init(|| Sandbox::readable(&self.plan).unwrap_or_default());
+        let is_stored =
+            metadata.is_file() && !real.starts_with("/proc") && !real.starts_with("/sys");
+        if !is_stored || !readable.iter().any(|open| real.starts_with(open)) {
+            return None;
+        }
+        Some(Sighting { hash: Some(hash_file(&real).ok()?), stamp })
+    }
+}
+
+impl SystemWatch {
+    /// Starts the thread, which ends when the result is dropped.
+    pub(super) fn start(&self, plan: &ProgramPlan) -> io::Result<Sender<()>> {
+        let path = files::opened(&plan.home);
+        ignore_not_found(fs::remove_file(&path))?;
+        let (report, (running, ended)) = (File::create_new(path)?, channel());
+        let (watch, machine) =
+            (self.clone(), Machine { plan: plan.clone(), readable: OnceCell::new() });
+        thread::Builder::new().name("system-files".into()).spawn(move || {
+            if let Err(error) = watch.run(&machine, report, &ended) {
+                debug!(%error, "the program's system files are not recorded");
+            }
+        })?;
+        Ok(running)
+    }
+
+    fn run(&self, machine: &Machine, mut report: File, ended: &Receiver<()>) -> io::Result<()> {
+        let look = |path: &str, last| machine.look(path, last);
+        self.update(|record| {
+            let changes = SystemChanges(record.start_at(self.start, &look));
+            let note = self.folder.join(CHANGED_FILE);
+            let Some(ProgramWarning { code, reason }) = changes.warning(true) else {
+                return ignore_not_found(fs::remove_file(note));
+            };
+            warn!(code, "{reason}");
+            write(&note, serde_json::to_vec_pretty(&changes.0)?)
+        })?;
+        let (mut unread, mut is_running) = (Vec::new(), true);
+        while is_running {
+            is_running = ended.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout);
+            report.read_to_end(&mut unread)?;
+            let Some(end) = unread.iter().rposition(|byte| *byte == 0) else { continue };
+            self.update(|record| {
+                String::from_utf8_lossy(&unread[..end])
+                    .split('\0')
+                    .for_each(|path| record.add(path, &look));
+                Ok(())
+            })?;
+            unread.drain(..=end);
+        }
+        Ok(())
+    }
+
+    fn update(&self, change: impl FnOnce(&mut SystemRecord) -> io::Result<()>) -> io::Result<()> {
+        // The thread of the previous start may still be running.
+        static WRITING: Mutex<()> = Mutex::new(());
+        let (_alone, path) = (locked(&WRITING), self.folder.join(RECORD_FILE));
+        let before = SystemRecord::read(&path);
+        let mut record = before.clone();
+        change(&mut record)?;
+        if record == before { Ok(()) } else { write(&path, record.to_wire()) }
+    }
+}
+
+impl ProgramVersions {
+    /// Returns what had changed at a version's last start, since its last checkpoint.
+    pub fn system_changes(&self, version: Option<Digest>) -> SystemChanges {
+        let bytes =
+            version.and_then(|version| fs::read(self.folder(&version).join(CHANGED_FILE)).ok());
+        SystemChanges(serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default())
+    }
+
+    /// Returns what has changed since any version first ran. This writes nothing.
+    pub fn all_system_changes(&self, plan: &ProgramPlan) -> SystemChanges {
+        let mut changed = BTreeSet::new();
+        for version in self.all() {
+            let Some(plan) = self.plan_at_genesis(version, plan) else { continue };
+            let machine = Machine { plan, readable: OnceCell::new() };
+            let mut record = SystemRecord::read(&self.folder(&version).join(RECORD_FILE));
+            changed.extend(record.start_at(FIRST_INDEX, &|path, last| machine.look(path, last)));
+        }
+        SystemChanges(changed.into_iter().collect())
+    }
+}
+
+/// Copies the record from one folder of a version to another.
+pub(super) fn copy_record(from: &Path, to: &Path) -> io::Result<()> {
+    let record = SystemRecord::read(&from.join(RECORD_FILE));
+    if record == SystemRecord::default() {
+        Ok(())
+    } else {
+        fs::write(to.join(RECORD_FILE), record.to_wire())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::versions::tests::Fixture, *};
+
+    #[test]
+    fn a_closed_file_is_never_hashed_and_a_public_warning_names_no_path() {
+        let (fixture, folder) = (Fixture::new(&[]), tempfile::tempdir().unwrap());
+        let [zone, key, link] = ["zone", "key", "link"].map(|name| folder.path().join(name));
+        fs::write(&zone, "").and(fs::write(&key, "")).unwrap();
+        std::os::unix::fs::symlink(&key, &link).unwrap();
+        let mut plan = ProgramPlan { closed: vec![key.clone()], ..fixture.plan.clone() };
+        plan.exceptions.open.push(folder.path().to_owned());
+        let machine = Machine { plan, readable: OnceCell::new() };
+        let is_hashed =
+            |path: PathBuf| machine.look(path.to_str().unwrap(), Sighting::default()).is_some();
+        assert_eq!([zone, key, link].map(is_hashed), [true, false, false]);
+        for is_private in [false, true] {
+            let warning = SystemChanges(vec!["/zone".to_owned()]).warning(is_private).unwrap();
+            assert_eq!(warning.reason.contains("/zone"), is_private);
+        }
+    }
+}
