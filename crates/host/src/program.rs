@@ -26,6 +26,7 @@
 //! | `output` | keeps the end of the program's output |
 //! | `notices` | tells operators what the tracer has noticed, such as outside calls |
 //! | `system` | notices that the machine's files have changed |
+//! | `user` | defines the user that all instances are |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `supervisor` | waits in those processes for children, signals and messages |
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
@@ -65,6 +66,7 @@ mod supervisor;
 mod system;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
 mod tracer;
+mod user;
 pub mod versions;
 
 pub use descendants::parent_of;
@@ -191,7 +193,7 @@ impl ProgramPlan {
         let (rules, line) = Preamble::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.clone(), reason: error.to_string() }
         })?;
-        rules.mechanisms.iter().flatten().try_for_each(|it| it.check())?;
+        rules.check_machine()?;
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
@@ -511,7 +513,7 @@ impl Program {
         let mut command = Command::from(role.command()?);
         command
             .env_clear()
-            .envs(environment::variables(plan.seen_home(), port))
+            .envs(environment::variables(plan.seen_home(), port, &rules))
             .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
             .envs(plan.variables.iter().map(|(name, value)| (name, value)))
             .current_dir(files::work(&plan.home))

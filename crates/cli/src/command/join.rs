@@ -110,7 +110,12 @@ impl Join {
             console.warning("copy-fenced", advice);
         }
         let rules = Preamble::of_names(&config.file().instance.agree).unwrap_or_default();
-        for error in rules.mechanisms.iter().flatten().filter_map(|it| it.check().err()) {
+        for error in rules
+            .mechanisms
+            .iter()
+            .flatten()
+            .filter_map(|mechanism| mechanism.check_in(rules.edition).err())
+        {
             console.warning(error.code(), &error.to_string());
         }
         let (me, epoch, exposed) = (config.me(), config.policies().epoch(), config.is_exposed());

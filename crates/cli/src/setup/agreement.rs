@@ -124,7 +124,7 @@ pub(crate) fn drop_missing_mechanisms(
     let (wanted, is_default) =
         (spec.rules().mechanisms.unwrap_or_default(), spec.mechanisms.is_none());
     for mechanism in &wanted {
-        match mechanism.check() {
+        match mechanism.check_in(spec.rules().edition) {
             Err(ref error @ ProgramError::Missing { ref reason, .. }) if is_default => {
                 let (name, loss, remedy) = (mechanism.name(), mechanism.loss(), mechanism.remedy());
                 let message =

@@ -1,7 +1,7 @@
 //! The environment variables of a program. There are few, and except for the folders and the port
 //! they are equal at all replicas, because anything that a program reads can show in its responses.
 
-use super::files;
+use super::{Preamble, files};
 use std::{ffi::OsString, path::Path};
 
 /// The variables that have the same value for every program.
@@ -38,9 +38,13 @@ pub(super) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// Returns all variables for a program with this private folder and port.
-pub(super) fn variables(home: &Path, port: u16) -> Vec<(OsString, OsString)> {
+pub(super) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsString, OsString)> {
     let mut all: Vec<(OsString, OsString)> =
         FIXED.iter().map(|(name, value)| (name.into(), value.into())).collect();
+    if rules.edition >= 2 {
+        // The C library's functions round differently on processors with these instructions.
+        all.push(("GLIBC_TUNABLES".into(), "glibc.cpu.hwcaps=-FMA,-FMA4".into()));
+    }
     for name in INHERITED {
         if let Some(value) = std::env::var_os(name) {
             all.push((name.into(), value));
@@ -65,7 +69,7 @@ mod tests {
 
     #[test]
     fn no_variable_is_set_twice_and_folders_are_private() {
-        let all = variables(Path::new("/private"), 9000);
+        let all = variables(Path::new("/private"), 9000, &Preamble::NEWEST);
         let mut names: Vec<_> = all.iter().map(|(name, _)| name.clone()).collect();
         names.sort();
         names.dedup();

@@ -11,7 +11,7 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::{AGREED_PORT, Mechanism};
+use super::{AGREED_PORT, Mechanism, ProgramError};
 use crate::BodyRule;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -143,6 +143,11 @@ impl Preamble {
             return Err(format!("--own-port takes at most {max} ports, other than {AGREED_PORT}"));
         }
         Ok(())
+    }
+
+    /// Checks that this machine offers all mechanisms.
+    pub fn check_machine(&self) -> Result<(), ProgramError> {
+        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_in(self.edition))
     }
 
     /// Sets the program's own ports, in the one form in which they are stored.

@@ -145,10 +145,18 @@ impl Sandbox {
         Ok(AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))?.open)
     }
 
+    fn maps_user(&self) -> bool {
+        self.is_equal && self.edition >= 2
+    }
+
     /// Lets the next child of this process enter the sandbox. The process must have one thread, and
     /// may be unable to start another one afterwards.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        if self.kernel.has_mounts() { mounts::prepare(self.kernel.pids) } else { Ok(()) }
+        if self.kernel.has_mounts() {
+            mounts::prepare(self.kernel.pids, self.maps_user())
+        } else {
+            Ok(())
+        }
     }
 
     /// Confines this process, which has one thread, and everything that it starts. `line` is the

@@ -118,3 +118,14 @@ pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
         );
     }
 }
+
+pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
+    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
+    let line = "touch new; echo $(id -u) $(stat -c %U:%G new) $GLIBC_TUNABLES";
+    let in_edition = |edition| {
+        run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line).remove(0)
+    };
+    assert_eq!(in_edition(2), "1000 quorate:quorate glibc.cpu.hwcaps=-FMA,-FMA4");
+    let (old, own) = (in_edition(1), rustix::process::geteuid().as_raw());
+    assert!(old.starts_with(&format!("{own} ")) && !old.contains("glibc"), "{old}");
+}

@@ -11,7 +11,7 @@ use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
-    program::{Preamble, ProgramPlan, versions::ProgramVersions},
+    program::{Preamble, ProgramError, ProgramPlan, versions::ProgramVersions},
 };
 use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
@@ -64,7 +64,9 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
         .check()
         .map_err(|error| Refusal::new(400, "deploy-malformed", error.to_string()))?;
     for mechanism in rules.mechanisms.unwrap_or_default() {
-        mechanism.check().map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
+        mechanism
+            .check_in(rules.edition)
+            .map_err(|error| Refusal::new(400, error.code(), error.to_string()))?;
     }
     if new.again.is_some()
         && (!new.run.is_empty()
@@ -94,16 +96,19 @@ pub(crate) async fn store(
         return blocking(move || again::store(&versions, decided.last().copied(), &expected))
             .await?;
     }
+    let refusal = |error: ProgramError| Refusal::new(400, error.code(), error.to_string());
     let added = blocking(move || {
         let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
+        // A new edition may ask more of a mechanism that the version inherits.
+        versions.rules_of(&version).unwrap_or_default().check_machine()?;
         // The command may still be refused, because this version already runs.
-        if !is_new && !new.accept {
-            return Ok((version, is_new));
+        if is_new || new.accept {
+            versions.set_readiness(&version, new.ready_output, new.start_wait_ms)?;
+            versions.share_readiness(&version)?;
         }
-        let saved = versions.set_readiness(&version, new.ready_output, new.start_wait_ms);
-        saved.and_then(|()| versions.share_readiness(&version)).map(|()| (version, is_new))
+        Ok((version, is_new))
     });
-    added.await?.map_err(|error| Refusal::new(400, error.code(), error.to_string()))
+    added.await?.map_err(refusal)
 }
 
 fn learner_refusal(given: Digest, missing: Option<Digest>) -> Refusal {

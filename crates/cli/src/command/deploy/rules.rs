@@ -105,7 +105,7 @@ fn check(
         }
         "program-old-edition" if has_edition && asked.edition > 1 => {
             "warning: from edition 2 on, a GET that never ends restores all instances, unless \
-             `read_routes` names it"
+             `read_routes` names it; and with `namespaces`, the program's user is `quorate`"
                 .to_owned()
         }
         "program-old-edition" if !has_edition && asked.edition > 0 => {

@@ -9,7 +9,7 @@ mod needs;
 mod tests;
 
 use super::{SHARED, Sandbox};
-use crate::program::linked;
+use crate::program::{linked, user::USER_FILES};
 use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,7 +31,6 @@ const SYSTEM: &[&str] = &[
     "/nix/store",
     "/proc",
     "/run/current-system",
-    "/run/nscd",
     "/run/systemd/resolve",
     "/sbin",
     "/snap",
@@ -39,15 +38,16 @@ const SYSTEM: &[&str] = &[
     "/usr",
     "/var/cache/fontconfig",
     "/var/lib/ca-certificates",
-    "/var/lib/sss/mc",
-    "/var/lib/sss/pipes",
-    "/var/run/nscd",
     // These may be links to other places.
     "/etc/localtime",
     "/etc/resolv.conf",
     "/etc/ssl/certs",
     "/usr/local",
 ];
+
+/// The services that would tell the C library about the machine's users.
+const USER_SERVICES: [&str; 4] =
+    ["/run/nscd", "/var/lib/sss/mc", "/var/lib/sss/pipes", "/var/run/nscd"];
 
 /// The usual locations of PostgreSQL's socket. A program may connect to them.
 pub const POSTGRES_SOCKETS: [&str; 3] =
@@ -79,6 +79,8 @@ pub(super) struct AccessList {
     pub(super) open: Vec<PathBuf>,
     /// The links that lead to those paths from outside, with their targets.
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
+    /// The files in which the program finds another text.
+    pub(super) replaced: Vec<(PathBuf, &'static str)>,
 }
 
 impl AccessList {
@@ -88,10 +90,17 @@ impl AccessList {
         line: &str,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> io::Result<Self> {
-        let needs = NeededPaths::of(sandbox, line, variable);
+        let mut needs = NeededPaths::of(sandbox, line, variable);
         let closed: Vec<_> = sandbox.closed.iter().chain([&sandbox.home]).map(resolve).collect();
         let mut access = Self::default();
         access.follow(&sandbox.home);
+        if sandbox.maps_user() {
+            access.replaced =
+                USER_FILES.map(|(path, text)| (resolve(format!("/{path}")), text)).into();
+            access.replaced.retain(|(path, _)| path.is_file());
+        } else {
+            needs.installed.extend(USER_SERVICES.map(PathBuf::from));
+        }
         let fixed =
             SYSTEM.iter().chain(&POSTGRES_SOCKETS).chain(&DATABASE_SOCKETS).map(PathBuf::from);
         let installed = access.follow_all(fixed.chain(needs.installed));

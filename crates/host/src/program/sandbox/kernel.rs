@@ -60,7 +60,9 @@ pub(in crate::program) enum Probe {
     Mounts {
         pids: bool,
     },
-    EqualNamespaces,
+    EqualNamespaces {
+        maps_user: bool,
+    },
     /// The guard's half of tracing, and `Traced` in a child.
     Trace,
     Traced,
@@ -151,11 +153,11 @@ impl Probe {
                 Ok(String::new())
             }
             Self::Namespaces { pids } => {
-                mounts::prepare(pids)?;
+                mounts::prepare(pids, false)?;
                 Self::Mounts { pids }.run_in_child()?.map_err(io::Error::other)
             }
-            Self::EqualNamespaces => {
-                mounts::prepare(true)?;
+            Self::EqualNamespaces { maps_user } => {
+                mounts::prepare(true, maps_user)?;
                 mounts::name_host()?;
                 Self::Mounts { pids: true }.run_in_child()?.map_err(io::Error::other)
             }

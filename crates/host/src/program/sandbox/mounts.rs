@@ -6,7 +6,10 @@
 //! that is mounted below it, so nothing is mounted there. If the program needs the shared `/tmp/x`,
 //! that is mounted at `/.host/tmp/x`, and `/tmp/x` links to it.
 
-use super::{super::files, AccessList, SHARED};
+use super::{
+    super::{files, user::AGREED_ID},
+    AccessList, SHARED,
+};
 use rustix::{
     fs::{AtFlags, CWD, Mode, StatxFlags, statx},
     io::Errno,
@@ -52,15 +55,14 @@ const NEW: &str = "/new";
 pub(super) const HOST: &str = "/.host";
 
 /// Gives the next child of this process the right to mount, and with `pids` the process id 1.
-pub(super) fn prepare(pids: bool) -> io::Result<()> {
-    if !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
+/// With `maps_user`, both become the agreed user.
+pub(super) fn prepare(pids: bool, maps_user: bool) -> io::Result<()> {
+    if maps_user || !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
         let (user, group) = (geteuid().as_raw(), getegid().as_raw());
         unshare(UnshareFlags::NEWUSER).map_err(context("a user namespace"))?;
-        let settings = [
-            ("setgroups", "deny".to_owned()),
-            ("uid_map", format!("{user} {user} 1")),
-            ("gid_map", format!("{group} {group} 1")),
-        ];
+        let map = |own| format!("{} {own} 1", if maps_user { AGREED_ID } else { own });
+        let settings =
+            [("setgroups", "deny".to_owned()), ("uid_map", map(user)), ("gid_map", map(group))];
         for (name, text) in settings {
             fs::write(format!("/proc/self/{name}"), text).map_err(context("a user namespace"))?;
         }
@@ -151,6 +153,11 @@ fn build(
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             bound => bound?,
         }
+    }
+    for (number, (path, text)) in access.replaced.iter().enumerate() {
+        let source = PathBuf::from(format!("/text-{number}"));
+        fs::write(&source, text)?;
+        bind(&source, &below(NEW, path))?;
     }
     // One mount holds all of the program's folders, so that it can rename files between them.
     writable.extend(home.map(path_in_new_root).transpose()?);

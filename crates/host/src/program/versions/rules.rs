@@ -24,7 +24,7 @@ const EDITION_1_REASON: &str = "one GET that times out can keep the program from
 
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
-    fn rules_of(&self, version: &Digest) -> Option<Preamble> {
+    pub fn rules_of(&self, version: &Digest) -> Option<Preamble> {
         fs::read_to_string(self.folder(version).join("line")).ok().map(|it| Preamble::of(&it))
     }
 
