@@ -12,7 +12,7 @@ use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
 };
-use quorate_host::program::Readiness;
+use quorate_host::program::{Preamble, Readiness, RootArchive};
 use quorate_protocol::EngineKind;
 use std::path::{Path, PathBuf};
 
@@ -38,6 +38,12 @@ pub(crate) fn warn_of_ignored<'a>(
     }
 }
 
+/// Checks and hashes the archive that `--root` names, if any.
+pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Failure> {
+    let path = path.filter(|path| !path.as_os_str().eq_ignore_ascii_case(Preamble::NO_ROOT));
+    path.map(RootArchive::read).transpose().map_err(|error| Failure::usage(error.code(), error))
+}
+
 fn differs<T: PartialEq>(given: &Option<T>, configured: &Option<T>) -> bool {
     given.is_some() && given != configured
 }
@@ -54,6 +60,10 @@ pub(crate) struct ProgramArguments {
     /// current folder for `dev` and `doctor`, otherwise none]
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
+    /// A tar file with the program's interpreter, libraries and system files, as `docker export`
+    /// writes it. Updates of the machine then do not change the program [default: the machine's]
+    #[arg(long, value_name = "FILE.tar", requires = "run")]
+    root: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
     /// log entries, or requests with layer 2. The files then replace the earlier requests. 0 means
     /// never
@@ -85,8 +95,9 @@ pub(crate) struct ProgramArguments {
 
 impl ProgramArguments {
     /// Returns the options that the session tier lacks, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 5] {
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 6] {
         [
+            ("--root", self.root.is_some()),
             ("--read-route", !self.read_route.is_empty()),
             ("--call-timeout", self.call_timeout.is_some()),
             ("--replace-text or --replace-json", self.agreement.has_body_rules()),
@@ -102,6 +113,7 @@ impl ProgramArguments {
         }
         let given = [
             ("--files", self.files.is_some()),
+            ("--root", self.root.is_some()),
             (CHECKPOINTS_OPTION, self.checkpoint_entries.is_some()),
             ("--ready-output", self.ready_output.is_some()),
             ("--start-wait-ms", self.start_wait_ms.is_some()),
@@ -134,7 +146,10 @@ impl ProgramArguments {
         table: &InstanceTable,
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
+        let root = read_root(self.root.as_deref())?.map(|root| root.hash);
+        let first_root = Preamble::of_names(&table.agree).unwrap_or_default().root_hash();
         let own = [
+            ("--root", self.root.is_some() && root != first_root),
             (
                 CHECKPOINTS_OPTION,
                 differs(&self.checkpoint_entries, &table.checkpoint_entries.or(Some(0))),
@@ -178,6 +193,7 @@ impl ProgramArguments {
             run: run.clone(),
             files,
             copies_files,
+            root: read_root(self.root.as_deref())?,
             checkpoint_entries,
             readiness,
             mechanisms: asked.mechanisms,

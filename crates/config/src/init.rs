@@ -34,7 +34,9 @@ use crate::{
 use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
-use quorate_host::program::{FilesError, Mechanism, Preamble, Readiness, copy_portably};
+use quorate_host::program::{
+    FilesError, Mechanism, Preamble, Readiness, RootArchive, copy_portably,
+};
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
 use quorate_protocol::EngineKind;
@@ -63,6 +65,9 @@ pub const REPLICA_PLACEHOLDER: &str = "{i}";
 /// The folder of the program's files, inside a replica's folder.
 pub(crate) const PROGRAM_DIR: &str = "program";
 
+/// The archive beside it, with the first version's root.
+pub(crate) const ROOT_FILE: &str = "root.tar";
+
 /// The initial `copy.call_timeout_ms` for a program. When all replicas share a machine, a login
 /// with a slow password hash takes seconds, and would time out on all of them.
 pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
@@ -77,6 +82,8 @@ pub struct ProgramSpec {
     pub run: String,
     /// The folder of the program's files.
     pub files: Option<PathBuf>,
+    /// The root file system that replaces the machine's.
+    pub root: Option<RootArchive>,
     /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
     /// Otherwise the configuration points to the originals, and edits apply at the next start.
     pub copies_files: bool,
@@ -111,7 +118,8 @@ impl ProgramSpec {
             Mechanism::DEFAULT.into_iter().chain(self.has_outbox.then_some(Mechanism::Offline));
         let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
         let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
-        Preamble { edition, ..Preamble::NEWEST }
+        let root = self.root.as_ref().map(|root| root.hash.to_string());
+        Preamble { edition, root, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())
             .with_own_ports(self.own_ports.clone())
     }
@@ -316,6 +324,7 @@ pub fn init_with_layer2(
             DataFolder::create(config)?;
             if config.instance().is_some() {
                 copy_program(plan, config.folder())?;
+                copy_root(plan, config.folder())?;
             }
             write_new(&config.folder().join(POLICY_FILE), policy.text())?;
             write_new(&config.folder().join("quorate.toml"), &config_text(config.file()))?;
@@ -352,6 +361,16 @@ pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), Init
     }
     make_folder(&destination)?;
     Ok(copy_portably(files, &destination)?)
+}
+
+/// Copies the first version's root into a member's folder.
+pub(crate) fn copy_root(plan: &ClusterPlan, folder: &Path) -> Result<(), InitError> {
+    let Some(ProgramSpec { root: Some(root), copies_files: true, .. }) = &plan.program else {
+        return Ok(());
+    };
+    let path = folder.join(ROOT_FILE);
+    let copied = std::fs::copy(&root.path, &path).map(drop);
+    Ok(copied.map_err(|error| FilesError::System { path, reason: error.to_string() })?)
 }
 
 fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
@@ -499,6 +518,10 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         replace: program.replace.clone(),
         read_routes: program.read_routes.clone(),
         start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
+        root: program
+            .root
+            .as_ref()
+            .map(|root| if program.copies_files { ROOT_FILE.into() } else { root.path.clone() }),
         files,
         call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),
         checkpoint_entries: program.checkpoint_entries,

@@ -191,6 +191,9 @@ pub struct NewVersion {
     pub run: String,
     /// The directory with the program's files, which the replica must be able to read.
     pub files: Option<PathBuf>,
+    /// The archive with the root whose hash `run` names. The replica must be able to read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub root: Option<PathBuf>,
     /// Overrides `copy.ready_output` for this version. An empty text disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_output: Option<String>,

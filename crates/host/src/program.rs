@@ -27,6 +27,7 @@
 //! | `notices` | tells operators what the tracer has noticed, such as outside calls |
 //! | `system` | notices that the machine's files have changed |
 //! | `user` | defines the user that all instances are |
+//! | `root` | stores and unpacks the root file systems of versions |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `supervisor` | waits in those processes for children, signals and messages |
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
@@ -58,6 +59,7 @@ mod port;
 mod preamble;
 mod readiness;
 mod request_starts;
+mod root;
 mod sandbox;
 mod saving;
 mod served;
@@ -82,6 +84,7 @@ pub use output::ProgramOutput;
 pub use port::Port;
 pub use preamble::{Preamble, PreambleError};
 pub use readiness::Readiness;
+pub use root::RootArchive;
 pub use sandbox::{
     Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders, port_range,
 };
@@ -142,6 +145,8 @@ pub struct ProgramPlan {
     pub number: u16,
     /// The folder of which the program gets a working copy. Without it, the folder starts empty.
     pub files: Option<PathBuf>,
+    /// The archive of the first version's root.
+    pub root: Option<PathBuf>,
     /// The files that earlier versions left. They are merged with `files`.
     pub inherits: Option<InheritedFiles>,
     /// The program's private folder, which holds everything that it writes.
@@ -197,6 +202,11 @@ impl ProgramPlan {
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
+        if let Some(root) = rules.root_hash() {
+            let store = versions::ProgramVersions::beside(&self.home);
+            store.add_configured_root(self)?;
+            store.unpack_root(&root)?;
+        }
         self.create_folder(time)?;
         let Some(agreed) = &self.agreed else {
             return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });

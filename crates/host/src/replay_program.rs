@@ -76,7 +76,9 @@ impl ReplayProgram {
 
     /// Returns the version that would run now, if it is missing.
     pub fn missing_version(&self) -> Option<Digest> {
-        Some(self.start.version).filter(|version| !self.versions.contains(version))
+        Some(self.start.version).filter(|version| {
+            !self.versions.contains(version) || self.versions.missing_root(version).is_some()
+        })
     }
 
     /// Returns the process, unless it must be started first.

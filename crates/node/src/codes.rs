@@ -285,6 +285,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          compares all members' files. The warning ends at the next checkpoint or deployment. \
          data/versions/VERSION/system-changed lists the files. Only a version with `--root` is \
          safe from updates.";
+    "program-root":
+        "The archive cannot serve as a program's root. It must be one uncompressed tar file with \
+         bin/sh, as `docker export` writes it, of at most 16 GiB and 500,000 entries. No entry may \
+         have `..` in its path, or lie below a link. All members need the same bytes, so one \
+         builds the file, and the others inspect it.";
     "copy-slow":
         "A request took longer than `call_timeout_ms`, and all others waited for it. After three \
          times that, every instance would have been restored. Make the request faster, raise the \

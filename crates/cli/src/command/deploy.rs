@@ -56,13 +56,18 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
-        "volatile_field", "AgreementArguments",
+        "root", "volatile_field", "AgreementArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
     /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
+    /// A tar file with the version's interpreter, libraries and system files, as `docker export`
+    /// writes it. It includes --edition 2. `none` returns to the machine's files [default: the
+    /// running version's]
+    #[arg(long, value_name = "FILE.tar")]
+    root: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
     /// log entries, or never with 0. All members must first run a release after 0.5.0. Not with
     /// layer 2 [default: the running version's]
@@ -225,6 +230,13 @@ impl Deploy {
             let volatile = Some(names.map(|name| name.to_ascii_lowercase()).collect());
             asked = Preamble { folder: true, volatile, ..asked };
         }
+        let archive = crate::setup::read_root(self.root.as_deref())?;
+        if let Some(archive) = &archive {
+            let (root, edition) = (Some(archive.hash.to_string()), asked.edition.max(2));
+            asked = Preamble { folder: true, root, edition, ..asked };
+        } else if self.root.is_some() {
+            asked.root = Some(Preamble::NO_ROOT.to_owned());
+        }
         if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
             let alone = Preamble { checkpoint_entries, ..Preamble::default() };
             alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
@@ -235,6 +247,7 @@ impl Deploy {
             run: asked.join(self.run.as_deref().unwrap_or_default()),
             again: self.again.as_deref().map(parse_again).transpose()?,
             files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
+            root: archive.map(|archive| archive.path),
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
             accept: false,

@@ -154,6 +154,7 @@ pub(super) fn plan(
         command: spec.run.replace("{database}", url),
         number,
         files: spec.files.clone(),
+        root: None,
         inherits: None,
         system: None,
         saving: Default::default(),

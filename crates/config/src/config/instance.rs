@@ -56,6 +56,8 @@ pub struct InstanceTable {
     pub read_routes: Vec<String>,
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
+    /// The archive with the first version's root file system. `agree` has its hash, as `root-HASH`.
+    pub root: Option<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
     /// retrying a replay that differed.
     pub start_timeout_ms: u64,
@@ -81,7 +83,8 @@ pub struct InstanceTable {
     /// `unix-sockets`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Allowance>,
-    /// The timeout for one request to the instance: 10 ms to 10 minutes.
+    /// The timeout for one request to the instance: 10 ms to 10 minutes. From edition 2 on, a
+    /// request outside `read_routes` gets three times as long.
     pub call_timeout_ms: u64,
     /// What happens to an instance whose state is unknown. `fence` continues without it. `replay`
     /// resets it and replays all requests. `snapshot` loads its saved state and replays later
@@ -133,6 +136,7 @@ impl Default for InstanceTable {
             read_routes: Vec::new(),
             replace: Vec::new(),
             files: None,
+            root: None,
             start_timeout_ms: 30_000,
             save_timeout_ms: None,
             keep_killed: None,
@@ -301,13 +305,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
     if command.trim().is_empty() {
         return Err(invalid("copy.run", command, "expected the program's command line"));
     }
-    let rules = quorate_host::program::Preamble::of_names(&table.agree);
-    let rules = rules.map_err(|_| {
-        invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
-    })?;
-    rules.check().map_err(|it| invalid("copy.agree", it, "these rules do not fit together"))?;
-    quorate_host::BodyRules::new(&table.replace)
-        .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;
+    let rules = first_rules(table)?;
     for route in &table.read_routes {
         let is_ordered = !file.layer2.is_empty();
         let checked = if is_ordered {
@@ -346,6 +344,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         command,
         number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
         files: table.files.as_ref().map(|files| folder.join(files)),
+        root: table.root.as_ref().map(|root| folder.join(root)),
         inherits: None,
         system: None,
         home: data.join("program"),
@@ -362,6 +361,25 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         readiness: table.readiness(),
         checkpoint_entries: table.checkpoint_entries,
     })
+}
+
+/// Returns the rules of the first version, apart from its body rules, which it only checks.
+fn first_rules(table: &InstanceTable) -> Result<quorate_host::program::Preamble, ConfigError> {
+    let rules = quorate_host::program::Preamble::of_names(&table.agree);
+    let rules = rules.map_err(|_| {
+        invalid("copy.agree", table.agree.join(", "), "this build does not know all of these")
+    })?;
+    rules.check().map_err(|it| invalid("copy.agree", it, "these rules do not fit together"))?;
+    if let (Some(root), None) = (&table.root, &rules.root) {
+        return Err(invalid(
+            "copy.root",
+            root.display().to_string(),
+            "the first version has no root; use `quorate deploy --root`",
+        ));
+    }
+    quorate_host::BodyRules::new(&table.replace)
+        .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;
+    Ok(rules)
 }
 
 fn secret_folders(keys: PathBuf, data: PathBuf, siblings: &[PathBuf]) -> SecretFolders {

@@ -1,7 +1,7 @@
 //! Writes the files of a member that joins a running cluster.
 
 use super::{
-    PROGRAM_DIR, SEAL_FILE, SequencerSecrets,
+    PROGRAM_DIR, ROOT_FILE, SEAL_FILE, SequencerSecrets,
     change::settings::{self, Settings},
     contact,
     contact::Contact,
@@ -14,7 +14,7 @@ use crate::{
     },
     init::{
         ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging,
-        commit_staging, config_file, config_text_with, copy_program, write_new,
+        commit_staging, config_file, config_text_with, copy_program, copy_root, write_new,
     },
     joint_error::JointSetupError,
     member::MEMBER_FILE,
@@ -205,6 +205,9 @@ impl LateMember {
         if self.dir.join(PROGRAM_DIR).symlink_metadata().is_err() {
             copy_program(plan, staging.path())?;
         }
+        if self.dir.join(ROOT_FILE).symlink_metadata().is_err() {
+            copy_root(plan, staging.path())?;
+        }
         self.write_chain(config)?;
         write_new(&staging.path().join("quorate.toml"), text)?;
         commit_staging(staging, &self.dir)
@@ -298,6 +301,7 @@ fn prefer_own_choices(settings: &mut Settings, program: &ProgramSpec) {
 /// Replaces this build's defaults with what the chain was created with.
 fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile, ConfigError> {
     (file.request_rules, file.hardening) = (None, None);
+    let given_root = root_of(&file);
     file.instance.agree.clear();
     file.instance.replace.clear();
     file.instance.checkpoint_entries = None;
@@ -305,9 +309,28 @@ fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile
     for (field, value) in settings.iter().filter(|(field, _)| *field != "service") {
         insert_nested(&mut table, field, value);
     }
-    let file = table.try_into().map_err(mismatch)?;
+    let file: ConfigFile = table.try_into().map_err(mismatch)?;
+    if file.instance.run.is_some() {
+        check_root(root_of(&file), given_root)?;
+    }
     // This also refuses every key that a chain has no say in, such as a command line or a path.
     settings::difference(&file, settings).map_or(Ok(file), |it| Err(mismatch(it)))
+}
+
+fn root_of(file: &ConfigFile) -> Option<String> {
+    quorate_host::program::Preamble::of_names(&file.instance.agree).ok()?.root
+}
+
+fn check_root(first: Option<String>, given: Option<String>) -> Result<(), ConfigError> {
+    match first {
+        first if first == given => Ok(()),
+        Some(hash) => {
+            Err(mismatch(format!("pass the first version's --root, whose SHA-256 is {hash}")))
+        }
+        None => Err(mismatch(
+            "the first version has no root; omit --root, and deploy the later version",
+        )),
+    }
 }
 
 fn insert_nested(table: &mut Table, field: &str, value: &Value) {
@@ -324,4 +347,17 @@ fn insert_nested(table: &mut Table, field: &str, value: &Value) {
 
 fn mismatch(reason: impl ToString) -> ConfigError {
     ConfigError::Referenced { code: "join-settings", message: reason.to_string() }
+}
+
+#[cfg(test)]
+mod root_tests {
+    #[test]
+    fn a_new_member_needs_exactly_the_root_of_the_first_version() {
+        let roots = [None, Some("a".to_owned()), Some("b".to_owned())];
+        for first in &roots {
+            for given in &roots {
+                assert_eq!(super::check_root(first.clone(), given.clone()).is_ok(), first == given);
+            }
+        }
+    }
 }

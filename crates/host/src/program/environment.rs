@@ -37,6 +37,9 @@ pub(super) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_
 /// The search path if the replica has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
+/// The search path in a version's own root.
+const ROOT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
 /// Returns all variables for a program with this private folder and port.
 pub(super) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsString, OsString)> {
     let mut all: Vec<(OsString, OsString)> =
@@ -44,6 +47,16 @@ pub(super) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsStri
     if rules.edition >= 2 {
         // The C library's functions round differently on processors with these instructions.
         all.push(("GLIBC_TUNABLES".into(), "glibc.cpu.hwcaps=-FMA,-FMA4".into()));
+    }
+    all.extend([
+        ("PORT".into(), port.to_string().into()),
+        ("HOME".into(), files::user_home(home).into()),
+        ("TMPDIR".into(), files::temporary(home).into()),
+        ("PWD".into(), files::work(home).into()),
+    ]);
+    if rules.root.is_some() {
+        all.push(("PATH".into(), ROOT_PATH.into()));
+        return all;
     }
     for name in INHERITED {
         if let Some(value) = std::env::var_os(name) {
@@ -53,10 +66,6 @@ pub(super) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsStri
     let user = std::env::var_os("HOME").unwrap_or_default();
     all.extend([
         ("PATH".into(), std::env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into())),
-        ("PORT".into(), port.to_string().into()),
-        ("HOME".into(), files::user_home(home).into()),
-        ("TMPDIR".into(), files::temporary(home).into()),
-        ("PWD".into(), files::work(home).into()),
         // `pip install --user` puts packages there.
         ("PYTHONUSERBASE".into(), Path::new(&user).join(".local").into()),
     ]);

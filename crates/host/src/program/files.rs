@@ -59,6 +59,14 @@ pub enum FilesError {
         BYTES_MAX >> 20
     )]
     TooLarge(PathBuf),
+    /// An archive cannot serve as a root.
+    #[error("the root {}: {reason}", path.display())]
+    Root {
+        /// The archive.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// The previous run of the program does not exit.
     #[error("the previous program in {} is still running", .0.display())]
     Busy(PathBuf),
@@ -71,6 +79,7 @@ impl FilesError {
         match self {
             Self::System { .. } => "program-files",
             Self::TooLarge(_) => "program-files-too-large",
+            Self::Root { .. } => "program-root",
             Self::Busy(_) => "program-busy",
         }
     }

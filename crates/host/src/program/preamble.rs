@@ -11,8 +11,9 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::{AGREED_PORT, Mechanism, ProgramError};
+use super::{AGREED_PORT, Mechanism, ProgramError, states::parse_digest};
 use crate::BodyRule;
+use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use thiserror::Error;
@@ -20,6 +21,7 @@ use thiserror::Error;
 const NAME: &str = "quorate-agree/";
 const START: &str = "quorate-agree/1 || exit # ";
 const OWN_PORT_PREFIX: &str = "own-port-";
+const ROOT_PREFIX: &str = "root-";
 const EDITION_PREFIX: &str = "edition-";
 
 /// The rules of a version. The default is that of a version without a preamble.
@@ -52,6 +54,10 @@ pub struct Preamble {
     /// deployment without them keeps the earlier ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volatile: Option<BTreeSet<String>>,
+    /// The SHA-256 of the archive that replaces the machine's files, in hex. A deployment without
+    /// it keeps the earlier one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
     /// Gives the same program another hash, so that deploying it is a checkpoint. Other deployments
     /// keep the value.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -78,11 +84,21 @@ impl Preamble {
         own_ports: None,
         checkpoint_entries: None,
         volatile: None,
+        root: None,
         again: None,
     };
 
     /// The most [`Self::own_ports`].
     pub const OWN_PORTS_MAX: usize = 8;
+
+    /// The [`Self::root`] with which a deployment asks for the machine's files again.
+    pub const NO_ROOT: &str = "none";
+
+    /// Returns the hash of the version's root.
+    #[must_use]
+    pub fn root_hash(&self) -> Option<Digest> {
+        parse_digest(self.root.as_ref()?)
+    }
 
     /// Returns the rules with these names.
     pub fn of_names(names: &[String]) -> Result<Self, PreambleError> {
@@ -95,6 +111,9 @@ impl Preamble {
                     let mut known = 1..=Self::NEWEST.edition;
                     let edition = known.find(|it| other == format!("{EDITION_PREFIX}{it}"));
                     rules.edition = edition.ok_or_else(|| PreambleError(name.clone()))?;
+                }
+                other if other.starts_with(ROOT_PREFIX) => {
+                    rules.root = Some(other[ROOT_PREFIX.len()..].to_owned())
                 }
                 other if other.starts_with(OWN_PORT_PREFIX) => {
                     let port = other[OWN_PORT_PREFIX.len()..].parse();
@@ -119,7 +138,8 @@ impl Preamble {
         let edition = (self.edition > 0).then(|| format!("{EDITION_PREFIX}{}", self.edition));
         let ports = self.own_ports.iter().flatten().map(|it| format!("{OWN_PORT_PREFIX}{it}"));
         let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
-        plain.chain(edition).chain(ports).collect()
+        let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
+        plain.chain(edition).chain(ports).chain(root).collect()
     }
 
     /// Checks that a version's complete rules fit together.
@@ -133,6 +153,14 @@ impl Preamble {
             .is_some_and(|entries| entries != 0 && !(10..=1 << 40).contains(&entries))
         {
             return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
+        }
+        if self.root.is_some() && self.root_hash().is_none() {
+            return Err("a root is named by 64 hex digits".to_owned());
+        }
+        if self.root.is_some() && (!self.has(Mechanism::Namespaces) || self.edition < 2) {
+            return Err(
+                "--root needs the mechanism `namespaces` in --agree, and edition 2".to_owned()
+            );
         }
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {

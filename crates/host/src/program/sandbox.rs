@@ -30,7 +30,7 @@ pub(super) use kernel::Probe;
 pub use rules::port_range;
 pub use secret_links::SecretFolders;
 
-use super::{AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files};
+use super::{AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files, versions::ProgramVersions};
 use access::AccessList;
 use filter::Fallbacks;
 use rustix::{
@@ -69,6 +69,8 @@ pub(super) struct Sandbox {
     /// The program's files as the operator gave them. The working copy must not decide what the
     /// program may read, because the program could have changed it.
     files: Option<PathBuf>,
+    /// The folder that replaces the machine's software and settings.
+    root: Option<PathBuf>,
     /// The home folder and the temporary folder of the replica's user.
     user_home: Option<PathBuf>,
     user_temporary: PathBuf,
@@ -126,6 +128,10 @@ impl Sandbox {
 
     /// Returns the part of the sandbox that decides on paths.
     fn with_paths(plan: &ProgramPlan) -> io::Result<Self> {
+        let root = plan
+            .rules()
+            .root_hash()
+            .map(|root| ProgramVersions::beside(&plan.home).root_folder(&root));
         let linked = plan.secret_folders.link_targets(&plan.home)?;
         Ok(Self {
             is_equal: plan.rules().has(Mechanism::Namespaces),
@@ -134,6 +140,7 @@ impl Sandbox {
             files: plan.files.as_ref().map(absolute).transpose()?,
             user_home: env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute()),
             user_temporary: env::temp_dir(),
+            root: root.map(access::resolve),
             closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
             exceptions: plan.exceptions.with_environment()?,
             ..Self::default()
@@ -143,6 +150,11 @@ impl Sandbox {
     /// Returns the machine's files and folders that a program may read.
     pub(super) fn readable(plan: &ProgramPlan) -> io::Result<Vec<PathBuf>> {
         Ok(AccessList::of(&Self::with_paths(plan)?, plan.line(), |name| env::var_os(name))?.open)
+    }
+
+    /// Returns a path of the program's folder. In a root, it has no other than the agreed one.
+    fn seen_home(&self) -> &Path {
+        if self.root.is_some() { Path::new(AGREED_HOME) } else { &self.home }
     }
 
     fn maps_user(&self) -> bool {
@@ -162,14 +174,14 @@ impl Sandbox {
     /// Confines this process, which has one thread, and everything that it starts. `line` is the
     /// program's command line.
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
-        let access = AccessList::of(self, line, |name| env::var_os(name))?;
+        let mut access = AccessList::of(self, line, |name| env::var_os(name))?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
         let filters =
             self.kernel.seccomp.then(|| filter::compile(fallbacks, self.edition)).transpose()?;
         if self.kernel.has_mounts() {
             let alias = self.is_equal.then_some(Path::new(AGREED_HOME));
             alias.iter().try_for_each(|_| mounts::name_host())?;
-            mounts::enter(&access, Some(&self.home), alias, self.kernel.pids)?;
+            mounts::enter(&mut access, Some(&self.home), alias, self.kernel.pids)?;
             env::set_current_dir(files::work(alias.unwrap_or(&self.home)))?;
         }
         rules::apply(self, &access).map_err(io::Error::other)?;

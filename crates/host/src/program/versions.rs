@@ -252,6 +252,7 @@ impl ProgramVersions {
                 return Err(FilesError::at(&folder)(changed));
             }
         }
+        self.copy_root(source, version)?;
         let (output, wait_ms) = source.stored_readiness(version);
         if (output.clone(), wait_ms) == self.stored_readiness(version) {
             return Ok(());
@@ -300,7 +301,7 @@ impl ProgramVersions {
         let Some((Manifest { next, time, version, shipped }, folder)) = self.newest() else {
             return self.first_version(plan).map(StartPoint::genesis);
         };
-        if !self.contains(&version) {
+        if !self.contains(&version) || self.missing_root(&version).is_some() {
             // After a lost disk, the configuration may name the missing version.
             self.first_version(plan)?;
             self.derive(&version)?;
@@ -345,6 +346,9 @@ impl ProgramVersions {
     /// Returns the plan to start the program from this point, or `None` if the version is missing.
     pub(crate) fn plan(&self, start: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
         let command = fs::read_to_string(self.folder(&start.version).join("line")).ok()?;
+        if self.missing_root(&start.version).is_some() {
+            return None;
+        }
         let files = |version: &Digest| self.folder(version).join("files");
         let inherits = start.kept.as_ref().map(|kept| InheritedFiles {
             kept: kept.folder.clone(),
@@ -357,7 +361,10 @@ impl ProgramVersions {
         let files = Some(files(&start.version));
         let readiness = self.readiness(&start.version, &plan.readiness);
         let notices = plan.notices.recording_in(self.folder(&start.version).join(NOTICES_FILE));
-        let system = Some(SystemWatch { folder: self.folder(&start.version), start: start.next });
+        let system = Preamble::of(&command)
+            .root
+            .is_none()
+            .then(|| SystemWatch { folder: self.folder(&start.version), start: start.next });
         Some(ProgramPlan {
             command,
             system,

@@ -109,6 +109,7 @@ impl Site {
             command: command("one"),
             number: 0,
             files: Some(self.path("shop")),
+            root: None,
             inherits: None,
             system: None,
             saving: Default::default(),

@@ -98,6 +98,9 @@ pub(crate) async fn store(
     }
     let refusal = |error: ProgramError| Refusal::new(400, error.code(), error.to_string());
     let added = blocking(move || {
+        if let Some((root, archive)) = Preamble::of(&new.run).root_hash().zip(new.root) {
+            versions.add_root(&root, &archive)?;
+        }
         let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
         // A new edition may ask more of a mechanism that the version inherits.
         versions.rules_of(&version).unwrap_or_default().check_machine()?;
@@ -186,6 +189,8 @@ impl Node {
             let serial = own.map_or(0, |it| it.serial.saturating_add(1)).max(wall_clock().0);
             self.order_version(if withdraws { withdrawal } else { version }, next, serial).await?;
         }
+        // Only the root may have been missing.
+        let is_new = is_new || missing == Some(version);
         Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws })
     }
 
@@ -303,6 +308,7 @@ mod tests {
             files: None,
             ready_output: None,
             start_wait_ms: None,
+            root: None,
             again: None,
             accept: false,
             signature: None,

@@ -243,6 +243,7 @@ impl Launcher {
             command: spec.rules().join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
+            root: spec.root.as_ref().map(|root| root.path.clone()),
             inherits: None,
             system: None,
             saving: Default::default(),

@@ -81,6 +81,8 @@ pub(super) struct AccessList {
     pub(super) links: BTreeMap<PathBuf, PathBuf>,
     /// The files in which the program finds another text.
     pub(super) replaced: Vec<(PathBuf, &'static str)>,
+    /// The version's own root. Its entries join `open` once they are mounted.
+    pub(super) root: Option<PathBuf>,
 }
 
 impl AccessList {
@@ -90,20 +92,16 @@ impl AccessList {
         line: &str,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> io::Result<Self> {
-        let mut needs = NeededPaths::of(sandbox, line, variable);
         let closed: Vec<_> = sandbox.closed.iter().chain([&sandbox.home]).map(resolve).collect();
-        let mut access = Self::default();
-        access.follow(&sandbox.home);
-        if sandbox.maps_user() {
-            access.replaced =
-                USER_FILES.map(|(path, text)| (resolve(format!("/{path}")), text)).into();
-            access.replaced.retain(|(path, _)| path.is_file());
-        } else {
-            needs.installed.extend(USER_SERVICES.map(PathBuf::from));
-        }
-        let fixed =
-            SYSTEM.iter().chain(&POSTGRES_SOCKETS).chain(&DATABASE_SOCKETS).map(PathBuf::from);
-        let installed = access.follow_all(fixed.chain(needs.installed));
+        let mut access = Self { root: sandbox.root.clone(), ..Self::default() };
+        let needs = match sandbox.root {
+            Some(_) => NeededPaths {
+                installed: ["/proc", "/sys"].map(PathBuf::from).into(),
+                ..NeededPaths::default()
+            },
+            None => access.add_machine(sandbox, NeededPaths::of(sandbox, line, variable)),
+        };
+        let installed = access.follow_all(needs.installed.into_iter());
         let named = needs.named.into_iter().chain(sandbox.exceptions.open.iter().cloned());
         let named = access.follow_all(named);
         // Backups and archives are wherever an operator put them, often in the replica's folder.
@@ -123,6 +121,21 @@ impl AccessList {
         found.extend(closed);
         access.open_except(roots, found)?;
         Ok(access)
+    }
+
+    /// Adds what every program without a root gets of the machine.
+    fn add_machine(&mut self, sandbox: &Sandbox, mut needs: NeededPaths) -> NeededPaths {
+        self.follow(&sandbox.home);
+        let fixed = SYSTEM.iter().chain(&POSTGRES_SOCKETS).chain(&DATABASE_SOCKETS);
+        needs.installed.extend(fixed.map(PathBuf::from));
+        if sandbox.maps_user() {
+            self.replaced =
+                USER_FILES.map(|(path, text)| (resolve(format!("/{path}")), text)).into();
+            self.replaced.retain(|(path, _)| path.is_file());
+        } else {
+            needs.installed.extend(USER_SERVICES.map(PathBuf::from));
+        }
+        needs
     }
 
     /// Builds the part of the list that every program gets.

@@ -168,9 +168,8 @@ impl Probe {
                 wait_for_tracer().and_then(|()| tracer::check_from_inside()).map(|()| String::new())
             }
             Self::FixedAddresses => fix_addresses().map(|()| String::new()),
-            Self::Mounts { pids } => {
-                mounts::enter(&AccessList::of_system()?, None, None, pids).map(|()| String::new())
-            }
+            Self::Mounts { pids } => mounts::enter(&mut AccessList::of_system()?, None, None, pids)
+                .map(|()| String::new()),
         }
     }
 }

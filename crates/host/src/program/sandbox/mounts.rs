@@ -30,7 +30,7 @@ use std::{
     io::{self, ErrorKind},
     os::unix::{
         ffi::OsStringExt as _,
-        fs::{PermissionsExt as _, symlink},
+        fs::{MetadataExt as _, PermissionsExt as _, symlink},
     },
     path::{Path, PathBuf},
 };
@@ -86,7 +86,7 @@ pub(super) fn name_host() -> io::Result<()> {
 /// Moves this process into a new root. `home` is the program's folder, and a probe has none.
 /// It is also mounted at `alias`.
 pub(super) fn enter(
-    access: &AccessList,
+    access: &mut AccessList,
     home: Option<&Path>,
     alias: Option<&Path>,
     pids: bool,
@@ -111,7 +111,7 @@ pub(super) fn enter(
 }
 
 fn build(
-    access: &AccessList,
+    access: &mut AccessList,
     home: Option<&Path>,
     alias: Option<&Path>,
     pids: bool,
@@ -145,6 +145,7 @@ fn build(
     for (path, target) in &access.links {
         link(target, &path_in_new_root(path)?)?;
     }
+    let home = if access.root.is_some() { None } else { home };
     let agreed = home.map(files::agreed);
     let open = access.open.iter().filter(|path| !pids || *path != Path::new("/proc"));
     for path in open.map(PathBuf::as_path).chain(home).chain(agreed.as_deref()) {
@@ -166,7 +167,34 @@ fn build(
         fs::create_dir_all(&target)?;
         mount("proc", &target, "proc", flags, None).map_err(context("/proc"))?;
     }
+    if let Some(root) = &access.root {
+        graft(&below(OLD, root), Path::new("/"), &mut access.open)?;
+    }
     make_read_only(&writable)
+}
+
+/// Fills a folder of the new root with the entries of a version's root, and adds them to `open`.
+/// Whatever is mounted there stays. This comes last, so that no mount follows that root's links.
+fn graft(root: &Path, folder: &Path, open: &mut Vec<PathBuf>) -> io::Result<()> {
+    let scaffold = fs::metadata(NEW)?.dev();
+    for entry in fs::read_dir(below(root, folder))? {
+        let entry = entry?;
+        let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
+        let target = below(NEW, &path);
+        match target.symlink_metadata() {
+            _ if path == Path::new("/dev") => {}
+            Ok(own) if own.is_dir() && own.dev() == scaffold && kind.is_dir() => {
+                graft(root, &path, open)?
+            }
+            Ok(_) => {}
+            Err(_) if kind.is_symlink() => symlink(entry.path().read_link()?, target)?,
+            Err(_) => {
+                bind(&entry.path(), &target)?;
+                open.push(path);
+            }
+        }
+    }
+    Ok(())
 }
 
 fn mount_devices() -> io::Result<()> {

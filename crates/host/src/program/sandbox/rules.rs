@@ -37,7 +37,7 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
     let mut rules = rules
         .create()?
         .add_rules(path_beneath_rules(&access.open, read))?
-        .add_rules(path_beneath_rules([files::agreed(&sandbox.home)], read))?
+        .add_rules(path_beneath_rules([files::agreed(sandbox.seen_home())], read))?
         .add_rules(path_beneath_rules(writable(sandbox), all))?;
     if !network.is_empty() {
         let connect = open_ports(sandbox).map(|port| NetPort::new(port, AccessNet::ConnectTcp));
@@ -51,7 +51,7 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
 
 fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
     let mut paths: Vec<_> = DEVICES.iter().chain(&TERMINALS).map(PathBuf::from).collect();
-    paths.extend(files::writable(&sandbox.home));
+    paths.extend(files::writable(sandbox.seen_home()));
     if sandbox.kernel.has_mounts() {
         // In the mount namespace, these are private to the program.
         paths.extend(SHARED.map(PathBuf::from));

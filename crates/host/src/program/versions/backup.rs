@@ -90,6 +90,7 @@ impl ProgramVersions {
             copy_version(&from, &to.folder(version), version).map_err(FilesError::at(&from))?;
         }
         for version in &versions {
+            to.copy_root(self, version)?;
             let folder = to.folder(version);
             system::copy_record(&self.folder(version), &folder).map_err(FilesError::at(&folder))?;
         }
@@ -106,7 +107,7 @@ impl ProgramVersions {
         version: &Digest,
     ) -> Result<(), FilesError> {
         if self.contains(version) || !source.unhashed_parts(version).is_empty() {
-            return Ok(());
+            return self.copy_root(source, version);
         }
         let (to, files) = (self.folder(version), self.folder(version).join("files"));
         // The copy is checked too, because the source may change meanwhile.
@@ -116,7 +117,7 @@ impl ProgramVersions {
         {
             remove(&to)?;
         }
-        Ok(())
+        self.copy_root(source, version)
     }
 
     fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {

@@ -38,6 +38,7 @@ impl ProgramVersions {
     /// Returns the version that the configuration names. Once another version exists, the first one
     /// is fixed, and only deployments change the program.
     pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
+        self.add_configured_root(plan)?;
         let known = self.stored_first();
         if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
             return Ok(known);
@@ -54,6 +55,16 @@ impl ProgramVersions {
             }
         }
         Ok(version)
+    }
+
+    pub(in crate::program) fn add_configured_root(
+        &self,
+        plan: &ProgramPlan,
+    ) -> Result<(), FilesError> {
+        match (plan.rules().root_hash(), &plan.root) {
+            (Some(root), Some(archive)) if archive.exists() => self.add_root(&root, archive),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the plan of the version that executed the start of the log, as far as this replica

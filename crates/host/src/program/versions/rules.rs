@@ -64,7 +64,7 @@ impl ProgramVersions {
     ) -> Result<(Digest, bool), FilesError> {
         let derive = || decided.iter().try_for_each(|version| self.derive(version).map(drop));
         derive()?;
-        let added = self.add_as(files, Unhashed::Keep, |copy| {
+        let (version, is_new) = self.add_as(files, Unhashed::Keep, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
             let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
             let earlier: Vec<_> = earlier.filter_map(|it| self.rules_of(&it)).collect();
@@ -91,13 +91,18 @@ impl ProgramVersions {
             let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
             let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
             let volatile = asked.volatile.or(last.volatile).filter(|names| !names.is_empty());
-            let rules = Preamble { checkpoint_entries, volatile, again: last.again, ..base }
+            let root = asked.root.or(last.root).filter(|root| root != Preamble::NO_ROOT);
+            let rules = Preamble { checkpoint_entries, root, volatile, again: last.again, ..base }
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
             Ok(rules.join(line))
         })?;
-        derive().and(Ok(added))
+        // Requests would wait for this at the switch.
+        if let Some(root) = self.rules_of(&version).and_then(|rules| rules.root_hash()) {
+            self.unpack_root(&root)?;
+        }
+        derive().and(Ok((version, is_new)))
     }
 
     /// Logs a warning if a version that starts has outdated rules.
@@ -188,6 +193,7 @@ fn find_missing<'a>(
         all = vary(&all, &known, |rules| &mut rules.own_ports);
         all = vary(&all, &known, |rules| &mut rules.checkpoint_entries);
         all = vary(&all, &known, |rules| &mut rules.volatile);
+        all = vary(&all, &known, |rules| &mut rules.root);
         all.retain(|rules| rules.check().is_ok());
         for again in AGAIN {
             for command in all.iter().map(|rules| Preamble { again, ..rules.clone() }.join(line)) {

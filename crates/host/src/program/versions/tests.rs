@@ -20,6 +20,7 @@ impl Fixture {
             command: "run".to_owned(),
             number: 0,
             files: Some(source),
+            root: None,
             inherits: None,
             system: None,
             saving: Default::default(),
