@@ -208,7 +208,9 @@ pub(crate) fn create_temp_folder(prefix: &str) -> Result<PathBuf, Failure> {
     })?;
     let name = format!("{prefix}-{:016x}", u64::from_le_bytes(random));
     let path = std::env::temp_dir().join(name);
-    fs::create_dir(&path).map_err(|error| Failure::file(&path, &error))?;
+    fs::create_dir(&path).map_err(|error| {
+        Failure::file(&path, &error).hint("set TMPDIR to a writable folder that allows executables")
+    })?;
     Ok(path)
 }
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use quorate_client::Endpoint;
 use quorate_config::Config;
-use quorate_host::{InstanceProblem, ReplayProgram, program::Mechanism};
+use quorate_host::{InstanceProblem, ReplayProgram, agreed::AgreedError, program::Mechanism};
 use quorate_node::backup::versions_in;
 use quorate_replica::retries::Retries;
 use std::{
@@ -21,6 +21,7 @@ pub(super) struct OwnedProgram {
     /// The attempts at the first request after a start.
     pub(super) retries: Option<Retries>,
     start_timeout: Duration,
+    secret: PathBuf,
     _folder: TemporaryFolder,
 }
 
@@ -55,6 +56,7 @@ impl OwnedProgram {
             program,
             retries: None,
             start_timeout: replica.start_timeout,
+            secret: config.keys().join("common.key"),
             _folder: folder,
         }))
     }
@@ -66,7 +68,17 @@ impl OwnedProgram {
             return Ok(None);
         }
         self.retries = Some(Retries::new(self.start_timeout));
-        self.program.restart().await.map(Some).map_err(failed)
+        match self.program.restart().await {
+            Err(problem) if problem.reason == AgreedError::NoSecretYet.to_string() => {
+                let message = format!(
+                    "the program needs {}, and the secrets of earlier epochs",
+                    self.secret.display()
+                );
+                Err(Failure::failed(problem.code, message)
+                    .hint("use the configuration and the keys of a replica that has run"))
+            }
+            started => started.map(Some).map_err(failed),
+        }
     }
 
     /// Restarts the program and gives it more time, if an attempt is left.

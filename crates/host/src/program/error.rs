@@ -16,7 +16,8 @@ pub enum ProgramError {
     Agreed(#[from] AgreedError),
     /// Its version needs a mechanism that this machine lacks.
     #[error(
-        "this machine forbids the mechanism `{}` ({reason}): {}; or leave it out of --agree",
+        "this machine forbids the mechanism `{}` ({reason}): {}; or leave it out of --agree, \
+         which all operators of an existing chain must deploy",
         .mechanism.name(),
         .mechanism.remedy()
     )]

@@ -15,6 +15,8 @@ pub(super) const AGREED_PORT: u16 = 40_000;
 /// The path at which every program with namespaces finds its private folder.
 pub(super) const AGREED_HOME: &str = "/quorate";
 
+const APPARMOR_SWITCH: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+
 /// One way to make the instances of a program agree.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "kebab-case")]
@@ -126,6 +128,12 @@ impl Mechanism {
             Self::Trace | Self::Java | Self::Go => {
                 "use x86-64, set kernel.yama.ptrace_scope to at most 1, and allow ptrace and \
                  process_vm_* in the container or unit"
+            }
+            Self::Namespaces
+                if std::fs::read(APPARMOR_SWITCH).is_ok_and(|value| value == b"1\n") =>
+            {
+                "install the AppArmor profile examples/deploy/apparmor/quorate, because \
+                 kernel.apparmor_restrict_unprivileged_userns is 1"
             }
             Self::Namespaces => {
                 "enable Landlock, and allow user, mount, PID and UTS namespaces and sethostname \

@@ -298,7 +298,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "tokens-repeat":
         "Libraries such as nanoid keep random bytes in memory. After a recovery, the program has \
          the bytes from which the lost cluster went on to make tokens. Only a restart discards \
-         them, so run `quorate deploy` with a new version before clients return.";
+         them, so run `quorate deploy --again` before clients return.";
     "first-version-differs":
         "Old requests must be replayed by the program that first executed them, or they may store \
          other data with the same responses. Use the command line and the files with which the \
