@@ -25,10 +25,10 @@ const WITH_TOPICS: [&str; 4] = ["dev", "init", "join", "recover"];
 
 /// Their options, in order. The first have the heading `Options:`, which scripts look for.
 const TOPICS: [(Option<&str>, &str); 9] = [
-    (None, "run files root dir port from config member secret signed policy cacert admission_time"),
+    (None, "run files dir port from config member secret signed policy cacert admission_time"),
     (
         Some("Your program"),
-        "checkpoint_entries ready_output start_wait_ms start_time call_timeout read_route \
+        "root checkpoint_entries ready_output start_wait_ms start_time call_timeout read_route \
          other_first_version replay trust_state service",
     ),
     (

@@ -3,16 +3,18 @@
 mod agreement;
 mod late_member;
 mod outbox;
+mod root;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
+pub(crate) use root::{check_apart, read_root};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
 };
-use quorate_host::program::{Preamble, Readiness, RootArchive};
+use quorate_host::program::{Preamble, Readiness};
 use quorate_protocol::EngineKind;
 use std::path::{Path, PathBuf};
 
@@ -36,12 +38,6 @@ pub(crate) fn warn_of_ignored<'a>(
             console.warning("option-ignored", &format!("{option} has no effect: {reason}"));
         }
     }
-}
-
-/// Checks and hashes the archive that `--root` names, if any.
-pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Failure> {
-    let path = path.filter(|path| !path.as_os_str().eq_ignore_ascii_case(Preamble::NO_ROOT));
-    path.map(RootArchive::read).transpose().map_err(|error| Failure::usage(error.code(), error))
 }
 
 fn differs<T: PartialEq>(given: &Option<T>, configured: &Option<T>) -> bool {
@@ -205,6 +201,7 @@ impl ProgramArguments {
             has_outbox: false,
             own_ports: asked.own_ports.unwrap_or_default(),
         };
+        check_apart(spec.root.as_ref(), spec.files.as_deref())?;
         agreement::check_rules(&spec).and(Ok(Some(spec)))
     }
 }

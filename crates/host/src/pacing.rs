@@ -2,7 +2,7 @@
 //!
 //! Some programs answer a write, and finish it afterwards. Their clients paused, and a replay does
 //! not. So the next attempt keeps the logged time between the write and the entry that differed.
-//! If many entries differ, it does so after every write, up to a limit that grows with each attempt.
+//! If many entries differ, it does so after every write, up to a limit that each attempt raises.
 //! Only the last attempt keeps all of that time, because it cannot gain on steady writes.
 
 use quorate_replica::instance::is_read_only;

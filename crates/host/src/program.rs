@@ -208,6 +208,7 @@ impl ProgramPlan {
             store.unpack_root(&root)?;
         }
         self.create_folder(time)?;
+        rules.check_folder(&self.home)?;
         let Some(agreed) = &self.agreed else {
             return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
         };

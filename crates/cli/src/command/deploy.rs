@@ -243,10 +243,12 @@ impl Deploy {
             asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
         let default_files = if self.again.is_some() { None } else { default_files };
+        let files = self.files.as_deref().or(default_files).map(canonical_folder).transpose()?;
+        crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
         Ok(NewVersion {
             run: asked.join(self.run.as_deref().unwrap_or_default()),
             again: self.again.as_deref().map(parse_again).transpose()?,
-            files: self.files.as_deref().or(default_files).map(canonical_folder).transpose()?,
+            files,
             root: archive.map(|archive| archive.path),
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
@@ -406,7 +408,10 @@ async fn wait_for_rollout(reached: &[Endpoint], rollout: Rollout<'_>) -> Result<
 fn start_failure(member: &str, code: String, reason: &str) -> Failure {
     let hint = match code.as_str() {
         NOT_READY => "repeat this command with --ready-output and the new text",
-        _ => "to roll back, deploy the old command line and files again",
+        _ => {
+            "to roll back, deploy the old command line and files again; after a new --root, \
+             also pass the old one, or `--root none`"
+        }
     };
     Failure::failed(code, format!("the new version does not run at {member}: {reason}")).hint(hint)
 }

@@ -75,7 +75,8 @@ impl TierInstance {
             .open
             .push(std::path::absolute(modules).map_err(|it| Failure::file(modules, &it))?);
         let loader_prefix = line.strip_suffix(&plan.command).unwrap_or_default().to_owned();
-        let command = Preamble { edition: spec.rules().edition, ..Preamble::default() }.join(&line);
+        let command =
+            Preamble { edition: spec.edition.unwrap_or(1), ..Preamble::default() }.join(&line);
         Ok(Self::Single(Box::new(ProgramPlan { command, ..plan }), loader_prefix))
     }
 

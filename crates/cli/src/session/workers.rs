@@ -49,6 +49,8 @@ impl Workers {
         if !spec.rules().has(Mechanism::Trace) {
             return Err(Failure::usage("program-options", "--workers needs `trace` in --agree"));
         }
+        // No deployment switches all members at once, so the default must not follow the release.
+        let spec = &ProgramSpec { edition: spec.edition.or(Some(1)), ..spec.clone() };
         let mut plans = Vec::new();
         for number in 0..limits.workers.unwrap_or(1) {
             let ((url, relay), (name, named)) =

@@ -27,7 +27,8 @@ pub(crate) struct AgreementArguments {
     agree: Vec<String>,
     /// The edition of the time and randomness that the program gets. Under 0, Python and Node
     /// scripts can repeat their random values. Below 2, a slow GET can break the replay. It
-    /// includes `folder` [default: the newest; `deploy` keeps the running version's]
+    /// includes `folder` [default: the newest, or 1 with --session; `deploy`
+    /// keeps the running version's]
     #[arg(long, value_name = "N", requires = "run")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,

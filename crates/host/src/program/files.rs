@@ -84,10 +84,15 @@ impl FilesError {
         }
     }
 
-    /// Returns a function that adds this path to an I/O error.
+    /// Returns a function that adds this path to an I/O error, unless it has its own.
     pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_owned();
-        move |error| Self::System { path: path.clone(), reason: error.to_string() }
+        move |error| {
+            error.downcast().unwrap_or_else(|error| Self::System {
+                path: path.clone(),
+                reason: error.to_string(),
+            })
+        }
     }
 }
 

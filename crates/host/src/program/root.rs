@@ -75,7 +75,7 @@ impl ProgramVersions {
     /// Stores a copy of an archive, which must have this hash.
     pub fn add_root(&self, root: &Digest, source: &Path) -> Result<(), FilesError> {
         self.create_once(&self.root_archive(root), |copy| {
-            Tree::read(source).map_err(refusal(source))?;
+            Tree::read(source).and_then(|_| check_hash(source, root)).map_err(refusal(source))?;
             let write =
                 || io::copy(&mut File::open(source)?.take(BYTES_MAX), &mut File::create_new(copy)?);
             write().map_err(FilesError::at(copy))?;

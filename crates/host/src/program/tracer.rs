@@ -213,7 +213,10 @@ impl Tracer {
                 [libc::AT_EXECFN, address] => {
                     // For a script, the second is its interpreter.
                     let paths = [thread.read_path(address), thread.entry("exe").read_link().ok()];
-                    paths.iter().flatten().for_each(|path| self.devices.note_opened(path));
+                    paths
+                        .iter()
+                        .flatten()
+                        .for_each(|path| self.devices.note_opened(thread, libc::AT_FDCWD, path));
                 }
                 [libc::AT_RANDOM, address] => {
                     _ = self.streams.seed_image(thread, address, self.edition)

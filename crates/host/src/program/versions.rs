@@ -49,11 +49,11 @@ use quorate_proof::sha256;
 use quorate_rollup::units::Position;
 use quorate_system::files::{make_folder, rename, write};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
+use ring::digest::{Context, SHA256};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
-use sha2::{Digest as _, Sha256};
 use std::{
     fs::{self, File},
-    io::{self, BufReader},
+    io::{self, BufRead as _, BufReader},
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},
@@ -623,9 +623,14 @@ pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), F
 
 /// Hashes a file without reading all of it into memory.
 pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
-    let mut hash = Sha256::new();
-    io::copy(&mut BufReader::with_capacity(64 << 10, File::open(path)?), &mut hash)?;
-    Ok(Digest(hash.finalize().into()))
+    // Without the processor's SHA instructions, this library is the faster one.
+    let (mut hash, mut file) =
+        (Context::new(&SHA256), BufReader::with_capacity(64 << 10, File::open(path)?));
+    while !file.fill_buf()?.is_empty() {
+        hash.update(file.buffer());
+        file.consume(file.buffer().len());
+    }
+    hash.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
 }
 
 /// Lists the files and links below a folder, relative to it.

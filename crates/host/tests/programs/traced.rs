@@ -121,7 +121,7 @@ pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
 
 pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
-    let line = "touch new; echo $(id -u) $(stat -c %U:%G new) $GLIBC_TUNABLES";
+    let line = "echo $(id -u) $(touch new; stat -c %U:%G new) $GLIBC_TUNABLES";
     let in_edition = |edition| {
         run(&Site::with_common_secret(), &Preamble { edition, ..rules.clone() }, line).remove(0)
     };

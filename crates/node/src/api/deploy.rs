@@ -71,6 +71,7 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
     if new.again.is_some()
         && (!new.run.is_empty()
             || new.files.is_some()
+            || new.root.is_some()
             || new.ready_output.is_some()
             || new.start_wait_ms.is_some())
     {
@@ -103,7 +104,9 @@ pub(crate) async fn store(
         }
         let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
         // A new edition may ask more of a mechanism that the version inherits.
-        versions.rules_of(&version).unwrap_or_default().check_machine()?;
+        let rules = versions.rules_of(&version).unwrap_or_default();
+        rules.check_machine()?;
+        rules.check_folder(versions.path())?;
         // The command may still be refused, because this version already runs.
         if is_new || new.accept {
             versions.set_readiness(&version, new.ready_output, new.start_wait_ms)?;

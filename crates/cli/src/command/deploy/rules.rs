@@ -6,6 +6,11 @@ use quorate_gateway::ProgramRules;
 use quorate_host::program::{Mechanism, Preamble};
 use std::collections::BTreeSet;
 
+const AFTER_EDITION_0: &str = "warning: after this deployment, replace the secrets that Python or \
+    Node scripts have drawn; see `quorate explain program-old-edition`";
+const FROM_EDITION_2: &str = "warning: from edition 2 on, a GET that never ends restores all \
+    instances, unless `read_routes` names it; and with `namespaces`, the user is `quorate`";
+
 /// Checks the replicas and their sequencers, and warns of those that cannot be reached.
 pub(super) async fn check_replicas(
     replicas: &[Endpoint],
@@ -103,16 +108,12 @@ fn check(
             that the version ships, and resets file times and modes, one last time"
                 .to_owned()
         }
-        "program-old-edition" if has_edition && asked.edition > 1 => {
-            "warning: from edition 2 on, a GET that never ends restores all instances, unless \
-             `read_routes` names it; and with `namespaces`, the program's user is `quorate`"
-                .to_owned()
-        }
-        "program-old-edition" if !has_edition && asked.edition > 0 => {
-            "warning: after this deployment, replace \
-            the secrets that Python or Node scripts have drawn; see `quorate explain \
-            program-old-edition`"
-                .to_owned()
+        "program-old-edition" if asked.edition > u8::from(has_edition) => {
+            let notes = [
+                (!has_edition).then_some(AFTER_EDITION_0),
+                (asked.edition > 1).then_some(FROM_EDITION_2),
+            ];
+            Vec::from_iter(notes.into_iter().flatten()).join("\n")
         }
         _ => format!("warning: {warning}"),
     });

@@ -239,6 +239,9 @@ impl Launcher {
         let variables = MACHINE_VARIABLES.iter().filter(|it| {
             !["GOMAXPROCS", "HOSTNAME"].contains(&it.0) || spec.rules().mechanisms.is_none()
         });
+        // These files are not stored, so the working copy links to their large folders.
+        let open =
+            if spec.root.is_some() { Vec::from_iter(spec.files.clone()) } else { Vec::new() };
         ProgramPlan {
             command: spec.rules().join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),
@@ -253,7 +256,7 @@ impl Launcher {
             closed_ports: Vec::new(),
             gate_port: None,
             notices: settings.notices.clone(),
-            exceptions: SandboxExceptions::default(),
+            exceptions: SandboxExceptions { open, allow: Vec::new() },
             variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))
                 .collect(),

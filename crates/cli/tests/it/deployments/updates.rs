@@ -42,7 +42,9 @@ fn a_changed_data_file_library_and_command_are_named_until_the_next_deployment()
     fixture.shell("cc -shared -o machine/zone.so -xc /dev/null");
     let paths =
         ["zone.so", "cat", "zone"].map(|name| fixture.user.path(&format!("machine/{name}")));
-    fixture.deploy(&format!("LD_PRELOAD={}; {}", paths.join(" "), fixture.line)).exits(0);
+    let [library, cat, zone] = &paths;
+    let start = format!("ln -sf {zone} link; LD_PRELOAD={library} {cat} link");
+    fixture.deploy(&format!("{start}; {}", fixture.line)).exits(0);
     fixture.count(0).exits(0);
     let version = fixture.status(0).unwrap()["copy"]["version"].take();
     let record = fixture.data(2).join(format!("versions/{}/system", version.as_str().unwrap()));

@@ -183,8 +183,16 @@ fn graft(root: &Path, folder: &Path, open: &mut Vec<PathBuf>) -> io::Result<()> 
         let target = below(NEW, &path);
         match target.symlink_metadata() {
             _ if path == Path::new("/dev") => {}
-            Ok(own) if own.is_dir() && own.dev() == scaffold && kind.is_dir() => {
-                graft(root, &path, open)?
+            Ok(own) if own.dev() != scaffold => {}
+            Ok(own) if own.is_dir() && kind.is_dir() => {
+                graft(root, &path, open)?;
+                open.push(path);
+            }
+            Ok(own) if own.is_dir() || kind.is_dir() => {
+                return Err(io::Error::other(format!(
+                    "{path:?} is a folder only in the root or only on this machine; keep the data \
+                     folder and the paths in `open` out of it"
+                )));
             }
             Ok(_) => {}
             Err(_) if kind.is_symlink() => symlink(entry.path().read_link()?, target)?,

@@ -3,7 +3,7 @@
 //! The replica dates written files only before the next request. Until then a file has the real
 //! time, which is no whole millisecond, and the tracer reports the agreed one instead.
 
-mod lookup;
+pub(super) mod lookup;
 
 use super::{
     Action, AfterCall, SystemCall, Thread,

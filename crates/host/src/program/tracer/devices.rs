@@ -63,9 +63,9 @@ impl Devices {
         Self { edition, uuids: BTreeMap::new(), opened }
     }
 
-    pub(super) fn note_opened(&mut self, path: &std::path::Path) {
+    pub(super) fn note_opened(&mut self, thread: Thread, folder: i32, path: &std::path::Path) {
         if let Some(opened) = &mut self.opened {
-            opened.note(path);
+            opened.note(thread, folder, path);
         }
     }
 
@@ -94,7 +94,12 @@ impl Devices {
             (libc::SYS_open, [path, flags, ..]) | (libc::SYS_openat, [_, path, flags, ..])
                 if flags as i32 & (libc::O_ACCMODE | libc::O_DIRECTORY) == 0 =>
             {
-                return self.open(thread, path);
+                let folder = if call.number == libc::SYS_open {
+                    libc::AT_FDCWD
+                } else {
+                    call.arguments[0] as i32
+                };
+                return self.open(thread, folder, path);
             }
             _ => return None,
         };
@@ -113,9 +118,9 @@ impl Devices {
         Some(Action::Return(bytes.len() as u64))
     }
 
-    fn open(&mut self, thread: Thread, address: u64) -> Option<Action> {
+    fn open(&mut self, thread: Thread, folder: i32, address: u64) -> Option<Action> {
         let path = thread.read_path(address)?;
-        self.note_opened(&path);
+        self.note_opened(thread, folder, &path);
         let is = |known: &str| path == std::path::Path::new(known);
         let descriptor = if is(RANDOM_PATH) || is("/dev/random") {
             RANDOM

@@ -1,5 +1,7 @@
 //! Reports each file of the machine that the program opens or executes, once.
 
+use super::{Thread, attributes::lookup::resolve};
+use crate::program::AGREED_HOME;
 use std::{
     collections::HashSet,
     fs::File,
@@ -21,7 +23,7 @@ const IGNORED: [&str; 13] = [
     "/etc/passwd",
     "/etc/resolv.conf",
     "/proc",
-    "/quorate",
+    AGREED_HOME,
     "/run",
     "/sys",
     "/var/run",
@@ -33,6 +35,8 @@ pub(super) struct OpenedFiles {
     /// The folder with the program's folder and its versions.
     data: PathBuf,
     seen: HashSet<PathBuf>,
+    /// The recent paths that needed resolving.
+    resolved: HashSet<PathBuf>,
 }
 
 impl OpenedFiles {
@@ -42,12 +46,28 @@ impl OpenedFiles {
             report: File::options().append(true).open(report).ok()?,
             data,
             seen: HashSet::new(),
+            resolved: HashSet::new(),
         })
     }
 
-    pub(super) fn note(&mut self, path: &Path) {
-        if !path.is_absolute()
-            || self.seen.len() >= PATHS_MAX
+    /// Notes a path, which may start at the descriptor `folder`, or lead through a link.
+    pub(super) fn note(&mut self, thread: Thread, folder: i32, path: &Path) -> Option<()> {
+        if path.is_absolute() && !path.starts_with(AGREED_HOME) && !path.starts_with(&self.data) {
+            self.report(path);
+        } else if !self.resolved.contains(path) {
+            if self.resolved.len() >= PATHS_MAX {
+                self.resolved.clear();
+            }
+            self.resolved.insert(path.to_owned());
+            let start = u64::try_from(folder)
+                .map_or(thread.entry("cwd"), |folder| thread.descriptor(folder));
+            self.report(&resolve(thread, start.read_link().ok()?, path, true, &mut 0)?);
+        }
+        Some(())
+    }
+
+    fn report(&mut self, path: &Path) {
+        if self.seen.len() >= PATHS_MAX
             || self.seen.contains(path)
             || IGNORED.iter().any(|ignored| path.starts_with(ignored))
         {

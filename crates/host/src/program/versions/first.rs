@@ -38,7 +38,11 @@ impl ProgramVersions {
     /// Returns the version that the configuration names. Once another version exists, the first one
     /// is fixed, and only deployments change the program.
     pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
-        self.add_configured_root(plan)?;
+        match self.add_configured_root(plan) {
+            // A backup, another store or a deployment may still supply the right archive.
+            Err(error @ FilesError::Root { .. }) => tracing::warn!(code = error.code(), "{error}"),
+            added => added?,
+        }
         let known = self.stored_first();
         if let Some(known) = known.filter(|known| self.contains(known) && self.has_others(known)) {
             return Ok(known);

@@ -64,6 +64,13 @@ impl ProgramVersions {
     ) -> Result<(Digest, bool), FilesError> {
         let derive = || decided.iter().try_for_each(|version| self.derive(version).map(drop));
         derive()?;
+        // Requests would wait for this at the switch.
+        let unpack = |command: String| {
+            if let Some(root) = Preamble::of(&command).root_hash() {
+                self.unpack_root(&root).map_err(io::Error::other)?;
+            }
+            Ok(command)
+        };
         let (version, is_new) = self.add_as(files, Unhashed::Keep, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
             let earlier = self.stored_first().into_iter().chain(decided.iter().copied());
@@ -76,7 +83,7 @@ impl ProgramVersions {
             if let Some(command) =
                 find_missing(&missing, stored.iter().chain([&asked]), line, copy, files)?
             {
-                return Ok(command);
+                return unpack(command);
             }
             // Every release that knows `folder` knows `contained` too.
             let has_folder = known().any(|it| it.folder);
@@ -96,12 +103,8 @@ impl ProgramVersions {
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
-            Ok(rules.join(line))
+            unpack(rules.join(line))
         })?;
-        // Requests would wait for this at the switch.
-        if let Some(root) = self.rules_of(&version).and_then(|rules| rules.root_hash()) {
-            self.unpack_root(&root)?;
-        }
         derive().and(Ok((version, is_new)))
     }
 

@@ -19,7 +19,7 @@ pub(super) fn outside(thread: Thread, path: &Path) -> PathBuf {
 }
 
 /// Resolves a path inside the thread's root, from the folder `at`. Returns `None` if it is missing.
-pub(super) fn resolve(
+pub(in crate::program::tracer) fn resolve(
     thread: Thread,
     mut at: PathBuf,
     path: &Path,

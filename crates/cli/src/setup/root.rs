@@ -1,0 +1,34 @@
+//! The option `--root`.
+
+use crate::Failure;
+use quorate_host::program::{Preamble, RootArchive};
+use std::path::Path;
+
+/// Checks and hashes the archive that it names, if any.
+pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Failure> {
+    let path = path.filter(|path| !path.as_os_str().eq_ignore_ascii_case(Preamble::NO_ROOT));
+    path.map(RootArchive::read).transpose().map_err(|error| Failure::usage(error.code(), error))
+}
+
+/// Refuses an archive among the program's files, because each start would copy it.
+pub(crate) fn check_apart(root: Option<&RootArchive>, files: Option<&Path>) -> Result<(), Failure> {
+    let Some((root, files)) = root.zip(files) else { return Ok(()) };
+    if !root.path.starts_with(files) {
+        return Ok(());
+    }
+    let message = format!("the root lies among the program's files, in {}", files.display());
+    Err(Failure::usage("program-root", message)
+        .hint("move it out, or name another folder with --files"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_may_lie_beside_the_files_but_not_among_them() {
+        let root = RootArchive { path: "/srv/shop.tar".into(), hash: quorate_types::Digest::ZERO };
+        let is_apart = |files| check_apart(Some(&root), Some(Path::new(files))).is_ok();
+        assert_eq!(["/srv/shop", "/srv"].map(is_apart), [true, false]);
+    }
+}
