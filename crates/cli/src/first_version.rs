@@ -24,7 +24,7 @@ impl Comparison {
         match self {
             Self::Equal => {}
             Self::Different(reason) if !is_allowed => {
-                let advice = "Pass --run and --files as they were when the cluster was created. \
+                let advice = "Pass --run, --files and --root as at the cluster's creation. \
                               --other-first-version overrides this, and may change stored data";
                 return Err(Failure::usage(CODE, format!("{reason}. {advice}")));
             }

@@ -209,7 +209,7 @@ impl Deploy {
             );
         }
         "the other operators must run the same command; if they get a different version, their \
-         command line or files differ"
+         command line, files or root differ"
             .to_owned()
     }
 

@@ -202,7 +202,9 @@ impl Recover {
         }
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
-        let command = plan.rules().join(line.as_ref().unwrap_or(&given.run));
+        let mut rules = plan.rules();
+        rules.root = given.rules().root;
+        let command = rules.join(line.as_ref().unwrap_or(&given.run));
         let own = first_version::hash(&command, member.first_files().as_deref())?.version;
         first_version::with_backup(own, &states.store, &states.contents.deployed)
             .enforce(self.own.other_first_version, console)?;

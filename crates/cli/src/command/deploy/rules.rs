@@ -3,7 +3,10 @@
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
 use quorate_gateway::ProgramRules;
-use quorate_host::program::{Mechanism, Preamble};
+use quorate_host::{
+    DEPLOY_MISSING,
+    program::{Mechanism, Preamble},
+};
 use std::collections::BTreeSet;
 
 const AFTER_EDITION_0: &str = "warning: after this deployment, replace the secrets that Python or \
@@ -26,6 +29,14 @@ pub(super) async fn check_replicas(
         };
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
+            if let (Some(DEPLOY_MISSING), Some(version)) =
+                (instance.code.as_deref(), &instance.version)
+            {
+                notes.insert(format!(
+                    "warning: {endpoint} lacks the version {version}, and cannot inherit its \
+                     --root or other options; any other hash below accepts a new deployment"
+                ));
+            }
             notes.extend(check(endpoint, instance.rules, asked)?);
         }
     }

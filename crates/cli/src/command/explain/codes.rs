@@ -215,8 +215,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "A fresh instance of the service gave a different response than the log has. Check that \
          it was empty, has the same version, and uses the same settings (--config reads a \
          replica's `[copy]`). If so, either the service is not deterministic, or enough instances \
-         were Byzantine together. The audit takes no checkpoints, so it also differs if one reset \
-         the program's memory, or changed its files before `deploy --agree folder`.";
+         were Byzantine together. Below edition 2, a GET that timed out may also have changed the \
+         state; `deploy --again` rescues the service, but that part of its log never replays. With \
+         --upstream, the audit takes no checkpoints, so it also differs if one reset the \
+         program's memory.";
     "audit-from":
         "The audit cannot start at this entry. Either --from is beyond the end of the log, or a \
          fresh instance would have to start after the first request. Lower --from, or audit a log \
