@@ -96,10 +96,10 @@ impl Fixture {
     }
 
     /// Starts a cluster with a short call timeout, so that a slow request fails quickly.
-    fn start_with_short_timeout() -> Self {
+    fn start_with_short_timeout(edition: &str) -> Self {
         let (user, base, run) = Self::prepare();
         let arguments = ["--dir", "cluster", "--port", &base];
-        let program = ["--run", &run, "--files", "shop"];
+        let program = ["--run", &run, "--files", "shop", "--edition", edition];
         user.run(&[&["init"], &arguments[..], &program, &[&real_pids()]].concat()).exits(0);
         for i in 0..4 {
             let name = format!("cluster/r{i}/quorate.toml");
@@ -227,10 +227,18 @@ fn a_program_can_reach_neither_keys_nor_operations_listeners() {
 
 #[test]
 fn no_request_can_stop_the_service() {
-    let fixture = Fixture::start_with_short_timeout();
+    survives("2", &["GET /events", "GET /crash", "POST /crash"]);
+}
+
+#[test]
+fn a_read_that_times_out_restores_no_instance_under_edition_1() {
+    survives("1", &["GET /delay/2", "GET /delay/2", "GET /events", "GET /crash"]);
+}
+
+fn survives(edition: &str, harmful: &[&str]) {
+    let fixture = Fixture::start_with_short_timeout(edition);
     assert_eq!(fixture.send(0, "POST", "/order/tea"), "tea");
-    let harmful = ["GET /delay/2", "GET /delay/2", "GET /events", "GET /crash", "POST /crash"];
-    for (number, request) in harmful.into_iter().enumerate() {
+    for (number, request) in harmful.iter().enumerate() {
         let (method, path) = request.split_once(' ').unwrap();
         let url = format!("{}{path}", gateway(&fixture.ready, number % 4));
         let run = fixture.user.run(&["curl", "-X", method, &url]);
