@@ -282,8 +282,12 @@ impl ProgramPlan {
         }
         match (&self.inherits, &self.files) {
             (Some(inherits), Some(files)) => {
+                files::keep_as_spare(&self.home)?;
+                let spare = files::spare(&self.home);
                 files::recreate(&self.home, None, time)?;
-                inherits.install(&self.home, files, time, self.rules())
+                let installed = inherits.install(&self.home, files, time, self.rules());
+                // Also after a failure, because the disk may be full.
+                installed.and(files::remove_written(&spare).map_err(FilesError::at(&spare)))
             }
             _ => {
                 files::recreate(&self.home, self.files.as_deref(), time)?;

@@ -4,6 +4,7 @@
 //! HOME/work/        its working directory, with a copy of its files
 //! HOME/home/        its `$HOME`
 //! HOME/tmp/         its `$TMPDIR`
+//! HOME/spare/       an outdated `work` and `home`, whose files the next start reuses
 //! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
@@ -124,6 +125,10 @@ pub(super) fn opened(home: &Path) -> PathBuf {
     home.join("opened")
 }
 
+pub(super) fn spare(home: &Path) -> PathBuf {
+    home.join("spare")
+}
+
 pub(super) fn lock(home: &Path) -> PathBuf {
     home.join("lock")
 }
@@ -147,6 +152,20 @@ pub(super) fn recreate(
         removed.and_then(|()| fs::create_dir_all(&folder)).map_err(FilesError::at(&folder))?;
     }
     files.map_or(Ok(()), |files| copy(files, &work(home), time))
+}
+
+/// Makes the folders of the last run the spare, unless there is one. They must be disposable.
+pub(super) fn keep_as_spare(home: &Path) -> Result<(), FilesError> {
+    if work(home).exists() && !spare(home).exists() {
+        wait_for_previous(home)?;
+        // Without a spare, the files are copied.
+        let _ = fs::create_dir(spare(home)).and_then(|()| {
+            [work, user_home]
+                .iter()
+                .try_for_each(|folder| fs::rename(folder(home), folder(&spare(home))))
+        });
+    }
+    Ok(())
 }
 
 /// Like [`remove_all`], for a folder in which a program may have changed permissions.

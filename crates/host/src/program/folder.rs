@@ -6,6 +6,7 @@
 //! gets different times at different replicas.
 
 mod install;
+mod spare;
 #[cfg(test)]
 mod tests;
 

@@ -421,6 +421,13 @@ impl ProgramVersions {
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         kept_layer::remove_others(&folder, next).map_err(&to_error)?;
+        if let Some(previous) = &start.kept
+            && previous.folder != folder
+        {
+            // Whoever still reads that state checks afterwards that it is the newest. If the rename
+            // fails, the folder is removed next.
+            let _ = rename(&previous.folder, &files::spare(home));
+        }
         self.remove_older_states()
     }
 

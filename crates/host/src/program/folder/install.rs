@@ -2,7 +2,7 @@
 
 use super::{
     FolderIndex, IndexEntry, Kind, Listing, Name, TIMES_FILE, list, list_roots, name_of, path_of,
-    shipped_mode,
+    shipped_mode, spare::Spare,
 };
 use crate::program::{
     files,
@@ -36,6 +36,7 @@ impl Attributes {
 /// The folders that are being filled.
 struct Installation<'a> {
     home: &'a Path,
+    spare: Spare,
     created: BTreeMap<Name, Attributes>,
 }
 
@@ -53,10 +54,10 @@ impl Installation<'_> {
         let mut attributes = Attributes { is_folder, mode: entry.mode, time: Some(time) };
         match (&entry.kind, shipped.get(name).filter(|it| !it.1.is_dir())) {
             (Kind::Folder { .. }, _) => fs::create_dir_all(to)?,
-            (Kind::Written, _) => copy_entry(&kept.join(path_of(name)), &to)?,
+            (Kind::Written, _) => self.spare.copy(name, &kept.join(path_of(name)), &to)?,
             (Kind::HardLink(first), _) => fs::hard_link(self.home.join(path_of(first)), to)?,
             (Kind::Shipped(hash, mode), Some((from, metadata))) => {
-                copy_entry(from, &to)?;
+                self.spare.copy(name, from, &to)?;
                 if entry.mode == *mode {
                     attributes.mode = shipped_mode(metadata);
                 }
@@ -126,7 +127,8 @@ impl FolderIndex {
         if times.len() != self.entries.len() * FileTime::BYTES {
             return Err(io::Error::other("the times of the kept files do not match their index"));
         }
-        let mut installation = Installation { home, created: BTreeMap::new() };
+        let mut installation =
+            Installation { home, spare: Spare::of(home)?, created: BTreeMap::new() };
         for (entry, time) in self.entries.iter().zip(times.as_chunks().0) {
             installation.restore(entry, FileTime(*time), kept, &shipped)?;
         }
@@ -157,7 +159,7 @@ pub(in crate::program) fn normalise(
 ) -> io::Result<()> {
     let found = list_roots(home)?.into_iter();
     let created = found.map(|(name, it)| (name, Attributes::of_shipped(&it.1))).collect();
-    let mut installation = Installation { home, created };
+    let mut installation = Installation { home, spare: Spare::default(), created };
     let shipped = new_files.map(|it| list(it, ROOTS[0])).transpose()?.unwrap_or_default();
     for (name, (from, metadata)) in shipped {
         installation.add(&name, &from, &metadata)?;

@@ -232,3 +232,22 @@ fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     fs::remove_dir_all(versions.folder(&version)).unwrap();
     assert_eq!(deploy(&["own-port-6400"], &[version]), Some(version));
 }
+
+#[test]
+fn a_checkpoint_and_a_failed_replay_patch_old_files_but_never_a_kept_one() {
+    let mut instance = Instance::start(fixture(Preamble::NEWEST), 1);
+    // While they are open, no new file can get their inode numbers.
+    let mut files = Vec::new();
+    for next in 2..5 {
+        fs::write(instance.path("work/c"), next.to_string()).unwrap();
+        instance = instance.switch(next, None);
+        files.push(fs::File::open(instance.path("work/c")).unwrap());
+    }
+    fs::write(instance.path("work/c"), "wrong").unwrap();
+    let instance = Instance::start(instance.fixture, 4);
+    assert_eq!(fs::read_to_string(instance.path("work/c")).unwrap(), "4");
+    let inode = instance.path("work/c").metadata().unwrap().ino();
+    let is_reused = files.iter().map(|file| file.metadata().unwrap().ino() == inode);
+    assert_eq!(Vec::from_iter(is_reused), [true, false, true]);
+    assert!(!instance.path("spare").exists());
+}
