@@ -82,7 +82,7 @@ stage_documentation() {
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="bench/links.py crates/host/agreed/python crates/session/program/python examples/services/git
-    examples/session/statements.py"
+    examples/session/statements.py bench/state.py bench/programs/orders.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
     examples/outbox"
 

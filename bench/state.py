@@ -1,0 +1,541 @@
+"""Measures what a large state costs a replica, and prints each ratio as soon as it is known.
+
+    sqlite      checkpoints at each size; a restore, a restart and a new member at the largest
+    uploads     checkpoints of 40 files per MB, at the largest size
+    differing   seven checkpoints that differ between replicas, at the smallest size
+    kv          the memory for a backup and a restart, at the largest size
+    pruning     the blocks that remain of one client's pruned requests
+    doctor      whether the doctor's command has checkpoints
+
+S is the state's size. The goals hold for 50 and 500 MB on ext4, unless a row names XFS. A missed
+goal does not fail the run. The figures of each checkpoint go to standard error.
+
+To save time, only three of four replicas run, except in `pruning`, and the 500 inserts between
+two checkpoints take 20 requests. The work folder needs about 20 times the largest size.
+
+Bytes are those of system calls. They include what `copy_file_range` clones, and the few MB that
+the program moved since the last checkpoint, because Linux adds a reaped child to its parent.
+Processor time is the replica's alone. That of a pause includes any hashing that overlaps it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import http.client
+import json
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from statistics import mean
+from typing import Any, Callable, Iterator, NamedTuple
+
+MB = 1_000_000
+OPERATIONS_PORT_OFFSET = 100
+WAIT_SECONDS_MAX = 300
+RETIRE_SECONDS_MAX = 10
+# A program's request and its outcome have one entry each.
+ENTRIES_PER_REQUEST = 2
+INTERVAL_REQUESTS = 20
+INTERVAL_ENTRIES = INTERVAL_REQUESTS * ENTRIES_PER_REQUEST
+INTERVAL_INSERTS = 500
+FILL_REQUESTS = 10
+ITEM_KB = {"orders": 100, "uploads": 25}
+VALUE_BYTES = 100_000
+PRUNING_REQUESTS = 2_000
+# The primary takes the requests, and never restarts.
+PRIMARY, MEASURED, JOINING = 0, 1, 4
+# Without these settings, pruning begins only after hundreds of thousands of entries.
+PRUNE_EARLY = """
+[log]
+keep_bytes = 65536
+keep_entries = 10
+[snapshots]
+every_bytes = 65536
+install_lag = 10
+"""
+
+
+class Cost(NamedTuple):
+    """What one checkpoint and the inserts before it cost."""
+
+    state_mb: float
+    read_mb: float
+    written_mb: float
+    dirtied_mb: float
+    memory_mb: float
+    processor_seconds: float
+    pause_processor_seconds: float
+    client_pause_seconds: float
+
+
+class Replica:
+    def __init__(self, binary: str, folder: Path, port: int) -> None:
+        self.binary, self.folder, self.port = binary, folder, port
+        self.config = folder / "quorate.toml"
+        self.start()
+
+    def start(self) -> None:
+        command = [self.binary, "start", "--config", str(self.config)]
+        with open(self.folder.with_suffix(".log"), "a") as log:
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def stop(self) -> None:
+        self.process.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.process.wait(30)
+        self.process.kill()
+        self.process.wait()
+
+    def metric(self, name: str) -> float:
+        _, text = call(self.port + OPERATIONS_PORT_OFFSET, "GET", "/metrics")
+        return find_number(f"quorate_{name}", text)
+
+    def is_ready(self) -> bool:
+        with contextlib.suppress(ConnectionError):
+            return call(self.port + OPERATIONS_PORT_OFFSET, "GET", "/readyz")[0] == 200
+        return False
+
+    def process_file(self, name: str) -> str:
+        return Path(f"/proc/{self.process.pid}/{name}").read_text()
+
+    def io_mb(self, name: str) -> float:
+        return find_number(f"{name}:", self.process_file("io")) / MB
+
+    def memory_mb(self, name: str) -> float:
+        return find_number(f"{name}:", self.process_file("status")) * 1024 / MB
+
+    def processor_seconds(self) -> float:
+        user, system = self.process_file("stat").rpartition(")")[2].split()[11:13]
+        return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+    def files(self, pattern: str) -> list[Path]:
+        return sorted((self.folder / "data").glob(pattern))
+
+    def newest_state(self) -> int:
+        """Returns the entry of the newest hashed state. 0.5.0 has no metrics of checkpoints."""
+        paths = self.files("versions/state-*")
+        return max((int(path.name.split("-")[1]) for path in paths), default=0)
+
+    def state_mb(self) -> float:
+        return sum(path.lstat().st_size for path in self.files("program/work/**/*")) / MB
+
+    def count_states(self) -> int:
+        paths = self.files("versions/kept-*") + self.files("versions/state-*")
+        return len({path.name.split("-")[1] for path in paths})
+
+
+class Cluster:
+    def __init__(self, binary: str, work: Path, port: int, program: str) -> None:
+        self.binary, self.work, self.port, self.program = binary, work, port, program
+        self.replicas: dict[int, Replica] = {}
+
+    def run(self, line: str) -> Any:
+        command = [self.binary, "--output", "json", *shlex.split(line)]
+        done = subprocess.run(command, cwd=self.work, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise RuntimeError(f"{line}: {done.stdout}{done.stderr}")
+        return json.loads(done.stdout.partition("\n")[0] or "{}")
+
+    def start(self, number: int) -> None:
+        folder = self.work / f"cluster/r{number}"
+        self.replicas[number] = Replica(self.binary, folder, self.port + number)
+
+    def wait(
+        self, what: str, condition: Callable[[Replica], bool], seconds: int = WAIT_SECONDS_MAX
+    ) -> None:
+        deadline = time.monotonic() + seconds
+        for number, replica in self.replicas.items():
+            while not condition(replica):
+                if replica.process.poll() is not None:
+                    raise RuntimeError(f"r{number} exited before {what}")
+                if time.monotonic() > deadline:
+                    raise TimeoutError(f"r{number} waited {seconds} s for {what}")
+                time.sleep(0.05)
+
+    def wait_until_serving(self) -> None:
+        self.wait("readiness", Replica.is_ready)
+        if self.program:
+            self.wait("its instance", lambda replica: replica.metric("copy_in_step") == 1)
+
+    def restart(self) -> None:
+        self.replicas[MEASURED].stop()
+        self.replicas[MEASURED].start()
+        self.wait_until_serving()
+
+    def write(self, method: str, path: str, body: bytes = b"") -> float:
+        """Returns the seconds until the response."""
+        began = time.monotonic()
+        status, text = call(self.port + PRIMARY, method, path, body)
+        if status >= 300:
+            raise RuntimeError(f"{method} {path}: {status} {text}")
+        return time.monotonic() - began
+
+    def insert(self, requests: int) -> float:
+        """Returns the longest wait for a response."""
+        path = f"/orders?count={INTERVAL_INSERTS // INTERVAL_REQUESTS}"
+        return max((self.write("POST", path) for _ in range(requests)), default=0)
+
+    def fill(self, kind: str, size_mb: int) -> None:
+        count = size_mb * 1000 // ITEM_KB[kind] // FILL_REQUESTS
+        for _ in range(FILL_REQUESTS):
+            self.write("POST", f"/{kind}?count={count}&kb={ITEM_KB[kind]}")
+
+
+def call(port: int, method: str, path: str, body: bytes | None = None) -> tuple[int, str]:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)
+    with contextlib.closing(connection):
+        connection.request(method, path, body)
+        response = connection.getresponse()
+        return response.status, response.read().decode(errors="replace")
+
+
+def find_number(name: str, text: str) -> float:
+    found = re.search(rf"^{name}\s+(\S+)", text, re.MULTILINE)
+    if not found:
+        raise RuntimeError(f"a replica does not report {name}")
+    return float(found[1])
+
+
+def program_options(*arguments: str) -> str:
+    line = shlex.join([sys.executable, "-S", "orders.py", *arguments])
+    return f"--files app --run {shlex.quote(line)}"
+
+
+@contextlib.contextmanager
+def running(
+    options: argparse.Namespace, binary: str, program: str = "", count: int = 3, settings: str = ""
+) -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory(prefix="quorate-state-", dir=options.work) as folder:
+        work = Path(folder).resolve()
+        (work / "app").mkdir()
+        shutil.copy(Path(__file__).parent / "programs/orders.py", work / "app")
+        cluster = Cluster(binary, work, options.port, program)
+        if program:
+            # One request of the fill writes a tenth of the state.
+            program += f" --checkpoint-entries {INTERVAL_ENTRIES} --call-timeout 60000"
+        try:
+            cluster.run(f"init --dir cluster --port {options.port} {program}")
+            for number in range(count):
+                with open(work / f"cluster/r{number}/quorate.toml", "a") as config:
+                    config.write(settings)
+                cluster.start(number)
+            cluster.wait_until_serving()
+            yield cluster
+        except (RuntimeError, OSError, http.client.HTTPException) as error:
+            for log in sorted(work.glob("cluster/*.log")):
+                print(log.name, *log.read_text().splitlines()[-8:], sep="\n  ", file=sys.stderr)
+            sys.exit(f"state.sh: {error}")
+        finally:
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(Replica.stop, cluster.replicas.values()))
+
+
+def print_row(*cells: str) -> None:
+    print("|", " | ".join(cells), "|", flush=True)
+
+
+def print_ratio(name: str, value: float, divisor: float, unit: str, goal: str = "") -> None:
+    ratio = f"{value / divisor:.3f}" if divisor else "none"
+    print_row(name, ratio, goal, f"{round(value, 2):g} / {round(divisor, 2):g} {unit}")
+
+
+def take_checkpoint(cluster: Cluster) -> Cost:
+    """Inserts until the next checkpoint, and waits for its work in the background."""
+    measured = cluster.replicas[MEASURED]
+    before = {name: measured.io_mb(name) for name in ("rchar", "wchar", "write_bytes")}
+    processor_before = measured.processor_seconds()
+    entry, calls = measured.newest_state(), measured.metric("copy_calls_total")
+    requests = int(cluster.replicas[PRIMARY].metric("entries_total")) // ENTRIES_PER_REQUEST
+    remaining = INTERVAL_REQUESTS - requests % INTERVAL_REQUESTS
+    cluster.insert(remaining - 2)
+    pause_began = measured.processor_seconds()
+    # These requests surround the checkpoint.
+    client_pause = cluster.insert(3)
+    cluster.wait("the next call", lambda _: measured.metric("copy_calls_total") > calls + remaining)
+    pause_ended = measured.processor_seconds()
+    cluster.wait("a checkpoint", lambda replica: replica.newest_state() > entry)
+    # The next checkpoint reuses the third newest state. If that stays, the ratios show it.
+    with contextlib.suppress(TimeoutError):
+        cluster.wait("a spare", lambda replica: replica.count_states() <= 2, RETIRE_SECONDS_MAX)
+    cluster.wait_until_serving()
+    return Cost(
+        state_mb=measured.state_mb(),
+        read_mb=measured.io_mb("rchar") - before["rchar"],
+        written_mb=measured.io_mb("wchar") - before["wchar"],
+        dirtied_mb=measured.io_mb("write_bytes") - before["write_bytes"],
+        memory_mb=measured.memory_mb("VmRSS"),
+        processor_seconds=measured.processor_seconds() - processor_before,
+        pause_processor_seconds=pause_ended - pause_began,
+        client_pause_seconds=client_pause,
+    )
+
+
+def take_checkpoints(cluster: Cluster, title: str, warm_up: int, count: int) -> Cost:
+    """Returns the mean cost of `count` checkpoints after the warm-up."""
+    costs = []
+    for number in range(warm_up + count):
+        costs.append(take_checkpoint(cluster))
+        figures = (f"{name}={value:.2f}" for name, value in costs[-1]._asdict().items())
+        kind = "warm-up" if number < warm_up else "checkpoint"
+        print(f"{title}, {kind} {number + 1}:", *figures, file=sys.stderr)
+    return Cost(*map(mean, zip(*costs[warm_up:])))
+
+
+def is_vouched(replica: Replica) -> bool:
+    return replica.metric("checkpoint_vouched_entry") == replica.metric("checkpoint_entry")
+
+
+def compare_with_peer(
+    options: argparse.Namespace, title: str, kind: str, own: Cost, goal: str
+) -> None:
+    if not options.peer:
+        return
+    with running(options, options.peer, program_options()) as cluster:
+        cluster.fill(kind, max(options.sizes))
+        peer = take_checkpoints(cluster, f"{title}, peer", options.peer_warm_up, 2)
+    name = f"{title}: processor time of the pause / the peer's"
+    print_ratio(name, own.pause_processor_seconds, peer.pause_processor_seconds, "s", goal)
+    name = f"{title}: processor time of the whole checkpoint / the peer's"
+    print_ratio(name, own.processor_seconds, peer.processor_seconds, "s")
+
+
+def measure_restore(cluster: Cluster, title: str, state_mb: float) -> None:
+    measured = cluster.replicas[MEASURED]
+    before = measured.io_mb("wchar")
+    call(cluster.port + PRIMARY, "POST", "/crash")
+    cluster.wait("the crash", lambda replica: replica.metric("copy_failures_total") > 0)
+    cluster.wait_until_serving()
+    cluster.insert(1)
+    written = measured.io_mb("wchar") - before
+    print_ratio(f"{title}: bytes written per restore / S", written, state_mb, "MB", "0.05")
+
+
+def measure_restart(cluster: Cluster, title: str, state_mb: float) -> None:
+    measured = cluster.replicas[MEASURED]
+    cluster.restart()
+    written, replayed = measured.io_mb("wchar"), measured.metric("copy_calls_total")
+    print_ratio(f"{title}: bytes written per restart / S", written, state_mb, "MB", "0.05")
+    name = f"{title}: requests replayed at a restart / the interval"
+    print_ratio(name, replayed, INTERVAL_REQUESTS, "requests", "1")
+
+
+def measure_new_member(cluster: Cluster, title: str, state_mb: float) -> None:
+    folder, address = f"cluster/r{JOINING}", f"--host 127.0.0.1 --port {cluster.port + JOINING}"
+    cluster.run(f"member new --name new.example/r0 {address} --dir {folder}")
+    proposer, *others = (f"--config cluster/r{number}/quorate.toml" for number in cluster.replicas)
+    proposed = cluster.run(f"propose replace r3 --member {folder}/member.toml {proposer}")
+    for config in others:
+        cluster.run(f"accept {proposed['proposal']} {config}")
+    url = f"http://127.0.0.1:{cluster.port + PRIMARY}"
+    cluster.run(f"join {url} --policy cluster/policy.txt --dir {folder} {cluster.program}")
+    cluster.start(JOINING)
+    cluster.wait_until_serving()
+    cluster.wait("a state", lambda replica: replica.newest_state() > 0)
+    member = cluster.replicas[JOINING]
+    name = f"{title}: requests that a new member executes / the interval"
+    print_ratio(name, member.metric("copy_calls_total"), INTERVAL_REQUESTS, "requests", "2")
+    print_ratio(f"{title}: bytes that it writes / S", member.io_mb("wchar"), state_mb, "MB", "3.5")
+
+
+def measure_sqlite(options: argparse.Namespace) -> None:
+    costs, smallest = {}, min(options.sizes)
+    for size in options.sizes:
+        title = f"SQLite, {size} MB"
+        with running(options, options.binary, program_options()) as cluster:
+            cluster.fill("orders", size)
+            cost = take_checkpoints(cluster, title, options.warm_up, options.checkpoints)
+            costs[size] = cost
+            name = f"{title}: bytes written per checkpoint / S"
+            print_ratio(name, cost.written_mb, cost.state_mb, "MB", "0.05")
+            if size > smallest:
+                name = f"{title}: clients' pause / that at {smallest} MB"
+                pauses = cost.client_pause_seconds, costs[smallest].client_pause_seconds
+                print_ratio(name, *pauses, "s", "1.5 on XFS")
+                name = f"{title}: a replica's memory / that at {smallest} MB"
+                print_ratio(name, cost.memory_mb, costs[smallest].memory_mb, "MB", "1.2")
+            if size == max(options.sizes):
+                cluster.wait("a vouched state", is_vouched)
+                measure_restore(cluster, title, cost.state_mb)
+                measure_restart(cluster, title, cost.state_mb)
+                measure_new_member(cluster, title, cost.state_mb)
+    compare_with_peer(options, title, "orders", cost, "1.0")
+
+
+def measure_uploads(options: argparse.Namespace) -> None:
+    size = max(options.sizes)
+    title = f"{size * 1000 // ITEM_KB['uploads']:,} uploads"
+    with running(options, options.binary, program_options()) as cluster:
+        cluster.fill("uploads", size)
+        cost = take_checkpoints(cluster, title, options.warm_up, options.checkpoints)
+        name = f"{title}: bytes written per checkpoint / S"
+        print_ratio(name, cost.written_mb, cost.state_mb, "MB", "0.05")
+        name = f"{title}: bytes read per checkpoint / S"
+        print_ratio(name, cost.read_mb, cost.state_mb, "MB", "0.1")
+    compare_with_peer(options, title, "uploads", cost, "0.4")
+
+
+def allocated_bytes(path: Path) -> int:
+    # A replica may be deleting the path.
+    with contextlib.suppress(FileNotFoundError):
+        children = path.iterdir() if path.is_dir() and not path.is_symlink() else ()
+        return path.lstat().st_blocks * 512 + sum(map(allocated_bytes, children))
+    return 0
+
+
+def measure_differing(options: argparse.Namespace) -> None:
+    size = min(options.sizes)
+    title = f"differing, {size} MB"
+    with running(options, options.binary, program_options("differing")) as cluster:
+        cluster.fill("orders", size)
+        cost = take_checkpoints(cluster, title, 0, 7)
+        measured = cluster.replicas[MEASURED]
+        if measured.metric("checkpoint_vouched_entry"):
+            raise RuntimeError("the checkpoints did not differ")
+        used = sum(map(allocated_bytes, measured.files("program") + measured.files("versions")))
+        name = f"{title}: a program's folders after seven checkpoints / S"
+        print_ratio(name, used / MB, cost.state_mb, "MB", "4.2")
+
+
+def backup_peak_mb(cluster: Cluster) -> float:
+    config, backup = cluster.replicas[MEASURED].config, cluster.work / "backup"
+    command = [cluster.binary, "snapshot", "--config", str(config), str(backup)]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        _, status, usage = os.wait4(process.pid, 0)
+    if status:
+        raise RuntimeError("the backup failed")
+    return usage.ru_maxrss * 1024 / MB
+
+
+def measure_kv(options: argparse.Namespace) -> None:
+    size = max(options.sizes)
+    title, value = f"kv, {size} MB", os.urandom(VALUE_BYTES)
+    with running(options, options.binary) as cluster:
+        keys = range(size * MB // VALUE_BYTES)
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(lambda key: cluster.write("PUT", f"/kv/{key}", value), keys))
+        cluster.wait("a snapshot", lambda replica: not replica.files("snapshots/snapshot.new"))
+        measured = cluster.replicas[MEASURED]
+        before = measured.memory_mb("VmRSS")
+        cluster.restart()
+        cluster.write("PUT", "/kv/0", value)
+        name = f"{title}: peak memory at a restart / memory before it"
+        print_ratio(name, measured.memory_mb("VmHWM"), before, "MB", "1.2")
+        name = f"{title}: peak memory of an audited backup / S"
+        print_ratio(name, backup_peak_mb(cluster), size, "MB", "1.5")
+
+
+def bytes_per_pruned_entry(path: Path, pruned: float, entries: float) -> float:
+    """Leaves out the data after the file's last hole, which pruning has not reached yet."""
+    start, end, length = 0, 0, path.stat().st_size
+    with open(path, "rb") as file:
+        while end < length:
+            start = os.lseek(file.fileno(), end, os.SEEK_DATA)
+            end = os.lseek(file.fileno(), start, os.SEEK_HOLE)
+    if start == 0:
+        # In a long log, the unused part of the last block would not matter.
+        return min(allocated_bytes(path), length) / entries
+    return (allocated_bytes(path) - (end - start)) / pruned
+
+
+def measure_pruning(options: argparse.Namespace) -> None:
+    # All replicas run, because a certificate's size depends on its signers.
+    with running(options, options.binary, count=4, settings=PRUNE_EARLY) as cluster:
+        for _ in range(PRUNING_REQUESTS):
+            cluster.write("PUT", "/kv/order", b"tea")
+        cluster.wait("pruning", lambda replica: replica.metric("log_pruned") > PRUNING_REQUESTS / 2)
+        # No metric says when the space has been freed.
+        time.sleep(1)
+        measured = cluster.replicas[MEASURED]
+        counts = measured.metric("log_pruned"), measured.metric("entries_total")
+        paths = measured.files("log/*")
+        left = {path.name: bytes_per_pruned_entry(path, *counts) for path in paths}
+        files = ", ".join(f"{name} {size:.0f}" for name, size in left.items())
+        name = "bytes per request that pruning leaves, one client"
+        print_row(name, f"{sum(left.values()):.0f}", "300", files)
+
+
+def measure_doctor(options: argparse.Namespace) -> None:
+    """Only reads the advised interval, because reaching it would take too long."""
+    with running(options, options.binary, program_options(), count=0) as cluster:
+        (cluster.work / "requests.jsonl").write_text('{"method": "POST", "path": "/orders"}\n' * 4)
+        line = f"doctor determinism --pause 0 --replay requests.jsonl {cluster.program}"
+        found = re.search(r"--checkpoint-entries [1-9]\d*", cluster.run(line)["command"])
+        replayed, source = ("one interval", found[0]) if found else ("all", "no checkpoints")
+        print_row("the longest replay with the doctor's command", replayed, "one interval", source)
+
+
+SCENARIOS = {
+    "sqlite": measure_sqlite,
+    "uploads": measure_uploads,
+    "differing": measure_differing,
+    "kv": measure_kv,
+    "pruning": measure_pruning,
+    "doctor": measure_doctor,
+}
+
+
+def executable(name: str) -> str:
+    path = shutil.which(name)
+    if not path:
+        raise argparse.ArgumentTypeError(f"cannot run {name}")
+    return os.path.abspath(path)
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text} is not positive")
+    return int(text)
+
+
+def sizes(text: str) -> list[int]:
+    return sorted({positive(size) for size in text.split(",")})
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        "bench/state.sh", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+
+    def add(name: str, parse: Callable[[str], Any], default: str | None, text: str) -> None:
+        parser.add_argument(name, type=parse, default=default, help=f"{text} [%(default)s]")
+
+    add("--binary", executable, os.environ.get("QUORATE", "target/dist/quorate"), "or QUORATE")
+    add("--peer", executable, None, "a binary such as 0.5.0, to compare processor time with")
+    add("--sizes", sizes, "50,500", "the sizes of the state, in MB")
+    add("--work", Path, tempfile.gettempdir(), "a folder on the file system to measure")
+    add("--only", str, ",".join(SCENARIOS), "the scenarios to run")
+    add("--checkpoints", positive, "2", "how many checkpoints to average; two for the peer")
+    add("--warm-up", positive, "4", "how many precede them, including that of the fill")
+    add("--peer-warm-up", positive, "1", "the same for the peer")
+    add("--port", positive, "7400", "the first of 300 ports")
+    options = parser.parse_args()
+    options.only = options.only.split(",")
+    if set(options.only) - set(SCENARIOS):
+        parser.error(f"--only takes {', '.join(SCENARIOS)}")
+    if not options.work.is_dir():
+        parser.error(f"{options.work} is not a folder")
+    return options
+
+
+def main() -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    options = parse_options()
+    print_row("ratio", "measured", "goal", "from")
+    print("|---|---:|---:|---|", flush=True)
+    for name in options.only:
+        began = time.monotonic()
+        SCENARIOS[name](options)
+        print(f"{name} took {time.monotonic() - began:.0f} s", file=sys.stderr)
+
+
+if __name__ == "__main__":
+    main()
