@@ -21,7 +21,7 @@
 //! | `linked` | copies what a version's files link to |
 //! | `saving` | gives a program time to save, and discards the files of a killed one |
 //! | `kept_layer` | stores what such a state holds of layer 2 |
-//! | [`states`] | stores a kept state as one packed state, which replicas compare and fetch |
+//! | [`states`] | offers a kept state as one packed state, which replicas compare and fetch |
 //! | `packed` | defines the format of a packed state |
 //! | `output` | keeps the end of the program's output |
 //! | `notices` | tells operators what the tracer has noticed, such as outside calls |
@@ -282,12 +282,7 @@ impl ProgramPlan {
         }
         match (&self.inherits, &self.files) {
             (Some(inherits), Some(files)) => {
-                files::keep_as_spare(&self.home)?;
-                let spare = files::spare(&self.home);
-                files::recreate(&self.home, None, time)?;
-                let installed = inherits.install(&self.home, files, time, self.rules());
-                // Also after a failure, because the disk may be full.
-                installed.and(files::remove_written(&spare).map_err(FilesError::at(&spare)))
+                inherits.install(&self.home, files, time, self.rules())
             }
             _ => {
                 files::recreate(&self.home, self.files.as_deref(), time)?;

@@ -21,7 +21,7 @@ use serde::Serialize;
 use std::{fmt, path::Path};
 
 pub(super) const NEW_BACKUP_HINT: &str = "run `quorate snapshot` again at a survivor, or pass a \
-    member's data/versions/state-ENTRY-HASH to `quorate recover` with --trust-state";
+    member's data/versions/state-ENTRY-HASH* to `quorate recover` with --trust-state";
 
 /// A backup's log, with the states beside it.
 pub(crate) struct BackupStates {

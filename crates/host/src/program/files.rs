@@ -156,7 +156,8 @@ pub(super) fn recreate(
 
 /// Makes the folders of the last run the spare, unless there is one. They must be disposable.
 pub(super) fn keep_as_spare(home: &Path) -> Result<(), FilesError> {
-    if work(home).exists() && !spare(home).exists() {
+    let has_files = |folder| fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some());
+    if (has_files(work(home)) || has_files(user_home(home))) && !spare(home).exists() {
         wait_for_previous(home)?;
         // Without a spare, the files are copied.
         let _ = fs::create_dir(spare(home)).and_then(|()| {

@@ -70,9 +70,10 @@ pub(super) fn read_position(folder: &Path, next: Index) -> io::Result<Option<Pos
     position.map(Position).map(Some).map_err(malformed)
 }
 
-/// Removes the files that the manifest with this number does not name.
-pub(super) fn remove_others(folder: &Path, next: Index) -> io::Result<()> {
-    let named = paths(next).map(|path| folder.join(path));
+/// Removes the files that no manifest with one of these numbers names.
+pub(super) fn remove_others(folder: &Path, needed: &[Index]) -> io::Result<()> {
+    let named: Vec<_> =
+        needed.iter().copied().flat_map(paths).map(|path| folder.join(path)).collect();
     let entries = fs::read_dir(folder.join(ROOT)).into_iter().flatten().flatten();
     entries.map(|it| it.path()).filter(|it| !named.contains(it)).try_for_each(fs::remove_file)
 }

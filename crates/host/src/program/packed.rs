@@ -1,4 +1,4 @@
-//! Packs an instance's files into one file. Equal states give the same bytes at all replicas.
+//! Packs an instance's files into one stream. Equal states give the same bytes at all replicas.
 //!
 //! ```text
 //! MAGIC  MANIFEST  (PATH KIND LENGTH DATA)*  an empty PATH
@@ -16,6 +16,10 @@
 //! MAGIC  COUNT  MANIFEST  (PATH KIND LENGTH DATA)*  an empty PATH  COUNT times
 //! ```
 
+mod layout;
+
+pub(super) use layout::{Layout, StateBytes};
+
 use super::{
     FilesError,
     folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
@@ -23,14 +27,15 @@ use super::{
     versions::{Manifest, PYTHON_CACHE, hash_entry, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
+use layout::{Piece, copy_exactly};
 use quorate_replica::checkpoints::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 use quorate_types::Digest;
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, SHA256};
 use std::{
     collections::BTreeMap,
     ffi::OsString,
     fs::{self, File},
-    io::{self, BufReader, BufWriter, Read, Write},
+    io::{self, BufReader, Read, Write},
     os::unix::{
         ffi::{OsStrExt as _, OsStringExt as _},
         fs::{PermissionsExt as _, symlink},
@@ -57,67 +62,59 @@ enum EntryKind {
     Link,
 }
 
-/// Packs a folder into the file `to`, and returns that file's hash. `shipped` is the folder of the
+/// Returns the hash of a folder's packed state, and its [`Layout`]. `shipped` is the folder of the
 /// files that were shipped with the program.
 pub(super) fn pack(
     folder: &Path,
     manifest: &Manifest,
     shipped: Option<&Path>,
-    to: &Path,
-) -> Result<Digest, FilesError> {
-    let to_error = FilesError::at(folder);
-    let to = BufWriter::new(File::create(to).map_err(&to_error)?);
-    let mut out = HashingWriter { to, hash: Sha256::new() };
-    let packed = write_all(folder, manifest, shipped, &mut out).and_then(|()| out.to.flush());
-    packed.and_then(|()| out.to.get_ref().sync_all()).map_err(&to_error)?;
-    Ok(Digest(out.hash.finalize().into()))
+) -> io::Result<(Digest, Vec<u8>)> {
+    let (index, mut head) = (FolderIndex::read(folder)?, Piece::default());
+    let mut end = Piece { bytes: borsh::to_vec(&b""[..])?, ..Piece::default() };
+    if index.is_some() {
+        (end.file, end.length) = (TIMES_FILE.into(), folder.join(TIMES_FILE).metadata()?.len());
+        (TIMED_MAGIC, end.length / FileTime::BYTES as u64).serialize(&mut head.bytes)?;
+    } else {
+        head.bytes.extend(MAGIC);
+    }
+    manifest.serialize(&mut head.bytes)?;
+    let mut hash = Hasher::new();
+    hash.write_all(&head.bytes)?;
+    let mut pieces = vec![head];
+    for (path, kind) in list(folder, manifest, shipped, index.as_ref())? {
+        let piece = piece_of(folder, &path, kind)?;
+        hash.write_all(&piece.bytes)?;
+        if !piece.file.is_empty() {
+            copy_exactly(&File::open(folder.join(path))?, 0, piece.length, &mut hash)?;
+        }
+        pieces.push(piece);
+    }
+    hash.write_all(&end.bytes)?;
+    pieces.push(end);
+    Ok((hash.finish()?, layout::encode(folder, &pieces)?))
 }
 
-fn write_all(
-    folder: &Path,
-    manifest: &Manifest,
-    shipped: Option<&Path>,
-    out: &mut HashingWriter<impl Write>,
-) -> io::Result<()> {
-    let index = FolderIndex::read(folder)?;
-    let times = index.as_ref().map(|_| fs::read(folder.join(TIMES_FILE))).transpose()?;
-    match &times {
-        Some(times) => (TIMED_MAGIC, (times.len() / FileTime::BYTES) as u64).serialize(out)?,
-        None => out.write_all(MAGIC)?,
-    }
-    manifest.serialize(out)?;
-    for (path, kind) in list(folder, manifest, shipped, index.as_ref())? {
-        let full_path = folder.join(&path);
-        path.as_os_str().as_bytes().serialize(out)?;
-        kind.serialize(out)?;
-        match kind {
-            EntryKind::Folder => 0_u64.serialize(out)?,
-            EntryKind::Link => {
-                let target = fs::read_link(&full_path)?.into_os_string().into_vec();
-                (target.len() as u64).serialize(out)?;
-                out.write_all(&target)?;
-            }
-            EntryKind::File | EntryKind::Executable => {
-                let (file, length) = (File::open(&full_path)?, full_path.metadata()?.len());
-                length.serialize(out)?;
-                let copied = io::copy(&mut file.take(length), out)?;
-                if copied != length {
-                    return Err(io::Error::other("a file changed while it was read"));
-                }
-            }
+fn piece_of(folder: &Path, path: &Path, kind: EntryKind) -> io::Result<Piece> {
+    let (name, mut piece, mut target) = (path.as_os_str().as_bytes(), Piece::default(), Vec::new());
+    match kind {
+        EntryKind::Folder => {}
+        EntryKind::Link => target = fs::read_link(folder.join(path))?.into_os_string().into_vec(),
+        EntryKind::File | EntryKind::Executable => {
+            (piece.file, piece.length) = (name.into(), folder.join(path).metadata()?.len());
         }
     }
-    b""[..].serialize(out)?;
-    out.to.write_all(&times.unwrap_or_default())
+    (name, kind, piece.length + target.len() as u64).serialize(&mut piece.bytes)?;
+    piece.bytes.extend(target);
+    Ok(piece)
 }
 
-/// Returns the hash that [`pack`] returned for a file.
-pub(super) fn hash_packed(path: &Path) -> io::Result<Digest> {
-    let (mut head, mut hash) = (Vec::new(), Sha256::new());
-    File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut head)?;
-    let hashed = File::open(path)?.take(times_offset(&head, path.metadata()?.len()));
-    io::copy(&mut BufReader::with_capacity(64 << 10, hashed), &mut hash)?;
-    Ok(Digest(hash.finalize().into()))
+/// Reads all of a state, and returns the hash that [`pack`] returned for it.
+pub(super) fn hash_packed(state: &StateBytes) -> io::Result<Digest> {
+    let (mut head, mut hash) = (Vec::new(), Hasher::new());
+    state.copy(0, HEAD_BYTES as u64, &mut head)?;
+    let mut hashed = state.reader().take(times_offset(&head, state.length()?));
+    io::copy(&mut hashed, &mut hash)?;
+    hash.finish()
 }
 
 /// Hashes each entry of a kept state that replicas compare.
@@ -273,21 +270,27 @@ pub(super) fn is_below_roots(path: &Path) -> bool {
         && parts.all(|it| matches!(it, Component::Normal(_)))
 }
 
-/// Hashes what it writes.
-struct HashingWriter<W> {
-    to: W,
-    hash: Sha256,
+/// Without the processor's SHA instructions, this library is the faster one.
+struct Hasher(Context);
+
+impl Hasher {
+    fn new() -> Self {
+        Self(Context::new(&SHA256))
+    }
+
+    fn finish(self) -> io::Result<Digest> {
+        self.0.finish().as_ref().try_into().map(Digest).map_err(io::Error::other)
+    }
 }
 
-impl<W: Write> Write for HashingWriter<W> {
+impl Write for Hasher {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.to.write(bytes)?;
-        self.hash.update(bytes.get(..written).unwrap_or_default());
-        Ok(written)
+        self.0.update(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.to.flush()
+        Ok(())
     }
 }
 
@@ -323,10 +326,42 @@ mod tests {
         folder
     }
 
+    fn open(folder: &Path, layout: &[u8]) -> io::Result<StateBytes> {
+        fs::write(folder.join("note"), borsh::to_vec(&manifest())?)?;
+        fs::write(folder.join("layout"), layout)?;
+        StateBytes::kept(Layout::open(&folder.join("layout"), folder.parent().unwrap())?)
+    }
+
     fn pack_folder(folder: &Path) -> (PathBuf, Digest) {
-        let to = folder.join("packed");
-        let digest = pack(folder, &manifest(), Some(&folder.join("laid")), &to).unwrap();
-        (to, digest)
+        let (digest, layout) = pack(folder, &manifest(), Some(&folder.join("laid"))).unwrap();
+        open(folder, &layout).unwrap().save(&folder.join("packed")).unwrap();
+        (folder.join("packed"), digest)
+    }
+
+    #[test]
+    fn every_part_has_its_bytes_and_a_damaged_layout_never_gives_others_with_the_hash() {
+        let folder = instance_folder("1");
+        fs::write(folder.path().join("work/empty"), "").unwrap();
+        let (file, digest) = pack_folder(folder.path());
+        let [whole, layout] =
+            [file, folder.path().join("layout")].map(|path| fs::read(path).unwrap());
+        let state = open(folder.path(), &layout).unwrap();
+        for from in 0..=whole.len() {
+            for length in [1, 2, 29, 1_000] {
+                let mut part = Vec::new();
+                state.copy(from as u64, length as u64, &mut part).unwrap();
+                assert_eq!(part, whole[from..whole.len().min(from + length)]);
+            }
+        }
+        for position in 0..layout.len() {
+            let (mut damaged, mut read) = (layout.clone(), Vec::new());
+            damaged[position] ^= 0xff;
+            if let Ok(state) = open(folder.path(), &damaged)
+                && state.copy(0, u64::MAX, &mut read).is_ok()
+            {
+                assert_eq!(hash_packed(&state).ok() == Some(digest), read == whole);
+            }
+        }
     }
 
     #[test]

@@ -10,7 +10,11 @@
 //!
 //! No instance ever starts from these files. No quorum vouches for them, and they may be torn.
 
-use super::{FilesError, files, packed::ROOTS, versions::sync_all};
+use super::{
+    FilesError, files,
+    packed::ROOTS,
+    versions::{ProgramVersions, sync_all},
+};
 use quorate_system::files::{make_folder, rename, sync_parent, write};
 use quorate_types::Index;
 use std::{
@@ -62,14 +66,14 @@ impl ServedFiles {
         write(&mark, "")
     }
 
-    /// Records that the instance has matched the log up to its end, and deletes the older files.
+    /// Records that the instance has matched the log up to its end, and gives up the older files.
     pub(crate) fn confirm(&self) -> Result<(), FilesError> {
         let mark = self.home.join(UNCHECKED);
         match fs::remove_file(&mark) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             removed => removed.and_then(|()| sync_parent(&mark)).map_err(FilesError::at(&mark))?,
         }
-        if let Err(error) = files::remove_written(&self.home.join(PREVIOUS)) {
+        if let Err(error) = ProgramVersions::beside(&self.home).recycle(&self.home.join(PREVIOUS)) {
             warn!(%error, code = "program-files", "the program's previous files were not deleted");
         }
         Ok(())

@@ -1,10 +1,10 @@
-//! Stores the instance's state at a checkpoint as a file that other replicas can fetch.
+//! Offers the instance's state at a checkpoint as a stream that other replicas can fetch.
 //!
-//! Each replica packs the state that it kept last. If f + 1 replicas name the same hash, at least
-//! one of them is correct, and the state replaces all requests before it. A replica keeps that file
-//! until a later one is confirmed in the same way, and it always keeps the newest two.
+//! Each replica hashes the state that it kept last. If f + 1 replicas name the same hash, at least
+//! one of them is correct, and the state replaces all requests before it. A replica keeps that
+//! state until a later one is confirmed in the same way, and it always keeps the newest two.
 //!
-//! A sequencer fetches such files too. It only unpacks them, because nobody trusts its states.
+//! A sequencer fetches such states too. It only unpacks them, because nobody trusts its states.
 
 mod backup;
 
@@ -13,24 +13,28 @@ pub use backup::{OpenState, StateFile};
 use super::{
     FilesError,
     kept_layer::{self, KeptLayer},
-    packed::{hash_entries, hash_packed, pack, unpack},
+    packed::{Layout, StateBytes, hash_entries, hash_packed, pack, unpack},
     versions::{
-        KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, remove, sync_all, write_manifest,
+        KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder, read_manifest,
+        remove, sync_all, write_manifest,
     },
 };
 pub use quorate_replica::checkpoints::PackedState;
-use quorate_system::files::{rename, write};
+use quorate_system::files::{ignore_not_found, rename, sync_parent, write};
 use quorate_types::{Digest, Index, Wire as _};
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Read as _, Seek as _, SeekFrom},
+    io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
 /// The prefix of the file names, which have the form `state-ENTRY-HASH`.
 const STATE_PREFIX: &str = "state-";
+
+/// The extension of a state's [`Layout`]. Releases up to 0.5.0 ignore such a name.
+const LAYOUT_EXTENSION: &str = "index";
 
 /// The file that names the newest state that f + 1 replicas held.
 const VOUCHED_FILE: &str = "vouched";
@@ -45,38 +49,73 @@ impl ProgramVersions {
     /// Returns the packed states of this replica, the oldest first.
     pub fn states(&self) -> Vec<PackedState> {
         let read = |name: &str| {
-            let (next, digest) = name.strip_prefix(STATE_PREFIX)?.split_once('-')?;
-            let (next, digest) = (Index(next.parse().ok()?), parse_digest(digest)?);
-            let bytes = fs::metadata(self.0.join(name)).ok()?.len();
+            let ((next, digest), path) = (parse_name(name)?, self.0.join(name));
+            let bytes = if is_layout(&path) {
+                let layout = Layout::open(&path, &self.0).ok()?;
+                read_manifest(&layout.folder).filter(|manifest| manifest.next >= next)?;
+                layout.bytes()
+            } else {
+                path.metadata().ok()?.len()
+            };
             Some(PackedState { next, digest, bytes })
         };
         let mut states: Vec<_> = self.names().filter_map(|name| read(&name)).collect();
         states.sort_unstable();
+        states.dedup();
         states
     }
 
-    /// Packs the state that was kept last, unless it is packed already.
-    ///
-    /// # Errors
-    /// [`FilesError`], also if another state is kept meanwhile.
-    pub fn pack_newest(&self) -> Result<(), FilesError> {
-        self.pack_newest_into(self)
+    /// Returns the states whose layouts name a folder. There are several if the program executed
+    /// nothing between them. A layout that cannot be read now is an error, because it may name it.
+    pub(super) fn states_in(&self, folder: &Path) -> io::Result<Vec<PackedState>> {
+        let mut states = Vec::new();
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            if let Some((next, digest)) = entry.file_name().to_str().and_then(parse_name)
+                && is_layout(&entry.path())
+            {
+                match Layout::open(&entry.path(), &self.0) {
+                    Ok(layout) if layout.folder == folder => {
+                        states.push(PackedState { next, digest, bytes: layout.bytes() })
+                    }
+                    Err(error) if error.kind() != io::ErrorKind::InvalidData => {
+                        ignore_not_found(Err(error))?
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(states)
     }
 
-    fn pack_newest_into(&self, to: &Self) -> Result<(), FilesError> {
-        let Some((manifest, folder)) = self.newest() else { return Ok(()) };
+    pub(super) fn forget_states_in(&self, folder: &Path) -> io::Result<()> {
+        for state in self.states_in(folder)? {
+            let path = self.layout_path(state.next, &state.digest);
+            ignore_not_found(fs::remove_file(&path)).and_then(|()| sync_parent(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Hashes the state that was kept last and stores its layout, unless that was done before.
+    pub fn pack_newest(&self) -> Result<(), FilesError> {
+        self.pack_newest_into(self).map(drop)
+    }
+
+    /// Stores the layout in `to`, and opens the state.
+    fn pack_newest_into(&self, to: &Self) -> Result<Option<(PackedState, StateBytes)>, FilesError> {
+        let Some((manifest, folder)) = self.newest() else { return Ok(None) };
         if self.states().iter().any(|state| state.next >= manifest.next) {
-            return Ok(());
+            return Ok(None);
         }
-        let unfinished = to.0.join(format!("{UNFINISHED_PREFIX}pack"));
+        let (_lock, to_error) = (lock_folder(&folder)?, FilesError::at(&folder));
         let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
-        let digest = pack(&folder, &manifest, shipped.as_deref(), &unfinished)?;
-        // A switch removes the older state, so the file may lack a part of it.
-        if self.newest().is_none_or(|(newest, _)| newest != manifest) {
-            let replaced = io::Error::other("a newer state replaced it while it was packed");
-            return Err(FilesError::at(&folder)(replaced));
-        }
-        to.commit_file(&unfinished, manifest.next, &digest)
+        let (digest, layout) = pack(&folder, &manifest, shipped.as_deref()).map_err(&to_error)?;
+        let path = to.layout_path(manifest.next, &digest);
+        let layout = write(&path, layout)
+            .and_then(|()| Layout::open(&path, &self.0))
+            .map_err(FilesError::at(&path))?;
+        let state = PackedState { next: manifest.next, digest, bytes: layout.bytes() };
+        Ok(Some((state, StateBytes::kept(layout).map_err(to_error)?)))
     }
 
     /// Packs the newest state, and adopts the result in its place. Returns its entries' hashes.
@@ -86,9 +125,11 @@ impl ProgramVersions {
             return Ok(BTreeMap::new());
         };
         let hashes = hash_entries(&folder, &manifest).map_err(FilesError::at(&folder))?;
-        let file = self.state_path(state.next, &state.digest);
-        fs::rename(&file, self.0.join(FETCH_FILE)).map_err(FilesError::at(&file))?;
-        remove(&folder)?;
+        let file = self.0.join(FETCH_FILE);
+        self.open_bytes(&state)
+            .and_then(|bytes| bytes.save(&file))
+            .map_err(FilesError::at(&file))?;
+        self.remove_kept(&folder)?;
         self.adopt_fetched(&state).and(Ok(hashes))
     }
 
@@ -97,17 +138,31 @@ impl ProgramVersions {
         self.0.join(format!("{STATE_PREFIX}{next}-{digest}"))
     }
 
+    fn layout_path(&self, next: Index, digest: &Digest) -> PathBuf {
+        self.state_path(next, digest).with_extension(LAYOUT_EXTENSION)
+    }
+
+    fn open_bytes(&self, PackedState { next, digest, .. }: &PackedState) -> io::Result<StateBytes> {
+        open_bytes(&self.state_path(*next, digest))
+            .or_else(|_| open_bytes(&self.layout_path(*next, digest)))
+    }
+
     fn commit_file(&self, file: &Path, next: Index, digest: &Digest) -> Result<(), FilesError> {
         let state_path = self.state_path(next, digest);
         rename(file, &state_path).map_err(FilesError::at(&state_path))
     }
 
-    /// Removes a packed state with its signatures.
+    /// Removes a state with its signatures. Its folder may become the spare.
     pub fn remove_state(&self, state: &PackedState) -> Result<(), FilesError> {
-        let path = self.state_path(state.next, &state.digest);
-        // A leftover only wastes space.
-        let _ = fs::remove_file(self.signatures_path(state));
-        fs::remove_file(&path).map_err(FilesError::at(&path))
+        let PackedState { next, digest, .. } = state;
+        for path in [
+            self.signatures_path(state),
+            self.state_path(*next, digest),
+            self.layout_path(*next, digest),
+        ] {
+            ignore_not_found(fs::remove_file(&path)).map_err(FilesError::at(&path))?;
+        }
+        self.retire_unused()
     }
 
     /// Stores that f + 1 replicas hold this state.
@@ -123,10 +178,8 @@ impl ProgramVersions {
 
     /// Reads up to `bytes_max` bytes at the offset `from`. The result is empty at the end.
     pub fn read_part(&self, state: &PackedState, from: u64, bytes_max: u64) -> io::Result<Vec<u8>> {
-        let mut file = File::open(self.state_path(state.next, &state.digest))?;
-        file.seek(SeekFrom::Start(from))?;
         let mut part = Vec::new();
-        file.take(bytes_max).read_to_end(&mut part)?;
+        self.open_bytes(state)?.copy(from, bytes_max, &mut part)?;
         Ok(part)
     }
 
@@ -176,7 +229,7 @@ impl ProgramVersions {
         if layer.position >= self.kept_position() {
             let next = Index(layer.position.0);
             KeptLayer::at(layer.position).write(&folder, next).map_err(&to_error)?;
-            kept_layer::remove_others(&folder, next).map_err(&to_error)?;
+            kept_layer::remove_others(&folder, &[next]).map_err(&to_error)?;
             self.commit_folder(&folder, &Manifest { next, ..manifest })?;
             self.remove_older_states()?;
         }
@@ -190,7 +243,7 @@ impl ProgramVersions {
         state: &PackedState,
     ) -> Result<Option<(Manifest, PathBuf)>, FilesError> {
         let (file, folder) = (self.0.join(FETCH_FILE), self.0.join(UNPACK_FOLDER));
-        if hash_packed(&file).map_err(FilesError::at(&file))? != state.digest {
+        if !has_hash(&file, &state.digest).map_err(FilesError::at(&file))? {
             return Ok(None);
         }
         remove(&folder)?;
@@ -208,12 +261,36 @@ impl ProgramVersions {
         // A crash must not leave a part of the state that is replaced.
         let replaced = self.0.join(format!("{UNFINISHED_PREFIX}replaced"));
         remove(&replaced)?;
+        self.forget_states_in(&to).map_err(FilesError::at(&to))?;
         if to.exists() {
             rename(&to, &replaced).map_err(FilesError::at(&to))?;
         }
         rename(folder, &to).map_err(FilesError::at(&to))?;
         remove(&replaced)
     }
+}
+
+fn is_layout(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == LAYOUT_EXTENSION)
+}
+
+/// Opens a packed state, or a layout in its store.
+fn open_bytes(path: &Path) -> io::Result<StateBytes> {
+    if is_layout(path) {
+        StateBytes::kept(Layout::open(path, path.parent().unwrap_or(path))?)
+    } else {
+        File::open(path).map(StateBytes::Packed)
+    }
+}
+
+fn has_hash(path: &Path, digest: &Digest) -> io::Result<bool> {
+    Ok(hash_packed(&open_bytes(path)?)? == *digest)
+}
+
+fn parse_name(name: &str) -> Option<(Index, Digest)> {
+    let stem = if is_layout(Path::new(name)) { name.rsplit_once('.')?.0 } else { name };
+    let (next, digest) = stem.strip_prefix(STATE_PREFIX)?.split_once('-')?;
+    Some((Index(next.parse().ok()?), parse_digest(digest)?))
 }
 
 /// Parses a hash in the exact form that file names use.

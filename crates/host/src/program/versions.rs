@@ -14,8 +14,10 @@
 //!     layer/                     on a chain with a layer 2: the layer and its position
 //!     index, times               under the rule `folder`: what else there is to know of them
 //!     note                       the manifest: the next version, and whose files `work/` has
-//! DATA/versions/state-ENTRY-HASH the same state in one file, which other replicas can fetch
-//! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on that file
+//! DATA/versions/state-ENTRY-HASH.index   how to read such a folder as one packed state
+//! DATA/versions/state-ENTRY-HASH a packed state that was fetched, or that an older release wrote
+//! DATA/versions/spare/           an outdated folder, whose files the next start reuses
+//! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on a packed state
 //! DATA/versions/vouched          the newest state that f + 1 members held
 //! ```
 //!
@@ -32,10 +34,12 @@
 mod again;
 mod backup;
 mod first;
+mod retire;
 mod rules;
 
 pub use backup::CopiedVersions;
 pub use first::VersionHashes;
+pub(super) use retire::FolderLock;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness, SystemWatch, copy_files, files,
@@ -200,12 +204,17 @@ impl ProgramVersions {
         unhashed: Unhashed,
         choose: impl FnOnce(&Path) -> io::Result<String>,
     ) -> Result<(Digest, bool), FilesError> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let name = format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed));
-        let unfinished = self.0.join(name);
+        let unfinished = self.unfinished_folder().map_err(FilesError::at(&self.0))?;
         let added = self.add_via(&unfinished, choose, files, unhashed);
         remove(&unfinished)?;
         added
+    }
+
+    /// Returns an unused path, which the next start of the replica removes.
+    fn unfinished_folder(&self) -> io::Result<PathBuf> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let folder = self.0.join(format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed)));
+        files::remove_written(&folder).and(Ok(folder))
     }
 
     fn add_via(
@@ -216,7 +225,7 @@ impl ProgramVersions {
         unhashed: Unhashed,
     ) -> Result<(Digest, bool), FilesError> {
         let copy = unfinished.join("files");
-        remove(unfinished)?;
+
         make_folder(&copy).map_err(FilesError::at(&copy))?;
         if let Some(files) = files {
             copy_files(files, &copy)?;
@@ -395,6 +404,7 @@ impl ProgramVersions {
         if self.has_reached(next) {
             return self.remove_older_states();
         }
+        let lock = start.kept.as_ref().map(|kept| lock_folder(&kept.folder)).transpose()?;
         let folder = match &start.kept {
             Some(kept) if !has_executed => kept.folder.clone(),
             _ => self.0.join(format!("{KEPT_PREFIX}{next}")),
@@ -403,7 +413,7 @@ impl ProgramVersions {
         let shipped = match &start.kept {
             _ if has_executed => {
                 files::wait_for_previous(home)?;
-                remove(&folder)?;
+                self.remove_kept(&folder)?;
                 make_folder(&folder).map_err(&to_error)?;
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
@@ -413,21 +423,14 @@ impl ProgramVersions {
             }
             Some(kept) => kept.shipped,
             None => {
-                remove(&folder)?;
+                self.remove_kept(&folder)?;
                 make_folder(&folder).map_err(&to_error)?;
                 None
             }
         };
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
-        kept_layer::remove_others(&folder, next).map_err(&to_error)?;
-        if let Some(previous) = &start.kept
-            && previous.folder != folder
-        {
-            // Whoever still reads that state checks afterwards that it is the newest. If the rename
-            // fails, the folder is removed next.
-            let _ = rename(&previous.folder, &files::spare(home));
-        }
+        drop(lock);
         self.remove_older_states()
     }
 
@@ -439,14 +442,6 @@ impl ProgramVersions {
         }
         let previous = start.kept.as_ref().map(|it| FolderIndex::read(&it.folder)).transpose()?;
         FolderIndex::scan(kept, &version.join("files"), previous.flatten().unwrap_or_default())
-    }
-
-    /// Removes every kept state except for the newest, and those that were never committed.
-    pub(super) fn remove_older_states(&self) -> Result<(), FilesError> {
-        // The list is made first, so that it cannot hold a state that is fetched afterwards.
-        let folders: Vec<_> = self.all_kept().collect();
-        let Some((_, newest)) = self.newest() else { return Ok(()) };
-        folders.iter().filter(|other| **other != newest).try_for_each(|other| remove(other))
     }
 
     /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
@@ -467,10 +462,8 @@ impl ProgramVersions {
 
     /// Returns the manifest and the folder of the newest kept state.
     pub(super) fn newest(&self) -> Option<(Manifest, PathBuf)> {
-        let with_manifest = self.all_kept().filter_map(|folder| {
-            let bytes = fs::read(folder.join("note")).ok()?;
-            Some((Manifest::from_wire(&bytes, 256).ok()?, folder))
-        });
+        let with_manifest =
+            self.all_kept().filter_map(|folder| Some((read_manifest(&folder)?, folder)));
         with_manifest.max_by_key(|(manifest, _)| manifest.next)
     }
 
@@ -490,9 +483,29 @@ impl ProgramVersions {
 }
 
 impl InheritedFiles {
-    /// Fills a program's new folder with the kept files and the new version's files.
+    /// Recreates a program's folder with the kept files and the new version's files.
     /// The state follows the rules of its writer, and `rules` are those of the new version.
     pub(super) fn install(
+        &self,
+        home: &Path,
+        new_files: &Path,
+        time: Option<SystemTime>,
+        rules: Preamble,
+    ) -> Result<(), FilesError> {
+        let (_lock, spare) = (lock_folder(&self.kept)?, files::spare(home));
+        files::keep_as_spare(home)?;
+        files::recreate(home, None, time)?;
+        // This fails if the program has its own spare, or if the store has none.
+        let _ = fs::rename(files::spare(self.kept.parent().unwrap_or(home)), &spare);
+        let filled = self.fill(home, new_files, time, rules);
+        if filled.is_err() {
+            // A part of a copy must not keep a full disk full.
+            let _ = files::recreate(home, None, time);
+        }
+        filled.and(files::remove_written(&spare).map_err(FilesError::at(&spare)))
+    }
+
+    fn fill(
         &self,
         home: &Path,
         new_files: &Path,
@@ -620,6 +633,14 @@ pub(super) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
         let is_executable = metadata.permissions().mode() & 0o100 != 0;
         (if is_executable { 'x' } else { 'f' }, hash_file(path)?)
     })
+}
+
+pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, FilesError> {
+    FolderLock::shared(folder).map_err(FilesError::at(folder))
+}
+
+pub(super) fn read_manifest(folder: &Path) -> Option<Manifest> {
+    Manifest::from_wire(&fs::read(folder.join("note")).ok()?, 256).ok()
 }
 
 /// Commits a state, after making all its files durable.

@@ -19,13 +19,16 @@ use std::{
 };
 use tokio::{
     sync::mpsc::{Receiver, Sender, channel},
-    task::spawn_blocking,
-    time::{MissedTickBehavior, interval},
+    task::{JoinHandle, spawn_blocking},
+    time::{MissedTickBehavior, interval, timeout},
 };
 use tracing::{info, warn};
 
 /// How many frames may wait. Further ones are dropped, and their senders repeat them.
 const WAITING_MAX: usize = 64;
+
+/// How long a period waits for a state's hash. A larger state is announced in a later period.
+const HASH_WAIT: Duration = Duration::from_millis(250);
 
 /// Tracks which checkpoint a correct replica is known to hold.
 pub(crate) struct Checkpoints {
@@ -182,6 +185,7 @@ struct SyncDriver {
     signatures: SignatureCollector,
     /// The states whose signatures were stored in this epoch.
     signed: Vec<PackedState>,
+    hashing: Option<JoinHandle<()>>,
     newest: Option<PackedState>,
     adopted: Index,
     started_at: Instant,
@@ -197,6 +201,7 @@ impl SyncDriver {
             sync,
             signatures,
             signed: Vec::new(),
+            hashing: None,
             newest: None,
             adopted: Index(0),
             started_at: Instant::now(),
@@ -213,7 +218,7 @@ impl SyncDriver {
         let announces =
             self.checkpoints.versions.announces_states(self.checkpoints.configured_interval);
         if announces {
-            self.in_background(ProgramVersions::pack_newest).await;
+            self.hash_newest().await;
         }
         let (store, pruned_below) = (&self.checkpoints.versions, Index(pruned));
         let own = StoredStates { all: store.states(), vouched: store.vouched(), pruned_below };
@@ -225,6 +230,23 @@ impl SyncDriver {
         // Peers may not understand announcements, but one that has sent any can be asked.
         outgoing.retain(|(_, message)| announces || matches!(message, StateMessage::Ask { .. }));
         outgoing
+    }
+
+    /// Begins to hash the newest state, unless one is being hashed. Peers are served meanwhile.
+    async fn hash_newest(&mut self) {
+        if self.hashing.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        let versions = self.checkpoints.versions.clone();
+        let task = self.hashing.insert(spawn_blocking(move || {
+            // The previous epoch's task may still be running.
+            static HASHING: Mutex<()> = Mutex::new(());
+            let _alone = locked(&HASHING);
+            if let Err(error) = versions.pack_newest() {
+                warn!(%error, code = error.code(), "the newest checkpoint was not hashed");
+            }
+        }));
+        let _ = timeout(HASH_WAIT, task).await;
     }
 
     fn now(&self) -> u64 {

@@ -5,11 +5,18 @@ use quorate_ledger::FileDisk;
 use quorate_replica::checkpoints::signatures::{StateSignatures, statement};
 use std::{fs, path::PathBuf};
 
+fn backed_up(home: &Path, text: &str) -> ProgramVersions {
+    let replica = ProgramVersions::kept_for_test(&home.join("replica/program"), 9, text);
+    let store = versions_in(home);
+    store.put_state(&replica.open_states()[0]).unwrap();
+    store
+}
+
 /// Returns a backup of the entries 5 to 19, and its state before entry 9.
 fn backup(home: &Path, signers: usize) -> (BackupStates, PathBuf) {
     let created = quorate_config::init(&ClusterPlan::example(home)).unwrap();
     let configs: Vec<_> = created.configs.iter().map(|path| Config::load(path).unwrap()).collect();
-    let store = ProgramVersions::kept_for_test(&home.join("program"), 9, "tea");
+    let store = backed_up(home, "tea");
     let (state, policy) = (store.states()[0], configs[0].policy().clone());
     let sign = |config: &Config| {
         let keys = ReplicaKeys::read(&config.keys()).unwrap();
@@ -43,7 +50,7 @@ fn a_changed_state_is_refused_under_its_old_name_and_under_its_new_one() {
     let home = tempfile::tempdir().unwrap();
     let (states, path) = backup(home.path(), 2);
     let signatures = states.store.signatures(&states.store.states()[0]);
-    let other = ProgramVersions::kept_for_test(&home.path().join("other/program"), 9, "gin");
+    let other = backed_up(&home.path().join("other"), "gin");
     let changed = other.states()[0];
     fs::copy(other.state_path(changed.next, &changed.digest), &path).unwrap();
     assert_eq!(states.proven().unwrap_err().code, "backup-damaged");

@@ -1,16 +1,16 @@
 //! Moves packed states into a backup and out of one, with the signatures that prove them.
 
-use super::{FETCH_FILE, PackedState};
+use super::{FETCH_FILE, PackedState, has_hash, open_bytes};
 use crate::program::{
     FilesError,
-    packed::{hash_packed, read_head},
+    packed::{StateBytes, hash_packed, read_head},
     versions::{ProgramVersions, remove},
 };
 use quorate_replica::checkpoints::signatures::StateSignatures;
 use quorate_system::files::{make_folder, write};
 use quorate_types::{Digest, UnixMillis, Wire as _};
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read as _},
     path::{Path, PathBuf},
 };
@@ -28,7 +28,7 @@ pub struct OpenState {
     pub state: PackedState,
     /// The signatures beside it. They are not verified.
     pub signatures: StateSignatures,
-    file: File,
+    bytes: StateBytes,
 }
 
 /// A file with a packed state, described by its own bytes.
@@ -44,14 +44,15 @@ pub struct StateFile {
 }
 
 impl StateFile {
-    /// Reads and hashes a file.
+    /// Reads and hashes a packed state, or the one that a replica's `.index` file describes.
     pub fn read(path: &Path) -> Result<Self, FilesError> {
         let read = || {
             if !path.metadata()?.is_file() {
-                return Err(io::Error::other("a packed state is one file, named state-ENTRY-HASH"));
+                return Err(io::Error::other("name a file state-ENTRY-HASH or its .index"));
             }
-            let (manifest, _) = read_head(&mut File::open(path)?)?;
-            let (digest, bytes) = (hash_packed(path)?, path.metadata()?.len());
+            let packed = open_bytes(path)?;
+            let (manifest, _) = read_head(&mut packed.reader())?;
+            let (digest, bytes) = (hash_packed(&packed)?, packed.length()?);
             let state = PackedState { next: manifest.next, digest, bytes };
             Ok(Self { state, version: manifest.version, time: manifest.time, path: path.into() })
         };
@@ -95,9 +96,9 @@ impl ProgramVersions {
         for state in self.states().into_iter().rev() {
             let signatures = self.signatures(&state);
             if (open.len() < UNSIGNED_MAX || !signatures.0.is_empty())
-                && let Ok(file) = File::open(self.state_path(state.next, &state.digest))
+                && let Ok(bytes) = self.open_bytes(&state)
             {
-                open.push(OpenState { state, signatures, file });
+                open.push(OpenState { state, signatures, bytes });
             }
         }
         open
@@ -108,21 +109,25 @@ impl ProgramVersions {
     pub fn open_unpacked(&self, scratch: &Path) -> Result<Option<OpenState>, FilesError> {
         make_folder(scratch).map_err(FilesError::at(scratch))?;
         let store = Self(scratch.to_owned());
-        let packed = self.pack_newest_into(&store).map(|()| store.open_states().pop());
-        remove(scratch).and(packed)
+        let packed = self.pack_newest_into(&store);
+        let signatures = StateSignatures::default();
+        Ok(remove(scratch).and(packed)?.map(|(state, bytes)| OpenState {
+            state,
+            signatures,
+            bytes,
+        }))
     }
 
     /// Copies a state into a backup's store, and checks the copy.
     pub fn put_state(
         &self,
-        OpenState { state, signatures, file }: &OpenState,
+        OpenState { state, signatures, bytes }: &OpenState,
     ) -> Result<(), FilesError> {
         let path = self.state_path(state.next, &state.digest);
         let copy = || {
             make_folder(self.path())?;
-            let mut copy = File::create_new(&path)?;
-            io::copy(&mut &*file, &mut copy)?;
-            if hash_packed(&path)? != state.digest {
+            let copy = bytes.save(&path)?;
+            if !has_hash(&path, &state.digest)? {
                 return Err(io::Error::other(
                     "the replica's state is damaged; back up another one",
                 ));
@@ -136,7 +141,8 @@ impl ProgramVersions {
     /// Makes a file the start point of a new store, as if it had been fetched.
     pub fn install(&self, StateFile { state, path, .. }: &StateFile) -> Result<(), FilesError> {
         make_folder(self.path()).map_err(FilesError::at(self.path()))?;
-        let bytes = fs::copy(path, self.path().join(FETCH_FILE)).map_err(FilesError::at(path))?;
+        let copy = || open_bytes(path)?.save(&self.path().join(FETCH_FILE))?.metadata();
+        let bytes = copy().map_err(FilesError::at(path))?.len();
         if bytes != state.bytes || !self.adopt_fetched(state)? {
             return Err(FilesError::at(path)(io::Error::other("it changed while it was read")));
         }

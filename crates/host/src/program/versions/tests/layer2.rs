@@ -22,9 +22,9 @@ impl Fixture {
         (state, self.versions.read_part(&state, 0, state.bytes).unwrap())
     }
 
-    /// Returns the names in the store, except for the versions.
+    /// Returns the names in the store, except for the versions and the spare.
     fn leftovers(&self) -> Vec<String> {
-        let is_version = |name: &str| name.len() == 64 || name == FIRST_FILE;
+        let is_version = |name: &str| name.len() == 64 || [FIRST_FILE, "spare"].contains(&name);
         let mut names: Vec<_> = self.versions.names().filter(|it| !is_version(it)).collect();
         names.sort();
         names
@@ -52,12 +52,14 @@ fn the_manifest_commits_the_layer_also_in_a_reused_folder() {
     layer(20).write(&folder, Index(9)).unwrap();
     let (start, _) = replica.start();
     assert_eq!((start.next, start.read_layer().unwrap()), (Index(5), Some(layer(10))));
-    fs::remove_file(replica.versions.0.join(format!("state-5-{}", before.0.digest))).unwrap();
+    fs::remove_file(replica.versions.0.join(format!("state-5-{}.index", before.0.digest))).unwrap();
     assert_eq!(replica.packed(), before, "a leftover is not packed");
     replica.keep(9, layer(20), None);
     let (start, _) = replica.start();
     assert_eq!((start.read_layer().unwrap(), &*start.seed()), (Some(layer(20)), "position 20"));
     assert_eq!(replica.work(), owned(&[("app", "one"), ("data", "tea")]));
+    assert_eq!(replica.versions.read_part(&before.0, 0, u64::MAX).unwrap(), before.1);
+    replica.versions.remove_state(&before.0).unwrap();
     assert_eq!(fs::read_dir(folder.join("layer")).unwrap().count(), 2);
 }
 
