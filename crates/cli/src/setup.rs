@@ -123,7 +123,7 @@ impl ProgramArguments {
         if self.run.is_some() && self.checkpoint_entries.is_none() {
             let warning = "without checkpoints, one crashing request stops the service until it \
                            has replayed its whole history. If all its state is in files, use \
-                           --checkpoint-entries 100000; otherwise 0 silences this";
+                           --checkpoint-entries 10000; otherwise 0 silences this";
             console.warning("replay-long", warning);
         }
     }

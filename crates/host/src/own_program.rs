@@ -10,7 +10,7 @@ use super::{
     instance::ServiceInstance,
     layer2::Unbatcher,
     metrics::{InstanceMetrics, InstanceProblem},
-    program::{Program, ProgramError, ProgramPlan, ServedFiles, versions::StartPoint},
+    program::{Program, ProgramError, ProgramPlan, ServedFiles, can_clone, versions::StartPoint},
     route,
     state_loss::StateLoss,
     version_schedule::{VersionSchedule, run_blocking},
@@ -33,6 +33,9 @@ const RETRY_PERIOD: Duration = Duration::from_secs(60);
 
 /// How long a call waits for such a start. The start goes on without the call after that.
 const START_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A switch that takes longer gets a warning.
+const SLOW_PAUSE: Duration = Duration::from_secs(10);
 
 /// The program that a replica runs itself.
 pub(super) struct OwnProgram {
@@ -288,7 +291,17 @@ impl OwnProgram {
 
     fn connect(&self, endpoint: Endpoint, instance: &mut ServiceInstance) {
         self.metrics.publish_address(&endpoint);
-        self.metrics.switch.on_started();
+        if let Some(pause) = self.metrics.switch.on_started()
+            && pause > SLOW_PAUSE
+        {
+            let file_system_clones = can_clone(&self.process.plan().home);
+            warn!(
+                ?pause,
+                file_system_clones,
+                code = "checkpoint-slow",
+                "requests waited long for a checkpoint or a deployment"
+            );
+        }
         instance.set_endpoint(endpoint);
     }
 }

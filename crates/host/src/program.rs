@@ -75,7 +75,7 @@ pub use descendants::parent_of;
 pub use error::ProgramError;
 pub use files::FilesError;
 use files::copy_files;
-pub(crate) use files::remove_all;
+pub(crate) use files::{can_clone, remove_all};
 pub use guard::{guarded_command, run_program};
 pub use linked::copy_portably;
 pub use mechanism::Mechanism;

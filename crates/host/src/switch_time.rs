@@ -46,13 +46,12 @@ impl SwitchTime {
         *locked(&self.0) = Some(Ends { own: deadline, all: deadline, paused_at, last_pause });
     }
 
-    /// Ends the pause, because the program runs again. A replay may still follow.
-    pub(crate) fn on_started(&self) {
-        if let Some(ends) = &mut *locked(&self.0)
-            && let Some(began) = ends.paused_at.take()
-        {
-            ends.last_pause = began.elapsed();
-        }
+    /// Ends and returns the pause, because the program runs again. A replay may still follow.
+    pub(crate) fn on_started(&self) -> Option<Duration> {
+        let mut ends = locked(&self.0);
+        let ends = ends.as_mut()?;
+        ends.last_pause = ends.paused_at.take()?.elapsed();
+        Some(ends.last_pause)
     }
 
     pub(crate) fn last_pause(&self) -> Duration {

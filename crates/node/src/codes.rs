@@ -464,6 +464,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          checkpoints instead (`deploy --checkpoint-entries`). If it does and this message still \
          appears, its files differ between replicas, for example by times, ids or ports that were \
          not agreed.";
+    "checkpoint-slow":
+        "Requests waited more than 10 s while the program saved, its files were kept, and it \
+         started again. Unless the file system clones files, each changed file is read in that \
+         pause; XFS and Btrfs avoid this. Otherwise shorten the program's exit and start.";
     "state-missing":
         "This replica's service instance needs requests that were pruned from the log, for example \
          after a lost disk. The replica fetches a checkpoint that f + 1 other replicas hold. This \

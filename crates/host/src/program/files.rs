@@ -13,7 +13,9 @@
 //! ```
 
 use quorate_system::files::ignore_not_found;
-use rustix::fs::{AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, utimensat};
+use rustix::fs::{
+    AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, ioctl_ficlone, utimensat,
+};
 use std::{
     fs::{self, File, Permissions},
     io,
@@ -167,6 +169,14 @@ pub(super) fn keep_as_spare(home: &Path) -> Result<(), FilesError> {
         });
     }
     Ok(())
+}
+
+/// Returns whether the file system of a program's folder can share blocks between two files.
+pub(crate) fn can_clone(home: &Path) -> bool {
+    let path = home.join("clone");
+    let files = File::create_new(&path).ok().zip(File::open(lock(home)).ok());
+    let _ = fs::remove_file(path);
+    files.is_some_and(|(to, from)| ioctl_ficlone(to, from).is_ok())
 }
 
 /// Like [`remove_all`], for a folder in which a program may have changed permissions.

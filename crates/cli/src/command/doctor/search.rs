@@ -21,8 +21,9 @@ const ATTEMPTS_MAX: usize = 9;
 /// How often a guess that removed all findings has to do so again.
 const CONFIRMATIONS: usize = 2;
 
-/// The interval that the command gets if the program survives checkpoints.
-const CHECKPOINT_ENTRIES: u64 = 100_000;
+/// The interval that the command gets if the program survives checkpoints. It also bounds the
+/// replay after a request that crashes the program.
+const CHECKPOINT_ENTRIES: u64 = 10_000;
 
 const SLOW_RESTARTS: &str = "warning: the program finishes writes after its responses, so restarts \
     are slow: a replay must repeat the clients' pauses";
