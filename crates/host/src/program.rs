@@ -18,6 +18,7 @@
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
 //! | `preamble` | names the rules under which a version runs |
 //! | `folder` | keeps deletions, times, modes and hard links across a switch |
+//! | `stamps` | recognises unchanged files without reading them |
 //! | `linked` | copies what a version's files link to |
 //! | `saving` | gives a program time to save, and discards the files of a killed one |
 //! | `kept_layer` | stores what such a state holds of layer 2 |
@@ -63,6 +64,7 @@ mod root;
 mod sandbox;
 mod saving;
 mod served;
+mod stamps;
 pub mod states;
 mod supervisor;
 mod system;

@@ -472,6 +472,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "This replica's service instance needs requests that were pruned from the log, for example \
          after a lost disk. The replica fetches a checkpoint that f + 1 other replicas hold. This \
          takes a few seconds once they are reachable.";
+    "state-damaged":
+        "A file of a checkpoint has changed although nothing wrote to it, so check the disk. If \
+         f + 1 replicas hold an earlier checkpoint of this replica, its instance replays from that \
+         one at the next checkpoint or restart. Otherwise, see `checkpoints-differ`.";
     "state-forged":
         "A replica sent a different checkpoint than it announced. This replica discards it, and \
          asks another one.";

@@ -19,7 +19,7 @@ pub use fetch::{FetchEffect, FetchInput, Fetcher};
 pub use retention::{Requester, StoredStates};
 pub use shortcut::{InstanceProgress, MissingVersion, SHORT_REPLAY, STALL_MS};
 pub use sync::{CheckpointSync, PERIOD_MS, StateMessage, SyncEffect, SyncInput, Vouched};
-pub use times::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
+pub use times::{BY_FILE_MAGIC, FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index};

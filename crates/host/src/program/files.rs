@@ -5,6 +5,7 @@
 //! HOME/home/        its `$HOME`
 //! HOME/tmp/         its `$TMPDIR`
 //! HOME/spare/       an outdated `work` and `home`, whose files the next start reuses
+//! HOME/stamps, shipped-hashes   what is known about the files with which it started
 //! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
@@ -131,6 +132,10 @@ pub(super) fn spare(home: &Path) -> PathBuf {
     home.join("spare")
 }
 
+pub(super) fn stamps(home: &Path) -> PathBuf {
+    home.join(super::stamps::STAMPS_FILE)
+}
+
 pub(super) fn lock(home: &Path) -> PathBuf {
     home.join("lock")
 }
@@ -163,7 +168,7 @@ pub(super) fn keep_as_spare(home: &Path) -> Result<(), FilesError> {
         wait_for_previous(home)?;
         // Without a spare, the files are copied.
         let _ = fs::create_dir(spare(home)).and_then(|()| {
-            [work, user_home]
+            [work, user_home, stamps]
                 .iter()
                 .try_for_each(|folder| fs::rename(folder(home), folder(&spare(home))))
         });

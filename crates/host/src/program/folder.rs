@@ -15,7 +15,8 @@ pub(super) use install::normalise;
 use super::{
     files,
     packed::{ROOTS, is_below_roots, is_local},
-    versions::{hash_entry, is_same},
+    stamps::{ContentIds, HashCache},
+    versions::is_same,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
@@ -89,14 +90,14 @@ type Listing = BTreeMap<Name, (PathBuf, Metadata)>;
 /// Lists a folder under the name `root`, and opens the folders that a program has locked. It does
 /// not enter folders that are local to a replica.
 fn list(folder: &Path, root: &str) -> io::Result<Listing> {
-    let (mut found, mut pending) = (Listing::new(), vec![(folder.to_owned(), PathBuf::from(root))]);
-    while let Some((path, name)) = pending.pop() {
-        let metadata = path.symlink_metadata()?;
+    let mut found = Listing::new();
+    let mut pending = vec![(folder.to_owned(), PathBuf::from(root), folder.symlink_metadata()?)];
+    while let Some((path, name, metadata)) = pending.pop() {
         if metadata.is_dir() && !is_local(&name) {
             files::restore_permissions(&path, 0o700);
             for entry in fs::read_dir(&path)? {
                 let entry = entry?;
-                pending.push((entry.path(), name.join(entry.file_name())));
+                pending.push((entry.path(), name.join(entry.file_name()), entry.metadata()?));
             }
         }
         if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() {
@@ -114,7 +115,13 @@ fn list_roots(folder: &Path) -> io::Result<Listing> {
 impl FolderIndex {
     /// Writes the index and the times of the folders that a program has left in `kept`. It started
     /// with the version's files `shipped`, and from the state that `previous` describes.
-    pub(super) fn scan(kept: &Path, shipped: &Path, previous: Self) -> io::Result<()> {
+    pub(super) fn scan(
+        kept: &Path,
+        shipped: &Path,
+        previous: Self,
+        mut hashes: HashCache,
+    ) -> io::Result<()> {
+        let ids = ContentIds::of(kept);
         let (mut found, shipped) = (list_roots(kept)?, list(shipped, ROOTS[0])?);
         found.retain(|name, _| !is_local(path_of(name)));
         let mut deleted = previous.deleted;
@@ -127,15 +134,20 @@ impl FolderIndex {
         }
         let (mut entries, mut times) = (BTreeMap::new(), Vec::new());
         for (name, (path, metadata)) in &found {
-            files::restore_permissions(path, 0o400);
+            if metadata.mode() & 0o400 == 0 {
+                files::restore_permissions(path, 0o400);
+            }
             let names = &names[&(metadata.dev(), metadata.ino())];
             let kind = match shipped.get(name) {
                 it if metadata.is_dir() => {
                     Kind::Folder { is_shipped: it.is_some_and(|it| it.1.is_dir()) }
                 }
                 _ if names[0] != name => Kind::HardLink(names[0].clone()),
-                Some((original, it)) if names.len() == 1 && is_same(original, path)? => {
-                    Kind::Shipped(hash_entry(original)?.1, shipped_mode(it))
+                Some((original, of_original))
+                    if names.len() == 1
+                        && (ids.are_equal(of_original, metadata) || is_same(original, path)?) =>
+                {
+                    Kind::Shipped(hashes.shipped(original, of_original)?, shipped_mode(of_original))
                 }
                 _ => Kind::Written,
             };
@@ -145,6 +157,7 @@ impl FolderIndex {
                 false => FileTime::new(metadata.mtime(), metadata.mtime_nsec()).0,
             });
         }
+        hashes.save();
         fs::write(kept.join(TIMES_FILE), times)?;
         fs::write(kept.join(INDEX_FILE), borsh::to_vec(&Self { entries, deleted })?)
     }

@@ -15,6 +15,9 @@
 //! ```text
 //! MAGIC  COUNT  MANIFEST  (PATH KIND LENGTH DATA)*  an empty PATH  COUNT times
 //! ```
+//!
+//! From edition 2 on, a program's state has version 3. It is the same stream, but its hash covers
+//! each file's SHA-256 in place of the file's DATA. So an unchanged file need not be read.
 
 mod layout;
 
@@ -28,7 +31,9 @@ use super::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use layout::{Piece, copy_exactly};
-use quorate_replica::checkpoints::{FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset};
+use quorate_replica::checkpoints::{
+    BY_FILE_MAGIC, FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset,
+};
 use quorate_types::Digest;
 use ring::digest::{Context, SHA256};
 use std::{
@@ -44,6 +49,9 @@ use std::{
 };
 
 const MAGIC: &[u8; 24] = b"quorate-instance-state/1";
+
+/// The file that marks a kept state of version 3. A replica may lack the program that wrote it.
+pub(super) const BY_FILE_MARK: &str = "hashed-by-file";
 
 /// The caches that tools keep in a home folder.
 const CACHES: [&str; 2] = [".cache", ".npm"];
@@ -68,12 +76,15 @@ pub(super) fn pack(
     folder: &Path,
     manifest: &Manifest,
     shipped: Option<&Path>,
+    mut hash_file: impl FnMut(&Path) -> io::Result<Digest>,
 ) -> io::Result<(Digest, Vec<u8>)> {
+    let is_by_file = folder.join(BY_FILE_MARK).try_exists()?;
     let (index, mut head) = (FolderIndex::read(folder)?, Piece::default());
     let mut end = Piece { bytes: borsh::to_vec(&b""[..])?, ..Piece::default() };
     if index.is_some() {
         (end.file, end.length) = (TIMES_FILE.into(), folder.join(TIMES_FILE).metadata()?.len());
-        (TIMED_MAGIC, end.length / FileTime::BYTES as u64).serialize(&mut head.bytes)?;
+        let magic = if is_by_file { BY_FILE_MAGIC } else { TIMED_MAGIC };
+        (magic, end.length / FileTime::BYTES as u64).serialize(&mut head.bytes)?;
     } else {
         head.bytes.extend(MAGIC);
     }
@@ -84,7 +95,9 @@ pub(super) fn pack(
     for (path, kind) in list(folder, manifest, shipped, index.as_ref())? {
         let piece = piece_of(folder, &path, kind)?;
         hash.write_all(&piece.bytes)?;
-        if !piece.file.is_empty() {
+        if !piece.file.is_empty() && is_by_file {
+            hash.write_all(&hash_file(&folder.join(path))?.0)?;
+        } else if !piece.file.is_empty() {
             copy_exactly(&File::open(folder.join(path))?, 0, piece.length, &mut hash)?;
         }
         pieces.push(piece);
@@ -113,8 +126,39 @@ pub(super) fn hash_packed(state: &StateBytes) -> io::Result<Digest> {
     let (mut head, mut hash) = (Vec::new(), Hasher::new());
     state.copy(0, HEAD_BYTES as u64, &mut head)?;
     let mut hashed = state.reader().take(times_offset(&head, state.length()?));
+    if head.starts_with(&BY_FILE_MAGIC) {
+        hash_by_file(&mut hashed, &mut hash)?;
+    }
     io::copy(&mut hashed, &mut hash)?;
     hash.finish()
+}
+
+/// Hashes a state of version 3 up to its empty path.
+fn hash_by_file(from: &mut impl Read, hash: &mut Hasher) -> io::Result<()> {
+    <([u8; HEAD_BYTES], Manifest)>::deserialize_reader(from)?.serialize(hash)?;
+    while let Some(path) = read_path(from)? {
+        let (kind, length) = <(EntryKind, u64)>::deserialize_reader(from)?;
+        (path.as_os_str().as_bytes(), kind, length).serialize(hash)?;
+        if matches!(kind, EntryKind::File | EntryKind::Executable) {
+            let mut of_file = Hasher::new();
+            io::copy(&mut from.take(length), &mut of_file)?;
+            hash.write_all(&of_file.finish()?.0)?;
+        } else {
+            io::copy(&mut from.take(length), hash)?;
+        }
+    }
+    b""[..].serialize(hash)
+}
+
+/// Returns `None` at the empty path that ends the entries.
+fn read_path(from: &mut impl Read) -> io::Result<Option<PathBuf>> {
+    let length = u32::deserialize_reader(from)? as usize;
+    if length > PATH_BYTES_MAX {
+        return Err(malformed("a path is too long"));
+    }
+    let mut path = vec![0; length];
+    from.read_exact(&mut path)?;
+    Ok((length > 0).then(|| OsString::from_vec(path).into()))
 }
 
 /// Hashes each entry of a kept state that replicas compare.
@@ -196,37 +240,30 @@ fn malformed(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_owned())
 }
 
-/// Reads a packed state's manifest, and whether the state has an index.
-pub(super) fn read_head(from: &mut impl Read) -> io::Result<(Manifest, bool)> {
+/// Reads a packed state's manifest and its magic.
+pub(super) fn read_head(from: &mut impl Read) -> io::Result<(Manifest, [u8; MAGIC.len()])> {
     let mut magic = [0; MAGIC.len()];
     from.read_exact(&mut magic)?;
-    let has_index = magic == TIMED_MAGIC;
-    if has_index {
+    if [TIMED_MAGIC, BY_FILE_MAGIC].contains(&magic) {
         u64::deserialize_reader(from)?;
     } else if magic != *MAGIC {
         return Err(malformed("the file is not a packed state"));
     }
-    Ok((Manifest::deserialize_reader(from)?, has_index))
+    Ok((Manifest::deserialize_reader(from)?, magic))
 }
 
 fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
-    let (manifest, has_index) = read_head(from)?;
+    let (manifest, magic) = read_head(from)?;
+    let has_index = magic != *MAGIC;
+    if magic == BY_FILE_MAGIC {
+        fs::write(folder.join(BY_FILE_MARK), "")?;
+    }
     for root in ROOTS {
         fs::create_dir_all(folder.join(root))?;
     }
     // Links are created last, so that nothing is written through them.
     let mut links = Vec::new();
-    loop {
-        let length = u32::deserialize_reader(from)? as usize;
-        if length == 0 {
-            break;
-        }
-        if length > PATH_BYTES_MAX {
-            return Err(malformed("a path is too long"));
-        }
-        let mut path = vec![0; length];
-        from.read_exact(&mut path)?;
-        let path = PathBuf::from(OsString::from_vec(path));
+    while let Some(path) = read_path(from)? {
         if kept_layer::paths(manifest.next).contains(&path) {
             fs::create_dir_all(folder.join(kept_layer::ROOT))?;
         } else if !(is_below_roots(&path) || has_index && path == Path::new(INDEX_FILE)) {
@@ -297,6 +334,7 @@ impl Write for Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::versions::hash_file;
     use quorate_types::{Index, UnixMillis};
 
     fn manifest() -> Manifest {
@@ -333,7 +371,8 @@ mod tests {
     }
 
     fn pack_folder(folder: &Path) -> (PathBuf, Digest) {
-        let (digest, layout) = pack(folder, &manifest(), Some(&folder.join("laid"))).unwrap();
+        let (digest, layout) =
+            pack(folder, &manifest(), Some(&folder.join("laid")), hash_file).unwrap();
         open(folder, &layout).unwrap().save(&folder.join("packed")).unwrap();
         (folder.join("packed"), digest)
     }

@@ -43,6 +43,8 @@ impl ServedFiles {
     pub(crate) fn set_aside(&self) -> Result<(), FilesError> {
         make_folder(&self.home).map_err(FilesError::at(&self.home))?;
         files::wait_for_previous(&self.home)?;
+        // A file system that failed may have lost data that was never synced, and kept its stamps.
+        let _ = fs::remove_file(files::stamps(&self.home));
         self.move_and_mark().map_err(FilesError::at(&self.home))
     }
 

@@ -7,13 +7,14 @@
 //! A sequencer fetches such states too. It only unpacks them, because nobody trusts its states.
 
 mod backup;
+mod hashes;
 
 pub use backup::{OpenState, StateFile};
 
 use super::{
     FilesError,
     kept_layer::{self, KeptLayer},
-    packed::{Layout, StateBytes, hash_entries, hash_packed, pack, unpack},
+    packed::{Layout, StateBytes, hash_entries, hash_packed, unpack},
     versions::{
         KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder, read_manifest,
         remove, sync_all, write_manifest,
@@ -108,8 +109,8 @@ impl ProgramVersions {
             return Ok(None);
         }
         let (_lock, to_error) = (lock_folder(&folder)?, FilesError::at(&folder));
-        let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
-        let (digest, layout) = pack(&folder, &manifest, shipped.as_deref()).map_err(&to_error)?;
+        let (digest, layout) =
+            self.hash_folder(&folder, &manifest, to.0 == self.0).map_err(&to_error)?;
         let path = to.layout_path(manifest.next, &digest);
         let layout = write(&path, layout)
             .and_then(|()| Layout::open(&path, &self.0))
@@ -284,7 +285,11 @@ fn open_bytes(path: &Path) -> io::Result<StateBytes> {
 }
 
 fn has_hash(path: &Path, digest: &Digest) -> io::Result<bool> {
-    Ok(hash_packed(&open_bytes(path)?)? == *digest)
+    match hash_packed(&open_bytes(path)?) {
+        // The bytes are malformed.
+        Err(error) if error.raw_os_error().is_none() => Ok(false),
+        hashed => Ok(hashed? == *digest),
+    }
 }
 
 fn parse_name(name: &str) -> Option<(Index, Digest)> {

@@ -13,11 +13,13 @@
 //!     work/, home/               the program's folders; absent if it executed nothing
 //!     layer/                     on a chain with a layer 2: the layer and its position
 //!     index, times               under the rule `folder`: what else there is to know of them
+//!     stamps, hashed-by-file     which files are known copies, and the format of its hash
 //!     note                       the manifest: the next version, and whose files `work/` has
 //! DATA/versions/state-ENTRY-HASH.index   how to read such a folder as one packed state
 //! DATA/versions/state-ENTRY-HASH a packed state that was fetched, or that an older release wrote
 //! DATA/versions/spare/           an outdated folder, whose files the next start reuses
 //! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on a packed state
+//! DATA/versions/file-hashes      the hashes of the newest state's files
 //! DATA/versions/vouched          the newest state that f + 1 members held
 //! ```
 //!
@@ -46,6 +48,8 @@ use super::{
     folder::{FolderIndex, normalise},
     kept_layer::{self, KeptLayer},
     linked::{self, LinkedFiles},
+    packed::BY_FILE_MARK,
+    stamps::HashCache,
 };
 use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -57,7 +61,7 @@ use ring::digest::{Context, SHA256};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     fs::{self, File},
-    io::{self, BufRead as _, BufReader},
+    io::{self, BufRead as _, BufReader, Read as _},
     os::unix::{
         ffi::OsStrExt as _,
         fs::{PermissionsExt as _, symlink},
@@ -418,7 +422,7 @@ impl ProgramVersions {
                 for (from, to) in [(files::work(home), "work"), (files::user_home(home), "home")] {
                     fs::rename(from, folder.join(to)).map_err(&to_error)?;
                 }
-                self.write_index(&folder, start).map_err(&to_error)?;
+                self.write_index(home, &folder, start).map_err(&to_error)?;
                 Some(start.version)
             }
             Some(kept) => kept.shipped,
@@ -435,13 +439,24 @@ impl ProgramVersions {
     }
 
     /// Describes the folders that a program has left, if its version has the rule `folder`.
-    fn write_index(&self, kept: &Path, start: &StartPoint) -> io::Result<()> {
+    fn write_index(&self, home: &Path, kept: &Path, start: &StartPoint) -> io::Result<()> {
         let version = self.folder(&start.version);
-        if !Preamble::of(&fs::read_to_string(version.join("line"))?).folder {
+        let rules = Preamble::of(&fs::read_to_string(version.join("line"))?);
+        if !rules.folder {
             return Ok(());
         }
+        if rules.edition >= 2 {
+            fs::write(kept.join(BY_FILE_MARK), "")?;
+        }
+        // Without stamps, the files are read.
+        let _ = fs::rename(files::stamps(home), files::stamps(kept));
         let previous = start.kept.as_ref().map(|it| FolderIndex::read(&it.folder)).transpose()?;
-        FolderIndex::scan(kept, &version.join("files"), previous.flatten().unwrap_or_default())
+        FolderIndex::scan(
+            kept,
+            &version.join("files"),
+            previous.flatten().unwrap_or_default(),
+            HashCache::of_shipped(home),
+        )
     }
 
     /// Creates the store of a replica whose instance wrote `shop.db` and was kept before `next`.
@@ -467,7 +482,7 @@ impl ProgramVersions {
         with_manifest.max_by_key(|(manifest, _)| manifest.next)
     }
 
-    fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
+    pub(super) fn all_kept(&self) -> impl Iterator<Item = PathBuf> + '_ {
         self.names().filter(|name| name.starts_with(KEPT_PREFIX)).map(|name| self.0.join(name))
     }
 
@@ -697,10 +712,25 @@ pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
             a == b || a.is_absolute() && b.is_absolute() && a.exists() && !b.exists()
         }
         (false, false) if a.is_file() && b.is_file() && a.len() == b.len() => {
-            hash_file(one)? == hash_file(other)?
+            have_equal_bytes(one, other, a.len())?
         }
         _ => false,
     })
+}
+
+fn have_equal_bytes(one: &Path, other: &Path, length: u64) -> io::Result<bool> {
+    const PART_BYTES: u64 = 64 << 10;
+    let (mut files, mut parts) = ([File::open(one)?, File::open(other)?], [Vec::new(), Vec::new()]);
+    for offset in (0..length).step_by(PART_BYTES as usize) {
+        for (file, part) in files.iter_mut().zip(&mut parts) {
+            part.resize(PART_BYTES.min(length - offset) as usize, 0);
+            file.read_exact(part)?;
+        }
+        if parts[0] != parts[1] {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Copies everything below a folder. There is no size limit, because it is the service's state.

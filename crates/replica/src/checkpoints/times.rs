@@ -6,6 +6,9 @@ use super::PART_BYTES;
 /// How a packed state with times begins. Their number follows, in eight bytes.
 pub const TIMED_MAGIC: [u8; 24] = *b"quorate-instance-state/2";
 
+/// The same, for a state whose hash covers each file's hash in place of its bytes.
+pub const BY_FILE_MAGIC: [u8; 24] = *b"quorate-instance-state/3";
+
 /// How much of a packed state [`times_offset`] needs.
 pub const HEAD_BYTES: usize = TIMED_MAGIC.len() + 8;
 
@@ -41,7 +44,10 @@ impl FileTime {
 /// Returns where the times begin in a packed state of this length, or that length if it has none.
 #[must_use]
 pub fn times_offset(head: &[u8], bytes: u64) -> u64 {
-    let count = head.strip_prefix(&TIMED_MAGIC).and_then(<[u8]>::first_chunk);
+    let count = head
+        .strip_prefix(&TIMED_MAGIC)
+        .or(head.strip_prefix(&BY_FILE_MAGIC))
+        .and_then(<[u8]>::first_chunk);
     let length = count.and_then(|it| u64::from_le_bytes(*it).checked_mul(FileTime::BYTES as u64));
     let offset = length.and_then(|length| bytes.checked_sub(length));
     offset.filter(|offset| *offset >= HEAD_BYTES as u64).unwrap_or(bytes)

@@ -7,14 +7,15 @@ use super::{
 use crate::program::{
     files,
     packed::{ROOTS, is_local},
-    versions::{copy_all, copy_entry, hash_entry},
+    stamps::{ContentIds, HashCache, Stamp},
+    versions::{copy_all, copy_entry},
 };
 use quorate_replica::checkpoints::FileTime;
 use std::{
     collections::BTreeMap,
     fs::{self, Metadata, Permissions},
     io,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
     time::SystemTime,
 };
@@ -25,12 +26,44 @@ struct Attributes {
     mode: u32,
     /// `None` means the time of the switch.
     time: Option<FileTime>,
+    content: Option<Stamp>,
 }
 
 impl Attributes {
-    fn of_shipped(metadata: &Metadata) -> Self {
-        Self { is_folder: metadata.is_dir(), mode: shipped_mode(metadata), time: None }
+    /// Changes an entry, unless it has these attributes. Returns what it has afterwards.
+    fn apply(&self, path: &Path, switch_time: Option<SystemTime>) -> io::Result<Metadata> {
+        let found = path.symlink_metadata()?;
+        let times = [(found.mtime(), found.mtime_nsec()), (found.atime(), found.atime_nsec())];
+        let has_mode = found.is_symlink() || found.mode() & 0o7777 == self.mode;
+        match (self.time, switch_time) {
+            _ if files::is_python(path) => files::set_exact_time(path, times[0])?,
+            (Some(time), _) if has_mode && times == [time.parts(); 2] => return Ok(found),
+            (Some(time), _) => files::set_exact_time(path, time.parts())?,
+            (None, Some(time)) => files::set_time(path, time)?,
+            (None, None) => {}
+        }
+        if !has_mode {
+            fs::set_permissions(path, Permissions::from_mode(self.mode))?;
+        }
+        path.symlink_metadata()
     }
+
+    fn of_shipped(metadata: &Metadata) -> Self {
+        Self {
+            is_folder: metadata.is_dir(),
+            mode: shipped_mode(metadata),
+            time: None,
+            content: None,
+        }
+    }
+}
+
+/// The files from which a state is restored.
+struct Sources {
+    kept: Listing,
+    shipped: Listing,
+    ids: ContentIds,
+    hashes: HashCache,
 }
 
 /// The folders that are being filled.
@@ -46,22 +79,30 @@ impl Installation<'_> {
         &mut self,
         (name, entry): (&Name, &IndexEntry),
         time: FileTime,
-        kept: &Path,
-        shipped: &Listing,
+        Sources { kept, shipped, ids, hashes }: &mut Sources,
     ) -> io::Result<()> {
         let to = self.home.join(path_of(name));
         let is_folder = matches!(entry.kind, Kind::Folder { .. });
-        let mut attributes = Attributes { is_folder, mode: entry.mode, time: Some(time) };
+        let mut attributes =
+            Attributes { is_folder, mode: entry.mode, time: Some(time), content: None };
         match (&entry.kind, shipped.get(name).filter(|it| !it.1.is_dir())) {
             (Kind::Folder { .. }, _) => fs::create_dir_all(to)?,
-            (Kind::Written, _) => self.spare.copy(name, &kept.join(path_of(name)), &to)?,
+            (Kind::Written, _) => {
+                let missing = || {
+                    io::Error::other(format!("the kept state lacks {}", path_of(name).display()))
+                };
+                let file = kept.get(name).ok_or_else(missing)?;
+                attributes.content = ids.id(&file.1);
+                self.spare.copy(name, file, attributes.content, &to)?;
+            }
             (Kind::HardLink(first), _) => fs::hard_link(self.home.join(path_of(first)), to)?,
-            (Kind::Shipped(hash, mode), Some((from, metadata))) => {
-                self.spare.copy(name, from, &to)?;
+            (Kind::Shipped(hash, mode), Some(file @ (from, metadata))) => {
+                attributes.content = ids.id(metadata);
+                self.spare.copy(name, file, attributes.content, &to)?;
                 if entry.mode == *mode {
                     attributes.mode = shipped_mode(metadata);
                 }
-                if hash_entry(from)?.1 != *hash {
+                if hashes.shipped(from, metadata)? != *hash {
                     attributes.time = None;
                 }
             }
@@ -96,20 +137,17 @@ impl Installation<'_> {
         if metadata.is_dir() { fs::create_dir(to) } else { copy_entry(from, &to) }
     }
 
-    /// Sets modes and times. A folder comes after its entries, because its mode may lock it.
+    /// Sets modes and times, and then records the stamps. A folder comes after its entries, because
+    /// its mode may lock it.
     fn finish(self, switch_time: Option<SystemTime>) -> io::Result<()> {
-        for (name, Attributes { mode, time, .. }) in self.created.iter().rev() {
-            let path = self.home.join(path_of(name));
-            match (time, switch_time) {
-                _ if files::is_python(&path) => {}
-                (Some(time), _) => files::set_exact_time(&path, time.parts())?,
-                (None, Some(time)) => files::set_time(&path, time)?,
-                (None, None) => {}
-            }
-            if !path.is_symlink() {
-                fs::set_permissions(path, Permissions::from_mode(*mode))?;
+        let mut ids = ContentIds::new(self.home);
+        for (name, attributes) in self.created.iter().rev() {
+            let metadata = attributes.apply(&self.home.join(path_of(name)), switch_time)?;
+            if let Some(id) = attributes.content {
+                ids.insert(&metadata, id);
             }
         }
+        ids.write(&files::stamps(self.home));
         Ok(())
     }
 }
@@ -129,9 +167,17 @@ impl FolderIndex {
         }
         let mut installation =
             Installation { home, spare: Spare::of(home)?, created: BTreeMap::new() };
+        let mut sources = Sources {
+            kept: list_roots(kept)?,
+            shipped,
+            ids: ContentIds::of(kept),
+            hashes: HashCache::of_shipped(home),
+        };
         for (entry, time) in self.entries.iter().zip(times.as_chunks().0) {
-            installation.restore(entry, FileTime(*time), kept, &shipped)?;
+            installation.restore(entry, FileTime(*time), &mut sources)?;
         }
+        let Sources { kept, shipped, hashes, .. } = sources;
+        hashes.save();
         for (name, entry) in self.entries.iter().rev() {
             let is_dropped = entry.kind == Kind::Folder { is_shipped: true }
                 && !shipped.get(name).is_some_and(|it| it.1.is_dir());
@@ -141,7 +187,7 @@ impl FolderIndex {
                 installation.touch_parent(name);
             }
         }
-        let local = list_roots(kept)?.into_iter().filter(|it| is_local(path_of(&it.0)));
+        let local = kept.into_iter().filter(|(name, _)| is_local(path_of(name)));
         let new = shipped.into_iter().filter(|it| !self.deleted.contains(&it.0));
         for (name, (from, metadata)) in local.chain(new) {
             installation.add(&name, &from, &metadata)?;

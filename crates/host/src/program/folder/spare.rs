@@ -5,13 +5,17 @@
 //! because no state is ever restored from a working folder.
 
 use super::{Listing, Name, list_roots};
-use crate::program::{files, versions::copy_entry};
+use crate::program::{
+    files,
+    stamps::{ContentIds, Stamp},
+    versions::copy_entry,
+};
 use rustix::fs::{SeekFrom, flistxattr, ioctl_ficlone, seek};
 use std::{
     fs::{self, File, Metadata},
     io,
     os::unix::fs::{FileExt as _, MetadataExt as _},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 const BLOCK_BYTES: usize = 4 << 10;
@@ -21,6 +25,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 #[derive(Default)]
 pub(super) struct Spare {
     entries: Listing,
+    ids: Option<ContentIds>,
     /// The user and the group that a new file would get.
     owner: (u32, u32),
 }
@@ -31,22 +36,36 @@ impl Spare {
         let work = files::work(home).metadata()?;
         Ok(Self {
             entries: list_roots(&files::spare(home)).unwrap_or_default(),
+            ids: Some(ContentIds::of(&files::spare(home))),
             owner: (work.uid(), work.gid()),
         })
     }
 
-    /// Copies a file or a link, apart from its mode. It uses the spare file `name` if it can.
-    pub(super) fn copy(&self, name: &Name, from: &Path, to: &Path) -> io::Result<()> {
-        let original = from.symlink_metadata()?;
-        if original.is_file()
-            && let Some((path, metadata)) = self.entries.get(name)
-            && let Some(file) = self.open_if_plain(path, metadata)
-        {
-            fs::rename(path, to)?;
-            mirror(&File::open(from)?, &file)?;
-            return files::set_time(to, original.modified()?);
+    /// Copies a file or a link with the content `id`, apart from its mode. It uses the spare file
+    /// `name` if it can.
+    pub(super) fn copy(
+        &self,
+        name: &Name,
+        (from, original): &(PathBuf, Metadata),
+        id: Option<Stamp>,
+        to: &Path,
+    ) -> io::Result<()> {
+        let found = self.entries.get(name).filter(|_| original.is_file());
+        let (Some((path, metadata)), Some(ids)) = (found, &self.ids) else {
+            return copy_entry(from, to);
+        };
+        if id.is_none() || ids.id_of_copy(metadata) != id || metadata.nlink() != 1 {
+            let Some(file) = self.open_if_plain(path, metadata) else {
+                return copy_entry(from, to);
+            };
+            if id.is_none() || ids.id(metadata) != id {
+                mirror(&File::open(from)?, &file)?;
+            }
+        } else if metadata.modified()? == original.modified()? {
+            return fs::rename(path, to);
         }
-        copy_entry(from, to)
+        fs::rename(path, to)?;
+        files::set_time(to, original.modified()?)
     }
 
     /// Opens a file, unless the program could tell it from a new copy by more than its bytes.
@@ -83,12 +102,16 @@ fn mirror(from: &File, to: &File) -> io::Result<usize> {
         let (new, old) = (&mut new[..chunk(length, at)], &mut old[..chunk(common, at)]);
         from.read_exact_at(new, at)?;
         to.read_exact_at(old, at)?;
-        let mut old_blocks = old.chunks(BLOCK_BYTES);
-        for (offset, block) in (at..).step_by(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES)) {
-            if old_blocks.next() != Some(block) {
-                to.write_all_at(block, offset)?;
-                written += block.len();
+        let (mut old_blocks, mut start) = (old.chunks(BLOCK_BYTES), 0);
+        let differ: Vec<_> =
+            new.chunks(BLOCK_BYTES).map(|block| old_blocks.next() != Some(block)).collect();
+        for run in differ.chunk_by(bool::eq) {
+            let end = new.len().min(start + run.len() * BLOCK_BYTES);
+            if run[0] {
+                to.write_all_at(&new[start..end], at + start as u64)?;
+                written += end - start;
             }
+            start = end;
         }
     }
     Ok(written)
@@ -139,7 +162,14 @@ mod tests {
         fs::hard_link(path("outside/shared"), path("spare/work/hard")).unwrap();
         let spare = Spare::of(home.path()).unwrap();
         for name in ["work/plain", "work/folder/key", "work/link", "work/hard"] {
-            spare.copy(&name.into(), &path("new"), &path(name)).unwrap();
+            spare
+                .copy(
+                    &name.into(),
+                    &(path("new"), path("new").metadata().unwrap()),
+                    None,
+                    &path(name),
+                )
+                .unwrap();
             assert_eq!(fs::read_to_string(path(name)).unwrap(), "new");
             let left = fs::read_to_string(path("spare").join(name));
             assert_eq!(

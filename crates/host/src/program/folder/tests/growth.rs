@@ -3,6 +3,7 @@
 use super::*;
 use crate::program::{
     ServedFiles,
+    stamps::REHASH_PERIOD,
     states::StateFile,
     versions::{ProgramVersions, copy_all},
 };
@@ -129,5 +130,95 @@ fn a_kill_at_each_step_of_a_checkpoint_leaves_a_whole_state() {
         let instance = instance.keep(4).keep(5);
         assert_eq!(instance.text("work/c"), "5");
         assert_eq!(instance.read_state(&vouched).unwrap().state, vouched);
+    }
+}
+
+/// Returns an instance whose file `work/e/old` has passed several checkpoints unchanged.
+fn with_old_file() -> Instance {
+    let instance = started();
+    fs::write(instance.path("work/e/old"), "tea").unwrap();
+    let instance = instance.keep(2).keep(3).keep(4);
+    instance.packed();
+    instance
+}
+
+#[test]
+fn no_write_hides_behind_a_stamp() {
+    let plain = |path: &Path| fs::write(path, "gin").unwrap();
+    let backdated = |path: &Path| {
+        let time = path.metadata().unwrap().modified().unwrap();
+        fs::write(path, "gin").and_then(|()| files::set_time(path, time)).unwrap();
+    };
+    let mapped = |path: &Path| {
+        let script = "import mmap, os, sys; m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); \
+                      m[0]; m[:] = b'gin'";
+        if std::process::Command::new("python3").args(["-c", script]).arg(path).status().is_err() {
+            quorate_testing::skip("a write through mmap needs python3");
+            fs::write(path, "gin").unwrap();
+        }
+    };
+    for write in [plain as fn(&Path), backdated, mapped] {
+        let instance = with_old_file().keep(5).keep(6);
+        write(&instance.path("work/e/old"));
+        let instance = Instance::start(instance.fixture, 6);
+        assert_eq!(instance.text("work/e/old"), "tea");
+        write(&instance.path("work/e/old"));
+        let instance = instance.keep(7);
+        assert_eq!(
+            [instance.fetched(false).text("work/e/old"), instance.text("work/e/old")],
+            ["gin"; 2]
+        );
+    }
+}
+
+#[test]
+fn silent_damage_is_found_and_its_state_is_discarded_if_a_vouched_one_exists() {
+    for is_vouched in [true, false] {
+        let instance = with_old_file();
+        let (good, store) = (instance.packed(), instance.fixture.versions.clone());
+        if is_vouched {
+            store.note_vouched(&good).unwrap();
+        }
+        let instance = instance.keep(5);
+        let (kept, file) = (instance.stored("kept-5"), instance.stored("kept-5/work/e/old"));
+        let mut ids = ContentIds::of(&kept);
+        let Some(id) = ids.id_of_copy(&file.metadata().unwrap()) else {
+            assert_eq!(ids.id(&file.metadata().unwrap()), None);
+            return quorate_testing::skip("stamps need a temporary folder on ext4, XFS or Btrfs");
+        };
+        fs::write(&file, "gin").unwrap();
+        ids.insert(&file.metadata().unwrap(), id);
+        ids.write(&files::stamps(&kept));
+        assert!((0..REHASH_PERIOD).any(|_| {
+            store.forget_states_in(&kept).unwrap();
+            store.pack_newest().is_err()
+        }));
+        assert_eq!(
+            instance.fetched(false).text("work/e/old"),
+            if is_vouched { "tea" } else { "gin" }
+        );
+    }
+}
+
+#[test]
+fn the_hash_of_each_edition_covers_every_byte_before_the_times() {
+    for (edition, magic) in [(1, b"quorate-instance-state/2"), (2, b"quorate-instance-state/3")] {
+        let instance = Instance::start(fixture(Preamble { edition, ..Preamble::NEWEST }), 1);
+        symlink("c", instance.path("work/link")).unwrap();
+        let instance = instance.keep(2);
+        let (state, store) = (instance.packed(), &instance.fixture.versions);
+        let bytes = store.read_part(&state, 0, u64::MAX).unwrap();
+        let hashed = bytes.len() - fs::read(instance.stored("kept-2/times")).unwrap().len();
+        assert!(bytes.starts_with(magic));
+        assert_eq!(sha256(&bytes[..hashed]) == state.digest, edition == 1);
+        for position in 0..hashed {
+            let mut changed = bytes.clone();
+            changed[position] ^= 1;
+            store.write_fetched_part(0, &changed).unwrap();
+            assert_eq!(store.adopt_fetched(&state), Ok(false), "byte {position}");
+        }
+        let fetched = instance.fetched(false);
+        fetched.fixture.versions.remove_state(&state).unwrap();
+        assert_eq!(fetched.packed(), state, "a fetched folder keeps its format");
     }
 }

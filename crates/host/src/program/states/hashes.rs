@@ -1,0 +1,66 @@
+//! Hashes a kept state with the known hashes of its unchanged files, and checks some of those.
+
+use crate::program::{
+    files,
+    packed::pack,
+    stamps::{ContentIds, HashCache},
+    versions::{Manifest, ProgramVersions, hash_file},
+};
+use quorate_system::files::{ignore_not_found, sync_parent};
+use quorate_types::Digest;
+use std::{fs, io, path::Path};
+use tracing::warn;
+
+const HASHES_FILE: &str = "file-hashes";
+
+impl ProgramVersions {
+    /// Returns a state's hash and layout. Unless this process owns the store, it reads every file
+    /// and changes nothing.
+    pub(super) fn hash_folder(
+        &self,
+        folder: &Path,
+        manifest: &Manifest,
+        is_owner: bool,
+    ) -> io::Result<(Digest, Vec<u8>)> {
+        let shipped = manifest.shipped.map(|version| self.folder(&version).join("files"));
+        if !is_owner {
+            return pack(folder, manifest, shipped.as_deref(), hash_file);
+        }
+        let (ids, mut cache) =
+            (ContentIds::of(folder), HashCache::read(self.path().join(HASHES_FILE)));
+        let packed = pack(folder, manifest, shipped.as_deref(), |file| {
+            let hash = cache.kept(file, ids.id(&file.metadata()?))?;
+            if hash.is_none() {
+                self.distrust(folder, file)?;
+            }
+            hash.ok_or_else(|| io::Error::other("a file is damaged"))
+        })?;
+        cache.save();
+        Ok(packed)
+    }
+
+    /// Forgets what is known about unchanged files, because one has changed after all. If the
+    /// instance can replay from a vouched state, this one is discarded. Otherwise it gets its true
+    /// hash, which the peers then contradict.
+    fn distrust(&self, folder: &Path, file: &Path) -> io::Result<()> {
+        // The file gets a new stamp, because its good copies have the old one as their id.
+        fs::set_permissions(file, file.metadata()?.permissions())?;
+        let tables =
+            self.all_kept().chain([files::spare(self.path())]).map(|other| files::stamps(&other));
+        for table in tables.chain([self.path().join(HASHES_FILE)]) {
+            ignore_not_found(fs::remove_file(table))?;
+        }
+        let vouched = self.vouched().filter(|state| self.states().contains(state));
+        let others = self.all_kept().filter(|other| other != folder);
+        let is_discarded = others
+            .flat_map(|other| self.states_in(&other).unwrap_or_default())
+            .any(|state| Some(state) == vouched);
+        if is_discarded {
+            let note = folder.join("note");
+            fs::remove_file(&note).and_then(|()| sync_parent(&note))?;
+        }
+        let file = file.display();
+        warn!(%file, is_discarded, code = "state-damaged", "a kept file changed without a write");
+        Ok(())
+    }
+}
