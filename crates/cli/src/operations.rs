@@ -17,7 +17,7 @@ use std::{
 };
 
 /// How long a replica may take to copy files, or to get an acceptance ordered.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The arguments that select the replicas.
 #[derive(clap::Args)]

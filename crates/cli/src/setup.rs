@@ -27,6 +27,21 @@ pub(crate) const ENGINE_HELP: &str = "The ordering engine: pbft; dqpbft, in whic
 
 pub(crate) const CHECKPOINTS_OPTION: &str = "--checkpoint-entries";
 
+/// Returns the folder that `--files` names, or else the implied one.
+pub(crate) fn program_folder(
+    named: Option<&Path>,
+    implied: Option<&Path>,
+) -> Result<Option<PathBuf>, Failure> {
+    let folder = named.or(implied).map(canonical_folder).transpose()?;
+    if named.is_none()
+        && let Some(folder) = &folder
+    {
+        quorate_host::program::check_implied_folder(folder)
+            .map_err(|error| Failure::failed(error.code(), error))?;
+    }
+    Ok(folder)
+}
+
 /// Warns of each option that is marked as ignored. Released command lines must not be refused.
 pub(crate) fn warn_of_ignored<'a>(
     options: impl IntoIterator<Item = (&'a str, bool)>,
@@ -179,7 +194,7 @@ impl ProgramArguments {
     /// that folder. Without it, each replica gets a copy.
     pub(crate) fn spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
         let Some(run) = &self.run else { return Ok(None) };
-        let files = self.files.as_deref().or(in_place).map(canonical_folder).transpose()?;
+        let files = program_folder(self.files.as_deref(), in_place)?;
         let (copies_files, checkpoint_entries) =
             (in_place.is_none(), self.checkpoint_entries.filter(|entries| *entries > 0));
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));

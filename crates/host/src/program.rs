@@ -75,8 +75,8 @@ pub mod versions;
 
 pub use descendants::parent_of;
 pub use error::ProgramError;
-pub use files::FilesError;
 use files::copy_files;
+pub use files::{FilesError, check_implied_folder};
 pub(crate) use files::{can_clone, remove_all};
 pub use guard::{guarded_command, run_program};
 pub use linked::copy_portably;

@@ -254,9 +254,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The folder of the service's program (`files` in `[copy]`, or `--files`) cannot be created \
          or copied. The message has the reason.";
     "program-files-too-large":
-        "The folder of the service's program is too large to copy at each start. Give `--files` a \
-         folder that holds only the program. node_modules, .git and Python's virtual environments \
-         are linked instead, and count as one file each.";
+        "Without `--files`, the program gets a copy of the current folder, which is so large that \
+         this may be a mistake. Name the program's folder with `--files`; then only the disk \
+         limits it. node_modules, .git and Python's virtual environments count as one file each.";
     "program-busy":
         "An earlier program still runs in this replica's data folder. Stop it, or wait: the \
          replica tries again.";

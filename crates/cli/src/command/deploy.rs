@@ -6,7 +6,7 @@ mod sequencer;
 
 use crate::{
     Console, Exit, Failure,
-    files::{canonical_folder, load_sequencer},
+    files::load_sequencer,
     operations::{TargetArguments, TargetReplicas, post},
     runtime::block_on,
     status::{self, acceptances_text},
@@ -243,7 +243,7 @@ impl Deploy {
             asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
         let default_files = if self.again.is_some() { None } else { default_files };
-        let files = self.files.as_deref().or(default_files).map(canonical_folder).transpose()?;
+        let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
         crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
         Ok(NewVersion {
             run: asked.join(self.run.as_deref().unwrap_or_default()),

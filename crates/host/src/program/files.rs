@@ -18,7 +18,7 @@ use rustix::fs::{
     AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, ioctl_ficlone, utimensat,
 };
 use std::{
-    fs::{self, File, Permissions},
+    fs::{self, File, Metadata, Permissions},
     io,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
@@ -27,10 +27,10 @@ use std::{
 };
 use thiserror::Error;
 
-/// The maximum number of files and folders to copy.
+/// The most files and folders in a program's folder that its operator did not name.
 const FILES_MAX: usize = 20_000;
 
-/// The maximum number of bytes to copy.
+/// The most bytes in such a folder.
 const BYTES_MAX: u64 = 1 << 30;
 
 /// How long the previous run of the program may take to exit.
@@ -58,7 +58,8 @@ pub enum FilesError {
     },
     /// The program's files exceed the limits for copying.
     #[error(
-        "{} holds more than {FILES_MAX} files or {} MiB, which is too much to copy for a program",
+        "{} holds more than {FILES_MAX} files or {} MiB, which is too much to copy unless --files \
+         names it",
         .0.display(),
         BYTES_MAX >> 20
     )]
@@ -244,40 +245,82 @@ pub(super) fn copy_files(from: &Path, to: &Path) -> Result<(), FilesError> {
 /// Like [`copy_files`], and sets the modification times to `time` if it is given.
 pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(), FilesError> {
     let from = from.canonicalize().map_err(FilesError::at(from))?;
-    let (mut files, mut bytes) = (0_usize, 0_u64);
-    let mut folders = vec![(from.clone(), to.to_owned())];
+    let (entries, bytes) = list_copied(&from, usize::MAX)?;
+    if bytes > BYTES_MAX {
+        check_room(to, bytes).map_err(FilesError::at(to))?;
+    }
     let mut created = vec![to.to_owned()];
-    while let Some((source, target)) = folders.pop() {
-        for entry in fs::read_dir(&source).map_err(FilesError::at(&source))? {
-            let entry = entry.map_err(FilesError::at(&source))?;
-            let (path, copy) = (entry.path(), target.join(entry.file_name()));
-            let metadata = path.symlink_metadata().map_err(FilesError::at(&path))?;
-            files += 1;
-            if metadata.is_file() {
-                bytes = bytes.saturating_add(metadata.len());
-            }
-            if files > FILES_MAX || bytes > BYTES_MAX {
-                return Err(FilesError::TooLarge(from));
-            }
-            if metadata.is_symlink() {
-                copy_link(&from, &path, &copy).map_err(FilesError::at(&path))?;
-            } else if metadata.is_dir() && is_linked(&path) {
-                symlink(&path, &copy).map_err(FilesError::at(&copy))?;
-            } else if metadata.is_dir() && !path.join(REPLICA_MARKER).exists() {
-                fs::create_dir_all(&copy).map_err(FilesError::at(&copy))?;
-                created.push(copy.clone());
-                folders.push((path, copy));
-            } else if metadata.is_file() {
-                fs::copy(&path, &copy).map_err(FilesError::at(&path))?;
-                let time = time.filter(|_| !is_python(&path));
-                let time = time.map_or_else(|| metadata.modified(), Ok);
-                time.and_then(|time| set_time(&copy, time)).map_err(FilesError::at(&copy))?;
-            }
+    for (name, metadata) in entries {
+        let (path, copy) = (from.join(&name), to.join(&name));
+        if metadata.is_symlink() {
+            copy_link(&from, &path, &copy).map_err(FilesError::at(&path))?;
+        } else if metadata.is_dir() && is_linked(&path) {
+            symlink(&path, &copy).map_err(FilesError::at(&copy))?;
+        } else if metadata.is_dir() {
+            fs::create_dir_all(&copy).map_err(FilesError::at(&copy))?;
+            created.push(copy);
+        } else if metadata.is_file() {
+            fs::copy(&path, &copy).map_err(FilesError::at(&path))?;
+            let time = time.filter(|_| !is_python(&path));
+            let time = time.map_or_else(|| metadata.modified(), Ok);
+            time.and_then(|time| set_time(&copy, time)).map_err(FilesError::at(&copy))?;
         }
     }
     // Folders come last, because creating a file changes its folder's time.
     let Some(time) = time else { return Ok(()) };
     created.iter().try_for_each(|folder| set_time(folder, time).map_err(FilesError::at(folder)))
+}
+
+/// Returns the entries that a copy gets, each after its folder, and the size of the files.
+fn list_copied(
+    from: &Path,
+    entries_max: usize,
+) -> Result<(Vec<(PathBuf, Metadata)>, u64), FilesError> {
+    let (mut entries, mut bytes, mut folders) = (Vec::new(), 0_u64, vec![PathBuf::new()]);
+    while let Some(parent) = folders.pop() {
+        let source = from.join(&parent);
+        for entry in fs::read_dir(&source).map_err(FilesError::at(&source))? {
+            let entry = entry.map_err(FilesError::at(&source))?;
+            let (path, name) = (entry.path(), parent.join(entry.file_name()));
+            let metadata = entry.metadata().map_err(FilesError::at(&path))?;
+            if metadata.is_file() {
+                bytes = bytes.saturating_add(metadata.len());
+            } else if metadata.is_dir() && !is_linked(&path) {
+                if path.join(REPLICA_MARKER).exists() {
+                    continue;
+                }
+                folders.push(name.clone());
+            }
+            if entries.len() == entries_max {
+                return Err(FilesError::TooLarge(from.to_owned()));
+            }
+            entries.push((name, metadata));
+        }
+    }
+    Ok((entries, bytes))
+}
+
+/// Refuses a large folder that is a program's only because a command ran in it.
+pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
+    match list_copied(folder, FILES_MAX) {
+        Ok((_, ..=BYTES_MAX)) => Ok(()),
+        Ok(_) | Err(FilesError::TooLarge(_)) => Err(FilesError::TooLarge(folder.to_owned())),
+        // The copy reports this, unless it was a file that has just been removed.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Refuses a copy that would only fill the disk.
+fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(folder)?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if disk.f_blocks > 0 && free < bytes {
+        let (needed, free) = (bytes >> 20, free >> 20);
+        return Err(io::Error::other(format!(
+            "a copy of the program's files needs {needed} MiB, and this disk has {free} MiB free"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns whether a folder is linked instead of copied.
@@ -384,5 +427,18 @@ mod tests {
             recreate(home.path(), None, None),
             Err(FilesError::Busy(home.path().to_owned()))
         );
+    }
+
+    #[test]
+    fn a_large_folder_must_be_named_and_must_fit_the_disk() {
+        let files = tempfile::tempdir().unwrap();
+        let database = File::create(files.path().join("shop.db")).unwrap();
+        for (bytes, is_accepted) in [(BYTES_MAX, true), (BYTES_MAX + 1, false)] {
+            database.set_len(bytes).unwrap();
+            assert_eq!(check_implied_folder(files.path()).is_ok(), is_accepted);
+        }
+        assert_eq!([0, 1].map(|most| list_copied(files.path(), most).is_ok()), [false, true]);
+        assert!(check_room(files.path(), 1).is_ok());
+        assert!(check_room(files.path(), u64::MAX).unwrap_err().to_string().contains("MiB free"));
     }
 }

@@ -196,8 +196,8 @@ impl SealedArguments {
         let path = keys.join(START_TIME_FILE);
         let text = fs::read_to_string(&path).map_err(|error| Failure::file(&path, &error))?;
         let start_ms = text.trim().parse().unwrap_or(0);
-        let files = self.files.as_deref().unwrap_or(Path::new("."));
-        let files = files.canonicalize().map_err(|error| Failure::file(files, &error))?;
+        let files = crate::setup::program_folder(self.files.as_deref(), Some(Path::new(".")))?
+            .unwrap_or_default();
         let keys = keys.canonicalize().map_err(|error| Failure::file(keys, &error))?;
         let mechanisms = self
             .agree
