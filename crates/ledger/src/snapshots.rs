@@ -319,14 +319,27 @@ impl<D: Disk> Snapshot<D> {
     /// # Errors
     /// As [`Self::chunk`].
     pub fn all_chunks(&self) -> Result<Vec<Vec<u8>>, SnapshotError> {
+        self.with_chunks(|chunks| chunks.collect())
+    }
+
+    /// Lets `consume` read the chunks in order, so that only one is in memory.
+    ///
+    /// # Errors
+    /// As [`Self::chunk`]. Then the chunks have ended early.
+    pub fn with_chunks<T>(
+        &self,
+        consume: impl FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> T,
+    ) -> Result<T, SnapshotError> {
         let first = self.starts.first().copied().unwrap_or(0);
-        let mut reader = BufferedReader::new(&self.disk, &self.file, first);
-        let mut chunks = Vec::with_capacity(self.chunks());
-        for position in 1..=self.chunks() as u64 {
+        let (mut reader, mut failure) = (BufferedReader::new(&self.disk, &self.file, first), None);
+        let mut read = |position| {
             let chunk = reader.take_payload(position, CHUNK, CHUNK_BYTES_MAX)?;
-            chunks.push(chunk.ok_or_else(|| self.damaged())?.to_vec());
-        }
-        Ok(chunks)
+            chunk.map(<[u8]>::to_vec).ok_or_else(|| self.damaged())
+        };
+        let chunks = (1..=self.chunks() as u64)
+            .map_while(|position| read(position).map_err(|error| failure = Some(error)).ok());
+        let result = consume(&mut chunks.fuse());
+        failure.map_or(Ok(result), Err)
     }
 
     fn damaged(&self) -> SnapshotError {

@@ -146,10 +146,10 @@ impl DataFolder {
             return Err(Finding::new("corrupt-snapshot", reason).into());
         }
         let Some(stored) = loaded.snapshot else { return Ok(None) };
-        let chunks = stored.all_chunks().map_err(snapshot_error)?;
-        let Snapshot { certificate, frontier, mut service, mut replay, signatures } =
-            Snapshot::read(stored.manifest(), &chunks)
-                .map_err(|error| Finding::new("corrupt-snapshot", error))?;
+        let read = stored.with_chunks(|chunks| Snapshot::read(stored.manifest(), chunks));
+        let Snapshot { certificate, frontier, mut service, mut replay, signatures } = read
+            .map_err(snapshot_error)?
+            .map_err(|error| Finding::new("corrupt-snapshot", error))?;
         let last = certificate.head.size.saturating_sub(1);
         check_certificate(policies, &certificate, last)?;
         let record = &certificate.record;

@@ -35,8 +35,9 @@ use quorate_system::files::Staging;
 use quorate_types::{Head, Index, LogItem, Opening, Slot, StableCertificate};
 use std::{fs, io, path::Path};
 
-/// How many items are read before they are written.
+/// How many items, or bytes, are read before they are written.
 const BATCH_ITEMS: usize = 64;
+const BATCH_BYTES: usize = 4 << 20;
 
 /// A folder that a file system creates in its own root.
 const LOST_AND_FOUND: &str = "lost+found";
@@ -156,26 +157,28 @@ pub fn copy<S: Disk, T: Disk>(
     let certificate = last_usable(&reader, &policies, &from.log)?;
     copy_log(&reader, &certificate.head, to)?;
     quorate_ledger::policies::update(&to.log, &policies)?;
-    let within = |snapshot: &Snapshot| snapshot.frontier.size() <= certificate.head.size;
-    let snapshot = snapshot.filter(|(_, _, read)| within(read));
-    let slot = snapshot.as_ref().map(|(_, _, read)| read.slot());
-    if let Some((manifest, chunks, read)) = snapshot {
+    let snapshot = snapshot.filter(|snapshot| snapshot.log_size <= certificate.head.size);
+    if let Some(CheckedSnapshot { stored, slot, .. }) = &snapshot {
         let mut snapshots = Snapshots::new(to.snapshots.clone(), to.owner);
-        snapshots.save(read.slot(), &manifest, chunks)?;
+        stored.with_chunks(|chunks| snapshots.save(*slot, stored.manifest(), chunks))??;
     }
-    Ok(Copied { certificate, snapshot: slot })
+    Ok(Copied { certificate, snapshot: snapshot.map(|snapshot| snapshot.slot) })
 }
 
-/// A snapshot's manifest and chunks, and what they hold.
-type StoredSnapshot = (Vec<u8>, Vec<Vec<u8>>, Snapshot);
+/// A well-formed snapshot. Its file is open, so it stays readable if its replica removes it.
+struct CheckedSnapshot<D> {
+    stored: quorate_ledger::snapshots::Snapshot<D>,
+    slot: Slot,
+    log_size: u64,
+}
 
-fn newest_snapshot<D: Disk>(from: &Folders<D>) -> Result<Option<StoredSnapshot>, BackupError> {
+fn newest_snapshot<D: Disk>(from: &Folders<D>) -> Result<Option<CheckedSnapshot<D>>, BackupError> {
     let newest = Snapshots::new(from.snapshots.clone(), from.owner).newest()?.snapshot;
     let Some(stored) = newest else { return Ok(None) };
-    let chunks = stored.all_chunks()?;
-    let read = Snapshot::read(stored.manifest(), &chunks)
+    let (slot, log_size) = stored
+        .with_chunks(|chunks| Snapshot::check(stored.manifest(), chunks))?
         .map_err(|error| BackupError::SnapshotMalformed(error.to_string()))?;
-    Ok(Some((stored.manifest().to_vec(), chunks, read)))
+    Ok(Some(CheckedSnapshot { stored, slot, log_size }))
 }
 
 /// Adds the later epochs that a log's folder can prove.
@@ -225,10 +228,15 @@ fn copy_log<S: Disk, T: Disk>(
     let mut check = items::ItemCheck::new(reader);
     while log.size() < head.size {
         let left = usize::try_from(head.size - log.size()).unwrap_or(usize::MAX);
+        let mut bytes = 0;
         for item in items.by_ref().take(left.min(BATCH_ITEMS)) {
             let item = item?;
             check.add(&item)?;
+            bytes += borsh::object_length(&item).unwrap_or(BATCH_BYTES);
             batch.push(item);
+            if bytes >= BATCH_BYTES {
+                break;
+            }
         }
         if batch.is_empty() {
             return Err(BackupError::NotCertified("the log ends before its head".to_owned()));

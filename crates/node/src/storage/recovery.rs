@@ -173,7 +173,7 @@ fn newest_snapshot(snapshots: &mut Snapshots<FileDisk>) -> Result<Option<Snapsho
         warn!(?warning, "a snapshot cannot be used");
     }
     let Some(stored) = loaded.snapshot else { return Ok(None) };
-    let snapshot = Snapshot::read(stored.manifest(), &stored.all_chunks()?);
+    let snapshot = stored.with_chunks(|chunks| Snapshot::read(stored.manifest(), chunks))?;
     snapshot.map(Some).map_err(|error| RunError::new("corrupt-snapshot", error))
 }
 

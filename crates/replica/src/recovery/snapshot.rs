@@ -64,21 +64,28 @@ impl Snapshot {
 
     /// Reads what [`Self::manifest`] and [`Self::chunks`] wrote. The replica checks the roots
     /// against the certificate later, when it installs the snapshot.
-    pub fn read(manifest: &[u8], chunks: &[impl AsRef<[u8]>]) -> Result<Self, SnapshotError> {
-        let description = Description::from_wire(manifest, 1 << 20)
-            .map_err(|_| SnapshotError("its manifest is malformed"))?;
-        let half = usize::from(CHUNKS);
-        if chunks.len() != 2 * half {
-            return Err(SnapshotError("it has the wrong number of chunks"));
-        }
-        let (service, replay) = chunks.split_at(half);
-        Ok(Self {
-            certificate: Arc::new(description.certificate),
-            frontier: description.frontier,
-            service: read_map(service)?,
-            replay: read_map(replay)?,
-            signatures: description.signatures,
-        })
+    pub fn read(
+        manifest: &[u8],
+        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Self, SnapshotError> {
+        let (mut service, mut replay) = (State::new(), State::new());
+        let Description { certificate, frontier, signatures } =
+            parse(manifest, chunks, |map, key, value| {
+                match map {
+                    StateMap::Service => service.put(key, value),
+                    StateMap::Replay => replay.put(key, value),
+                };
+            })?;
+        Ok(Self { certificate: Arc::new(certificate), frontier, service, replay, signatures })
+    }
+
+    /// Like [`Self::read`], but keeps only the slot and the size of the log there.
+    pub fn check(
+        manifest: &[u8],
+        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<(Slot, u64), SnapshotError> {
+        let description = parse(manifest, chunks, |_, _, _| {})?;
+        Ok((description.certificate.slot(), description.frontier.size()))
     }
 
     /// One of the two maps.
@@ -91,7 +98,7 @@ impl Snapshot {
     }
 }
 
-/// The wire form of some items, which [`read_map`] reads.
+/// The wire form of some items, which [`parse`] reads.
 fn chunk(items: &[(&[u8], &Bytes)]) -> Bytes {
     if items.is_empty() {
         return Bytes::from_static(&[0; 4]);
@@ -103,16 +110,24 @@ fn chunk(items: &[(&[u8], &Bytes)]) -> Bytes {
     Bytes::from(bytes)
 }
 
-fn read_map(chunks: &[impl AsRef<[u8]>]) -> Result<State, SnapshotError> {
-    let mut map = State::new();
-    for chunk in chunks {
-        let items = Vec::<(Bytes, Bytes)>::from_wire(chunk.as_ref(), usize::MAX)
-            .map_err(|_| SnapshotError("a chunk is malformed"))?;
-        for (key, value) in items {
-            map.put(key, value);
+fn parse(
+    manifest: &[u8],
+    chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    mut put: impl FnMut(StateMap, Bytes, Bytes),
+) -> Result<Description, SnapshotError> {
+    const WRONG_COUNT: SnapshotError = SnapshotError("it has the wrong number of chunks");
+    let description = Description::from_wire(manifest, 1 << 20)
+        .map_err(|_| SnapshotError("its manifest is malformed"))?;
+    let mut chunks = chunks.into_iter();
+    for map in [StateMap::Service, StateMap::Replay] {
+        for _ in 0..CHUNKS {
+            let chunk = chunks.next().ok_or(WRONG_COUNT)?;
+            let items = Vec::<(Bytes, Bytes)>::from_wire(chunk.as_ref(), usize::MAX)
+                .map_err(|_| SnapshotError("a chunk is malformed"))?;
+            items.into_iter().for_each(|(key, value)| put(map, key, value));
         }
     }
-    Ok(map)
+    if chunks.next().is_some() { Err(WRONG_COUNT) } else { Ok(description) }
 }
 
 impl fmt::Debug for Snapshot {

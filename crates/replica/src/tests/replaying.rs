@@ -86,6 +86,11 @@ fn a_restored_snapshot_continues_like_the_original() {
         signatures: original.signatures(),
     };
     let chunks: Vec<_> = snapshot.chunks().collect();
+    let check = |chunks: &[Bytes]| Snapshot::check(&snapshot.manifest(), chunks).ok();
+    assert_eq!(check(&chunks), Some((snapshot.slot(), snapshot.frontier.size())));
+    for end in [&[][..], &chunks[..2], &[Bytes::from_static(b"malformed")]] {
+        assert_eq!(check(&[&chunks[1..], end].concat()), None);
+    }
     let read = Snapshot::read(&snapshot.manifest(), &chunks).unwrap();
     let rules = ExecutionRules::from(&config());
     let Snapshot { certificate, service, replay, signatures, .. } = read;
@@ -116,7 +121,7 @@ fn a_snapshot_that_differs_from_its_certificate_is_refused() {
     others.add(Index(1), signed(1, 0).signature.as_ref().unwrap());
     assert!(restore(original.state().clone(), replay.clone(), others).is_err());
     assert!(restore(original.state().clone(), replay, original.signatures()).is_ok());
-    assert!(Snapshot::read(b"", &[b""; 0]).is_err());
+    assert!(Snapshot::read(b"", [b""; 0]).is_err());
 }
 
 #[test]

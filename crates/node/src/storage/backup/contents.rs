@@ -53,7 +53,7 @@ impl Contents {
             size,
             policy: policies.up_to(size).newest().clone(),
             complete_from: check.finish(size)?,
-            snapshot: newest_snapshot(from)?.map(|(_, _, snapshot)| snapshot.frontier.size()),
+            snapshot: newest_snapshot(from)?.map(|snapshot| snapshot.log_size),
             deployed,
         })
     }
