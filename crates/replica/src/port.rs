@@ -75,9 +75,9 @@ pub enum Input<P: Protocol> {
     },
     /// A handshake has shown what a member's release can do.
     PeerRelease {
-        /// The member.
+        /// The member or learner.
         peer: ReplicaId,
-        /// Whether it times only each sender's oldest request.
+        /// Whether it times only each sender's oldest request, and accepts long pages.
         tolerates_queues: bool,
     },
     /// A message from the external orderer, such as CometBFT.

@@ -16,7 +16,8 @@
 //! 5. The name without a suffix only serves to tell such members why they are refused.
 //!
 //! `/queues` before `/members` announces timers that tolerate queues, and that the replica accepts
-//! a second connection. That one is dialled with the single suffix `/bulk/settings`.
+//! long pages and a second connection. That one is dialled with the single suffix
+//! `/bulk/settings`.
 //!
 //! The links of sequencers have the one name `quorate-sequencer/VERSION/CHAIN`, and always compare
 //! settings. A sequencer's key is accepted only with that name, and a replica's key never is.

@@ -65,9 +65,7 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
     }
 
     fn release(&self, peer: ReplicaId, tolerates_queues: bool) {
-        if self.status.reachability.is_member(peer) {
-            self.inbox.notify(Notice::PeerRelease { peer, tolerates_queues });
-        }
+        self.inbox.notify(Notice::PeerRelease { peer, tolerates_queues });
     }
 
     fn link(&self, peer: ReplicaId, up: bool) {

@@ -23,8 +23,8 @@ pub struct EntriesRequest {
     pub size: u64,
     /// Whether the peer requests only entries.
     pub entries: bool,
-    /// The page ends once its items have this many bytes.
-    pub bytes_max: usize,
+    /// Where the page ends.
+    pub limit: sync::PageLimit,
 }
 
 /// Reads the answer to a request: a page, or only entries if the exchanges were pruned. `item`
@@ -36,14 +36,14 @@ pub fn answer(
     path: impl FnOnce(Index, u64) -> Option<Vec<Digest>>,
     seal: impl FnOnce(u64) -> Option<(u64, Signatures)>,
 ) -> Option<Sync> {
-    let EntriesRequest { from, size, entries, bytes_max } = request;
+    let EntriesRequest { from, size, entries, limit } = request;
     if from.0 >= size {
         return None;
     }
     if !entries && is_kept(from, size, &mut item)? {
         // Later exchanges may be missing, if this replica itself received only entries.
         let is_wanted = |item: &LogItem| !is_stripped(item);
-        return sync::read_page(from, size, size, bytes_max, item, is_wanted, path).map(Sync::Page);
+        return sync::read_page(from, size, size, limit, item, is_wanted, path).map(Sync::Page);
     }
     let seal = seal(from.0).filter(|(end, _)| *end <= size);
     let end = seal.map_or(size, |(end, _)| end);
@@ -52,7 +52,7 @@ pub fn answer(
         let opening = opening.filter(|_| index.0 + 1 == end);
         Some(LogItem { entry, exchange: None, opening })
     };
-    let page = sync::read_page(from, end, size, bytes_max, entry_only, |_| true, path)?;
+    let page = sync::read_page(from, end, size, limit, entry_only, |_| true, path)?;
     let reached = page.from.0 + page.items.len() as u64 == end;
     let is_open = page.items.last().is_some_and(|last| last.opening.is_some());
     let signatures = seal.map(|(_, signatures)| signatures).filter(|_| reached && is_open);

@@ -63,7 +63,15 @@ fn serve(log: &[LogItem], seals: &[(u64, Signatures)], question: &Sync) -> Optio
     let path = |index: Index, size| Some(path(log, index.0, size));
     let seal = |position| seals.iter().copied().find(|(size, _)| *size > position);
     answer(
-        EntriesRequest { from, size, entries, bytes_max: crate::sync::PAGE_BYTES_MAX },
+        EntriesRequest {
+            from,
+            size,
+            entries,
+            limit: crate::sync::PageLimit {
+                items: crate::sync::PAGE_ITEMS_MAX,
+                bytes: crate::sync::PAGE_BYTES_MAX,
+            },
+        },
         item,
         path,
         seal,

@@ -43,7 +43,10 @@ fn page(
         from,
         size,
         size,
-        crate::sync::PAGE_BYTES_MAX,
+        crate::sync::PageLimit {
+            items: crate::sync::PAGE_ITEMS_MAX,
+            bytes: crate::sync::PAGE_BYTES_MAX,
+        },
         item,
         |_| true,
         |_, _| Some(Vec::new()),
