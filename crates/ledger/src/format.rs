@@ -19,6 +19,8 @@ const MAGIC: &[u8; 4] = b"QRTE";
 const VERSION: u16 = 2;
 /// The version of a pruned log's mark. Builds without pruning refuse it.
 const PRUNED_VERSION: u16 = 3;
+/// The version of the mark once wide groups of certificates are freed. 0.5.0 refuses it.
+const SPARSE_VERSION: u16 = 4;
 
 /// The owner of a data folder. A folder of another chain or replica is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -56,6 +58,8 @@ pub(crate) struct Header {
     pub(crate) owner: Owner,
     /// For a mark: whether exchanges may be missing from the log.
     pub(crate) pruned: bool,
+    /// For a mark: whether wide groups of certificates may be missing too.
+    pub(crate) sparse: bool,
     /// For a segment, snapshot or archive file: the number that identifies it.
     pub(crate) number: u64,
     /// For a segment: the oldest segment that was still needed when this one was started.
@@ -82,6 +86,7 @@ impl Header {
             flags: 0,
             owner,
             pruned: false,
+            sparse: false,
             number: 0,
             oldest_needed: 0,
             previous_length: 0,
@@ -93,7 +98,13 @@ impl Header {
         bytes[..4].copy_from_slice(MAGIC);
         bytes[4] = self.kind as u8;
         bytes[5] = self.flags;
-        let version = if self.pruned { PRUNED_VERSION } else { VERSION };
+        let version = if self.sparse {
+            SPARSE_VERSION
+        } else if self.pruned {
+            PRUNED_VERSION
+        } else {
+            VERSION
+        };
         bytes[6..8].copy_from_slice(&version.to_le_bytes());
         bytes[8..24].copy_from_slice(self.owner.chain.as_bytes());
         bytes[24..26].copy_from_slice(&self.owner.replica.0.to_le_bytes());
@@ -111,9 +122,10 @@ impl Header {
         if &bytes[..4] != MAGIC || u32_at(bytes, 52) != crc32fast::hash(&bytes[..52]) {
             return Err(HeaderError::Damaged);
         }
-        let pruned = match u16::from_le_bytes([bytes[6], bytes[7]]) {
+        let version = u16::from_le_bytes([bytes[6], bytes[7]]);
+        let pruned = match version {
             VERSION => false,
-            PRUNED_VERSION if bytes[4] == FileKind::Mark as u8 => true,
+            PRUNED_VERSION | SPARSE_VERSION if bytes[4] == FileKind::Mark as u8 => true,
             version => return Err(HeaderError::Version(version)),
         };
         let chain = std::str::from_utf8(&bytes[8..24])
@@ -133,6 +145,7 @@ impl Header {
             flags: bytes[5],
             owner,
             pruned,
+            sparse: version == SPARSE_VERSION,
             number: u64_at(bytes, 28),
             oldest_needed: u64_at(bytes, 36),
             previous_length: u64_at(bytes, 44),

@@ -436,6 +436,7 @@ impl<D: Disk> SyncPoint<D> {
         self.mark.write(&self.shared)?;
         self.durable_size.store(self.mark.size, Ordering::Release);
         self.shared.freeable.store(pruned.start, Ordering::Release);
+        self.shared.freeable_wide_groups.store(pruned.wide_groups(), Ordering::Release);
         Ok(())
     }
 }
@@ -452,6 +453,8 @@ impl<D: Disk> Shared<D> {
             freed: AtomicU64::new(HEADER_BYTES as u64),
             freeable: AtomicU64::new(0),
             freed_groups: AtomicU64::new(0),
+            freed_wide_groups: AtomicU64::new(0),
+            freeable_wide_groups: AtomicU64::new(0),
             failed: AtomicBool::new(false),
         }
     }

@@ -1,6 +1,6 @@
 //! Pruning, which drops the exchanges of a prefix of the log.
 //!
-//! The prefix keeps its entries, its hashes and one of every 64 certificates. A later head proves
+//! The prefix keeps its entries, its hashes and one of every 512 certificates. A later head proves
 //! an earlier entry, so every entry can still be proven. Pruning has three steps. First,
 //! `log-pruned` records the first entry whose exchange is kept. Then the mark gets a format version
 //! that older builds refuse. Finally the space is freed piece by piece; files keep their lengths. A
@@ -22,7 +22,10 @@ use crate::{
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_types::{Digest, Index, LogItem, Opening, Wire};
-use std::sync::{Arc, PoisonError, atomic::Ordering};
+use std::sync::{
+    Arc, PoisonError,
+    atomic::{AtomicU64, Ordering},
+};
 
 const PRUNED: &str = "log-pruned";
 const PRUNED_TEMPORARY: &str = "log-pruned.new";
@@ -37,6 +40,9 @@ const FREE_STEP_GROUPS: u64 = 256;
 
 /// Pruning keeps the last certificate of each group of this size.
 const CERTIFICATE_GROUP: u64 = 64;
+
+/// Each kept certificate occupies a whole block. So such groups merge once this many are pruned.
+const WIDE_GROUP: u64 = 512;
 
 /// The running hash of the clients' signatures in the first `size` entries. Stored as Borsh.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Copy, Debug, Eq, PartialEq)]
@@ -61,10 +67,18 @@ pub(super) struct PrunedPrefix {
 }
 
 impl PrunedPrefix {
+    pub(super) fn wide_groups(&self) -> u64 {
+        self.certificates / WIDE_GROUP
+    }
+
+    fn group_size(&self, number: u64) -> u64 {
+        if number / WIDE_GROUP < self.wide_groups() { WIDE_GROUP } else { CERTIFICATE_GROUP }
+    }
+
     /// Returns the number of the first kept certificate at or after `number`.
     pub(super) fn kept_from(&self, number: u64) -> u64 {
         if number < self.certificates {
-            (number | (CERTIFICATE_GROUP - 1)).min(self.certificates)
+            (number | (self.group_size(number) - 1)).min(self.certificates)
         } else {
             number
         }
@@ -74,7 +88,7 @@ impl PrunedPrefix {
     pub(super) fn kept_up_to(&self, number: u64) -> Option<u64> {
         match self.kept_from(number) == number {
             true => Some(number),
-            false => (number & !(CERTIFICATE_GROUP - 1)).checked_sub(1),
+            false => (number & !(self.group_size(number) - 1)).checked_sub(1),
         }
     }
 
@@ -248,25 +262,23 @@ impl<D: Disk> SpaceReclaimer<D> {
             (shared.freed.load(Ordering::Acquire), shared.freeable.load(Ordering::Acquire));
         let to = end.min(from.saturating_add(FREE_STEP_BYTES));
         if from >= to {
-            return self.free_certificates(end > 0);
+            let groups = if end > 0 { shared.pruned().certificates / CERTIFICATE_GROUP } else { 0 };
+            let wide_groups = shared.freeable_wide_groups.load(Ordering::Acquire);
+            return Ok(self.free_certificates(CERTIFICATE_GROUP, &shared.freed_groups, groups)?
+                || self.free_certificates(WIDE_GROUP, &shared.freed_wide_groups, wide_groups)?);
         }
         shared.disk.punch_hole(EXCHANGES, from, to)?;
         shared.freed.store(to, Ordering::Release);
         Ok(true)
     }
 
-    /// Frees all but the last certificate of each pruned group.
-    fn free_certificates(&self, allowed: bool) -> Result<bool, LogError> {
-        let (disk, freed) = (&self.0.disk, &self.0.freed_groups);
-        let (first, end) =
-            (freed.load(Ordering::Acquire), self.0.pruned().certificates / CERTIFICATE_GROUP);
+    /// Frees all but the last certificate of some groups of this size, before the group `end`.
+    fn free_certificates(&self, size: u64, freed: &AtomicU64, end: u64) -> Result<bool, LogError> {
+        let (disk, first) = (&self.0.disk, freed.load(Ordering::Acquire));
         let last = end.min(first.saturating_add(FREE_STEP_GROUPS));
-        if !allowed || first >= last {
-            return Ok(false);
-        }
         for group in first..last {
-            let from = certificate_start(disk, group * CERTIFICATE_GROUP)?;
-            let to = read_index_row(disk, (group + 1) * CERTIFICATE_GROUP - 2)?.end;
+            let from = certificate_start(disk, group * size)?;
+            let to = read_index_row(disk, (group + 1) * size - 2)?.end;
             disk.punch_hole(CERTIFICATES, from, to)?;
             freed.store(group + 1, Ordering::Release);
         }

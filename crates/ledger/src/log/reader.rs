@@ -41,6 +41,9 @@ pub(super) struct Shared<D> {
     pub(super) freeable: AtomicU64,
     /// The number of certificate groups whose space has been freed.
     pub(super) freed_groups: AtomicU64,
+    /// The wide groups that were freed, and those that a durable mark allows to be.
+    pub(super) freed_wide_groups: AtomicU64,
+    pub(super) freeable_wide_groups: AtomicU64,
     /// Whether an fsync failed.
     pub(super) failed: AtomicBool,
 }

@@ -203,3 +203,25 @@ fn pruning_frees_space_on_a_file_disk() {
     assert!(allocated() < 1 << 17, "{}", allocated());
     assert_eq!(log.reader().item(Index(3)).unwrap(), Some(item(3)));
 }
+
+#[test]
+fn a_long_prefix_keeps_few_certificates_and_says_so_before_it_frees_them() {
+    let disk = MemoryDisk::new();
+    let mut log = log_of(&disk, 1_200);
+    (1..=1_200).for_each(|size| assert!(log.put_certificate(&certificate(size, size)).unwrap()));
+    [500, 1_100].into_iter().for_each(|size| log.put_seal(seal(size)).unwrap());
+    log.sync().unwrap();
+    for (below, version, covering) in [(500, 3, [64, 513, 1_025]), (1_100, 4, [512, 1_024, 1_088])]
+    {
+        log.prune_point().prune(below).unwrap();
+        assert_eq!(disk.bytes(MARK).unwrap()[6], version);
+        free(&log);
+        let reader = open_log(&disk.fork()).reader();
+        reader.verify().unwrap();
+        let size_of = |index| reader.certificate_covering(Index(index)).unwrap().unwrap().head.size;
+        assert_eq!([0, 512, 1_024].map(size_of), covering);
+        assert!((0..1_200).all(|size| reader.certificate_up_to(size).is_ok()));
+    }
+    let bytes = disk.bytes("log-certificates").unwrap();
+    assert!(bytes[100..bytes.len() / 3].iter().all(|byte| *byte == 0));
+}
