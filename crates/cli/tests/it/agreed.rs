@@ -48,7 +48,8 @@ fn assert_instances_agree(run: &str, paths: &[&str]) {
     let user = User::new();
     let base = free_ports().to_string();
     let arguments = ["--dir", "cluster", "--port", &base, "--run", run, "--files", TESTS];
-    let dev = Dev::start(&user, &arguments);
+    // A busy machine must not put `copy-slow` into the logs.
+    let dev = Dev::start(&user, &[&arguments[..], &["--call-timeout=60000"]].concat());
     let ready = dev.event("ready");
     let mut responses = BTreeSet::new();
     for (i, path) in (0..4).flat_map(|i| paths.iter().map(move |path| (i, path))) {

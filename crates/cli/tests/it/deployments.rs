@@ -99,6 +99,16 @@ impl Fixture {
         kill_process(pid(number), Signal::KILL).unwrap();
     }
 
+    /// Waits until all replicas are ready, and their instances are in step.
+    fn wait_until_serving(&self) {
+        wait_for("all instances to serve", || {
+            (0..4).all(|i| {
+                let status = self.status(i).unwrap_or_default();
+                status["ready"] == true && status["copy"]["standing"] == "in-step"
+            })
+        });
+    }
+
     /// Waits until all instances are in step and have this count.
     #[track_caller]
     fn wait_for_count(&self, count: u64) {
@@ -173,9 +183,10 @@ fn a_version_that_does_not_start_is_reported_and_the_old_one_can_be_redeployed()
     let broken = fixture.deploy("echo no such shop; exit 3").fails(1, "program-ended");
     assert!(broken.stderr.contains("no such shop"), "{broken:?}");
     assert!(fixture.count(1).stdout.contains("copies-silent"));
+    // Neither the deployment nor the request has waited for this replica's program.
+    wait_for("the failed start", || fixture.status(0).unwrap()["copy"]["code"] == "program-ended");
     let status = fixture.status(0).unwrap();
     assert_eq!(status["deployment"]["count"], 1, "{status}");
-    assert_eq!(status["copy"]["code"], "program-ended", "{status}");
     fixture.deploy(&fixture.line).exits(0);
     assert_eq!(fixture.count(2).exits(0).stdout, "2");
     fixture.wait_for_count(2);

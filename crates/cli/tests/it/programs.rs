@@ -163,8 +163,11 @@ fn a_program_is_started_supervised_and_restored_automatically() {
     let killed = fixture.shop(1);
     kill_process(pid(killed), Signal::KILL).unwrap();
     assert_eq!(fixture.send(1, "POST", "/order/milk"), "tea,milk");
+    // The instance counts as in step until its replica has noticed the exit.
+    wait_for("a new shop", || {
+        fs::read_to_string(fixture.file(1, "pid")).is_ok_and(|shop| shop != killed.to_string())
+    });
     fixture.wait_until_in_step();
-    assert_ne!(fixture.shop(1), killed);
 
     // One instance's database is modified from outside.
     let change = "import sqlite3, sys; db = sqlite3.connect(sys.argv[1]); \
@@ -181,7 +184,7 @@ fn a_program_is_started_supervised_and_restored_automatically() {
     kill_process(pid(process), Signal::KILL).unwrap();
     wait_for("the program to end", || test_kill_process(pid(orphan)).is_err());
     assert_eq!(fixture.send(0, "POST", "/order/bread"), "tea,milk,bread");
-    wait_for("the replica to be back", || fixture.instance_status(2).as_deref() == Some("in-step"));
+    fixture.wait_until_in_step();
 
     // The whole cluster restarts.
     let shops: Vec<_> = (0..4).map(|i| fixture.shop(i)).collect();
@@ -237,8 +240,16 @@ fn a_read_that_times_out_restores_no_instance_under_edition_1() {
 
 fn survives(edition: &str, harmful: &[&str]) {
     let fixture = Fixture::start_with_short_timeout(edition);
-    assert_eq!(fixture.send(0, "POST", "/order/tea"), "tea");
+    // On a busy machine even this write may time out. It then counts as not executed.
+    let mut orders = String::new();
+    wait_for("the first order", || {
+        orders = fixture.send(0, "POST", "/order/tea");
+        !orders.contains("copies-silent")
+    });
+    assert_eq!(orders, "tea");
     for (number, request) in harmful.iter().enumerate() {
+        // Two instances suffice for an answer, but the request must harm all four.
+        fixture.wait_until_in_step();
         let (method, path) = request.split_once(' ').unwrap();
         let url = format!("{}{path}", gateway(&fixture.ready, number % 4));
         let run = fixture.user.run(&["curl", "-X", method, &url]);

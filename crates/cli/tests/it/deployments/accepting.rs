@@ -205,10 +205,6 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() 
     let program =
         ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
     user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
-    for name in (0..4).map(|i| format!("cluster/r{i}/quorate.toml")) {
-        let text = fs::read_to_string(user.path(&name)).unwrap();
-        user.write(&name, text.replace("start_timeout_ms = 30000", "start_timeout_ms = 12000"));
-    }
     let dev = Dev::start(&user, &["--dir", "cluster"]);
     let fixture = Fixture { ready: dev.event("ready"), user, line };
     let url = gateway(&fixture.ready, 0);

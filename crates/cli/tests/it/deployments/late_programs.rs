@@ -57,22 +57,23 @@ fn a_program_that_loads_and_saves_late_loses_no_write_at_a_checkpoint_a_restart_
     let dev = Dev::start(&user, &[cluster, program].concat());
     let fixture = Fixture { ready: dev.event("ready"), user, line };
     // A write whose response is lost may count as well, so the count is a lower bound.
-    (0..13).for_each(|_| wait_for("a write", || fixture.count(0).exit == 0));
+    (0..13).for_each(|_| wait_for("a write", || fixture.count(0).stdout == "ok"));
     (0..4).for_each(|i| fixture.kill(i));
+    // A call waits only 10 s for a restore, and then gets a proven `copies-silent`.
+    fixture.wait_until_serving();
     let mut count = String::new();
     wait_for("a read", || {
         let run = fixture.user.run(&["curl", &gateway(&fixture.ready, 0)]);
         count.clone_from(&run.stdout);
         run.exit == 0
     });
-    assert!(count.parse::<u32>().unwrap() >= 13, "{count} of 13 writes are left");
+    assert!(count.parse::<u32>().is_ok_and(|left| left >= 13), "{count} of 13 writes are left");
 
     // The next version prints a different ready line, and again loses nothing.
     fixture.user.write("app/counter.py", LATE.replace("the count is loaded", "ready now"));
     let url = gateway(&fixture.ready, 0);
     let deploy =
         ["deploy", "--run", &fixture.line, "--files", "app", "--ready-output", "ready now"];
-    wait_for("all replicas", || (0..4).all(|i| fixture.status(i).is_some()));
     fixture.user.run(&[&deploy[..], &[&url]].concat()).exits(0);
     assert_eq!(fixture.user.run(&["curl", &url]).exits(0).stdout, count);
 }

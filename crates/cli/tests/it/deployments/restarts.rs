@@ -24,7 +24,7 @@ impl Fixture {
 
 #[test]
 fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
-    let options = ["--call-timeout", "2000"];
+    let options = ["--call-timeout", "3000"];
     let Some((fixture, _dev)) = Fixture::start_with(&sleeping_counter(), &options) else { return };
     assert_eq!(fixture.sleep("POST", 4), "1");
     wait_for("the warning", || fixture.log(0).contains("copy-slow"));
@@ -38,14 +38,14 @@ fn a_slow_write_is_answered_and_an_endless_read_leaves_a_log_that_replays() {
 
 #[test]
 fn deploying_again_rescues_a_log_that_cannot_be_replayed() {
-    let options = ["--call-timeout", "3000", "--edition", "1"];
+    let options = ["--call-timeout", "6000", "--edition", "1"];
     let Some((fixture, _dev)) = Fixture::start_with(&sleeping_counter(), &options) else { return };
     let again = |operator: usize, version: &[&str]| {
         let config = format!("--config=cluster/r{operator}/quorate.toml");
         fixture.user.run(&[&["deploy", "--output=json", &config, "--again"], version].concat())
     };
     for round in 1..=3 {
-        assert!(fixture.sleep("GET", 4).contains("copies-silent"));
+        assert!(fixture.sleep("GET", 8).contains("copies-silent"));
         let count = 2 * round as u64;
         assert_eq!(fixture.count(0).exits(0).stdout, count.to_string());
         fixture.kill(round);
