@@ -17,6 +17,8 @@ use std::path::Path;
 
 mod ring;
 
+pub(crate) use ring::needs_rewind;
+
 /// The replica of the operator who runs the command.
 pub(crate) struct OwnReplica {
     pub(crate) config: Config,
@@ -29,7 +31,6 @@ impl OwnReplica {
     }
 
     pub(crate) fn of(config: Config) -> Result<Self, Failure> {
-        config.check_changeable().map_err(refusal)?;
         if config.is_retired() {
             return Err(Failure::usage("retired", "this member was removed from the cluster"));
         }

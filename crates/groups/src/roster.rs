@@ -106,22 +106,27 @@ impl Roster {
         self.cache.get(&id).cloned()
     }
 
-    /// Verifies a chain of one proof, which must be the `recovery` if one is awaited.
+    /// Verifies a chain of one proof, which must be the `recovery` if one is awaited. With
+    /// `rewinds`, that may follow any policy of the group.
     pub(crate) fn succession(
         &mut self,
         state: &State,
         ended: GroupId,
         text: &str,
         recovery: Option<Digest>,
+        rewinds: bool,
     ) -> Option<Succession> {
         let current = self.current(state, ended)?;
         // Anybody can make a chain with many valid signatures, so this comes first.
         let (root, proof) = PolicyTree::peek(text)?;
-        if root != current.of.policy || proof.is_recovery().then(|| proof.next.digest()) != recovery
-        {
+        let follows = root == current.of.policy || rewinds && recovery.is_some();
+        if !follows || proof.is_recovery().then(|| proof.next.digest()) != recovery {
             return None;
         }
         let tree = PolicyTree::parse(text, &current.verifier).ok()?;
+        if root != current.of.policy && tree.root().group() != Some(ended) {
+            return None;
+        }
         let successor = |chain: &PolicyChain| {
             let keys = vote_keys(chain.newest())
                 .filter(|it| it.len() == chain.newest().witnesses().len())?;

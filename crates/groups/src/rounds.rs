@@ -6,7 +6,7 @@ use crate::{
     http::{ROUNDS_PATH, parse_epoch_request, parse_request},
     roster::{Group, RingGroup, Roster, Succession},
 };
-use quorate_proof::{GroupId, Policy, epochs::LostGroups};
+use quorate_proof::{CommentKind, GroupId, Policy, epochs::LostGroups};
 use quorate_protocol::{
     ring::rules,
     wire::{GroupRecord, RingRequest},
@@ -31,6 +31,8 @@ pub struct Rounds {
     /// The ordering group's own later epochs, by their first index. In its first, some of its
     /// replicas may run a release that knows no epoch proofs.
     epochs: BTreeMap<Index, LostGroups>,
+    /// The first index from which a named recovery may begin in any epoch of its group.
+    rewinds_from: Option<Index>,
 }
 
 /// A request that the service understands.
@@ -49,7 +51,11 @@ impl Rounds {
     /// # Errors
     /// [`RingError::Keys`] if a group's keys are unusable.
     pub fn new(policy: &Policy, groups: &[RingGroup]) -> Result<Self, RingError> {
-        Ok(Self { roster: Roster::new(policy, groups)?, epochs: BTreeMap::new() })
+        Ok(Self {
+            roster: Roster::new(policy, groups)?,
+            epochs: BTreeMap::new(),
+            rewinds_from: None,
+        })
     }
 
     /// Creates the service for the groups that the ordering group's policy names.
@@ -92,7 +98,8 @@ impl Rounds {
             if is_closed(group) && !seeded(Bug::ClosedGroupSplits) {
                 return Err(CLOSED);
             }
-            let succession = self.roster.succession(state, group, text, awaited(group));
+            let rewinds = self.rewinds_from.is_some_and(|first| first <= index);
+            let succession = self.roster.succession(state, group, text, awaited(group), rewinds);
             return succession.map(Task::Epoch).ok_or(OUTDATED);
         }
         let (id, request) = parse_request(request).ok_or(FOREIGN)?;
@@ -145,6 +152,9 @@ impl Service for Rounds {
 
     fn on_epoch(&mut self, first: Index, policy: &str) {
         self.epochs.insert(first, LostGroups::of(policy));
+        if CommentKind::REWINDS.find(policy).next().is_some() {
+            self.rewinds_from = Some(self.rewinds_from.map_or(first, |known| known.min(first)));
+        }
     }
 }
 

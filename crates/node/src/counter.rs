@@ -55,6 +55,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// A vote takes less than a tenth of this.
 const FRAME_BYTES_MAX: usize = 4_096;
 
+const TOO_OLD: &str = "if it runs 0.5.0 or earlier, restart it with this release";
+
 /// A command from the replica to its counter.
 #[derive(BorshDeserialize, BorshSerialize, Clone, Debug, Eq, PartialEq)]
 enum CounterCommand {
@@ -67,6 +69,8 @@ enum CounterCommand {
     Endorse(Vec<u8>),
     /// Serve the chain of this origin, unless another one was named before.
     Open(String),
+    /// The same, with this epoch's key for the rest of the connection. `Open` means epoch 0.
+    OpenEpoch(String, Epoch),
 }
 
 /// The counter's reply to a command.
@@ -78,6 +82,8 @@ enum CounterReply {
     Endorsed(Result<(PublicKey, Signature), String>),
     /// The origin of the chain that it serves.
     Serves(String),
+    /// It has dropped that epoch's key, and never makes another.
+    EpochOver,
 }
 
 /// Returns a path to the socket that is short enough, however deep the folder is. The path is valid
@@ -134,7 +140,19 @@ impl CounterProcess {
     pub(crate) fn for_config(config: &Config, epoch: Epoch) -> Result<Self, String> {
         let (origin, user) = (config.policy().origin_text(), config.file().counter_user.as_deref());
         match &config.file().counter_socket {
-            Some(socket) => Self::connect_managed(&config.folder().join(socket), origin, user),
+            Some(socket) => {
+                let connect = |epoch| {
+                    Self::connect_managed(&config.folder().join(socket), origin, epoch, user)
+                };
+                connect(epoch).or_else(|error| {
+                    // A counter of 0.5.0 has one key, which may serve only the current epoch.
+                    if error.ends_with(TOO_OLD) && epoch == config.policies().epoch() {
+                        connect(Epoch(0)).map(|only| connect(epoch).unwrap_or(only))
+                    } else {
+                        Err(error)
+                    }
+                })
+            }
             None if epoch == Epoch(0) => Self::open(&config.data(), origin, user),
             None => {
                 let folder = config.data().join(format!("counter-{epoch}"));
@@ -167,6 +185,7 @@ impl CounterProcess {
     pub fn connect_managed(
         socket: &Path,
         origin: &str,
+        epoch: Epoch,
         user: Option<&str>,
     ) -> Result<Self, String> {
         let failed = |reason: String| format!("counter_socket {}: {reason}", socket.display());
@@ -179,7 +198,15 @@ impl CounterProcess {
                 Ok(connected) => break connected,
             }
         };
-        match Self::greet(stream, &lock, &CounterCommand::Open(origin.to_owned()), user) {
+        let open = match epoch {
+            Epoch(0) => CounterCommand::Open(origin.to_owned()),
+            later => CounterCommand::OpenEpoch(origin.to_owned(), later),
+        };
+        match Self::greet(stream, &lock, &open, user) {
+            Ok((_, CounterReply::EpochOver)) => Err(failed(format!(
+                "it is past epoch {epoch}; run `quorate join`, or restart it after a recovery"
+            ))),
+            Err(error) if epoch > Epoch(0) => Err(failed(format!("{error}; {TOO_OLD}"))),
             Ok((counter, CounterReply::Serves(served))) if served == origin => Ok(counter),
             Ok((_, CounterReply::Serves(other))) => Err(failed(format!(
                 "it serves the chain {other}; restart it if that chain is no longer in use"

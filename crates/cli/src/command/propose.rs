@@ -264,8 +264,16 @@ impl Propose {
                            has leaked since, run `quorate withdraw`, and propose again";
             console.warning("key-stale", warning);
         }
-        let next = propose(&own.config, &change, &without.into_iter().flatten().collect(), seed)
-            .map_err(|error| failure(&error))?;
+        let without = without.into_iter().flatten().collect();
+        let build = |change: &Change| {
+            propose(&own.config, change, &without, seed.clone()).map_err(|error| failure(&error))
+        };
+        let mut next = build(&change)?;
+        if let Change::Lost(group, Step::Replace(path)) = &change
+            && block_on(crate::members::needs_rewind(&own.config, &next))??
+        {
+            next = build(&Change::Lost(*group, Step::Rewind(path.clone())))?;
+        }
         if let (Change::Split(split), None) = (&change, own.config.policy().shard()) {
             review_first_split(&own.config, split, may_refuse, console)?;
         }

@@ -40,6 +40,10 @@ pub struct MembershipConfig {
     pub lost: String,
     /// If this epoch replaces a lost group: that group's chain, which ends in the recovery.
     pub replacement: Option<String>,
+    /// In the ordering group: whether a replacement may begin in any epoch of its group. It stays
+    /// set. Releases up to 0.5.0 cannot read it, so it is set only when a replacement needs it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rewinds: bool,
     /// What a new member needs for its own file. This overrides nothing.
     pub settings: BTreeMap<String, toml::Value>,
     /// The epoch's members.
@@ -77,16 +81,6 @@ pub(crate) fn refused(reason: impl std::fmt::Display) -> ConfigError {
 }
 
 impl Config {
-    /// Refuses a mode whose members cannot change.
-    pub fn check_changeable(&self) -> Result<(), ConfigError> {
-        // Each epoch needs another counter.
-        if self.file.counter_socket.is_none() {
-            return Ok(());
-        }
-        let message = "members cannot change in a cluster with `counter_socket`".to_owned();
-        Err(ConfigError::Referenced { code: "members-unsupported", message })
-    }
-
     /// The current epoch's config, from epoch 1 on.
     #[must_use]
     pub fn membership(&self) -> Option<&MembershipConfig> {
@@ -177,8 +171,10 @@ impl Config {
             .engine
             .has_ordering_group()
             .then(|| votes_line(config.members.iter().map(|it| it.keys.vote)));
+        let rewinds = membership.rewinds.then(|| CommentKind::REWINDS.version_line(1));
         let policy = Policy::parse(
             &(votes.unwrap_or_default()
+                + &rewinds.unwrap_or_default()
                 + &LostGroups::of(&membership.lost).policy_lines()
                 + config.policy.text()),
         )
@@ -262,7 +258,14 @@ impl Config {
             None => PolicyChain::clone(&self.policies).into(),
         };
         if let Some(path) = &stored {
-            chain.merge(&read_chain(path)?).map_err(|error| in_file(path, &error))?;
+            // A replica stores a recovery only from its policy file, which another group's recovery
+            // may have replaced since.
+            let merge = if self.file.sequencer.is_some() {
+                PolicyTree::merge
+            } else {
+                PolicyTree::merge_trusted
+            };
+            merge(&mut chain, &read_chain(path)?).map_err(|error| in_file(path, &error))?;
         }
         let joining = self.read_joining()?;
         self.with_tree(chain, joining)

@@ -94,7 +94,6 @@ pub fn propose(
     without: &BTreeSet<ReplicaId>,
     draw: Option<Seed>,
 ) -> Result<NextEpoch, InitError> {
-    config.check_changeable()?;
     let previous = listed(config);
     let members = members::apply(config, change, previous.clone())?;
     let next_id = |id: &ReplicaId| {
@@ -118,6 +117,7 @@ pub fn propose(
     let membership = MembershipConfig {
         lost,
         replacement,
+        rewinds: lost::rewinds(config) || matches!(change, Change::Lost(_, lost::Step::Rewind(_))),
         added_urls: [urls::added(config), &new_urls].concat(),
         public_urls: [extended_urls(config, &members)?, new_urls].concat(),
         secret,

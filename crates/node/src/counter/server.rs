@@ -9,8 +9,10 @@ use crate::error::RunError;
 use quorate_config::counter_lock_path;
 use quorate_crypto::{Counter, Domain, Role, SecretKey, counter::CounterBackend as _};
 use quorate_system::locked;
+use quorate_types::Epoch;
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::{
+    collections::BTreeMap,
     ffi::OsStr,
     fmt::Display,
     fs::{self, File, Permissions},
@@ -98,17 +100,28 @@ fn listen(socket: &Path) -> io::Result<(UnixListener, File)> {
     Ok((listener, lock))
 }
 
-/// The counter of one chain.
+/// The counters of one chain.
 struct Chain {
     origin: String,
-    counter: Counter,
+    /// Those of the two newest epochs that were opened. So a dropped epoch gets no second key.
+    counters: BTreeMap<Epoch, Counter>,
 }
 
 impl Chain {
     fn new(origin: &str) -> Result<Self, String> {
+        let mut chain = Self { origin: origin.to_owned(), counters: BTreeMap::new() };
+        chain.open(Epoch(0)).and(Ok(chain))
+    }
+
+    /// Returns whether the epoch has a counter.
+    fn open(&mut self, epoch: Epoch) -> Result<bool, String> {
         let mut seed = zeroize::Zeroizing::new([0; 32]);
         getrandom::fill(&mut *seed).map_err(|error| format!("no randomness: {error}"))?;
-        Ok(Self { origin: origin.to_owned(), counter: Counter::new(origin, &seed) })
+        self.counters.entry(epoch).or_insert_with(|| Counter::new(&self.origin, &seed));
+        if self.counters.len() > 2 {
+            self.counters.pop_first();
+        }
+        Ok(self.counters.contains_key(&epoch))
     }
 }
 
@@ -170,25 +183,46 @@ impl CounterServer {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         stream.set_read_timeout(None)?;
+        let mut epoch = Epoch(0);
         loop {
-            let answer = self.answer(&read(&mut stream)?).ok_or(io::ErrorKind::InvalidInput)?;
+            let answer =
+                self.answer(&read(&mut stream)?, &mut epoch).ok_or(io::ErrorKind::InvalidInput)?;
             write(&mut stream, &answer)?;
         }
     }
 
-    /// Executes a command. Returns `None` if the command is not allowed, or not yet.
-    fn answer(&self, command: &CounterCommand) -> Option<CounterReply> {
-        // Nothing that holds the lock can panic half-way through a change.
+    /// Opens an epoch of a chain. Returns `None` if that is not allowed.
+    fn open(&self, origin: &str, epoch: Epoch) -> Option<CounterReply> {
         let mut chain = locked(&self.chain);
-        if let (CounterCommand::Open(origin), None) = (command, &*chain) {
+        if chain.is_none() {
             *chain = Chain::new(origin).ok();
         }
-        let Chain { origin, counter } = chain.as_mut()?;
+        let chain = chain.as_mut().filter(|_| self.is_standalone || epoch == Epoch(0))?;
+        if chain.origin == origin && !chain.open(epoch).ok()? {
+            return Some(CounterReply::EpochOver);
+        }
+        Some(CounterReply::Serves(chain.origin.clone()))
+    }
+
+    /// Executes a command in its connection's epoch. Returns `None` if the command is not allowed,
+    /// or not yet.
+    fn answer(&self, command: &CounterCommand, epoch: &mut Epoch) -> Option<CounterReply> {
+        if let CounterCommand::OpenEpoch(_, named) = command {
+            *epoch = *named;
+        }
+        if let CounterCommand::Open(origin) | CounterCommand::OpenEpoch(origin, _) = command {
+            return self.open(origin, *epoch);
+        }
+        // Nothing that holds the lock can panic half-way through a change.
+        let mut chain = locked(&self.chain);
+        let Chain { origin, counters } = chain.as_mut()?;
+        let counter = counters.get_mut(epoch)?;
         Some(match command {
-            CounterCommand::Open(_) => CounterReply::Serves(origin.clone()),
             CounterCommand::Key => CounterReply::Key(counter.key()),
             CounterCommand::Certify(request) => CounterReply::Certified(counter.certify(request)),
-            CounterCommand::Reserved(_) => return None,
+            CounterCommand::Reserved(_)
+            | CounterCommand::Open(_)
+            | CounterCommand::OpenEpoch(..) => return None,
             CounterCommand::Endorse(path) => {
                 let identity = SecretKey::read(Path::new(OsStr::from_bytes(path)), Role::Counter);
                 let bytes = Domain::new(origin).endorsement(&counter.key());
@@ -201,5 +235,31 @@ impl CounterServer {
                 CounterReply::Ended
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(server: &CounterServer, origin: &str, epoch: u64) -> Option<CounterReply> {
+        let mut own = Epoch(0);
+        server.answer(&CounterCommand::OpenEpoch(origin.to_owned(), Epoch(epoch)), &mut own)?;
+        server.answer(&CounterCommand::Key, &mut own)
+    }
+
+    #[test]
+    fn a_managed_counter_has_one_key_for_each_of_its_last_two_epochs() {
+        let server = CounterServer::new(None, tempfile::tempfile().unwrap(), 0);
+        let [first, second, third] = [0, 1, 2].map(|epoch| key(&server, "a", epoch).unwrap());
+        assert!(first != second && second != third);
+        assert_eq!(key(&server, "another chain", 3), None);
+        assert_eq!(
+            [0, 1, 2].map(|epoch| key(&server, "a", epoch)),
+            [None, Some(second), Some(third)]
+        );
+        assert_eq!(server.open("a", Epoch(0)), Some(CounterReply::EpochOver));
+        let started = CounterServer::new(Chain::new("a").ok(), tempfile::tempfile().unwrap(), 0);
+        assert_eq!([0, 1].map(|epoch| key(&started, "a", epoch).is_some()), [true, false]);
     }
 }

@@ -64,8 +64,8 @@ impl Followed {
         let is_named = |digest| lost.replaced.iter().any(|it| it.1 == digest);
         let waits = own
             .proofs()
-            .next_back()
-            .is_some_and(|it| it.is_recovery() && !is_named(it.next.digest()));
+            .rfind(|proof| proof.is_recovery())
+            .is_some_and(|recovery| !is_named(recovery.next.digest()));
         !waits
             && lost
                 .replacement(own.group())

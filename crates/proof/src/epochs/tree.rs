@@ -151,6 +151,27 @@ impl PolicyTree {
         result.map(|()| *self = merged)
     }
 
+    /// Like [`Self::merge`], but also takes each recovery of `other` that continues this tree.
+    /// Anybody can make a recovery, so `other` must be as trusted as a policy file.
+    ///
+    /// # Errors
+    /// As [`Self::merge`].
+    pub fn merge_trusted(&mut self, other: &Self) -> Result<(), PolicyChainError> {
+        self.merge(other)?;
+        for theirs in &other.chains {
+            let mut longer = theirs.clone();
+            let is_continued = |own: &PolicyChain| {
+                own.epoch() < theirs.epoch()
+                    && theirs.at(own.epoch()) == Some(own.newest())
+                    && longer.merge(own).is_ok()
+            };
+            if self.overlapping(theirs.group()).any(is_continued) {
+                *self = self.clone().replacing(longer);
+            }
+        }
+        Ok(())
+    }
+
     fn merge_up_to_recoveries(&mut self, other: &Self) -> Result<(), PolicyChainError> {
         let (mut chains, mut is_related) = (Vec::new(), false);
         for own in &self.chains {

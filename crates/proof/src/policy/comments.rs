@@ -53,6 +53,8 @@ impl CommentKind {
     pub const REPLAY_TABLE: Self = Self("replay-table");
     /// The version of the rules for signed requests.
     pub const REQUESTS: Self = Self("requests");
+    /// That a named recovery may begin in any epoch of its group.
+    pub const REWINDS: Self = Self("rewinds");
     /// A group that the ordering group serves.
     pub const RING: Self = Self("ring");
     /// The version of the chain's rules.

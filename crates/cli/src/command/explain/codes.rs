@@ -259,8 +259,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The proof holds, but it is for another call or another destination. Check that --to is \
          the URL that the caller's operators agreed on. Otherwise, the call was altered.";
     "members-unsupported":
-        "Members cannot change with `counter_socket`. \
-         docs/operate/members.md has the conditions.";
+        "Up to 0.5.0, members cannot change with `counter_socket`. Upgrade the replica and its \
+         counter.";
     "members-needs-upgrade":
         "A replica runs a release that cannot change members. Upgrade it. If the proposal \
          removes it, stop it instead.";

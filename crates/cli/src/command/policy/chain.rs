@@ -3,26 +3,41 @@
 use super::{PolicyArgument, block_on, parse_url};
 use crate::{Console, Exit, Failure, policies};
 use quorate_client::Ground;
+use quorate_proof::PolicyTree;
+use std::path::PathBuf;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
-    quorate policy chain https://a.example:7400 --policy policy.txt > new-chain.txt")]
+    quorate policy chain https://a.example:7400 --policy policy.txt > new-chain.txt\n  \
+    quorate policy chain --policy g0.txt --trust g1.txt > new-chain.txt")]
 pub(crate) struct Chain {
     #[command(flatten)]
     policy: PolicyArgument,
+    /// A further policy file that you trust as much, such as that of another group's recovery
+    #[arg(long, value_name = "FILE")]
+    trust: Vec<PathBuf>,
     /// A gateway. Name several to find out whether they contradict each other
-    #[arg(required = true, value_name = "URL")]
+    #[arg(required_unless_present = "trust", value_name = "URL")]
     urls: Vec<String>,
 }
 
 impl Chain {
     pub(super) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let urls = self.urls.iter().map(|it| parse_url(it)).collect::<Result<Vec<_>, _>>()?;
-        let trusted = block_on(self.policy.find(&urls[0].endpoint))??;
-        if trusted.ground == Ground::FirstUse {
-            console.note("note: without --policy, only the gateway vouches for this chain");
+        let mut chain = match (urls.first(), self.policy.given()) {
+            (Some(url), _) => {
+                let trusted = block_on(self.policy.find(&url.endpoint))??;
+                if trusted.ground == Ground::FirstUse {
+                    console.note("note: without --policy, only the gateway vouches for this chain");
+                }
+                policies::trusted(&trusted)?
+            }
+            (None, Some(path)) => policies::read(&path)?,
+            (None, None) => policies::read(&self.trust[0])?,
+        };
+        for path in &self.trust {
+            add_trusted(&mut chain, &policies::read(path)?)?;
         }
-        let mut chain = policies::trusted(&trusted)?;
         for url in &urls {
             block_on(policies::follow(&mut chain, &url.endpoint, &self.policy.authorities()))??;
         }
@@ -33,4 +48,21 @@ impl Chain {
         console.bytes(chain.text().as_bytes());
         Ok(Exit::Done)
     }
+}
+
+fn add_trusted(tree: &mut PolicyTree, other: &PolicyTree) -> Result<(), Failure> {
+    tree.merge_trusted(other)?;
+    for theirs in other.chains() {
+        let differs = |policy: &quorate_proof::Policy| policy != theirs.newest();
+        if tree
+            .overlapping(theirs.group())
+            .all(|own| own.epoch() < theirs.epoch() || own.at(theirs.epoch()).is_some_and(differs))
+        {
+            let reason = format!("the files contradict each other about {}", theirs.group());
+            return Err(Failure::not_verified("policy-changed", reason).hint(
+                "recover one group after the other, each with the previous one's policy.txt",
+            ));
+        }
+    }
+    Ok(())
 }

@@ -23,7 +23,6 @@ const CERTIFICATE_BYTES: usize = 4_096;
 
 /// Checks a proposal against this member's files. Returns each successor's configuration.
 pub fn check_next(config: &Config, next: &NextEpoch) -> Result<Vec<Config>, ConfigError> {
-    config.check_changeable()?;
     next.check(config.policy()).map_err(refused)?;
     let all: Vec<_> = next
         .successors

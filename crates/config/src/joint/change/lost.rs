@@ -6,7 +6,7 @@ use crate::config::{
     epochs::{read_chain, refused},
 };
 use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict, epochs::LostGroups};
-use quorate_types::Epoch;
+use quorate_types::{Epoch, Slot};
 use std::path::PathBuf;
 
 /// How much of a replaced group's chain a proposal carries, unless the recovery alone is longer.
@@ -21,10 +21,51 @@ pub enum Step {
     Open,
     /// It goes to the members of the recovery in this policy file.
     Replace(PathBuf),
+    /// The same, for a recovery from another epoch than the group's last one.
+    Rewind(PathBuf),
 }
 
 fn lost_groups(config: &Config) -> LostGroups {
     LostGroups::of(config.policy().text())
+}
+
+/// Whether a replacement may begin in any epoch of its group.
+#[must_use]
+pub fn rewinds(config: &Config) -> bool {
+    config.membership().is_some_and(|membership| membership.rewinds)
+}
+
+/// Returns a slot up to which a recovery's backup certainly has the group's current history. After
+/// an earlier recovery, the same slot may exist in two histories.
+pub fn shared_slot(config: &Config, chain: &PolicyChain) -> Result<Slot, ConfigError> {
+    let mut named = Vec::new();
+    for membership in MembershipConfig::all(config.policies())? {
+        if let Some((text, (group, _))) =
+            membership.replacement.zip(LostGroups::of(&membership.lost).replaced.pop())
+            && chain.group().is_within(group)
+        {
+            named.extend(recoveries(&recovered(&PolicyTree::parse(&text, &Strict)?, group)?).pop());
+        }
+    }
+    Ok(last_shared(&named, &recoveries(chain)))
+}
+
+/// The policy and the slot of each recovery. That slot follows the last one of its backup.
+fn recoveries(chain: &PolicyChain) -> Vec<(quorate_types::Digest, Slot)> {
+    let proofs = chain.proofs().filter(|proof| proof.is_recovery());
+    proofs.map(|proof| (proof.next.digest(), proof.certificate.slot())).collect()
+}
+
+/// `own` ends in the new recovery.
+fn last_shared<T: Eq>(named: &[(T, Slot)], own: &[(T, Slot)]) -> Slot {
+    let first_new = match own {
+        // A block after a recovery shows that the ordering group has taken it.
+        [.., earlier, (_, slot)] if named.last() == Some(earlier) && *slot > earlier.1.next() => {
+            *slot
+        }
+        _ => named.iter().chain(own).map(|(_, slot)| *slot).min().unwrap_or_default(),
+    };
+    Slot(first_new.0.saturating_sub(1))
 }
 
 /// Returns the next config's `lost` and `replacement`.
@@ -44,7 +85,7 @@ pub(super) fn apply(
             return Err(refused(format!("{group} is not closed; see `propose close-group`")));
         }
         (Step::Open, true) => {}
-        (Step::Replace(path), true) => {
+        (Step::Replace(path) | Step::Rewind(path), true) => {
             let chain = recovered(&read_chain(path)?, *group)?;
             lost.replaced.push((*group, chain.newest().digest()));
             // Routers have followed the older epochs.
@@ -95,10 +136,20 @@ pub(super) fn check(config: &Config, after: &Config) -> Result<(), ConfigError> 
             return Err(refused("it replaces a group that is not closed, or one of another chain"));
         }
         MembershipConfig::all(&chain)?;
+        if expected.replaced.contains(&(chain.group(), chain.newest().digest())) {
+            return Err(refused("this recovery was used before; recover with new members"));
+        }
         expected.replaced.push((chain.group(), chain.newest().digest()));
     }
     if after.membership().is_some_and(|membership| membership.lost != next.policy_lines()) {
         return Err(refused("its lines about lost groups are malformed"));
+    }
+    if rewinds(config) != rewinds(after)
+        && (rewinds(config) || next.replaced == lost_groups(config).replaced)
+    {
+        return Err(refused(
+            "only a replacement allows recoveries from earlier epochs, and for good",
+        ));
     }
     if next.replaced != expected.replaced {
         return Err(refused("it changes the list of replaced groups"));
@@ -118,6 +169,9 @@ pub(super) fn describe(config: &Config, after: &Config) -> Vec<String> {
             .map(|it| format!("close {it}: it orders nothing more")),
     );
     lines.extend(old.iter().filter(is_opened).map(|it| format!("open {it} again")));
+    if rewinds(after) && !rewinds(config) {
+        lines.push("allow recoveries from a group's earlier epochs".to_owned());
+    }
     if let Some(chain) = chain
         && let Some(recovery) = chain.proofs().next_back()
     {
@@ -127,4 +181,21 @@ pub(super) fn describe(config: &Config, after: &Config) -> Vec<String> {
         );
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_of_another_history_count_as_lost() {
+        let [first, second, new] =
+            [("first", 3), ("second", 6), ("new", 9)].map(|(name, slot)| (name, Slot(slot)));
+        assert_eq!(last_shared(&[], &[new]), Slot(8));
+        assert_eq!(last_shared(&[first], &[first, new]), Slot(8));
+        assert_eq!(last_shared(&[first], &[new]), Slot(2));
+        assert_eq!(last_shared(&[], &[first, new]), Slot(2));
+        assert_eq!(last_shared(&[first, second], &[first, new]), Slot(2));
+        assert_eq!(last_shared(&[first], &[first, ("new", Slot(4))]), Slot(2));
+    }
 }

@@ -79,7 +79,7 @@ impl Recovery {
         }
         let tree = PolicyTree::clone(&old.pinned_chain()).replacing(chain.clone());
         let old = old.with_tree(tree.clone(), first_change)?;
-        old.check_changeable()?;
+
         if chain.group() == GroupId::ORDER {
             return Err(invalid(
                 "the ordering group must never go back, because groups have executed its order",
@@ -103,6 +103,7 @@ impl Recovery {
             draw: None,
             lost: String::new(),
             replacement: None,
+            rewinds: false,
             layer2: newest
                 .map_or_else(|| Layer2Membership::of(&old), |config| config.layer2.clone()),
             group: old.membership().and_then(|it| it.group.clone()),

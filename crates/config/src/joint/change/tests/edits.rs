@@ -43,6 +43,7 @@ impl Choices {
             draw,
             lost,
             replacement,
+            rewinds,
             settings,
             members,
             previous,
@@ -65,7 +66,7 @@ impl Choices {
             8 => self.toggle(outbox, destination("other")),
             9 => _ = self.pick(&mut [members, previous]).pop(),
             10 | 11 => layer2.iter_mut().for_each(|layer2| self.edit_layer2(layer2)),
-            14 => *restarts ^= true,
+            14 => **self.pick(&mut [restarts, rewinds]) ^= true,
             12 | 13 | 15 => {
                 let mut fields =
                     Vec::from_iter(settings.keys().cloned().chain(["groups.gateways".into()]));

@@ -68,3 +68,22 @@ fn a_secret_of_an_unknown_epoch_shows_that_the_policy_file_is_old() {
         recovery::Recovery::new(old.clone(), old.policies(), &cluster.backup(), None, &[], &files);
     assert!(refused.err().unwrap().to_string().contains("get a newer old policy.txt"));
 }
+
+#[test]
+fn a_stored_recovery_counts_unless_the_file_contradicts_it_and_a_merged_one_never_does() {
+    let cluster = Cluster::with(&[["g0"; 4], ["g1"; 4]].concat(), |_| {});
+    let tree = cluster.complete(&cluster.recover(&cluster.backup(), &[]));
+    let recovery = &tree.chains()[0];
+    let mut known = PolicyChain::clone(cluster.reader.policies());
+    known.merge(recovery).unwrap();
+    assert_eq!(known.end(), None, "peers and backups add to a stored chain in this way");
+
+    let log = quorate_ledger::FileDisk::open(cluster.reader.data().join("log")).unwrap();
+    quorate_ledger::policies::write(&log, recovery).unwrap();
+    let path = cluster.folders.dir("m01/quorate.toml");
+    assert_eq!(Config::load(&path).unwrap().policy(), recovery.newest());
+    let cluster = cluster.after(|_| RENEW);
+    std::fs::write(path.with_file_name("policy.txt"), cluster.reader.pinned_chain().text())
+        .unwrap();
+    assert_eq!(Config::load(&path).unwrap().policy(), cluster.reader.policy());
+}

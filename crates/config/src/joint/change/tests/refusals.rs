@@ -188,9 +188,7 @@ fn counters_keep_their_identities() {
         })],
     );
     cluster.cannot_propose(&[("needs the line counter_identity", cluster.replace(2, "new"))]);
-    cluster
-        .configured(|file| file.counter_socket = Some("socket".into()))
-        .cannot_propose(&[("with `counter_socket`", RENEW)]);
+    cluster.configured(|file| file.counter_socket = Some("socket".into())).propose(&RENEW);
 }
 
 #[test]
