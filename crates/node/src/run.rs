@@ -208,12 +208,13 @@ async fn wait_for_next_epoch(node: &Node) -> Result<Config, RunError> {
         config.clone().with_chain(chain.clone()).map_err(|e| RunError::new(e.code(), e))
     };
     let next = with_chain(&*epoch.ended().await)?;
-    if next.is_retired() {
-        info!("this member was removed; it stays until the others have begun the next epoch");
-        let detail = "this member was removed; the request may have taken effect: repeat it at \
-         another gateway, with the same Idempotency-Key";
-        node.replies.end(&RETIRED.refusal(detail));
+    if !next.is_retired() {
+        return Ok(next);
     }
+    info!("this member was removed; it stays until the others have begun the next epoch");
+    let detail = "this member was removed; the request may have taken effect: repeat it at another \
+                  gateway, with the same Idempotency-Key";
+    node.replies.end(&RETIRED.refusal(detail));
     let chain = epoch
         .ended_and(|chain, ahead| may_leave(config.me(), config.policies().epoch(), chain, ahead))
         .await;

@@ -277,6 +277,8 @@ ParentOutlivesSplit = "parent-outlives-split",
     VotesOmitEpoch = "votes-omit-epoch",
     /// A replica begins an epoch on a disk that its ready approval does not name.
     BeginsOnAnyDisk = "begins-on-any-disk",
+    /// An exempt member begins an epoch although its vote log is not the one that it had before.
+    ExemptBeginsOnNewDisk = "exempt-begins-on-new-disk",
     /// A replica does not record that it has begun an epoch.
     BeginningNotStored = "beginning-not-stored",
     /// A peer of an earlier epoch does not get the policy chain.

@@ -9,6 +9,7 @@
 //! | `incoming` | reads the frames of accepted connections |
 //! | `blocked` | cuts links, as an injected fault |
 //! | `learners` | lists the new members that may link before their epoch |
+//! | `former_key` | brings the policy chain to members that missed a rotation |
 //! | `frame` | delimits messages |
 //! | `queue` | buffers the frames for a peer |
 //! | `bulk` | sends large bodies and checkpoints on a second connection |
@@ -29,6 +30,7 @@ mod bulk;
 mod directions;
 pub(crate) mod duplex;
 pub(crate) mod epochs;
+mod former_key;
 pub(crate) mod frame;
 mod handshakes;
 mod incoming;

@@ -85,8 +85,11 @@ impl RunningEpoch {
             if let Some((group, followed)) =
                 parts.ordering_group.as_ref().zip(parts.followed.as_ref())
             {
-                let replies = parts.replies.clone();
-                group.start(followed, &parts.inbox, move |refusal| replies.end(refusal));
+                let (replies, status) = (parts.replies.clone(), parts.status.clone());
+                group.start(followed, &parts.inbox, move |refusal| {
+                    replies.end(refusal);
+                    let _ = status.epoch.replaced.set(());
+                });
                 tasks::spawn(sibling::release_log(followed.clone(), parts.pruning.clone()));
             }
             Ok(epoch)

@@ -110,6 +110,7 @@ impl Lasting {
         if config.own_member().map(|it| it.keys) != Some(self.keys.public()) {
             (self.keys, self._lock) = load_keys(config)?;
         }
+        quorate_config::joint::change::rotation::erase_older_tls_keys(config);
         Ok(())
     }
 

@@ -17,7 +17,8 @@ use crate::{
     status::NodeStatus,
     tasks,
 };
-use quorate_config::{Config, settings::SharedSettings};
+use quorate_config::{Config, joint::change::rotation::former_tls_key, settings::SharedSettings};
+use quorate_crypto::{Role, SecretKey};
 use quorate_proof::ChainRules;
 use quorate_protocol::EngineKind;
 use quorate_replica::checkpoints::signatures::SignatureCollector;
@@ -45,11 +46,7 @@ pub(super) fn start_links(
     status: &Arc<NodeStatus>,
 ) -> Result<PeerServices, RunError> {
     let (keys, log, listener) = (&lasting.keys, &lasting.reader, lasting.link_listener()?);
-    let failed = |error| RunError::new("key-unusable", format!("the TLS key: {error}"));
-    let (committee, policy) = (config.committee(), config.policy().digest());
-    let settings = SharedSettings::from_config(config.file());
-    let identity = Identity::new(config.chain(), &policy, settings, &keys.tls).map_err(failed)?;
-    let identity = identity.with_epochs(epoch_handshake(config, status)?);
+    let (committee, identity) = (config.committee(), identity_of(&keys.tls, config, status)?);
     let others = committee.replicas().filter(|id| *id != config.me());
     let peers: Vec<_> = others
         .map(|id| &config.members()[id.position()])
@@ -82,8 +79,16 @@ pub(super) fn start_links(
     });
     let server = (!config.layer2().is_empty()).then(ServerFeed::new);
     let sequencers = server.iter().flat_map(|(feed, _)| feed.links(&config.sequencer_keys()));
-    let links =
-        Links::start(listener, &identity, &peers, sequencers.collect(), receive).map_err(failed)?;
+    let links = Links::start(listener, &identity, &peers, sequencers.collect(), receive)
+        .map_err(unusable)?;
+    let path = former_tls_key(config);
+    if let Ok(key) = SecretKey::read(&path, Role::Tls) {
+        tasks::spawn(links.clone().hand_over_chain(
+            identity_of(&key, config, status)?,
+            peers,
+            path,
+        ));
+    }
     tasks::spawn(secret.clone().fetch(links.clone()));
     if let Some(shares) = shares {
         tasks::spawn(shares.gather(links.clone()));
@@ -99,6 +104,20 @@ pub(super) fn start_links(
     let pages = PageSender::start(log.clone(), Arc::clone(&carrier), Arc::clone(&faults));
     let pages = pages.map_err(RunError::no_thread)?;
     Ok(PeerServices { links, faults, carrier, pages, secret, server })
+}
+
+fn unusable(error: rustls::Error) -> RunError {
+    RunError::new("key-unusable", format!("the TLS key: {error}"))
+}
+
+fn identity_of(
+    key: &SecretKey,
+    config: &Config,
+    status: &Arc<NodeStatus>,
+) -> Result<Identity, RunError> {
+    let (policy, settings) = (config.policy().digest(), SharedSettings::from_config(config.file()));
+    let identity = Identity::new(config.chain(), &policy, settings, key).map_err(unusable)?;
+    Ok(identity.with_epochs(epoch_handshake(config, status)?))
 }
 
 fn epoch_handshake(config: &Config, status: &Arc<NodeStatus>) -> Result<EpochHandshake, RunError> {

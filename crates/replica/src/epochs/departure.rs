@@ -1,6 +1,7 @@
 //! When a member whose keys were removed may leave (rule `stay-until-replaced`).
 //!
-//! It may be the only correct holder of the epoch proof, or of the end state.
+//! It may be the only correct holder of the epoch proof, or of the end state. A member that only
+//! rotates its keys does not wait: it serves both in the next epoch.
 
 use super::{approval::required_members, committee_of, staying};
 use quorate_proof::{Policy, PolicyChain};

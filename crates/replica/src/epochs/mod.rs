@@ -28,8 +28,8 @@ use quorate_crypto::Cosigner;
 use quorate_proof::{EpochProof, NextEpoch, Policy, PolicyChain, sha256};
 use quorate_protocol::{Protocol, To};
 use quorate_types::{
-    Digest, Epoch, Moment, PublicKey, ReplicaId, Request, Salt, Signature, StableCertificate, Time,
-    UnixMillis,
+    Digest, Epoch, FaultModel, Moment, PublicKey, ReplicaId, Request, Salt, Signature,
+    StableCertificate, Time, UnixMillis,
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -65,6 +65,8 @@ pub(crate) struct Epochs {
     nonce: Digest,
     /// The vote log's name, and the last epoch in which this replica began to vote with it.
     disk: Option<(Digest, Epoch)>,
+    /// Whether the vote log was complete at the start.
+    is_complete: bool,
     sent_at: Time,
     submitted: Option<(Time, Arc<Request>)>,
     has_ended: bool,
@@ -73,11 +75,21 @@ pub(crate) struct Epochs {
 impl Epochs {
     pub(crate) fn new(config: Arc<Config>, cosigner: Cosigner) -> Self {
         let (pool, disk, sent_at, submitted, has_ended) = Default::default();
-        Self { config, cosigner, pool, nonce: Digest::ZERO, disk, sent_at, submitted, has_ended }
+        Self {
+            config,
+            cosigner,
+            pool,
+            nonce: Digest::ZERO,
+            disk,
+            is_complete: false,
+            sent_at,
+            submitted,
+            has_ended,
+        }
     }
 
-    pub(crate) fn start(&mut self, nonce: Digest, disk: Option<(Digest, Epoch)>) {
-        (self.nonce, self.disk) = (nonce, disk);
+    pub(crate) fn start(&mut self, nonce: Digest, disk: Option<(Digest, Epoch)>, is_lost: bool) {
+        (self.nonce, self.disk, self.is_complete) = (nonce, disk.filter(|_| !is_lost), !is_lost);
     }
 
     pub(crate) fn check_invariants(&self, votes: bool) {
@@ -122,19 +134,39 @@ impl Epochs {
 
     /// Whether the vote log holds all of this replica's votes in this epoch (rule `named-disk`).
     pub(crate) fn may_begin(&self, log: &Log) -> bool {
-        let (Some((name, begun_in)), epoch) = (self.disk, self.config.epoch()) else {
+        let epoch = self.config.epoch();
+        if self.disk.is_some_and(|(_, begun_in)| begun_in == epoch) {
+            return true;
+        }
+        let last = log.execution().and_then(|execution| execution.epoch().last());
+        let Some(decision) = last.filter(|decision| decision.line.epoch == epoch) else {
             return false;
         };
-        let decision =
-            log.execution().and_then(|it| it.epoch().last()).filter(|it| it.line.epoch == epoch);
-        let names_disk = |it: &Approval| {
-            it.member == self.config.me
-                && it.successor()
-                    == decision.map(|it| it.own_position(self.config.epochs.as_deref()))
-                && matches!(it.kind, ApprovalKind::Ready { disk, .. } if disk == name)
+        let position = decision.own_position(self.config.epochs.as_deref());
+        let is_own = |approval: &&Approval| {
+            approval.member == self.config.me && approval.successor() == Some(position)
         };
-        begun_in == epoch
-            || decision.is_some_and(|it| it.approvals.approvals.iter().any(names_disk))
+        match decision.approvals.approvals.iter().find(is_own).map(|approval| approval.kind) {
+            Some(ApprovalKind::Ready { disk, .. }) => {
+                self.disk.is_some_and(|(name, _)| name == disk)
+            }
+            _ => self.is_intact_and_exempt(),
+        }
+    }
+
+    /// Whether this exempt member still has the vote log with which it voted in an earlier epoch.
+    /// No later disk can have such a log, because a rejoin's bound lies beyond the end slot. That
+    /// argument does not cover counters, which vote early, or sites.
+    fn is_intact_and_exempt(&self) -> bool {
+        let Config { committee, me, epochs: Some(rules), .. } = &*self.config else { return false };
+        // A learner names its empty log too, so that epoch must list this member.
+        let earlier = rules.policies.at(self.disk.map_or(Epoch(0), |(_, begun_in)| begun_in));
+        let was_member =
+            earlier.and_then(|policy| id_in(policy, &self.cosigner.public())).is_some();
+        committee.model() == FaultModel::Bft
+            && !committee.has_sites()
+            && !approval::required_members(rules.policies.newest()).contains(me)
+            && (self.is_complete && was_member || seeded(Bug::ExemptBeginsOnNewDisk))
     }
 
     /// Gives the engine the counter keys that the ordered ready approvals name, and no others.

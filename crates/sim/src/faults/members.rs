@@ -126,7 +126,39 @@ impl Plan {
         for behaviours in self.roles.byzantine.values_mut() {
             behaviours.extend(about_epochs.into_iter().filter(|_| rng.permille(300)));
         }
-        Self { has_readers: rng.permille(400), ..self }
+        self.has_readers = rng.permille(400);
+        if without.is_empty() && rng.permille(300) {
+            self.exempt_a_correct_member(&mut rng);
+        }
+        self
+    }
+
+    /// Replaces the changes with one after which a faulty member loses its disk. Either another
+    /// member is exempt, and must vote. Or that member is, old or new, and must not vote twice.
+    fn exempt_a_correct_member(&mut self, rng: &mut Rng) {
+        let applies = self.engine.fault_model() == FaultModel::Bft && self.sites.is_none();
+        let Some(faulty) = self.roles.faulty.first().copied().filter(|_| applies) else { return };
+        let machines = self.layout().machines_of(faulty).collect();
+        let loss = Fault::Crash {
+            machines,
+            power: true,
+            down: Duration::from_millis(rng.below(50)),
+            empty: true,
+        };
+        let mut change = Change { at: Time(rng.below(self.healed.0 / 4)), ..Change::default() };
+        match rng.below(3) {
+            0 => {
+                change
+                    .without
+                    .extend((0..self.n).map(ReplicaId).find(|id| !self.roles.faulty.contains(id)));
+                change.at_proof.push(loss.clone());
+            }
+            1 => change.without = [faulty].into(),
+            _ => change.replaces = Some(faulty),
+        }
+        self.faults.push((Time(rng.range(change.at.0, self.healed.0 - 1)), loss));
+        self.faults.sort_by_key(|(at, _)| *at);
+        self.changes = vec![change];
     }
 
     pub(super) fn exempt_members(&self) -> BTreeSet<ReplicaId> {
@@ -162,7 +194,10 @@ impl Plan {
                 };
             }
             4 | 5 => {
-                let rotates = others.into_iter().find(|it| !is_faulty(it));
+                let all = others.iter().chain(&*members).copied();
+                let rotates = all
+                    .filter(|member| Some(*member) != anchor)
+                    .find(|member| !is_faulty(member) && !self.loses(*member));
                 return Change { rotates, ambush, ..Change::default() };
             }
             _ if self.sites.is_some() => (1, 1),

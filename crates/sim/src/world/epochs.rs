@@ -199,7 +199,7 @@ impl World {
         let (holder, ended) = (self.replica_of(id), self.cluster_of(id).clone());
         let next = ended.at(policies);
         let members = || ended.committee.replicas().map(|it| ended.holder(it));
-        let is_removed = members().any(|it| it == holder) && !next.shares(holder, &ended);
+        let is_removed = members().any(|it| it == holder) && next.find(holder, &ended).is_none();
         if !is_removed || self.is_byzantine(holder) || next.epoch() != ended.epoch().next() {
             return;
         }
@@ -310,7 +310,10 @@ impl World {
         }
         // A replica takes the chain only from members whose keys it knows.
         let linked = self.linked(&receiver);
-        let peer = linked.id_of(holder).filter(|_| linked.shares(holder, &sender))?;
+        let has_former_key =
+            sender.epoch() == receiver.epoch().next() && sender.find(holder, linked).is_some();
+        let peer =
+            linked.id_of(holder).filter(|_| has_former_key || linked.shares(holder, &sender))?;
         let mut policies = PolicyChain::clone(&receiver.policies);
         let sent = sender.policies.since(receiver.epoch())?.into();
         policies.merge(receiver.branch_of(self.replica_of(to), &sent)?).ok()?;

@@ -309,7 +309,12 @@ impl Process {
     fn leave_epoch(&mut self, policies: Option<Arc<PolicyChain>>) {
         self.later = policies.into_iter().chain(self.later.take()).max_by_key(|it| it.epoch());
         if let Some(chain) = &self.later
-            && may_leave(self.me, self.cluster.epoch(), chain, &self.peers_ahead)
+            && (may_leave(self.me, self.cluster.epoch(), chain, &self.peers_ahead)
+                || self
+                    .cluster
+                    .at(chain)
+                    .find(self.cluster.holder(self.me), &self.cluster)
+                    .is_some())
             && !self.queue.iter().any(|it| matches!(it, Effect::EndEpoch(_)))
         {
             self.queue.push_back(Effect::EndEpoch(chain.clone()));

@@ -5,10 +5,16 @@
 //! `keys/next-EPOCH-N` until a rotation has happened.
 
 use super::Accepted;
-use crate::config::{Config, MembershipConfig};
+use crate::config::{Config, ConfigError, MembershipConfig};
 use quorate_crypto::{KeyError, ReplicaKeys, Role, SecretKey};
+use quorate_proof::PolicyChain;
 use quorate_system::{clock::wall_clock, files};
-use std::{fs, io, path::PathBuf};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+const FORMER_TLS_PREFIX: &str = "tls-before-";
 
 /// Returns the keys in `keys/next`, if the operator still accepts a proposal that lists them.
 #[must_use]
@@ -49,7 +55,25 @@ pub fn withdraw(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-/// Finishes a rotation, which erases the old keys. After a crash it moves the remaining ones.
+/// Returns the file with the TLS key that this member had before it rotated into this epoch. Members
+/// that are behind know only that key.
+#[must_use]
+pub fn former_tls_key(config: &Config) -> PathBuf {
+    config.keys().join(format!("{FORMER_TLS_PREFIX}{}.key", config.policies().epoch()))
+}
+
+/// Erases such keys of earlier epochs. One that cannot be erased must not prevent a start.
+pub fn erase_older_tls_keys(config: &Config) {
+    for entry in fs::read_dir(config.keys()).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(FORMER_TLS_PREFIX)
+            && entry.path() != former_tls_key(config)
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// Finishes a rotation, which erases the old signing keys. After a crash it moves the rest.
 /// Returns whether it has installed keys that were no longer proposed.
 pub fn install(config: &Config) -> io::Result<bool> {
     let Some(keys) = config.own_member().map(|member| member.keys) else { return Ok(false) };
@@ -70,6 +94,9 @@ pub fn install(config: &Config) -> io::Result<bool> {
         };
         if let Some(folder) = folders.iter().find(|folder| holds(folder)) {
             let current = config.keys().join(role.file_name());
+            if role == Role::Tls {
+                files::ignore_not_found(files::rename(&current, &former_tls_key(config)))?;
+            }
             fs::rename(folder.join(role.file_name()), &current)?;
             files::sync_parent(&current)?;
             has_rotated = true;
@@ -86,6 +113,7 @@ pub fn install(config: &Config) -> io::Result<bool> {
     }
     // This removes only an empty folder.
     let _ = fs::remove_dir(config.next_keys());
+    erase_older_tls_keys(config);
     Ok(is_stale)
 }
 

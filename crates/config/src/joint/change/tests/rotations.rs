@@ -50,3 +50,18 @@ fn an_earlier_rotation_that_is_decided_after_all_is_installed_through_a_crash() 
     assert_eq!(ReplicaKeys::read(&keys).unwrap().public(), config.own_member().unwrap().keys);
     assert_eq!(folders(config), ["next"]);
 }
+
+#[test]
+fn the_old_tls_key_outlasts_a_restart_but_not_the_next_change() {
+    let cluster = Cluster::of(4);
+    let old = fs::read(cluster.proposer.keys().join("tls.key")).unwrap();
+    let cluster = cluster.after(|_| Change::Rotate);
+    let kept = rotation::former_tls_key(&cluster.proposer);
+    for _ in 0..2 {
+        rotation::install(&cluster.proposer).unwrap();
+        assert_eq!(fs::read(&kept).unwrap(), old);
+    }
+    let cluster = cluster.after(|_| RENEW);
+    rotation::install(&cluster.proposer).unwrap();
+    assert!(!kept.exists());
+}
