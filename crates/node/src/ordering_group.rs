@@ -4,6 +4,7 @@
 //! an idempotency key first. Executing a request twice is harmless.
 
 use crate::{
+    api::router::addressed,
     inbox::{Inbox, Notice},
     other_groups::followed::Followed,
     tasks,
@@ -166,13 +167,10 @@ impl Poster {
 
     async fn attempt(&self, request: &Request, limit: Duration) -> Result<ProvenRecord, String> {
         let gateway = self.gateways.front().ok_or("it has no valid gateway")?;
+        let urls = self.followed.config.public_urls();
         let send = |request: &Request| {
-            self.client.forward(
-                gateway,
-                Call::from_request(request.clone(), &self.authority),
-                1,
-                limit,
-            )
+            let call = Call::from_request(request.clone(), &self.authority);
+            self.client.forward(gateway, addressed(&call, gateway, urls), 1, limit)
         };
         if let Some(proof) = &self.epoch_proof {
             // This is refused if another member was first.
@@ -230,8 +228,16 @@ impl Poster {
     fn report_outage(&self, reason: &str) {
         let is_closed = self.followed.policies().lost_groups().is_closed(self.group);
         let reason = if is_closed { "its operators have closed this group" } else { reason };
+        let urls = self.followed.config.public_urls();
+        let is_listed =
+            |gateway: &Endpoint| urls.iter().any(|url| url.is_host(gateway.authority()));
+        let advice = if is_closed || self.gateways.iter().all(is_listed) {
+            ""
+        } else {
+            "; if a front end selects its gateways by host, `public_urls` must list them"
+        };
         let refusal = codes::ORDER_DOWN
-            .refusal(format!("the ordering group does not answer ({reason:.200})"));
+            .refusal(format!("the ordering group does not answer ({reason:.200}){advice}"));
         if self.shared.outage.send_replace(Some(refusal)).is_none() {
             warn!(reason, code = "order-down", "the ordering group does not answer");
         }

@@ -131,7 +131,7 @@ impl Router {
 
 /// Names the gateway as the host, because its front end may select by that. A gateway would refuse
 /// an address that is no public URL.
-fn addressed(call: &Call, gateway: &Endpoint, public_urls: &[PublicUrl]) -> Call {
+pub(crate) fn addressed(call: &Call, gateway: &Endpoint, public_urls: &[PublicUrl]) -> Call {
     let mut call = call.clone();
     if public_urls.iter().any(|it| it.is_host(gateway.authority()))
         && let Some((name, _)) = call.fields.iter_mut().find(|it| it.0 == "host")

@@ -1,5 +1,6 @@
 //! Keeps what a member learns about other groups' members, so that removed keys stay void.
 
+use crate::api::router::addressed;
 use crate::error::RunError;
 use quorate_client::{Call, Client, Endpoint, Url};
 use quorate_config::{Config, MembershipConfig};
@@ -81,7 +82,15 @@ impl Followed {
             &self.config.file().name,
         );
         for (gateway, client) in self.endpoints(GroupId::ORDER).iter().zip(client.iter().cycle()) {
-            match client.forward(gateway, call.clone(), 1, FETCH_TIMEOUT).await {
+            match client
+                .forward(
+                    gateway,
+                    addressed(&call, gateway, self.config.public_urls()),
+                    1,
+                    FETCH_TIMEOUT,
+                )
+                .await
+            {
                 Ok(Proven { response, .. }) if response.status == 200 => {
                     return GroupRecord::from_wire(&response.body, response.body.len())
                         .map_err(|it| ORDER_DOWN.refusal(it.to_string()));
