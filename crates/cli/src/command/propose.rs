@@ -207,7 +207,7 @@ pub(crate) enum Propose {
     /// Give your own replica new keys. It keeps running, with its data
     #[command(after_help = "Examples:\n  quorate propose rotate --config replica/quorate.toml")]
     Rotate(Common),
-    /// Begin a new epoch with the same members, as a rehearsal or for a new secret or URL
+    /// Begin a new epoch with the same members, as a rehearsal or for a new secret, URL or address
     #[command(after_help = "Examples:\n  quorate propose renew --config replica/quorate.toml")]
     Renew {
         /// Give programs a new common secret, from their next checkpoint or deployment on
@@ -217,6 +217,9 @@ pub(crate) enum Propose {
         /// after 0.5.0. Not with groups or layer 2
         #[arg(long, value_name = "URL")]
         public_url: Vec<String>,
+        /// Publish this address for the links to your replica, after it has moved
+        #[arg(long, value_name = "HOST:PORT")]
+        address: Option<String>,
         #[command(flatten)]
         common: Common,
     },
@@ -322,9 +325,10 @@ impl Propose {
                 (Change::Outbox(destinations.tables()?), common)
             }
             Self::Rotate(common) => (Change::Rotate, common),
-            Self::Renew { new_secret, public_url, common } => {
-                (Change::Renew { has_new_secret: new_secret, public_urls: public_url }, common)
-            }
+            Self::Renew { new_secret, public_url, address, common } => (
+                Change::Renew { has_new_secret: new_secret, public_urls: public_url, address },
+                common,
+            ),
         })
     }
 }

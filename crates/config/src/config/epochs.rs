@@ -13,7 +13,11 @@ use quorate_proof::{
 use quorate_replica::epochs::committee_of;
 use quorate_types::{Epoch, Index, PublicKey};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 /// The public text from which an epoch's policy follows.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -203,6 +207,13 @@ impl Config {
                 file.public_urls.extend_from_slice(added_urls);
             }
         }
+        let configs = MembershipConfig::all(&self.policies)?;
+        let published = configs
+            .iter()
+            .chain(membership)
+            .flat_map(|config| config.members.iter().chain(&config.previous));
+        let published =
+            BTreeSet::from_iter(published.map(|member| (&member.name, &member.address)));
         for member in &mut file.members {
             // Operators may reach each other through tunnels or private networks.
             let is_same = |it: &&MemberFile| {
@@ -211,7 +222,9 @@ impl Config {
                         && (&it.name, &it.share) == (&member.name, &member.share)
             };
             if let Some(known) = local.members.iter().find(is_same) {
-                member.address.clone_from(&known.address);
+                if !published.contains(&(&known.name, &known.address)) {
+                    member.address.clone_from(&known.address);
+                }
                 member.operations.clone_from(&known.operations);
             }
         }
@@ -304,9 +317,10 @@ impl Config {
             self.check_policy_text(tree.root().text().to_owned(), path)?;
             return self.with_groups(tree).with_participation(joining);
         };
+        self.policies = Arc::new(chain.clone());
         let current = self.with_successor(successor)?;
         current.later_epochs.set(self.list_epochs(&chain)?.into());
-        let current = Self { policies: Arc::new(chain), ..current }.with_groups(tree);
+        let current = Self { policies: self.policies, ..current }.with_groups(tree);
         current.check_ring()?;
         current.with_participation(joining)
     }

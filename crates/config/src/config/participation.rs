@@ -110,7 +110,7 @@ impl Config {
         self.folder.join("joining.txt")
     }
 
-    pub(super) fn read_joining(&self) -> Result<Option<NextEpoch>, ConfigError> {
+    pub(crate) fn read_joining(&self) -> Result<Option<NextEpoch>, ConfigError> {
         let Some(path) = Some(self.joining_path()).filter(|it| it.exists()) else {
             return Ok(None);
         };

@@ -46,6 +46,8 @@ pub enum Change {
         has_new_secret: bool,
         /// Further URLs under which clients reach the service.
         public_urls: Vec<String>,
+        /// The proposer's new address for links.
+        address: Option<String>,
     },
     /// New members, by their public files.
     Add(Vec<PathBuf>),

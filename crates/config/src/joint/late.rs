@@ -2,7 +2,10 @@
 
 use super::{
     PROGRAM_DIR, ROOT_FILE, SEAL_FILE, SequencerSecrets,
-    change::settings::{self, Settings},
+    change::{
+        rotation::check_not_replaced,
+        settings::{self, Settings},
+    },
     contact,
     contact::Contact,
     roster::Roster,
@@ -72,9 +75,12 @@ impl LateMember {
         accepted: Option<&NextEpoch>,
         check: ProgramCheck<'_>,
     ) -> Result<Option<Config>, InitError> {
-        let path = self.config_path();
-        if path.exists() {
-            return self.update(tree.clone(), accepted);
+        if self.config_path().exists() {
+            let updated = self.update(tree.clone(), accepted)?;
+            updated
+                .iter()
+                .try_for_each(|config| check_not_replaced(&config.keys(), config.policies()))?;
+            return Ok(updated);
         }
         let (own, keys) =
             (Roster::read_replica(&self.dir.join(MEMBER_FILE))?, self.dir.join("keys"));
@@ -240,9 +246,42 @@ impl LateMember {
         }
         let config = config.with_tree(chain, accepted.cloned())?;
         if config.pinned_chain().has_changes() || config.joining().is_some() {
+            self.correct_addresses(&config)?;
             self.write_chain(&config)?;
         }
         Ok(Some(config).filter(|it| *it.participation() != Participation::Unlisted))
+    }
+
+    /// Replaces the addresses that the file got from a proposal that was corrected since. They
+    /// would count as the operator's own choice.
+    fn correct_addresses(&self, config: &Config) -> Result<(), InitError> {
+        let current = config
+            .joining()
+            .map(|next| &next.successors[0])
+            .or(config.policies().successors().next_back());
+        let (Ok(Some(earlier)), Some(current)) = (config.read_joining(), current) else {
+            return Ok(());
+        };
+        let (path, current) = (self.config_path(), MembershipConfig::of(current)?.members);
+        let before = read_text(&path)?;
+        let mut tables = Vec::from_iter(before.split_inclusive("[[members]]").map(str::to_owned));
+        for old in MembershipConfig::of(&earlier.successors[0])?.members {
+            if let Some(new) = current.iter().find(|member| member.cosign == old.cosign)
+                && let Some(table) = tables.iter_mut().find(|table| table.contains(&old.cosign))
+            {
+                let [old, new] = [&old, new]
+                    .map(|member| format!("\naddress = {}", Value::from(&*member.address)));
+                *table = table.replacen(&old, &new, 1);
+            }
+        }
+        if tables.concat() == before {
+            return Ok(());
+        }
+        let written =
+            files::replace(&[(&path, tables.concat().as_bytes())]).map_err(|(_, error)| error);
+        written
+            .and_then(|()| files::give_to_owner(&path))
+            .map_err(|source| InitError::Write { path, source })
     }
 
     fn policy_path(&self, config: &Config) -> PathBuf {

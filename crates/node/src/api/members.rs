@@ -15,7 +15,7 @@ use quorate_gateway::{
     proposals::{AwaitedMember, OpenProposal, Proposals},
 };
 use quorate_replica::epochs::{Approvals, approval::required_members};
-use quorate_system::{clock::wall_clock, locked};
+use quorate_system::{clock::wall_clock, files::ignore_not_found, locked};
 use quorate_types::{Refusal, Wire};
 use review::{Finding, NextKeys, Review};
 use std::{sync::Arc, time::Duration};
@@ -24,8 +24,15 @@ const PERIOD: Duration = Duration::from_millis(500);
 
 impl Node {
     pub(crate) async fn follow_proposals(self) {
-        let mut size = u64::MAX;
+        let (mut size, mut failures) = (u64::MAX, 0_u64);
         loop {
+            let path = Accepted::path(&self.config);
+            let opened = ignore_not_found(std::fs::File::open(&path).map(drop));
+            failures = if opened.is_ok() { 0 } else { failures + 1 };
+            // A command that runs as root needs a moment to hand the file over.
+            if let (Err(error), 2) = (opened, failures) {
+                tracing::warn!(path = %path.display(), %error, "the acceptance cannot be read");
+            }
             let node = self.clone();
             let earlier_size = std::mem::replace(&mut size, self.status.certified_size());
             let _ = blocking(move || node.review_proposals(earlier_size)).await;
@@ -155,7 +162,7 @@ impl Node {
                 if ready.contains(&member.id) {
                     report.ready.push(named.id.0);
                 } else if required.contains(&member.id) {
-                    report.waiting.push(self.awaited(named, report.reason.as_deref()));
+                    report.waiting.push(self.awaited(named, after, report.reason.as_deref()));
                 }
             }
         }
@@ -172,13 +179,22 @@ impl Node {
         }
     }
 
-    fn awaited(&self, member: &Member, own_reason: Option<&str>) -> AwaitedMember {
+    fn awaited(&self, member: &Member, after: &Config, own_reason: Option<&str>) -> AwaitedMember {
         let own = self.config.own_member().map(|it| it.keys);
         let known = self.config.predecessor(member).unwrap_or(member);
         let is_linked = self.reaches(member);
-        let reason = match own == Some(known.keys) {
-            true => own_reason.map(str::to_owned),
-            false => (!is_linked).then(|| format!("it has no link with {}", self.config.me())),
+        // This page is public, and an operator's own address may not be.
+        let mut listed = after
+            .membership()
+            .into_iter()
+            .flat_map(|config| config.members.iter().chain(&config.previous));
+        let is_public = listed.any(|other| other.address == known.address);
+        let address = if is_public { &known.address } else { "another address from its own file" };
+        let reason = if own == Some(known.keys) {
+            own_reason.map(str::to_owned)
+        } else {
+            (!is_linked)
+                .then(|| format!("it has no link with {}, which dials {address}", self.config.me()))
         };
         // Only a quorum's acceptance gives a new member a link, and so vouches for its URL.
         AwaitedMember {

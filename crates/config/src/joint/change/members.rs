@@ -26,6 +26,9 @@ pub(super) fn apply(
             .ok_or_else(|| refused(format!("there is no member {id}")))
     };
     match change {
+        Change::Renew { address: Some(address), .. } => {
+            members[position(&config.me())?].address.clone_from(address)
+        }
         Change::Renew { .. }
         | Change::Split(_)
         | Change::Outbox(_)

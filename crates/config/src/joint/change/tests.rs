@@ -25,8 +25,10 @@ use quorate_types::{
     Cosignature, Digest, Head, Index, Slot, StableCertificate, StateRecord, UnixMillis,
 };
 
-const RENEW: Change = Change::Renew { has_new_secret: false, public_urls: Vec::new() };
-const NEW_SECRET: Change = Change::Renew { has_new_secret: true, public_urls: Vec::new() };
+const RENEW: Change =
+    Change::Renew { address: None, has_new_secret: false, public_urls: Vec::new() };
+const NEW_SECRET: Change =
+    Change::Renew { address: None, has_new_secret: true, public_urls: Vec::new() };
 
 /// A cluster whose members are in the folders `m00`, `m01` and so on.
 struct Cluster {
@@ -242,7 +244,7 @@ fn split() -> Change {
 }
 
 fn add_url(url: &str) -> Change {
-    Change::Renew { has_new_secret: false, public_urls: vec![url.to_owned()] }
+    Change::Renew { address: None, has_new_secret: false, public_urls: vec![url.to_owned()] }
 }
 
 fn lost(step: lost::Step) -> Change {

@@ -17,9 +17,16 @@ use std::collections::BTreeMap;
 #[must_use]
 pub fn warnings(config: &Config, successors: &[Config], connected: &[ReplicaId]) -> Vec<String> {
     let mut all = match successors {
-        [only] => member_warnings(config, only, connected),
+        [only] => {
+            [member_warnings(config, only, connected), address_warnings(config, only)].concat()
+        }
         halves => split_warnings(config, halves),
     };
+    if config.policies().text().len() > quorate_proof::epochs::CHAIN_BYTES_MAX / 2 {
+        all.push(
+            "the policy chain has over half of its 16 MiB; then no change is possible".to_owned(),
+        );
+    }
     if draw::is_omitted(config, successors) {
         all.push(
             "this group has placed members by a draw before, but this proposal has none".to_owned(),
@@ -109,6 +116,30 @@ fn member_warnings(config: &Config, after: &Config, connected: &[ReplicaId]) -> 
         all.push(
             "until the exempt members have joined, one more fault stops the cluster".to_owned(),
         );
+    }
+    all
+}
+
+/// Names the operator's own addresses that may stall a new member, or hide a move. Warnings are
+/// public, so they omit those addresses.
+fn address_warnings(config: &Config, after: &Config) -> Vec<String> {
+    let (mut all, before) = (Vec::new(), super::listed(config));
+    let brings_member = after.members().iter().any(|member| config.predecessor(member).is_none());
+    for (listed, member) in super::listed(after).iter().zip(after.members()) {
+        let advice = if before.iter().all(|old| old.address != listed.address) {
+            "if that entry is outdated, correct it and restart"
+        } else if brings_member {
+            "if it has moved, its operator must first run `propose renew --address`"
+        } else {
+            continue;
+        };
+        if member.address != listed.address {
+            all.push(format!(
+                "the proposal lists {} at {}, but this replica's [addresses] or [[members]] has \
+                 another address; {advice}",
+                listed.name, listed.address
+            ));
+        }
     }
     all
 }

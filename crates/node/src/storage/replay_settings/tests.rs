@@ -107,7 +107,11 @@ fn a_proposal_appends_a_new_url_to_a_derived_list_and_to_a_configured_one() {
         ConfigFile { public_urls: vec!["http://dev.localhost".into()], ..derived.file().clone() };
     for config in [Config::check(file, derived.folder().to_owned()).unwrap(), derived] {
         let propose = |url: &str| {
-            let change = Change::Renew { has_new_secret: false, public_urls: vec![url.to_owned()] };
+            let change = Change::Renew {
+                address: None,
+                has_new_secret: false,
+                public_urls: vec![url.to_owned()],
+            };
             change::propose(&config, &change, &Default::default(), None)
         };
         let after = change::check_next(&config, &propose(NEW_URL).unwrap()).unwrap();

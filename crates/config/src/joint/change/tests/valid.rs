@@ -41,10 +41,7 @@ fn changes_of_the_service_are_described() {
         &NEW_SECRET,
         &[KEEP, "use a new common secret from the next checkpoint or deployment on"],
     );
-    cluster.shows(
-        &cluster.aggregate(),
-        &[KEEP, "offer aggregate proofs; the cluster can then never split"],
-    );
+    cluster.shows(&cluster.aggregate(), &[KEEP, "offer aggregate proofs; a split would end them"]);
     let poll = "poll the service's outbox; the group can then never split";
     cluster.shows(
         &Change::Outbox(destination("bank")),
@@ -156,4 +153,14 @@ fn a_key_in_two_groups_gets_a_warning_and_leaves_their_chains_usable() {
     pins.add(&endpoint, known.root()).unwrap();
     pins.replace_with_chain(&endpoint, &known).unwrap();
     assert_eq!(pins.find(&endpoint).unwrap(), Some(current));
+}
+
+#[test]
+fn a_linear_engine_splits_and_gives_up_its_aggregate_proofs() {
+    let cluster = Cluster::with(&[""; 8], |plan| plan.engine = EngineKind::LinearPbft);
+    let files = cluster.folders.files(&["m01", "m02", "m03", "m04", "m05", "m06", "m07"]);
+    let cluster = cluster.after(|_| Change::Aggregate(files));
+    let lines = cluster.read(&cluster.propose(&split())).unwrap();
+    assert!(lines.contains(&"stop offering aggregate proofs".to_owned()), "{lines:?}");
+    assert!(!lines.concat().contains("list the current"), "{lines:?}");
 }
