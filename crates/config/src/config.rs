@@ -207,6 +207,9 @@ pub struct ConfigFile {
     pub groups: Option<GroupsTable>,
     /// Written by `join`: the group that this member has joined, if that comes from a split.
     pub joined_group: Option<String>,
+    /// Written by `join`: the id under which this member's data was created, if that is not
+    /// `replica`.
+    pub data_id: Option<u16>,
     /// Like `groups.cacert`, for a cluster that was created without groups and splits later.
     pub groups_cacert: Option<PathBuf>,
     /// Likewise for `groups.incidental`.
@@ -250,7 +253,7 @@ impl ConfigFile {
     /// Returns the value of `{i}`: a replica's id, or a sequencer's position after the replicas.
     pub(crate) fn number(&self) -> u16 {
         let position = self.members.len() + usize::from(self.sequencer.unwrap_or(0));
-        self.replica.unwrap_or(u16::try_from(position).unwrap_or(u16::MAX))
+        self.data_id.or(self.replica).unwrap_or(u16::try_from(position).unwrap_or(u16::MAX))
     }
 }
 
@@ -503,7 +506,7 @@ impl Config {
             policies: Arc::new(PolicyChain::of(policy.clone())?),
             counter_identities: counter::parse_identities(&file, engine)?,
             destinations: outbox::parse_destinations(&file)?,
-            participation: Participation::Member(ReplicaId(file.number())),
+            participation: Participation::Member(ReplicaId(file.replica.unwrap_or(file.number()))),
             sequencer_links: layer2::parse_links(&file, &members, &layer2)?,
             file,
             folder,

@@ -475,6 +475,7 @@ pub(crate) fn config_file(
         addresses: Default::default(),
         groups_cacert: None,
         joined_group: None,
+        data_id: None,
         groups_incidental: Vec::new(),
         keys: "keys".into(),
         data: "data".into(),

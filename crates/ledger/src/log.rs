@@ -441,6 +441,14 @@ impl<D: Disk> SyncPoint<D> {
     }
 }
 
+/// Returns the owner that a log's files name, if it is not `expected`.
+pub fn other_owner(disk: &impl Disk, expected: Owner) -> Option<Owner> {
+    match read_optional_header(disk, ENTRIES, FileKind::Entries, expected) {
+        Err(LogError::Foreign { found, .. }) => Some(found),
+        _ => None,
+    }
+}
+
 impl<D: Disk> Shared<D> {
     fn new(disk: D, owner: Owner) -> Self {
         Self {

@@ -2,6 +2,7 @@
 
 use super::{Config, ConfigError, MembershipConfig, read_text, unreadable};
 use crate::member::{Member, parse_key};
+use quorate_ledger::{FileDisk, log::other_owner};
 use quorate_proof::{EpochKind, NextEpoch, Successor};
 use quorate_replica::epochs::approval::required_members;
 use quorate_types::{PublicKey, ReplicaId};
@@ -156,7 +157,7 @@ impl Config {
 
 impl MembershipConfig {
     /// The cosigner key that follows this one, which is the same unless its member rotates it.
-    pub(super) fn renewed(&self, key: Option<PublicKey>) -> Option<PublicKey> {
+    pub(crate) fn renewed(&self, key: Option<PublicKey>) -> Option<PublicKey> {
         let renewed = self
             .members
             .iter()

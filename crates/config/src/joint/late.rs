@@ -116,11 +116,15 @@ impl LateMember {
             .map(std::path::absolute)
             .transpose()
             .map_err(mismatch)?;
-        let text = config_text_with(&ConfigFile { counter_identity, ..file }, true);
-        let config = self.parse(&text)?.with_tree(tree.clone(), accepted.cloned())?;
+        let file = ConfigFile { counter_identity, ..file };
+        let load = |text: &str| self.parse(text)?.with_tree(tree.clone(), accepted.cloned());
+        let config = load(&config_text_with(&file, true))?;
         if *config.participation() == Participation::Unlisted {
             return Ok(None);
         }
+        let text =
+            config_text_with(&ConfigFile { data_id: config.earlier_id_of_data(), ..file }, true);
+        let config = load(&text)?;
         self.write(&plan, &config, &text, check)?;
         Ok(Some(config))
     }
