@@ -10,6 +10,7 @@ use std::{
     fs,
     io::{self, Read},
     net::{Ipv4Addr, ToSocketAddrs as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     thread::sleep,
     time::{Duration, Instant},
@@ -67,6 +68,27 @@ pub(crate) fn load_config_for_log(path: &Path) -> Result<Config, Failure> {
         "config-is-sequencer" => failure.hint(NO_LOG_HINT),
         _ => failure,
     })
+}
+
+/// Lets the owner of `keys` use the data that root has written, or says how to.
+pub(crate) fn give_to_owner(
+    data: &Path,
+    keys: &Path,
+    console: &crate::Console,
+) -> Result<(), Failure> {
+    let owner = |path: &Path| path.metadata().ok().map(|metadata| metadata.uid());
+    let Some(user @ 1..) = owner(keys) else { return Ok(()) };
+    if owner(data).filter(|owner| *owner != 0).or(data.parent().and_then(owner)) == Some(user) {
+        files::give_to_owner(data).map_err(|error| Failure::file(data, &error))?;
+    }
+    let mut written = data.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    if written.any(|path| owner(&path) == Some(0) && !path.ends_with("lost+found")) {
+        let data = data.display();
+        console.note(format_args!(
+            "root owns the files; before the start, run: chown -RH {user} {data}"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the canonical form of a path that must be a folder.

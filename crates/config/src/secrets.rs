@@ -10,6 +10,7 @@ pub(crate) const SEAL_FILE: &str = "seal.key";
 /// Writes the secret that all replicas share into a replica's `keys` folder.
 pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyError> {
     let io_error = |source| KeyError::Io { path: keys.to_owned(), source };
+    let is_new = !keys.exists();
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -18,7 +19,8 @@ pub fn save_common_secret(common: &CommonSecret, keys: &Path) -> Result<(), KeyE
         .map_err(io_error)?;
     let staging = Staging::begin(keys, "common").map_err(io_error)?;
     common.create(staging.path())?;
-    staging.commit().map_err(io_error)
+    staging.commit_to_owner().map_err(io_error)?;
+    if is_new { quorate_system::files::give_to_owner(keys).map_err(io_error) } else { Ok(()) }
 }
 
 /// A replica's keys, and its share of the cluster's common secret.

@@ -495,7 +495,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "link-stranger":
         "A peer without a member's key, or from another chain, dialled this replica or held a \
          handshake open. This is logged at most once per second, with the number of suppressed \
-         messages. At most 64 handshakes run at a time, and 16 per address.";
+         messages. At most 64 handshakes run at a time, and 16 per address. If the members \
+         changed while this replica was away, stop it, run `quorate join`, and start it again.";
     "link-policy-differs":
         "A member of this chain was created for another policy: its `name`, `members` or response \
          rules in `[copy]` differ from this replica's. The two would sign different logs from \

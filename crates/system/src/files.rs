@@ -8,8 +8,10 @@
 //!
 //! So a command that fails half-way leaves nothing that blocks its next run.
 
+mod owner;
 mod staging;
 
+pub use owner::give_to_owner;
 pub use staging::Staging;
 
 use std::{

@@ -249,6 +249,7 @@ impl Recover {
         recovery.save_secrets(&config).map_err(|it| failure(&it))?;
         backup::restore(&config, &source.from, &source.states.store, source.state.as_ref())
             .map_err(|it| backup_failure(&it))?;
+        crate::files::give_to_owner(&config.data(), &config.keys(), console)?;
         Ok(config)
     }
 }

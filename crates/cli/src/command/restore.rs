@@ -10,10 +10,7 @@ use quorate_config::{Config, SequencerConfig};
 use quorate_ledger::Owner;
 use quorate_node::{ReplaySettings, backup, sequencer_backup};
 use quorate_types::ReplicaId;
-use std::{
-    os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
-};
+use std::path::PathBuf;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
@@ -74,7 +71,7 @@ impl Restore {
             .map_err(|failure| failure.blame_setting(changed))?;
         let owner = Owner { chain: config.chain(), replica: ReplicaId(manifest.replica) };
         let copied = self.write_data(&config, owner, console)?;
-        self.note_owner(&data, &data.join("log"), "replica", console);
+        files::give_to_owner(&data, &config.keys(), console)?;
         let (size, replica) = (copied.certificate.head.size, config.me());
         if console.is_json() {
             console.json(&serde_json::json!({
@@ -148,9 +145,7 @@ impl Restore {
         let copied =
             sequencer_backup::restore(config, &self.backup).map_err(|error| failure(&error))?;
         let data = &config.data;
-        let mut written = data.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-        let written = written.find(|path| !path.ends_with("lost+found"));
-        self.note_owner(data, written.as_ref().unwrap_or(data), "sequencer", console);
+        files::give_to_owner(data, &config.seal_key, console)?;
         let json = serde_json::json!({
             "restored": true,
             "sequencer": config.me,
@@ -167,18 +162,5 @@ impl Restore {
     fn check_backup_exists(&self) -> Result<(), Failure> {
         files::check_exists(&self.backup)
             .map_err(|failure| Failure::usage("backup-format", failure.message))
-    }
-
-    /// Warns if root has written into the data folder of another user's process.
-    fn note_owner(&self, data: &Path, written: &Path, process: &str, console: &Console) {
-        let owner = |path: &Path| path.metadata().ok().map(|it| it.uid());
-        if let Some(user) = owner(&self.config).filter(|it| *it != 0)
-            && owner(written) == Some(0)
-        {
-            let data = data.display();
-            console.note(format_args!(
-                "root owns the files; before you start the {process}, run: chown -R {user} {data}"
-            ));
-        }
     }
 }

@@ -16,8 +16,8 @@ use crate::{
         folder_of, is_external, participation::ProposalFile, read_text,
     },
     init::{
-        ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging,
-        commit_staging, config_file, config_text_with, copy_program, copy_root, write_new,
+        ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging, config_file,
+        config_text_with, copy_program, copy_root, write_new,
     },
     joint_error::JointSetupError,
     member::MEMBER_FILE,
@@ -99,6 +99,7 @@ impl LateMember {
         let mut configs =
             proposed.into_iter().chain(newest.filter_map(|it| MembershipConfig::of(it).ok()));
         let Some((id, membership)) = configs.find_map(|it| Some((own_id(&it)?, it))) else {
+            tree.chains().iter().try_for_each(|chain| check_not_replaced(&keys, chain))?;
             return Ok(None);
         };
         let (plan, file) = self.derive(tree, membership, id, &own.contact())?;
@@ -220,7 +221,9 @@ impl LateMember {
         }
         self.write_chain(config)?;
         write_new(&staging.path().join("quorate.toml"), text)?;
-        commit_staging(staging, &self.dir)
+        staging
+            .commit_to_owner()
+            .map_err(|source| InitError::Write { path: self.dir.clone(), source })
     }
 
     fn update(
@@ -294,7 +297,9 @@ impl LateMember {
 
     fn write_chain(&self, config: &Config) -> Result<(), InitError> {
         let write = |path: PathBuf, text| {
-            files::write(&path, text).map_err(|source| InitError::Write { path, source })
+            files::write(&path, text)
+                .and_then(|()| files::give_to_owner(&path))
+                .map_err(|source| InitError::Write { path, source })
         };
         if let Some(next) = config.joining() {
             write(

@@ -91,6 +91,9 @@ const WRITE_BYTES: usize = 256 << 10;
 /// The code for a peer that is not a member of this chain.
 const UNKNOWN_PEER: &str = "link-stranger";
 
+const UNKNOWN_KEY: &str =
+    "it has an unknown key; if the members have changed since, run `quorate join`";
+
 /// Another replica, as a link sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Peer {
@@ -388,7 +391,11 @@ async fn keep_dialling(
             Err(error) => {
                 last_reason = error.to_string();
                 let (address, code) = (&peer.address, code_of(&error, "link-refused"));
-                *locked(&outgoing.mismatch) = (code != "link-refused").then(|| last_reason.clone());
+                *locked(&outgoing.mismatch) = if tls::has_unknown_key(&error) {
+                    Some(UNKNOWN_KEY.to_owned())
+                } else {
+                    (code != "link-refused").then(|| last_reason.clone())
+                };
                 warn!(peer = %peer.id, address, %error, code, "peer not reached");
             }
         }

@@ -102,6 +102,12 @@ pub(crate) fn code_of(failed: &io::Error, default_code: &'static str) -> &'stati
     }
 }
 
+/// Whether a handshake failed because the peer lacks the pinned key.
+pub(super) fn has_unknown_key(failed: &io::Error) -> bool {
+    let inner = failed.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(inner, Some(Error::InvalidCertificate(CertificateError::Other(_))))
+}
+
 /// What a TLS handshake has established.
 struct Agreed {
     name: Option<Vec<u8>>,

@@ -24,6 +24,9 @@ pub(crate) fn load_keys(config: &Config) -> Result<(ReplicaKeys, KeyLock), RunEr
     if is_stale {
         warn!(code = "key-stale", "an earlier rotation was decided after all; rotate again");
     }
+    // This comes first, because this process may hold the lock of outdated keys.
+    rotation::check_not_replaced(&config.keys(), config.policies())
+        .map_err(|error| RunError::new(error.code(), error))?;
     let (keys, lock) =
         ReplicaKeys::load(&config.keys()).map_err(|error| RunError::new(error.code(), error))?;
     let listed = config.own_member().map(|member| member.keys);

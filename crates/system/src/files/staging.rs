@@ -102,6 +102,14 @@ impl Staging {
         sync_parent(&self.root)?;
         publish(&ready, &self.dir)
     }
+
+    /// Like [`Self::commit`], and then [`give_to_owner`](super::give_to_owner) for each entry.
+    pub fn commit_to_owner(self) -> io::Result<()> {
+        let paths = fs::read_dir(&self.new)?.map(|entry| Ok(self.dir.join(entry?.file_name())));
+        let paths: Vec<_> = paths.collect::<io::Result<_>>()?;
+        self.commit()?;
+        paths.iter().try_for_each(|path| super::give_to_owner(path))
+    }
 }
 
 impl Drop for Staging {

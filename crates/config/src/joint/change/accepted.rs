@@ -36,7 +36,8 @@ impl Accepted {
     pub fn write(config: &Config, next: &NextEpoch, now: UnixMillis) -> io::Result<()> {
         let file =
             Self { until_ms: now.0.saturating_add(LIFETIME_MS), proposal: ProposalFile::of(next) };
-        files::write(&Self::path(config), toml::to_string(&file).map_err(io::Error::other)?)
+        files::write(&Self::path(config), toml::to_string(&file).map_err(io::Error::other)?)?;
+        files::give_to_owner(&Self::path(config))
     }
 
     /// Takes the acceptance back.

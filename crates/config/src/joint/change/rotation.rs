@@ -37,6 +37,7 @@ pub(super) fn next_keys(config: &Config) -> Result<ReplicaKeys, KeyError> {
     withdraw(config).map_err(io_error)?;
     let keys = ReplicaKeys::generate()?;
     keys.save(&folder)?;
+    files::give_to_owner(&folder).map_err(io_error)?;
     files::sync_parent(&folder).map_err(io_error)?;
     Ok(keys)
 }
@@ -117,8 +118,31 @@ pub fn install(config: &Config) -> io::Result<bool> {
     Ok(is_stale)
 }
 
+/// Refuses a folder of keys that a rotation has replaced, unless it has the new ones too.
+pub fn check_not_replaced(keys: &Path, chain: &PolicyChain) -> Result<(), ConfigError> {
+    let cosigner = |folder: &Path| {
+        let key = SecretKey::read(&folder.join(Role::Cosign.file_name()), Role::Cosign);
+        Some(key.ok()?.public())
+    };
+    let own = cosigner(keys);
+    let configs = chain.successors().filter_map(|successor| MembershipConfig::of(successor).ok());
+    let listed = configs.fold(own, |key, config| config.renewed(key));
+    let mut folders = fs::read_dir(keys).into_iter().flatten().flatten();
+    if listed == own || folders.any(|folder| cosigner(&folder.path()) == listed) {
+        return Ok(());
+    }
+    let message = format!(
+        "the keys in {} were rotated; restore a newer copy of that folder, or have the others \
+         replace this member with `quorate propose replace`",
+        keys.display()
+    );
+    Err(ConfigError::Referenced { code: "key-not-listed", message })
+}
+
 /// Erases all proposed keys of a member that was removed.
 pub fn erase(config: &Config) -> io::Result<()> {
+    erase_older_tls_keys(config);
+    files::ignore_not_found(fs::remove_file(former_tls_key(config)))?;
     for folder in
         set_aside(config).into_iter().map(|(_, folder)| folder).chain([config.next_keys()])
     {

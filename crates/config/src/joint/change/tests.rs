@@ -3,6 +3,7 @@
 mod edits;
 mod recoveries;
 mod refusals;
+mod repairs;
 mod rotations;
 mod valid;
 
