@@ -522,6 +522,8 @@ pbft members 150
 dqpbft members 50
 pbft splits 20
 dqpbft splits 6
+linear-pbft splits 8
+linear-dqpbft splits 6
 ring members 30
 ring splits 10
 steward members 20

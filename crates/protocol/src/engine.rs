@@ -177,7 +177,10 @@ impl EngineKind {
     /// Whether its clusters can be groups.
     #[must_use]
     pub fn has_groups(self) -> bool {
-        matches!(self, Self::Pbft | Self::DqPbft | Self::Ring)
+        matches!(
+            self,
+            Self::Pbft | Self::DqPbft | Self::LinearPbft | Self::LinearDqPbft | Self::Ring
+        )
     }
 
     /// Whether a cluster of this size sends its cosignatures to collectors. With lanes that costs a

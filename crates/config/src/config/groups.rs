@@ -75,7 +75,7 @@ impl GroupsTable {
         let problems = [
             (
                 !engine_named(&file.engine)?.has_groups(),
-                "groups need the engine pbft, dqpbft or ring",
+                "groups need the engine pbft, dqpbft, one of their linear forms, or ring",
             ),
             (
                 orders == self.rings.is_empty()

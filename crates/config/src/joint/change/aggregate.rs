@@ -73,8 +73,12 @@ pub(super) fn apply(
 }
 
 /// A member may gain its own aggregate key, and then keeps it for as long as its cosigner key.
+/// Only a split drops the keys.
 pub(super) fn check(config: &Config, after: &Config) -> Result<(), ConfigError> {
     if has_keys(config.policy()) && !has_keys(after.policy()) {
+        if config.policy().group() != after.policy().group() {
+            return Ok(());
+        }
         return Err(refused("it drops the aggregate keys"));
     }
     for new in after.members() {

@@ -36,6 +36,9 @@ fn split(config: &Config, successors: &[Config]) -> Vec<String> {
         lines.extend(table.by.iter().map(|it| format!("find the tenant by {it}")));
         lines.extend(table.shared.iter().map(|it| format!("serve {it} without a tenant")));
     }
+    if has_keys(config.policy()) {
+        lines.push("stop offering aggregate proofs".to_owned());
+    }
     if successors.iter().any(super::restart::is_set) {
         lines.push("restart the program in each half, if it has checkpoints".to_owned());
     }
@@ -83,7 +86,7 @@ fn differences(config: &Config, after: &Config) -> Vec<String> {
     lines.extend(super::outbox::describe(config, after));
     lines.extend(misstated_members(&current, after));
     if has_keys(after.policy()) && !has_keys(config.policy()) {
-        lines.push("offer aggregate proofs; the cluster can then never split".to_owned());
+        lines.push("offer aggregate proofs; a split would end them".to_owned());
     }
     let [old, new] = [config, after].map(Config::committee);
     if old != new {

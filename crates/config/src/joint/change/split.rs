@@ -32,6 +32,7 @@ impl Split {
         let rule = TenantRule::parse(&by, &shared)
             .map_err(|error| ConfigError::Groups(error.to_string()))?;
         let mut file = config.file().clone();
+        file.members.iter_mut().for_each(|member| member.aggregate = None);
         Half { own: groups[0].to_string(), by: Some(by), shared }.apply(&mut file);
         check_covered(&Config::check_either(file, config.folder().to_owned())?)?;
         Ok((groups, rule))
@@ -76,7 +77,7 @@ impl Split {
             let mut exempt = BTreeSet::new();
             for (id, member) in (0..).zip(&mut members) {
                 exempt.extend(without.contains(&ReplicaId(member.id)).then_some(ReplicaId(id)));
-                member.id = id;
+                (member.id, member.aggregate) = (id, None);
             }
             let group = named(group);
             (MembershipConfig { members, group, ..whole.clone() }, exempt)
@@ -102,9 +103,6 @@ fn children(config: &Config) -> Result<[GroupId; 2], ConfigError> {
     check_no_outbox(config)?;
     match config.policies().group() {
         GroupId::ORDER => Err(refused("the ordering group cannot split")),
-        _ if quorate_proof::aggregate::has_keys(config.policy()) => {
-            Err(refused("a cluster with aggregate proofs cannot split"))
-        }
         group => group.children().ok_or_else(|| {
             refused(format!(
                 "a group's name may have at most \

@@ -240,10 +240,7 @@ fn aggregate_keys_belong_to_their_members() {
             }),
         ],
     );
-    cluster.cannot_propose(&[
-        ("has aggregate proofs already", cluster.aggregate()),
-        ("aggregate proofs cannot split", split()),
-    ]);
+    cluster.cannot_propose(&[("has aggregate proofs already", cluster.aggregate())]);
 }
 
 #[test]
@@ -387,4 +384,24 @@ fn only_a_closed_group_of_this_chain_is_replaced() {
         &RENEW,
         &[("list of replaced groups", &|draft| draft.first.lost.clone_from(&lines))],
     );
+}
+
+#[test]
+fn a_recovery_replaces_a_group_only_once_and_rewinding_stays_allowed() {
+    let mut ring = Cluster::with_ring().after(|_| lost(lost::Step::Close));
+    let names = Vec::from_iter((0..10).map(|number| format!("m{number:02}")));
+    let files = ring.folders.files(&Vec::from_iter(names.iter().map(String::as_str)));
+    let plan = ClusterPlan { engine: EngineKind::Ring, ..ring.folders.plan("m04") };
+    let member = Config::load(&join(&plan, &files).unwrap().config).unwrap();
+    let (group, path) = (Cluster { proposer: member.clone(), reader: member, ..ring }, "chain.txt");
+    let path = group.folders.dir(path);
+    std::fs::write(&path, group.complete(&group.recover(&group.backup(), &[])).text()).unwrap();
+    ring.folders = group.folders;
+    let toggle: Row<'_> = ("and for good", &|draft| draft.first.rewinds ^= true);
+    ring.refuses(&RENEW, &[toggle]);
+    let ring =
+        ring.after(|_| lost(lost::Step::Rewind(path.clone()))).after(|_| lost(lost::Step::Close));
+    assert!(ring.reader.policy().text().contains("# quorate-rewinds/1\n"));
+    ring.refuses(&RENEW, &[toggle]);
+    ring.cannot_propose(&[("was used before", lost(lost::Step::Replace(path)))]);
 }
