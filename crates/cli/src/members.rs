@@ -70,6 +70,14 @@ impl OwnReplica {
         {
             warnings.extend(shared_keys(config, &after, &known));
         }
+        if let (None, Some(shard)) = (config.policy().shard(), after[0].policy().shard()) {
+            match crate::groups::traffic::Traffic::read(config, &shard.rule) {
+                Ok(traffic) => warnings.extend(traffic.refused_text()),
+                Err(failure) => {
+                    warnings.push(format!("the log is unreadable: {}", failure.message))
+                }
+            }
+        }
         warnings.extend(ring::review(config, &after[0], lose_blocks).await?);
         warnings.extend(self.proposals().await?.needs_upgrade.into_iter().map(upgrade_warning));
         if let Some(other) = Accepted::read(config, wall_clock()).filter(|it| it != next) {

@@ -50,6 +50,21 @@ pub fn run(
         erase_keys(&config);
         return Ok(Ended::Retired(config.policies().epoch()));
     }
+    if config.ordering_policy().is_some()
+        && config.own_member().is_some()
+        && crate::Followed::open(&config)?.is_some_and(|followed| followed.is_replaced())
+    {
+        return Ok(retire_replaced(&config));
+    }
+    for name in config.file().addresses.keys() {
+        if !config.members().iter().any(|member| member.name.eq_ignore_ascii_case(name)) {
+            warn!(
+                name,
+                code = "config-value",
+                "[addresses] names no current member; use full names"
+            );
+        }
+    }
     let (fatal, mut ended) = (Fatal::default(), Ended::Stopped);
     let start = async |stopping| Running::start(&config, service, &fatal, stopping).await;
     let serve = async |running: &mut Running| match running.follow_epochs().await {
@@ -58,6 +73,12 @@ pub fn run(
     };
     run_until_stopped(options, &fatal, start, serve, Running::stop)?;
     Ok(ended)
+}
+
+/// Retires a member whose group has gone to the members of a recovery.
+fn retire_replaced(config: &Config) -> Ended {
+    erase_keys(config);
+    Ended::Retired(config.policies().epoch().next())
 }
 
 /// A running replica.
@@ -135,7 +156,10 @@ impl Running {
     async fn follow_epochs(&mut self) -> Result<Ended, RunError> {
         loop {
             let node = self.node.borrow().clone();
-            let next = wait_for_next_epoch(&node).await?;
+            let next = tokio::select! {
+                next = wait_for_next_epoch(&node) => next?,
+                _ = node.status.epoch.replaced.wait() => return Ok(retire_replaced(&node.config)),
+            };
             let Some(ended) = self.epoch.take() else { return Ok(Ended::Stopped) };
             let counter = ended.counter.clone();
             let state = ended.stop().await.and_then(Replica::hand_over);

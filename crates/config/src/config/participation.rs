@@ -101,6 +101,29 @@ impl Config {
         self.member_with(&next.keys.cosign).or_else(|| self.member_with(&next.renews?))
     }
 
+    /// The current member that had this cosigner key, before any rotations.
+    #[must_use]
+    pub fn member_that_had(&self, cosigner: PublicKey) -> Option<&Member> {
+        let configs = MembershipConfig::all(&self.policies).ok()?;
+        self.member_with(
+            &configs.iter().try_fold(cosigner, |key, config| config.renewed(Some(key)))?,
+        )
+    }
+
+    /// The id that the log in the data folder names, if it is an earlier one of this member.
+    pub(crate) fn earlier_id_of_data(&self) -> Option<u16> {
+        let log = Some(self.data().join("log")).filter(|folder| folder.is_dir())?;
+        let found = other_owner(&FileDisk::open(log).ok()?, self.owner())?;
+        let holders = self
+            .policies
+            .policies()
+            .filter_map(|policy| policy.witnesses().get(found.replica.position()));
+        let was_own = holders
+            .filter_map(|holder| self.member_that_had(holder.key))
+            .any(|member| member.id == self.me());
+        (was_own && found.chain == self.chain()).then_some(found.replica.0)
+    }
+
     /// The folder of the keys that this member has proposed to rotate to.
     #[must_use]
     pub fn next_keys(&self) -> PathBuf {

@@ -218,7 +218,8 @@ fn outlet(node: &Node, lasting: &Lasting, pages: PageSender) -> Outlet {
 fn node_status(config: &Config, lasting: &Lasting) -> NodeStatus {
     let instance = lasting.host.as_ref().map(|host| Arc::clone(host.metrics()));
     let reachable = Reachability::new(config.me(), config.committee());
-    let evidence = Evidence::open(&config.data()).under(config.policies());
+    let evidence = Evidence::open(&config.data())
+        .under(config.policies(), |key| Some(config.member_that_had(key)?.id.0));
     NodeStatus::new(Arc::clone(&lasting.metrics), evidence, instance, reachable)
 }
 

@@ -11,6 +11,8 @@ use tokio::sync::{SetOnce, watch};
 pub(crate) struct EpochProgress {
     /// Set once this epoch has a certificate, under which earlier responses can be proven.
     pub(crate) begun: SetOnce<()>,
+    /// Set once the ordering group has given this group to other members.
+    pub(crate) replaced: SetOnce<()>,
     /// In the ordering group: the service's state, which has the other groups' current keys.
     pub(crate) rounds: Mutex<State>,
     /// The longest chain that proves its end, and the peers that are known to be past it.

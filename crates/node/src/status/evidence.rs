@@ -114,12 +114,26 @@ impl Evidence {
     }
 
     /// Continues in a chain's newest epoch. Evidence against a removed member stays on the disk,
-    /// but does not mark the next holder of its id.
-    pub(crate) fn under(self, policies: &PolicyChain) -> Self {
+    /// but does not mark the next holder of its id. Other evidence follows its member, and names
+    /// the id that the member had then.
+    pub(crate) fn under(
+        self,
+        policies: &PolicyChain,
+        id_now: impl Fn(quorate_types::PublicKey) -> Option<u16>,
+    ) -> Self {
         locked(&self.items).retain(|_, Item { divergent, .. }| {
             let holder = |epoch| policies.at(epoch)?.witnesses().get(usize::from(divergent.id));
-            holder(Epoch(divergent.evidence["epoch"].as_u64().unwrap_or(0)))
-                == holder(policies.epoch())
+            let accused = holder(Epoch(divergent.evidence["epoch"].as_u64().unwrap_or(0)));
+            if accused == holder(policies.epoch()) {
+                return true;
+            }
+            let Some(id) = accused.and_then(|accused| id_now(accused.key)) else { return false };
+            if id != divergent.id
+                && let Some(evidence) = divergent.evidence.as_object_mut()
+            {
+                evidence.insert("id".to_owned(), std::mem::replace(&mut divergent.id, id).into());
+            }
+            true
         });
         Self { epoch: policies.epoch(), ..self }
     }

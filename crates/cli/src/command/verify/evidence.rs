@@ -52,6 +52,8 @@ struct Evidence {
     charge: String,
     #[serde(default)]
     epoch: u64,
+    /// The accused member's id in that epoch, if it has another one now.
+    id: Option<u16>,
     messages: Vec<String>,
 }
 
@@ -174,7 +176,7 @@ fn check(
         Failure::not_verified("evidence-wrong", format!("the policy is not that of epoch {epoch}"))
             .hint("get all policies with `quorate policy chain`")
     })?;
-    let accused = ReplicaId(document.id);
+    let accused = ReplicaId(document.evidence.id.unwrap_or(document.id));
     let witness = policy.witnesses().get(accused.position());
     let witness = witness.ok_or_else(|| {
         Failure::not_verified("evidence-wrong", format!("the policy has no {accused}"))

@@ -68,6 +68,8 @@ fn replace_second_half(members: &mut Consortium<'_>, order: &Consortium<'_>) {
     (11..14).for_each(|it| members.wait_until_ready(it, 3));
     wait_for("the router", || post("/login").exit == 0);
     assert_eq!(post(&count).exits(0).stdout, "2");
+    let key = order.user.home.path().join("cluster/r8/keys/vote.key");
+    assert!(key.exists());
     members.launch(8);
-    wait_for("the retirement", || members.status(8)["reason_code"] == "retired");
+    wait_for("the retirement", || !key.exists());
 }

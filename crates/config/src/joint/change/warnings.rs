@@ -166,6 +166,15 @@ fn split_warnings(config: &Config, halves: &[Config]) -> Vec<String> {
         );
     }
     all.extend(restart::split_warning(config, halves));
+    let by = halves.first().and_then(|half| half.file().groups.as_ref()?.by.as_ref());
+    if by.is_some_and(|by| by.to_ascii_lowercase().starts_with("header:"))
+        && !config.file().instance.read_routes.is_empty()
+    {
+        all.push(
+            "requests to read routes will be refused without the tenant's header, and the log does \
+             not show whether they have it".to_owned(),
+        );
+    }
     if config.program().is_some() {
         all.push(
             "both halves know the programs' secret; afterwards, run `propose renew \
