@@ -607,6 +607,18 @@ stage_wasm() {
     executed "$ARTIFACTS" "units built for wasm"
 }
 
+# Checks the types for the platforms on which no test runs. A check links nothing, so `true` can
+# stand in for a cross compiler.
+stage_platforms() {
+    local triple
+    for triple in aarch64-apple-darwin aarch64-unknown-linux-gnu; do
+        has_target $triple || skipped "the target $triple cannot be installed"
+        TARGET_CC=true TARGET_AR=true CARGO_TARGET_DIR=$LOGS/platforms \
+            run_cargo check --locked --package quorate-cli --target $triple
+    done
+    executed 2 "other platforms checked"
+}
+
 # Compares the instruction counts of the pipeline's hot stages with the recorded ones.
 stage_instructions() {
     command -v valgrind > /dev/null || install_package valgrind

@@ -60,7 +60,10 @@ fn parse(arguments: &[String]) -> Result<(Option<String>, Option<PathBuf>), Stri
 fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf, String> {
     let binary = binary.map_or_else(|| build(triple), Ok)?;
     let binary = binary.canonicalize().map_err(path_error(&binary))?;
-    let version_text = output(&utf8(&binary)?, &["version"])?;
+    // A binary for another machine cannot print its version, manual and completions here.
+    let is_foreign = triple.is_some() && output(&utf8(&binary)?, &["version"]).is_err();
+    let native = if is_foreign { build(None)? } else { binary.clone() };
+    let version_text = output(&utf8(&native)?, &["version"])?;
     let version = version_text.strip_prefix("quorate ").ok_or("the binary is not quorate")?;
     let triple = triple.map_or_else(host_triple, |triple| Ok(triple.to_owned()))?;
     let name = format!("quorate-{version}-{triple}");
@@ -68,7 +71,7 @@ fn make_archive(triple: Option<&str>, binary: Option<PathBuf>) -> Result<PathBuf
     if dir.exists() {
         fs::remove_dir_all(&dir).map_err(path_error(&dir))?;
     }
-    fill_dir(&dir, &binary, &triple)?;
+    fill_dir(&dir, &binary, &native, &triple)?;
     pack(&dist, &name)
 }
 
@@ -90,7 +93,7 @@ fn host_triple() -> Result<String, String> {
     host_triple.map(str::to_owned).ok_or_else(|| "rustc did not print its host target".to_owned())
 }
 
-fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
+fn fill_dir(dir: &Path, binary: &Path, native: &Path, triple: &str) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
     fs::create_dir_all(dir.join("completions")).map_err(failed)?;
     let packed = dir.join("quorate");
@@ -104,7 +107,7 @@ fn fill_dir(dir: &Path, binary: &Path, triple: &str) -> Result<(), String> {
     }
     fs::write(dir.join("LICENCES-OF-OTHERS.txt"), licences(triple)?).map_err(failed)?;
     output("cp", &["-R", "examples/deploy", &utf8(&dir.join("deploy"))?])?;
-    let binary = utf8(binary)?;
+    let binary = utf8(native)?;
     for (shell, file) in COMPLETIONS {
         let script = output(&binary, &["completions", shell])?;
         fs::write(dir.join("completions").join(file), script + "\n").map_err(failed)?;

@@ -59,6 +59,7 @@ impl Failure {
     }
 
     /// Reports an unusable configuration, with exit code 2.
+    #[cfg(target_os = "linux")]
     pub(crate) fn config(path: &std::path::Path, error: &quorate_config::ConfigError) -> Self {
         use quorate_config::ConfigError::{Referenced, Unreadable};
         let failure = match error {

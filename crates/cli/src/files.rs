@@ -2,6 +2,7 @@
 
 use crate::Failure;
 use quorate_client::{Pins, Url};
+#[cfg(target_os = "linux")]
 use quorate_config::{Config, SequencerConfig};
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use quorate_system::files::{self, Staging};
@@ -52,17 +53,20 @@ pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
 }
 
 /// Loads a replica's `quorate.toml`.
+#[cfg(target_os = "linux")]
 pub(crate) fn load_config(path: &Path) -> Result<Config, Failure> {
     Config::load(path).map_err(|error| Failure::config(path, &error))
 }
 
 /// Loads a sequencer's configuration. Returns `None` if the file is not a sequencer's.
+#[cfg(target_os = "linux")]
 pub(crate) fn load_sequencer(path: &Path) -> Result<Option<SequencerConfig>, Failure> {
     let loaded = SequencerConfig::is_sequencer_file(path).then(|| SequencerConfig::load(path));
     loaded.transpose().map_err(|error| Failure::config(path, &error))
 }
 
 /// Loads the `quorate.toml` of a replica whose log a command needs.
+#[cfg(target_os = "linux")]
 pub(crate) fn load_config_for_log(path: &Path) -> Result<Config, Failure> {
     load_config(path).map_err(|failure| match &*failure.code {
         "config-is-sequencer" => failure.hint(NO_LOG_HINT),

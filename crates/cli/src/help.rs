@@ -65,6 +65,9 @@ pub(crate) fn grouped(arguments: clap::Command) -> clap::Command {
     let row = |name: &str, about: &str| format!("  {literal}{name:17}{literal:#}  {about}\n");
     let mut list = String::new();
     for (task, names) in TASKS {
+        if names.iter().all(|name| arguments.find_subcommand(name).is_none()) {
+            continue;
+        }
         let _ = writeln!(list, "{header}{task}:{header:#}");
         for command in names.iter().filter_map(|name| arguments.find_subcommand(name)) {
             list += &row(command.get_name(), &command.get_about().unwrap_or_default().to_string());

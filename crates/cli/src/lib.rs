@@ -25,29 +25,43 @@
 //! panic on a closed pipe.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
+// Other systems get only the commands that verify, which leave parts of shared modules unused.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
 mod arguments;
+#[cfg(target_os = "linux")]
 mod audit;
+#[cfg(target_os = "linux")]
 mod backup;
+#[cfg_attr(not(target_os = "linux"), path = "command/verifying.rs")]
 mod command;
 mod console;
 mod failure;
 mod files;
+#[cfg(target_os = "linux")]
 mod first_version;
+#[cfg_attr(not(target_os = "linux"), path = "groups/choice.rs")]
 mod groups;
 pub mod help;
 mod http;
 mod keys;
 mod log;
+#[cfg(target_os = "linux")]
 mod members;
+#[cfg(target_os = "linux")]
 mod notices;
+#[cfg(target_os = "linux")]
 mod operations;
 mod policies;
 mod program;
 mod runtime;
+#[cfg(target_os = "linux")]
 mod session;
+#[cfg(target_os = "linux")]
 mod setup;
+#[cfg(target_os = "linux")]
 mod sites;
+#[cfg(target_os = "linux")]
 mod status;
 mod tolerance;
 mod trust;

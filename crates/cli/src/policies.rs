@@ -11,7 +11,9 @@ use crate::{
 use quorate_client::{
     Authorities, Call, Endpoint, Ground, PinError, Pins, TrustError, Trusted, plain_with,
 };
+#[cfg(target_os = "linux")]
 use quorate_config::Config;
+#[cfg(target_os = "linux")]
 use quorate_ledger::FileDisk;
 use quorate_proof::{
     GroupId, MembershipLine, Policy, PolicyChain, PolicyChainError, PolicyTree, ReceivedResponse,
@@ -76,6 +78,7 @@ pub(crate) async fn fetch_proof(
 }
 
 /// Adds what a log's folder or an archive can prove. Its files fail later if they are unrelated.
+#[cfg(target_os = "linux")]
 pub(crate) fn add_stored(chain: &mut PolicyChain, disk: &FileDisk) -> Result<(), Failure> {
     let text = quorate_ledger::policies::read(disk)
         .map_err(|error| Failure::failed(error.code(), error))?;
@@ -85,6 +88,7 @@ pub(crate) fn add_stored(chain: &mut PolicyChain, disk: &FileDisk) -> Result<(),
 }
 
 /// Moves a configuration past the splits that a backup can prove, into its member's half.
+#[cfg(target_os = "linux")]
 pub(crate) fn with_backup(config: Config, backup: &Path) -> Result<Config, Failure> {
     let mut chain = PolicyChain::clone(config.policies());
     add_stored(

@@ -103,6 +103,7 @@ impl Program {
     }
 
     /// Returns that name, or the program's path if the shell would not find it by name.
+    #[cfg(target_os = "linux")]
     pub(crate) fn command(&self) -> String {
         let (name, path) = (self.name(), std::env::var_os("PATH").unwrap_or_default());
         let is_found = std::env::split_paths(&path).any(|folder| folder.join(&name).is_file());
@@ -116,7 +117,7 @@ impl Program {
     pub(crate) fn arguments(&self) -> clap::Command {
         let arguments = crate::help::grouped(Arguments::command());
         let first = self.services.first();
-        if first == Services::default().first() {
+        if first == Services::default().first() || !cfg!(target_os = "linux") {
             return arguments;
         }
         let names: Vec<_> = self.services.names().map(|name| format!("`{name}`")).collect();

@@ -23,10 +23,7 @@ use sha2::{Digest as _, Sha256};
 use std::{
     fs::File,
     io::{self, ErrorKind},
-    os::{
-        linux::net::SocketAddrExt as _,
-        unix::net::{SocketAddr, UnixListener},
-    },
+    os::unix::net::UnixListener,
     path::{Path, PathBuf},
 };
 
@@ -70,8 +67,15 @@ impl KeyLock {
 }
 
 /// Binds an abstract socket name, which no other process on this host can then bind.
+#[cfg(target_os = "linux")]
 fn listen(name: &str) -> io::Result<UnixListener> {
+    use std::os::{linux::net::SocketAddrExt as _, unix::net::SocketAddr};
     UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn listen(_: &str) -> io::Result<UnixListener> {
+    Err(ErrorKind::Unsupported.into())
 }
 
 /// Returns whether a sandbox forbids Unix sockets, like `RestrictAddressFamilies=` without

@@ -77,9 +77,13 @@ fn explanations() -> Vec<Explanation> {
         explanation.status = Some(code.status);
         explanation.paragraphs.push(code.explanation);
     }
-    for &(name, text) in
-        [codes::ALL, tiers::ALL, quorate_node::codes::EXPLANATIONS].into_iter().flatten()
-    {
+    let tables = [
+        codes::ALL,
+        tiers::ALL,
+        #[cfg(target_os = "linux")]
+        quorate_node::codes::EXPLANATIONS,
+    ];
+    for &(name, text) in tables.into_iter().flatten() {
         all.entry(name).or_insert(empty(name)).paragraphs.push(text);
     }
     all.into_values().collect()

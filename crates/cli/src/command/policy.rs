@@ -12,6 +12,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_client::{Ground, Pins};
+#[cfg(target_os = "linux")]
 use quorate_config::AnswerRules;
 use quorate_gateway::AnswerStatus;
 use quorate_proof::{Policy, digest_value, receipt::layer_members};
@@ -21,6 +22,7 @@ use std::path::PathBuf;
 #[derive(clap::Subcommand)]
 pub(crate) enum PolicyCommand {
     /// Show the trusted policy for a gateway, or the policy in a file
+    #[cfg(target_os = "linux")]
     Show(Show),
     /// Trust a policy for a gateway from now on, replacing any pinned one
     Pin(Pin),
@@ -101,6 +103,7 @@ struct Replica<'a> {
 impl PolicyCommand {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         match self {
+            #[cfg(target_os = "linux")]
             Self::Show(show) => show.run(console),
             Self::Pin(pin) => pin.run(console),
             Self::Forget(forget) => forget.run(console),
@@ -110,6 +113,7 @@ impl PolicyCommand {
     }
 }
 
+#[cfg(target_os = "linux")]
 impl Show {
     fn run(self, console: &Console) -> Result<Exit, Failure> {
         let (policy, ground) = match (&self.url, self.policy.given()) {
@@ -178,6 +182,7 @@ fn print_result(console: &Console, action: &str, pin: &std::path::Path, done: bo
     console.result(&serde_json::json!({ action: done, "file": pin.to_string_lossy() }), text);
 }
 
+#[cfg(target_os = "linux")]
 impl<'a> PolicyReport<'a> {
     fn new(policy: &'a Policy, ground: Ground, answers: &AnswerRules) -> Self {
         let (source, file) = match ground {

@@ -1,7 +1,9 @@
 //! `quorate verify`: checks a saved exchange, evidence or an archive offline.
 
+#[cfg(target_os = "linux")]
 mod archive;
 mod call;
+#[cfg(target_os = "linux")]
 mod evidence;
 mod refresh;
 
@@ -91,9 +93,14 @@ pub(crate) struct Verify {
 
 impl Verify {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
+        if !cfg!(target_os = "linux") && (self.evidence.is_some() || self.archive.is_some()) {
+            return Err(Failure::usage("arguments", "--evidence and --archive need Linux"));
+        }
+        #[cfg(target_os = "linux")]
         if let Some(path) = &self.evidence {
             return evidence::run(console, &self.policy, &self.group, path, self.config.as_deref());
         }
+        #[cfg(target_os = "linux")]
         if let Some(path) = &self.archive {
             if self.max_age.is_some() {
                 console.note("warning: --max-age does not apply to an archive");

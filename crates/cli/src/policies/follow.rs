@@ -3,7 +3,7 @@
 use super::{fetch_proof, served};
 use crate::Failure;
 use quorate_client::{Authorities, Endpoint, Url};
-use quorate_config::MembershipConfig;
+
 use quorate_proof::{
     EpochProof, MembershipLine, PolicyChain, PolicyChainError, PolicyTree, Strict,
 };
@@ -110,11 +110,13 @@ impl Past<'_> {
         chain: &PolicyChain,
     ) -> Result<(), Failure> {
         let mut result = self.confirm(first_trusted, chain, self.gateway).await;
-        let config =
-            chain.successors().next_back().and_then(|newest| MembershipConfig::of(newest).ok());
-        for member in config.iter().flat_map(|config| &config.members) {
+        let config: Option<toml::Table> =
+            chain.successors().next_back().and_then(|newest| newest.config.parse().ok());
+        let members =
+            config.iter().filter_map(|config| config.get("members")?.as_array()).flatten();
+        for gateway in members.filter_map(|member| member.get("gateway")?.as_str()) {
             if result.is_err()
-                && let Ok(url) = Url::parse(&member.gateway)
+                && let Ok(url) = Url::parse(gateway)
             {
                 result = self.confirm(first_trusted, chain, &url.endpoint).await;
             }
