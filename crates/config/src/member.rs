@@ -243,11 +243,7 @@ fn parse_member(file: &MemberFile) -> Result<Member, ConfigError> {
 }
 
 pub(crate) fn parse_key(text: &str) -> Option<PublicKey> {
-    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let bytes: Option<Vec<u8>> =
-        pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    bytes?.try_into().ok().map(PublicKey)
+    hex::FromHex::from_hex(text).ok().map(PublicKey)
 }
 
 fn is_host_and_port(text: &str) -> bool {

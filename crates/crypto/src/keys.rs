@@ -369,15 +369,8 @@ pub(crate) fn push_hex(text: &mut String, bytes: &[u8]) {
 }
 
 pub(crate) fn parse_hex_32(text: &str) -> Option<Zeroizing<[u8; 32]>> {
-    let nibble = |digit: u8| u8::try_from(char::from(digit).to_digit(16)?).ok();
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if pairs.len() != 32 || !rest.is_empty() {
-        return None;
-    }
     let mut bytes = Zeroizing::new([0; 32]);
-    for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
-        *byte = nibble(*high)? << 4 | nibble(*low)?;
-    }
+    hex::decode_to_slice(text, &mut bytes[..]).ok()?;
     Some(bytes)
 }
 

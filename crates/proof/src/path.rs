@@ -46,17 +46,5 @@ pub fn lenient_segments(path: &str) -> Vec<String> {
 
 /// An invalid escape stays as it is.
 pub(crate) fn percent_decode(text: &str) -> Vec<u8> {
-    let (mut bytes, mut decoded) = (text.bytes(), Vec::with_capacity(text.len()));
-    while let Some(byte) = bytes.next() {
-        let hex = |digit: Option<u8>| digit.and_then(|digit| char::from(digit).to_digit(16));
-        let mut ahead = bytes.clone();
-        match (byte, hex(ahead.next()), hex(ahead.next())) {
-            (b'%', Some(high), Some(low)) => {
-                decoded.push(u8::try_from(high * 16 + low).unwrap_or(b'%'));
-                bytes = ahead;
-            }
-            _ => decoded.push(byte),
-        }
-    }
-    decoded
+    percent_encoding::percent_decode_str(text).collect()
 }

@@ -204,20 +204,9 @@ fn parse_key(segment: &str) -> Result<Vec<u8>, Response> {
 }
 
 fn percent_decoded(text: &str) -> Option<Vec<u8>> {
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        if byte != b'%' {
-            decoded.push(byte);
-            continue;
-        }
-        let (digits, tail) = rest.split_first_chunk::<2>()?;
-        let [high, low] = digits.map(|digit| char::from(digit).to_digit(16));
-        decoded.push(u8::try_from(high? * 16 + low?).ok()?);
-        rest = tail;
-    }
-    Some(decoded)
+    let decoded: Vec<u8> = percent_encoding::percent_decode_str(text).collect();
+    // A valid escape is two bytes longer than its value, and an invalid one stays as it is.
+    (decoded.len() + 2 * text.matches('%').count() == text.len()).then_some(decoded)
 }
 
 /// Checks `If-Match` and `If-None-Match` for a request that writes.

@@ -300,9 +300,7 @@ fn parse_name(name: &str) -> Option<(Index, Digest)> {
 
 /// Parses a hash in the exact form that file names use.
 pub fn parse_digest(text: &str) -> Option<Digest> {
-    let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..32).map(byte).collect();
-    let digest = Digest(bytes?.try_into().ok()?);
+    let digest = Digest(hex::FromHex::from_hex(text).ok()?);
     (digest.to_string() == text).then_some(digest)
 }
 

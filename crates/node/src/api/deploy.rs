@@ -40,10 +40,7 @@ pub fn sign_version_with(version: &mut NewVersion, key: &SecretKey, origin: &str
 
 /// Whether the holder of `key` signed an operator's request.
 pub(crate) fn is_signed_by(version: &NewVersion, key: &PublicKey, origin: &str) -> bool {
-    let bytes = |text: &String| {
-        let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-        (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<_>>>()?.try_into().ok()
-    };
+    let bytes = |text: &String| hex::FromHex::from_hex(text).ok();
     version.signature.as_ref().and_then(bytes).is_some_and(|signature| {
         Strict.check(key, &statement(&Domain::new(origin), version), &Signature(signature))
     })

@@ -52,9 +52,8 @@ impl Prevote {
     pub(super) fn parse(record: &[u8]) -> Option<Self> {
         let record =
             serde_json::from_slice(record).ok().filter(|it: &Record| it.step == PREVOTE)?;
-        let byte = |at| u8::from_str_radix(record.signbytes.get(at..at + 2)?, 16).ok();
-        let signed: Option<Vec<u8>> = (0..record.signbytes.len()).step_by(2).map(byte).collect();
-        let vote = CanonicalVote::decode_length_delimited(&signed?[..]).ok()?;
+        let signed = hex::decode(&record.signbytes).ok()?;
+        let vote = CanonicalVote::decode_length_delimited(&signed[..]).ok()?;
         let block = vote.block.map(|block| block.hash);
         Some(Self { height: record.height.parse().ok()?, round: record.round, block })
     }
