@@ -21,7 +21,7 @@ use quorate_replica::instance::HarmlessReads;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     task::JoinHandle,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout, timeout_at},
 };
 use tracing::{info, warn};
 
@@ -48,6 +48,8 @@ pub(super) struct OwnProgram {
     was_called: bool,
     /// Whether the program has exited before, without a call since the last switch.
     has_exited_unused: bool,
+    /// When to check that the start point is still kept.
+    check_at: Instant,
     outage: Option<Outage>,
     metrics: Arc<InstanceMetrics>,
 }
@@ -79,6 +81,7 @@ impl OwnProgram {
             read_routes,
             was_called: false,
             has_exited_unused: false,
+            check_at: Instant::now(),
             outage: None,
             metrics,
         }
@@ -206,7 +209,7 @@ impl OwnProgram {
             Some(Outage { attempt: Some(_), .. }) => self.finish_attempt(instance).await,
             Some(outage) => sleep_until(outage.check_at).await,
             None => {
-                let exit = StateLoss::Program(self.process.wait().await);
+                let exit = StateLoss::Program(self.wait_for_exit().await?);
                 if !self.has_layer2 || self.was_called {
                     return Err(exit);
                 }
@@ -216,6 +219,19 @@ impl OwnProgram {
             }
         }
         Ok(())
+    }
+
+    /// Fails if the program has started from a state that proves to be damaged.
+    async fn wait_for_exit(&mut self) -> Result<ProgramError, StateLoss> {
+        loop {
+            if let Ok(exit) = timeout_at(self.check_at, self.process.wait()).await {
+                return Ok(exit);
+            }
+            self.check_at = Instant::now() + CHECK_PERIOD;
+            if self.schedule.is_start_discarded() {
+                return Err(StateLoss::Superseded);
+            }
+        }
     }
 
     /// Begins to start the program again, if there is an outage and that is due.

@@ -46,8 +46,8 @@ pub(super) enum StateLoss {
     /// The replay would skip an entry, but the instance may not have been ready.
     #[error("skipping entry {0} could hide a lost write: the replay waits `start_timeout_ms`")]
     MaybeUnready(Index),
-    /// A later state was fetched while the instance was being restored, or its epoch became known.
-    #[error("the instance restarts from a later state of other replicas, or in a new epoch")]
+    /// A later state was fetched, its own state was damaged, or its epoch became known.
+    #[error("the instance restarts from another state, or in a new epoch")]
     Superseded,
     /// The instance executed a request that counts as not executed.
     #[error("the instance executed a request that too few other instances answered")]

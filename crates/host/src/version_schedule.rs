@@ -95,6 +95,11 @@ impl VersionSchedule {
         self.start.as_ref()
     }
 
+    /// Whether the state at that point was found damaged.
+    pub(super) fn is_start_discarded(&self) -> bool {
+        self.start.as_ref().is_some_and(|start| self.versions.has_discarded(start))
+    }
+
     /// Returns how to start the program from that point.
     pub(super) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
         let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;

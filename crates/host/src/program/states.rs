@@ -16,12 +16,15 @@ use super::{
     kept_layer::{self, KeptLayer},
     packed::{Layout, StateBytes, hash_entries, hash_packed, unpack},
     versions::{
-        KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder, read_manifest,
-        remove, sync_all, write_manifest,
+        COMMITTING, KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder,
+        read_manifest, remove, sync_all, write_manifest,
     },
 };
 pub use quorate_replica::checkpoints::PackedState;
-use quorate_system::files::{ignore_not_found, rename, sync_parent, write};
+use quorate_system::{
+    files::{ignore_not_found, rename, sync_parent, write},
+    locked,
+};
 use quorate_types::{Digest, Index, Wire as _};
 use std::{
     collections::BTreeMap,
@@ -95,6 +98,18 @@ impl ProgramVersions {
             ignore_not_found(fs::remove_file(&path)).and_then(|()| sync_parent(&path))?;
         }
         Ok(())
+    }
+
+    /// Removes the layouts whose folders are gone, as after a downgrade.
+    pub(super) fn forget_lost_states(&self) {
+        for path in self.names().map(|name| self.0.join(name)).filter(|path| is_layout(path)) {
+            if let Ok(layout) = Layout::open(&path, &self.0)
+                && matches!(layout.folder.try_exists(), Ok(false))
+            {
+                // A leftover only wastes space.
+                let _ = fs::remove_file(path);
+            }
+        }
     }
 
     /// Hashes the state that was kept last and stores its layout, unless that was done before.
@@ -196,6 +211,7 @@ impl ProgramVersions {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(false) };
         let file = self.0.join(FETCH_FILE);
         File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
+        let _committing = locked(&COMMITTING);
         // The instance may have recovered during the fetch, and be starting from its own state.
         if self.has_reached(manifest.next) {
             remove(&folder)?;

@@ -55,7 +55,10 @@ use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
 use quorate_rollup::units::Position;
-use quorate_system::files::{make_folder, rename, write};
+use quorate_system::{
+    files::{make_folder, rename, write},
+    locked,
+};
 use quorate_types::{Digest, Index, UnixMillis, Wire};
 use ring::digest::{Context, SHA256};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -67,7 +70,10 @@ use std::{
         fs::{PermissionsExt as _, symlink},
     },
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -91,6 +97,9 @@ pub(super) const KEPT_PREFIX: &str = "kept-";
 
 /// The prefix of files and folders that are still being written.
 pub(super) const UNFINISHED_PREFIX: &str = "unfinished-";
+
+/// Held while a state is committed, because a fetch and a switch may fill the same folder.
+pub(super) static COMMITTING: Mutex<()> = Mutex::new(());
 
 /// The folder with a replica's versions of the program and its kept states.
 #[derive(Clone, Debug)]
@@ -181,7 +190,7 @@ impl ProgramVersions {
     pub(crate) fn remove_unfinished(&self) {
         for name in self.names().filter(|name| name.starts_with(UNFINISHED_PREFIX)) {
             // A leftover only wastes space.
-            let _ = fs::remove_dir_all(self.0.join(name));
+            let _ = files::remove_written(&self.0.join(name));
         }
     }
 
@@ -341,6 +350,12 @@ impl ProgramVersions {
         newest == start.kept.as_ref().map(|kept| (start.next, kept.folder.clone()))
     }
 
+    /// Returns whether the state of this point was discarded, because it was damaged.
+    pub(crate) fn has_discarded(&self, start: &StartPoint) -> bool {
+        let is_gone = |kept: &KeptState| matches!(kept.folder.join("note").try_exists(), Ok(false));
+        start.kept.as_ref().is_some_and(is_gone) && !self.has_reached(start.next)
+    }
+
     /// Returns whether the kept state replaces every entry before `next`.
     pub(crate) fn has_reached(&self, next: Index) -> bool {
         self.newest().is_some_and(|(manifest, _)| manifest.next >= next)
@@ -404,6 +419,7 @@ impl ProgramVersions {
         state: &NextState,
     ) -> Result<(), FilesError> {
         let NextState { next, time, version, ref layer } = *state;
+        let _committing = locked(&COMMITTING);
         // This state or a later one was fetched while the instance was catching up.
         if self.has_reached(next) {
             return self.remove_older_states();

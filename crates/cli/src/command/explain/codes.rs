@@ -285,7 +285,7 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "backup-lacks-state":
         "The log is pruned, so a recovery needs a snapshot and a program's state that the log \
          continues. f+1 members must have signed that state. Take a new backup at a survivor. \
-         Without signatures, pass a member's data/versions/state-ENTRY-HASH with --trust-state. \
+         Without signatures, pass a member's data/versions/state-ENTRY-HASH* with --trust-state. \
          Such a backup can still restore one replica, whose peers supply the state.";
     "secret-revived":
         "The operators replaced the common secret after this backup, but the recovery cannot use \

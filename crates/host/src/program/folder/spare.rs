@@ -60,6 +60,9 @@ impl Spare {
             };
             if id.is_none() || ids.id(metadata) != id {
                 mirror(&File::open(from)?, &file)?;
+            } else {
+                // This frees blocks that the program has reserved beyond the end.
+                file.set_len(metadata.len())?;
             }
         } else if metadata.modified()? == original.modified()? {
             return fs::rename(path, to);

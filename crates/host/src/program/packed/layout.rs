@@ -146,7 +146,11 @@ pub(in crate::program) enum StateBytes {
 
 impl StateBytes {
     pub(in crate::program) fn kept(layout: Layout) -> io::Result<Self> {
-        Ok(Self::Kept { _lock: FolderLock::shared(&layout.folder)?, layout })
+        let lock = FolderLock::shared(&layout.folder).map_err(|error| {
+            let folder = layout.folder.display();
+            io::Error::new(error.kind(), format!("the index needs the folder {folder}: {error}"))
+        })?;
+        Ok(Self::Kept { _lock: lock, layout })
     }
 
     pub(in crate::program) fn length(&self) -> io::Result<u64> {

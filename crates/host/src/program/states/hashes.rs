@@ -45,8 +45,9 @@ impl ProgramVersions {
     fn distrust(&self, folder: &Path, file: &Path) -> io::Result<()> {
         // The file gets a new stamp, because its good copies have the old one as their id.
         fs::set_permissions(file, file.metadata()?.permissions())?;
-        let tables =
-            self.all_kept().chain([files::spare(self.path())]).map(|other| files::stamps(&other));
+        let homes = ["program", "read-program"].map(|name| self.path().with_file_name(name));
+        let folders = self.all_kept().chain(homes).chain([files::spare(self.path())]);
+        let tables = folders.map(|other| files::stamps(&other));
         for table in tables.chain([self.path().join(HASHES_FILE)]) {
             ignore_not_found(fs::remove_file(table))?;
         }

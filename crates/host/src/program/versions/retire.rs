@@ -52,6 +52,11 @@ impl ProgramVersions {
     /// Like [`Self::retire_unused`], and removes the folders that were never committed. So no switch
     /// may be in progress.
     pub(in crate::program) fn remove_older_states(&self) -> Result<(), FilesError> {
+        // Without a committed state, such a folder may hold the only files of the program.
+        if self.newest().is_none() {
+            return Ok(());
+        }
+        self.forget_lost_states();
         for folder in self.all_kept() {
             if !folder.join("note").try_exists().map_err(FilesError::at(&folder))? {
                 self.remove_kept(&folder)?;
