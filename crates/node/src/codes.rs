@@ -28,7 +28,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          maximum is 1024. docs/guide/choose.md explains what those engines trust.";
     "config-groups":
         "The groups are invalid, or do not suit another setting; the message says which. Groups \
-         need `pbft`, `dqpbft` or `ring`, no layer 2, and a rule for tenants (`--by`). Their \
+         need `pbft`, `dqpbft`, their linear variants or `ring`, no layer 2, and a rule for \
+         tenants (`--by`). Their \
          names must give every tenant one owner, as g0 and g1 do, or g0, g10 and g11. \
          docs/guide/groups.md explains them.";
     "config-sites":

@@ -183,7 +183,7 @@ pub(crate) enum Propose {
         #[command(flatten)]
         common: Common,
     },
-    /// Let clients ask for proofs with one BLS signature. The cluster can then never split
+    /// Let clients ask for proofs with one BLS signature. A split ends that
     #[command(after_help = "Examples:\n  \
         quorate propose aggregate --member b.toml c.toml d.toml --config replica/quorate.toml")]
     Aggregate {
