@@ -709,7 +709,7 @@ stage_virtual() {
 # or `engines`, or that try every value of every byte. Run `cargo xtask slow` for those.
 stage_slow() {
     local skip=()
-    for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long storms; do
+    for name in cost_of is_measured a_hundred_writes a_thousand_seeds every_byte for_long; do
         skip+=(--without "$name")
     done
     [ ! -x "$COMETBFT" ] || export QUORATE_COMETBFT=$COMETBFT

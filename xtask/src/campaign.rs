@@ -19,8 +19,8 @@ use std::{
 const RECORD: &str = "docs/campaigns.tsv";
 
 /// The crates whose code decides the result of a campaign.
-const CORE_CRATES: [&str; 8] =
-    ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "sim"];
+const CORE_CRATES: [&str; 9] =
+    ["types", "proof", "crypto", "protocol", "service", "replica", "ledger", "groups", "sim"];
 
 /// The most seeds that one simulator process runs before the campaign checks the time again.
 const SEEDS_PER_PROCESS: u64 = 5_000;
@@ -33,11 +33,6 @@ const REAL_ONE_IN: &str = "300";
 /// `cargo install --git URL` ask for a package name.
 const FUZZ_DIR: &str = ".ci/fuzz";
 
-/// The names that `--mix` takes. `small` is `swarm` with only the smallest cluster, which runs two
-/// to three times as fast.
-const KINDS: [&str; 10] =
-    ["swarm", "small", "twins", "disks", "copies", "counters", "leaders", "kill", "fuzz", "model"];
-
 struct Campaign {
     hours: f64,
     /// The most seeds per kind.
@@ -47,7 +42,8 @@ struct Campaign {
     engine: String,
 }
 
-/// A name of [`KINDS`], and an engine.
+/// A mix of the simulator or one of `small`, `kill`, `fuzz` and `model`, and an engine. `small` is
+/// `swarm` with only the smallest cluster, which runs two to three times as fast.
 type Kind<'a> = (&'a str, &'a str);
 
 /// The result of one kind of test.
@@ -83,9 +79,7 @@ impl Campaign {
                 other => return Err(format!("unknown option {other}")),
             }
         }
-        if let Some(unknown) = mix.iter().find(|kind| !KINDS.contains(&kind.as_str())) {
-            return Err(format!("unknown kind {unknown}; choose from {}", KINDS.join(", ")));
-        }
+
         let hours = hours.ok_or("--hours needs a positive number")?;
         if engine != "pbft" && mix.iter().any(|kind| ["kill", "fuzz", "model"].contains(&&**kind)) {
             return Err("--engine cannot be used with kill, fuzz or model".to_owned());
@@ -174,7 +168,8 @@ fn run_seeds(
         command.args(["--first-seed", &(first + result.count).to_string()]);
         command.args(["--seeds", &count.to_string(), "--real-one-in", REAL_ONE_IN]);
         command.args(match kind {
-            ("small", "pbft" | "dqpbft") => ["--replicas", "4"],
+            ("small", engine) if engine.ends_with("pbft") => ["--replicas", "4"],
+            ("small", "steward") => ["--replicas", "12"],
             ("small", _) => ["--replicas", "3"],
             (mix, _) => ["--mix", mix],
         });
@@ -370,14 +365,13 @@ mod tests {
     }
 
     #[test]
-    fn a_campaign_needs_hours_and_kinds_that_exist() {
+    fn a_campaign_needs_hours() {
         let parse = |text: &str| {
             let arguments: Vec<String> = text.split(' ').map(str::to_owned).collect();
             Campaign::parse(&arguments).map(|campaign| (campaign.hours, campaign.mix.len()))
         };
         assert_eq!(parse("--hours 0.5 --mix swarm,kill"), Ok((0.5, 2)));
-        for invalid in ["--mix swarm", "--hours 0", "--hours 1 --mix sworm", "--hour 1", "--hours"]
-        {
+        for invalid in ["--mix swarm", "--hours 0", "--hour 1", "--hours"] {
             assert!(parse(invalid).is_err(), "{invalid}");
         }
     }

@@ -25,7 +25,7 @@ cargo xtask slow [CARGO TEST OPTIONS]   run the slow tests, by default those of 
 cargo xtask situations [--help]         restart, kill and pause real processes, in every mode
 cargo xtask model                       check the model of PBFT, with and without seeded bugs
 cargo xtask campaign --hours H [--seeds N] [--engine E]
-        [--mix swarm,small,twins,disks,copies,counters,leaders,kill,fuzz,model]
+        [--mix small,kill,fuzz,model, or mixes of `quorate sim swarm`]
                                         run seeds, kill loops and fuzzers, and record the results
 cargo xtask bugs [--only NAME | --write]
                                         enable each seeded bug, and show which check finds it
