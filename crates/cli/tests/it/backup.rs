@@ -3,14 +3,11 @@
 use crate::{
     binary::{Run, User},
     running::{Dev, free_ports, gateway, pid, wait_for},
+    spawned::Spawned,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
-use std::{
-    fs,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{fs, path::Path, process::Command};
 
 /// Starts a cluster that takes snapshots often, and writes a short history.
 fn cluster_with_history(user: &User) -> (Dev, Value) {
@@ -72,31 +69,6 @@ pub(crate) fn stop_replica(dev: &Dev, ready: &Value, id: usize) {
     assert_eq!(dev.event("died")["id"], id);
 }
 
-/// A replica that runs under `quorate start`.
-pub(crate) struct ReplicaProcess(Child);
-
-impl ReplicaProcess {
-    pub(crate) fn start(user: &User, replica: usize) -> Self {
-        let log = fs::File::create(user.path("started.log")).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(["start", "--config", &format!("cluster/r{replica}/quorate.toml")])
-            .current_dir(user.home.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        Self(child)
-    }
-}
-
-impl Drop for ReplicaProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn a_replica_that_lost_its_data_is_restored_rejoins_and_serves() {
     let user = User::new();
@@ -127,8 +99,8 @@ fn a_replica_that_lost_its_data_is_restored_rejoins_and_serves() {
     assert!(!Path::new(&user.path("cluster/r3/data/wal")).exists(), "votes were restored");
     restore(&user, 3, "backup").fails(2, "restore-exists");
 
-    let _r3 = ReplicaProcess::start(&user, 3);
-    let log = || fs::read_to_string(user.path("started.log")).unwrap();
+    let _r3 = Spawned::replica(&user, 3);
+    let log = || fs::read_to_string(user.path("r3.log")).unwrap();
     wait_for("r3 to rejoin", || status(&user, &ready, 3)["ready"] == true);
     let log = log();
     assert!(log.contains("disk-lost"), "it must know that its votes are gone: {log}");
@@ -157,7 +129,7 @@ fn a_backup_restores_another_replica_unless_that_replica_is_running() {
     stop_replica(&dev, &ready, 2);
     fs::remove_dir_all(user.path("cluster/r2/data")).unwrap();
     restore(&user, 2, "backup").exits(0);
-    let _r2 = ReplicaProcess::start(&user, 2);
+    let _r2 = Spawned::replica(&user, 2);
     wait_for("r2 to rejoin", || status(&user, &ready, 2)["ready"] == true);
     put(&user, &ready, 2, "after", "served by r2");
 }

@@ -3,28 +3,17 @@
 use crate::{
     binary::User,
     running::{free_ports, wait_for},
+    spawned::{Spawned, quorate_of},
 };
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
 };
 
 fn example(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/deploy").join(name)
-}
-
-/// Replica processes, which are killed on drop.
-struct Replicas(Vec<Child>);
-
-impl Drop for Replicas {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
 }
 
 /// Returns the words after the first occurrence of `before`, up to the end of that line.
@@ -46,7 +35,7 @@ fn the_commands_of_the_compose_file_start_a_working_cluster() {
     let port = base.to_string();
     let init = [words(&compose, "#   quorate "), vec!["--port", &port]].concat();
     user.run(&init).exits(0);
-    let mut replicas = Replicas(Vec::new());
+    let mut replicas = Vec::new();
     for (i, command) in lists(&compose, "command: ").iter().enumerate() {
         // Only Docker can resolve the file's host names.
         let folder = user.path(&format!("cluster/r{i}"));
@@ -54,15 +43,10 @@ fn the_commands_of_the_compose_file_start_a_working_cluster() {
         let config = fs::read_to_string(&path).unwrap();
         let localise = |text: String, i: u16| text.replace(&format!("r{i}:"), "127.0.0.1:");
         fs::write(&path, (0..4).fold(config, localise)).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args(command.iter().map(|word| word.replace("/replica", &folder)))
-            .env("HOME", user.home.path())
-            .stdin(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        replicas.0.push(child.unwrap());
+        let arguments = command.iter().map(|word| word.replace("/replica", &folder));
+        replicas.push(Spawned::new(quorate_of(&user).args(arguments), format!("{folder}.log")));
     }
-    assert_eq!(replicas.0.len(), 4);
+    assert_eq!(replicas.len(), 4);
     let client = words(&compose, "run --rm client ");
     let client: Vec<_> =
         client.iter().map(|word| word.replace("r0:7400", &format!("127.0.0.1:{base}"))).collect();

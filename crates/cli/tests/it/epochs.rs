@@ -12,13 +12,14 @@ use crate::{
     layer2::clients::forward,
     machine,
     proxy::Proxy,
-    running::{free_ports, wait_for},
+    running::{free_ports, status_of, wait_for},
+    spawned::Spawned,
 };
 use quorate_proof::{ReceivedResponse, SentRequest};
 use std::{
     collections::BTreeMap,
     fs,
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
@@ -26,7 +27,7 @@ use std::{
 pub(crate) struct Consortium<'a> {
     user: &'a User,
     port: u16,
-    running: BTreeMap<u16, Child>,
+    running: BTreeMap<u16, Spawned>,
 }
 
 impl<'a> Consortium<'a> {
@@ -38,16 +39,11 @@ impl<'a> Consortium<'a> {
     }
 
     fn launch(&mut self, folder: u16) {
-        let log = fs::File::create(self.user.path(&format!("r{folder}.log"))).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(["start", "--config", &config(folder)]).current_dir(self.user.home.path());
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        self.running.insert(folder, command.spawn().unwrap());
+        self.running.insert(folder, Spawned::replica(self.user, folder));
     }
 
     pub(crate) fn kill(&mut self, folder: u16) {
-        let mut child = self.running.remove(&folder).unwrap();
-        let _ = (child.kill(), child.wait());
+        drop(self.running.remove(&folder).unwrap());
     }
 
     pub(crate) fn url(&self, folder: u16) -> String {
@@ -55,8 +51,7 @@ impl<'a> Consortium<'a> {
     }
 
     fn status(&self, folder: u16) -> serde_json::Value {
-        let run = self.user.line(&format!("status --output json {}", self.url(folder)));
-        serde_json::from_str(&run.stdout).unwrap_or_default()
+        status_of(&self.url(folder))
     }
 
     pub(crate) fn wait_until_ready(&self, folder: u16, epoch: u16) {
@@ -127,19 +122,7 @@ impl<'a> Consortium<'a> {
         wait_for("the retirement", || {
             !fs::exists(self.user.path(&format!("cluster/r{folder}/keys/vote.key"))).unwrap()
         });
-        assert!(self.running.remove(&folder).unwrap().wait().unwrap().success());
-    }
-}
-
-impl Drop for Consortium<'_> {
-    fn drop(&mut self) {
-        for folder in Vec::from_iter(self.running.keys().copied()) {
-            self.kill(folder);
-            let log =
-                fs::read_to_string(self.user.path(&format!("r{folder}.log"))).unwrap_or_default();
-            let skipped = log.lines().count().saturating_sub(12);
-            log.lines().skip(skipped).for_each(|line| eprintln!("r{folder}: {line}"));
-        }
+        assert!(self.running.remove(&folder).unwrap().wait().success());
     }
 }
 

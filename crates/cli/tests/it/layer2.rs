@@ -15,9 +15,9 @@ mod released;
 use crate::{
     binary::User,
     cluster::MockCluster,
-    running::{Dev, EVENT_TIMEOUT, gateway, wait_for},
+    running::{Dev, free_ports, gateway, status_of, wait_for},
 };
-use quorate_client::{Call, Url, plain};
+
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{
     Policy, Strict, parse_request, parse_response,
@@ -27,26 +27,7 @@ use quorate_proof::{
 use quorate_rollup::message::Evidence;
 use quorate_types::Digest;
 use serde_json::Value;
-use std::{
-    fs,
-    net::TcpListener,
-    path::Path,
-    sync::atomic::{AtomicU16, Ordering},
-};
-
-/// Returns the first port of a free range for four replicas and two sequencers.
-pub(crate) fn free_ports() -> String {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let process = u16::try_from(std::process::id() % 4).unwrap();
-    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    // Each test gets the next of 40 ranges, because a killed cluster's ports look free.
-    let sequence = (0..40).map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
-    let bases = sequence.map(|it| 31_000 + (process + it / 10) % 4 * 400 + it % 10 * 10);
-    let mut free = bases.filter(|base| {
-        (0..4).flat_map(|step| (0..6).map(move |i| base + 100 * step + i)).all(is_free)
-    });
-    free.next().unwrap().to_string()
-}
+use std::{fs, path::Path};
 
 pub(crate) fn sequencer(ready: &Value, i: usize) -> String {
     ready["sequencers"][i]["gateway"].as_str().unwrap().to_owned()
@@ -54,16 +35,9 @@ pub(crate) fn sequencer(ready: &Value, i: usize) -> String {
 
 /// Waits until a sequencer leads with a standby, and returns its number.
 pub(crate) fn paired_leader(ready: &Value) -> usize {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let leads = |i: &usize| {
-        let endpoint = Url::parse(&sequencer(ready, *i)).unwrap().endpoint;
-        let page = runtime.block_on(plain(
-            &endpoint,
-            Call::get("/.well-known/quorate/status", "?"),
-            EVENT_TIMEOUT,
-        ));
-        let status = page.ok().and_then(|it| serde_json::from_slice::<Value>(&it.body).ok());
-        status.is_some_and(|it| it["role"] == "leading" && it["paired"] == true)
+        let status = status_of(&sequencer(ready, *i));
+        status["role"] == "leading" && status["paired"] == true
     };
     let mut leader = None;
     wait_for("a pair", || {
@@ -108,7 +82,7 @@ fn verify(user: &User, ready: &Value, folder: &str) -> String {
 #[test]
 fn a_response_gets_a_soft_receipt_at_once_and_a_final_one_shortly_after() {
     let user = User::new();
-    let mut dev = Dev::start(&user, &["--layer2", "--port", &free_ports()]);
+    let mut dev = Dev::start(&user, &["--layer2", "--port", &free_ports().to_string()]);
     let ready = dev.event("ready");
     let id = put(&user, &ready, "a");
     assert!(verify(&user, &ready, "a").starts_with("soft: sequencer s"));
@@ -193,7 +167,7 @@ fn convict_byzantine_sequencer(user: &User, ready: &Value) {
 #[test]
 fn layer_2_settles_on_cometbft() {
     let Some(program) = crate::cometbft::program() else { return };
-    let (user, port) = (User::new(), free_ports());
+    let (user, port) = (User::new(), free_ports().to_string());
     let mut dev = Dev::start(
         &user,
         &["--layer2", "--engine", "cometbft", "--cometbft", &program, "--port", &port],

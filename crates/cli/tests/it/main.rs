@@ -41,6 +41,7 @@ mod session;
 mod sim;
 mod sites;
 mod situations;
+mod spawned;
 mod stored;
 mod tls;
 mod top;

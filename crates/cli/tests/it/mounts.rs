@@ -7,6 +7,7 @@
 use crate::{
     binary::{Run, User},
     running::{free_ports, pid, wait_for},
+    spawned::Spawned,
 };
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
@@ -14,7 +15,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::Write as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
@@ -48,11 +49,6 @@ const DETECTION_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a replica may take to exit after SIGTERM.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Replica {
-    child: Child,
-    log: PathBuf,
-}
-
 /// Four replicas. Those in `mounted`, including `target`, keep their data on a file system of type
 /// `kind`.
 struct Fixture {
@@ -61,14 +57,10 @@ struct Fixture {
     target: u16,
     mounted: Vec<u16>,
     kind: &'static str,
-    replicas: Vec<Replica>,
+    replicas: Vec<Spawned>,
 }
 
-impl Replica {
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
-    }
-
+impl Spawned {
     fn exit_code(&mut self) -> Option<i32> {
         self.child.try_wait().unwrap().map(|status| status.code().unwrap_or(-1))
     }
@@ -76,19 +68,12 @@ impl Replica {
     /// Stops the replica with SIGTERM, as systemd would.
     fn stop(&mut self) -> Option<i32> {
         let signalled = Instant::now();
-        let _ = kill_process(pid(u64::from(self.child.id())), Signal::TERM);
+        self.signal(Signal::TERM);
         while self.exit_code().is_none() {
             assert!(signalled.elapsed() < EXIT_TIMEOUT, "it does not exit:\n{}", self.log());
             thread::sleep(Duration::from_millis(20));
         }
         self.exit_code()
-    }
-}
-
-impl Drop for Replica {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -142,11 +127,11 @@ impl Fixture {
         Path::new(&root).join(self.data_of(i).strip_prefix("/").unwrap())
     }
 
-    fn target_replica(&self) -> &Replica {
+    fn target_replica(&self) -> &Spawned {
         &self.replicas[usize::from(self.target)]
     }
 
-    fn target_replica_mut(&mut self) -> &mut Replica {
+    fn target_replica_mut(&mut self) -> &mut Spawned {
         &mut self.replicas[usize::from(self.target)]
     }
 
@@ -179,11 +164,10 @@ impl Fixture {
     }
 
     /// Starts a replica, with its log in a file outside its file system.
-    fn spawn(&self, i: u16) -> Replica {
+    fn spawn(&self, i: u16) -> Spawned {
         let log = PathBuf::from(self.user.path(&format!("r{i}.log")));
-        let file = OpenOptions::new().create(true).append(true).open(&log).unwrap();
-        let child = self.command(i, self.kind).stderr(file).spawn().unwrap();
-        Replica { child, log }
+
+        Spawned::new(&mut self.command(i, self.kind), log)
     }
 
     fn gateway(&self, i: u16) -> String {

@@ -158,7 +158,8 @@ fn executed(url: &str) -> Option<Vec<Value>> {
 fn check(options: &[&str], seeds: usize) {
     let has_layer2 = options.contains(&"--layer2");
     let Some(python) = python() else { return };
-    let (user, run, port) = (User::new(), format!("{python} echo.py"), layer2::free_ports());
+    let (user, run, port) =
+        (User::new(), format!("{python} echo.py"), crate::running::free_ports().to_string());
     let mut arguments = vec!["--port", &port, "--files", FILES, "--run", &run];
     arguments.extend(options);
     let dev = Dev::start(&user, &arguments);

@@ -3,11 +3,12 @@
 use crate::{
     binary::User,
     running::{free_ports, wait_for},
+    spawned::Spawned,
 };
 use std::{
     fs,
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 #[test]
@@ -30,36 +31,21 @@ fn four_organisations_set_up_a_cluster_and_one_of_them_loses_its_disk() {
     assert!(run.status.success(), "{stdout}\n{stderr}");
 }
 
-struct ReplicaProcess(Child);
-
-impl Drop for ReplicaProcess {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn replicas_with_a_different_genesis_do_not_link_and_name_the_setting() {
     let user = User::new();
     let port = free_ports().to_string();
-    user.run(&["init", "--dir", "c", "--port", &port]).exits(0);
-    let config = |i: u16| user.path(&format!("c/r{i}/quorate.toml"));
+    user.run(&["init", "--dir", "cluster", "--port", &port]).exits(0);
+    let config = |i: u16| user.path(&format!("cluster/r{i}/quorate.toml"));
     let text = fs::read_to_string(config(1)).unwrap();
     let line = text.lines().find(|line| line.starts_with("genesis_ms")).unwrap();
     fs::write(config(1), text.replace(line, "genesis_ms = 1763658123456")).unwrap();
-    let start = |i: u16| {
-        let log = fs::File::create(user.path(&format!("log{i}"))).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        command.args(["start", "--config", &config(i)]).stdin(Stdio::null());
-        ReplicaProcess(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
-    };
-    let _replicas = [start(0), start(1)];
-    for i in 0..2 {
+    let replicas = [0, 1].map(|number| Spawned::replica(&user, number));
+    for replica in &replicas {
         wait_for("a refusal that names the setting", || {
-            let log = fs::read_to_string(user.path(&format!("log{i}"))).unwrap();
+            let log = replica.log();
             log.contains("link-settings-differ") && log.contains("`genesis_ms`")
         });
     }
-    assert!(!Path::new(&user.path("c/r0/data/evidence")).exists(), "nobody is accused");
+    assert!(!Path::new(&user.path("cluster/r0/data/evidence")).exists(), "nobody is accused");
 }

@@ -342,7 +342,7 @@ fn a_deployed_version_keeps_its_rules_and_its_linked_files_after_its_folder_is_g
 #[test]
 fn a_request_that_waits_for_a_checkpoint_gets_its_response_also_through_a_router() {
     let (user, _, run) = Fixture::prepare();
-    let (port, run) = (crate::layer2::free_ports(), format!("[ ! -e shop.db ] || sleep 7; {run}"));
+    let (port, run) = (free_ports().to_string(), format!("[ ! -e shop.db ] || sleep 7; {run}"));
     let groups = ["--port", &port, "--groups", "2", "--by", "header:x-shop", "--shared", "/*"];
     let program =
         ["--run", &run, "--files", "shop", "--checkpoint-entries", "10", machine::agree()];

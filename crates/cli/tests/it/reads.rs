@@ -4,7 +4,7 @@ use crate::{
     binary::User,
     programs::{SHOP, run_line},
     proxy::{Proxy, assert_refused, header},
-    running::{Dev, free_ports, gateway, many_free_ports, wait_for},
+    running::{Dev, free_ports, free_ports_for, gateway, wait_for},
 };
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ fn read(user: &User, kind: &str, url: &str) -> Value {
 
 #[test]
 fn a_read_of_either_group_is_proven_and_leaves_no_entry() {
-    let (user, port) = (User::new(), many_free_ports().to_string());
+    let (user, port) = (User::new(), free_ports_for(20).to_string());
     let dev = Dev::start(&user, &["--groups", "2", "--dir", "c", "--port", &port]);
     let gateway = gateway(&dev.event("ready"), 1);
     for url in ["a", "b"].map(|key| format!("{gateway}/kv/{key}")) {

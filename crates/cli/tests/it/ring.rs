@@ -4,7 +4,7 @@ use crate::{
     binary::User,
     groups::{outcome, request},
     layer2::clients::forward,
-    running::{Dev, gateway, many_free_ports, pid, wait_for},
+    running::{Dev, free_ports_for, gateway, pid, wait_for},
     situations::edit,
 };
 use rustix::process::{Signal, kill_process};
@@ -13,7 +13,7 @@ use std::{fs, path::Path};
 
 #[test]
 fn without_the_ordering_group_clients_are_told_why_and_nothing_is_lost_or_doubled() {
-    let (user, port) = (User::new(), many_free_ports().to_string());
+    let (user, port) = (User::new(), free_ports_for(20).to_string());
     let arguments =
         ["--engine", "ring", "--groups", "2", "--dir", "c", "--no-restart", "--port", &port];
     let mut dev = Dev::start(&user, &arguments);

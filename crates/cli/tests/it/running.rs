@@ -1,6 +1,7 @@
 //! Starts `quorate dev`, allocates ports and waits for events.
 
 use crate::binary::User;
+use quorate_client::{Call, Url, plain};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::{
@@ -30,17 +31,23 @@ pub(crate) struct Dev {
     pub(crate) events: Receiver<Value>,
 }
 
-/// Returns the first port of a free range for four gateways, four operations listeners, four links
-/// and four engines.
+/// Returns the first port of a free range for up to ten members.
 pub(crate) fn free_ports() -> u16 {
+    free_ports_for(10)
+}
+
+/// Returns the first port of a free range for the members' gateways, operations listeners, links
+/// and engines.
+pub(crate) fn free_ports_for(members: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
+    let process = u16::try_from(std::process::id() % 43).unwrap();
     loop {
-        let process = u16::try_from(std::process::id() % 40).unwrap();
-        // No range is returned twice in a run, because a killed cluster's ports look free.
-        let sequence = NEXT.fetch_add(1, Ordering::Relaxed);
-        let base = 11_000 + (process + sequence / 10) % 40 * 500 + sequence % 10 * 10;
-        let mut ports = (0..4).flat_map(|step| (0..4).map(move |i| base + 100 * step + i));
-        if !STORED_PORTS.contains(&base)
+        // The ranges take turns, because a killed cluster's ports look free.
+        let sequence = NEXT.fetch_add(members.div_ceil(10), Ordering::Relaxed);
+        let base = 11_000 + (process + sequence / 10) % 43 * 500 + sequence % 10 * 10;
+        let mut ports = (0..4).flat_map(|step| (0..members).map(move |i| base + 100 * step + i));
+        if base % 100 + members <= 100
+            && !STORED_PORTS.contains(&base)
             && ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
         {
             return base;
@@ -48,16 +55,13 @@ pub(crate) fn free_ports() -> u16 {
     }
 }
 
-/// Like [`free_ports`], for up to 20 replicas.
-pub(crate) fn many_free_ports() -> u16 {
-    let mut first = free_ports();
-    loop {
-        let next = free_ports();
-        if next == first + 10 {
-            return first;
-        }
-        first = next;
-    }
+/// Returns a member's status page, or null if it has none.
+pub(crate) fn status_of(url: &str) -> Value {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let call = Call::get("/.well-known/quorate/status", "?");
+    let page =
+        runtime.block_on(plain(&Url::parse(url).unwrap().endpoint, call, Duration::from_secs(30)));
+    page.ok().and_then(|page| serde_json::from_slice(&page.body).ok()).unwrap_or_default()
 }
 
 /// Binds listeners for up to ten service instances, on ports that differ in their last digit. Also

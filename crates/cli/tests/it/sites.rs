@@ -2,7 +2,7 @@
 
 use crate::{
     binary::User,
-    running::{Dev, gateway, many_free_ports, wait_for},
+    running::{Dev, free_ports_for, gateway, wait_for},
 };
 use quorate_client::{Call, Url, plain};
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ fn wan_bytes(ready: &Value) -> u64 {
 
 #[test]
 fn sites_prove_their_answers_and_replace_a_faulty_representative() {
-    let (user, port) = (User::new(), many_free_ports().to_string());
+    let (user, port) = (User::new(), free_ports_for(20).to_string());
     let mut dev = Dev::start(&user, &["--engine", "steward", "--wan-delay", "50", "--port", &port]);
     let ready = dev.event("ready");
     let [a, b, c] = [1, 5, 9].map(|replica| gateway(&ready, replica));

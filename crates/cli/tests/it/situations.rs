@@ -33,7 +33,7 @@ mod wide_area;
 pub(crate) use clients::{get, put};
 pub(crate) use layout::{edit, join, merge, write_policy};
 pub(crate) use modes::Kind;
-pub(crate) use process::{Process, command_in};
+pub(crate) use process::Process;
 pub(crate) use route::{Outcome, Route, Servers, header, keyed};
 
 use modes::MODES;

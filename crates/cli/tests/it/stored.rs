@@ -4,14 +4,27 @@ use crate::{
     binary::User,
     epochs::Consortium,
     machine,
-    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, gateway, many_free_ports},
+    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, free_ports_for, gateway},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
 use quorate_host::program::Mechanism;
 use regex::{Captures, Regex};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, fs, path::Path, process::Command, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::ErrorKind,
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+    path::Path,
+    process::Command,
+    sync::Arc,
+    thread::sleep,
+    time::Duration,
+};
 use tokio::{runtime::Runtime, task::JoinSet};
 
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
@@ -45,26 +58,42 @@ struct Unpacked {
     /// The folder with the archive and the expected results.
     dir: String,
     first_port: u16,
-    /// All copies have the same keys, and a key may be in use only once on a host.
-    _locked_archive: fs::File,
+    _lock: ArchiveLock,
 }
 
-/// Unpacks a stored cluster once no other test has a copy, and moves it to free ports.
+/// All copies of an archive have the same keys, and a key may be in use only once on a host. So
+/// this lock also counts for the tests of other checkouts.
+pub(crate) struct ArchiveLock {
+    _socket: UnixDatagram,
+}
+
+/// Unpacks an archive once no other test has a copy.
+pub(crate) fn unpack_archive(archive: &Path, to: &Path) -> ArchiveLock {
+    let name = format!("quorate-test-{}", quorate_proof::sha256(&fs::read(archive).unwrap()));
+    let address = SocketAddr::from_abstract_name(name).unwrap();
+    let socket = loop {
+        match UnixDatagram::bind_addr(&address) {
+            Err(error) if error.kind() == ErrorKind::AddrInUse => sleep(Duration::from_millis(200)),
+            bound => break bound.unwrap(),
+        }
+    };
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xf"]).arg(archive).current_dir(to);
+    assert!(tar.status().unwrap().success(), "{tar:?}");
+    ArchiveLock { _socket: socket }
+}
+
+/// Unpacks a stored cluster, and moves it to free ports.
 fn unpack(name: &str) -> Unpacked {
     let (user, dir) = (User::new(), format!("{STORED}/{name}"));
-    let path = format!("{dir}/cluster.tar.xz");
-    let archive = fs::File::open(&path).unwrap();
-    archive.lock().unwrap();
-    let mut tar = Command::new("tar");
-    tar.args(["--no-same-owner", "-xJf", &path]);
-    assert!(tar.current_dir(user.home.path()).status().unwrap().success());
+    let lock = unpack_archive(&Path::new(&dir).join("cluster.tar.xz"), user.home.path());
     let folders = fs::read_dir(user.path("cluster")).unwrap().map(|it| it.unwrap().path());
     let configs = folders.map(|it| it.join("quorate.toml")).filter(|it| it.exists());
-    let first_port = many_free_ports();
+    let first_port = free_ports_for(20);
     for path in configs {
         fs::write(&path, move_ports(&fs::read_to_string(&path).unwrap(), first_port)).unwrap();
     }
-    Unpacked { user, dir, first_port, _locked_archive: archive }
+    Unpacked { user, dir, first_port, _lock: lock }
 }
 
 /// Moves all ports of a configuration by the same distance. `public_urls` cannot change.

@@ -2,9 +2,10 @@
 
 use super::{COUNTER, Fixture, run_line};
 use crate::{
-    backup::ReplicaProcess,
     binary::{Run, User},
-    running::{Dev, free_ports, gateway, wait_for},
+    running::{Dev, free_ports, gateway, status_of, wait_for},
+    spawned::Spawned,
+    stored::{ArchiveLock, unpack_archive},
 };
 use serde_json::{Value, json};
 use std::{
@@ -12,13 +13,13 @@ use std::{
     io::{Read as _, Write as _},
     net::TcpStream,
     path::Path,
-    process::Command,
 };
 
 /// Four organisations on the chain in `testdata/clock-chain.tar.gz`.
 struct Organisations {
     user: User,
     port: u16,
+    _lock: ArchiveLock,
 }
 
 impl Organisations {
@@ -27,10 +28,7 @@ impl Organisations {
         let (user, port) = (User::new(), free_ports());
         let line = run_line()?.replace("counter.py", "app.py");
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/clock-chain.tar.gz");
-        let mut tar = Command::new("tar");
-        assert!(
-            tar.arg("-xzf").arg(stored).current_dir(user.home.path()).status().unwrap().success()
-        );
+        let lock = unpack_archive(&stored, user.home.path());
         for i in 0..4 {
             let name = format!("cluster/r{i}/quorate.toml");
             let mut text = fs::read_to_string(user.path(&name)).unwrap();
@@ -40,17 +38,16 @@ impl Organisations {
             }
             user.write(&name, text);
         }
-        Some(Self { user, port })
+        Some(Self { user, port, _lock: lock })
     }
 
-    fn start(&self) -> Vec<ReplicaProcess> {
-        (0..4).map(|i| ReplicaProcess::start(&self.user, i)).collect()
+    fn start(&self) -> Vec<Spawned> {
+        (0..4).map(|i| Spawned::replica(&self.user, i)).collect()
     }
 
     fn instance(&self, i: u16) -> Value {
         let url = format!("http://127.0.0.1:{}", self.port + i);
-        let run = self.user.run(&["status", "--output", "json", &url]);
-        if run.exit == 0 { run.json()["copy"].clone() } else { Value::Null }
+        status_of(&url)["copy"].take()
     }
 
     fn wait_for_all(&self, what: &str, condition: impl Fn(Value) -> bool) {

@@ -1,7 +1,7 @@
 //! Replaces a destroyed member in each mode, under load.
 
 use super::*;
-use crate::{cometbft, running::many_free_ports};
+use crate::{cometbft, running::free_ports_for};
 use std::{sync::atomic::AtomicU32, time::Duration};
 
 /// Runs `change` while a client with the first policy counts. No count may be lost or doubled.
@@ -112,7 +112,7 @@ fn a_member_of_one_group_is_replaced_slow() {
 #[test]
 #[ignore = "slow"]
 fn a_destroyed_site_is_replaced_slow() {
-    let (user, port) = (User::new(), many_free_ports());
+    let (user, port) = (User::new(), free_ports_for(20));
     init_program(&user, port, "--engine steward --replicas 12");
     let mut members = Consortium::start(&user, port, &Vec::from_iter(0..12));
     let urls = [4, 5].map(|it| members.url(it));
@@ -167,7 +167,7 @@ fn a_replica_and_both_sequencers_are_replaced_slow() {
         wait_for("the spare", || sequencers.status(6)["role"] == "spare");
         members.agree("remove-sequencer s0");
         wait_for_pair(&sequencers, 6);
-        assert!(sequencers.running.remove(&4).unwrap().wait().unwrap().success());
+        assert!(sequencers.running.remove(&4).unwrap().wait().success());
         members.kill(0);
         members.replace(0, 8, &PROGRAM);
         members.wait_for_epoch(3);

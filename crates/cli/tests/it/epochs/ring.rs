@@ -2,12 +2,12 @@
 //! blocks.
 
 use super::*;
-use crate::running::many_free_ports;
+use crate::running::free_ports_for;
 
 #[test]
 #[ignore = "slow"]
 fn a_ring_group_grows_splits_and_loses_a_half_slow() {
-    let (user, port) = (User::new(), many_free_ports());
+    let (user, port) = (User::new(), free_ports_for(20));
     init_program(&user, port, "--engine ring --replicas 3 --by header:Tenant");
     split::number_folders(&user, &[("g", 3), ("order", 4)]);
     let mut order = Consortium::start(&user, port, &[3, 4, 5, 6]);

@@ -1,7 +1,7 @@
 //! Splits a group under load. Of the tenants, `a` belongs to g1 and `b` to g0.
 
 use super::*;
-use crate::running::many_free_ports;
+use crate::running::free_ports_for;
 
 /// Gives the folders of `init` the numbers of their ports.
 pub(super) fn number_folders(user: &User, groups: &[(&str, u16)]) {
@@ -122,7 +122,7 @@ fn check_copies_of_a_half(members: &mut Consortium<'_>) {
 #[test]
 #[ignore = "slow"]
 fn a_plain_program_grows_and_splits_slow() {
-    let (user, port) = (User::new(), many_free_ports());
+    let (user, port) = (User::new(), free_ports_for(20));
     let mut members = start_program(
         &user,
         port,
@@ -180,7 +180,7 @@ pub(super) fn grow(members: &mut Consortium<'_>, folders: std::ops::Range<u16>, 
 #[test]
 #[ignore = "slow"]
 fn a_lost_half_is_recovered_from_its_siblings_backup_slow() {
-    let (user, port) = (User::new(), many_free_ports());
+    let (user, port) = (User::new(), free_ports_for(20));
     user.line(&format!("init --dir cluster --replicas 8 --port {port}")).exits(0);
     let mut members = Consortium::start(&user, port, &Vec::from_iter(0..8));
     let url = members.url(0);

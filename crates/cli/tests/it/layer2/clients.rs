@@ -42,7 +42,11 @@ fn altering(
 ) -> MockGateway {
     let url = url.to_owned();
     MockGateway::start(move |request| {
-        let mut response = forward(&url, request);
+        let mut response = ReceivedResponse::default();
+        wait_for("a response to alter", || {
+            response = forward(&url, request);
+            response.status != 503
+        });
         change(request, &mut response);
         on_the_wire(&response)
     })
@@ -80,7 +84,7 @@ fn settled(proxy: &Proxy, id: &str) -> ReceivedResponse {
 #[test]
 fn the_proxy_marks_promises_fetches_their_proofs_and_follows_a_failover() {
     let user = User::new();
-    let dev = Dev::start(&user, &["--layer2", "--no-restart", "--port", &free_ports()]);
+    let dev = Dev::start(&user, &["--layer2", "--no-restart", "--port", &free_ports().to_string()]);
     let ready = dev.event("ready");
     let leading = paired_leader(&ready);
     let (leader, standby) = (sequencer(&ready, leading), sequencer(&ready, 1 - leading));
@@ -116,7 +120,7 @@ fn the_proxy_marks_promises_fetches_their_proofs_and_follows_a_failover() {
 #[test]
 fn forged_swapped_and_withheld_receipts_are_rejected() {
     let user = User::new();
-    let dev = Dev::start(&user, &["--layer2", "--port", &free_ports()]);
+    let dev = Dev::start(&user, &["--layer2", "--port", &free_ports().to_string()]);
     let ready = dev.event("ready");
     let (leader, policy) = (sequencer(&ready, paired_leader(&ready)), &ready["policy"]);
     let policy = policy.as_str().unwrap();
@@ -206,7 +210,7 @@ fn a_receipt_for_a_position_outside_its_batch_is_rejected_without_a_saved_exchan
 #[test]
 fn a_sequencers_response_is_rejected_if_it_is_too_old() {
     let user = User::new();
-    let dev = Dev::start(&user, &["--layer2", "--port", &free_ports()]);
+    let dev = Dev::start(&user, &["--layer2", "--port", &free_ports().to_string()]);
     let ready = dev.event("ready");
     let leader = sequencer(&ready, paired_leader(&ready));
     let (url, key) = (format!("{leader}/kv/a"), format!("Idempotency-Key: \"{:x<32}\"", "a"));

@@ -6,7 +6,8 @@ use crate::{
     deployments::{COUNTER, run_line},
     kill_loop::load::{Acknowledged, push},
     running::{EVENT_TIMEOUT, wait_for},
-    situations::{Kind, Outcome, Process, Route, Servers, command_in, edit, join, keyed, merge},
+    situations::{Kind, Outcome, Process, Route, Servers, edit, join, keyed, merge},
+    spawned::command_in,
 };
 use quorate_client::{Call, Endpoint, plain, read_policy};
 use quorate_proof::SentRequest;
@@ -52,7 +53,7 @@ impl Members {
     /// Sets up a chain with these options of `init`, adds `settings` to every configuration, and
     /// waits for a pair.
     pub(super) fn start(user: User, options: &[&str], settings: &str) -> Self {
-        let (port, dir) = (free_ports().parse().unwrap(), PathBuf::from(user.path("cluster")));
+        let (port, dir) = (free_ports(), PathBuf::from(user.path("cluster")));
         fs::create_dir_all(&dir).unwrap();
         join(|arguments| drop(run_in(&dir, arguments).exits(0)), port, options);
         for name in NAMES {

@@ -34,7 +34,7 @@ fn start_sequencer(user: &User, number: usize, setup: &str) -> Child {
 #[test]
 #[ignore = "needs mounts"]
 fn a_sequencer_with_a_full_disk_exits_and_the_standby_keeps_its_promises() {
-    let (user, port) = (User::new(), free_ports());
+    let (user, port) = (User::new(), free_ports().to_string());
     let mut dev = Dev::start(&user, &["--layer2", "--no-restart", "--dir", "c", "--port", &port]);
     let (ready, load) = (dev.event("ready"), Load::new(&user));
     for process in pids(&ready, "sequencers").into_iter().rev() {

@@ -5,29 +5,25 @@ use crate::{
     binary::{Run, User},
     metrics::{documented, exposed},
     programs::{SHOP, run_line},
-    running::{Dev, capture_stderr, pid, wait_for},
+    running::{Dev, status_of, wait_for},
     situations::join,
+    spawned::{Spawned, quorate_of},
 };
-use rustix::process::{Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{collections::BTreeMap, fs, path::Path};
 
 /// Six folders, and the processes that run in them.
 struct Chain {
+    running: BTreeMap<&'static str, Spawned>,
     user: User,
     port: usize,
-    running: BTreeMap<&'static str, Child>,
 }
 
 impl Chain {
     /// Creates the folders. `scheme` is that of the sequencers' gateways.
     fn create(user: User, scheme: &str, options: &[&str]) -> Self {
-        let chain = Self { user, port: free_ports().parse().unwrap(), running: BTreeMap::new() };
+        let chain = Self { user, port: free_ports().into(), running: BTreeMap::new() };
         let quorate = |arguments: &[&str]| {
             let sequencer =
                 ["s0", "s1"].into_iter().find(|it| arguments.ends_with(&[it, "--sequencer"]));
@@ -54,16 +50,10 @@ impl Chain {
     }
 
     fn start(&mut self, member: &'static str, environment: &[(&str, &Path)]) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = quorate_of(&self.user);
         command.args(["start", "--config", &self.user.path(&format!("{member}/quorate.toml"))]);
-        command
-            .env_clear()
-            .envs(crate::machine::limit())
-            .envs(environment.iter().copied())
-            .stdin(Stdio::null());
-        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        capture_stderr(&mut child);
-        self.running.insert(member, child);
+        let log = self.user.path(&format!("{member}.log"));
+        self.running.insert(member, Spawned::new(command.envs(environment.iter().copied()), log));
     }
 
     fn start_all(&mut self) {
@@ -79,8 +69,8 @@ impl Chain {
 
     fn stop(&mut self, member: &str) {
         let mut child = self.running.remove(member).unwrap();
-        kill_process(pid(child.id().into()), Signal::TERM).unwrap();
-        child.wait().unwrap();
+        child.signal(Signal::TERM);
+        child.wait();
     }
 
     /// Runs a command with a member's configuration.
@@ -89,8 +79,7 @@ impl Chain {
     }
 
     fn status(&self, member: &str) -> Value {
-        let run = self.user.run(&["status", "--output", "json", &self.operations(member)]);
-        serde_json::from_str(&run.stdout).unwrap_or_default()
+        status_of(&self.operations(member))
     }
 
     fn wait_for_pair(&self) {
@@ -108,15 +97,6 @@ impl Chain {
         let curl = ["curl", "--policy", "r0/policy.txt", "--wait", "final", "--max-time", "100"];
         let request = ["-X", method, "-d", body, "--also", &other, &format!("{first}{path}")];
         self.user.run(&[&curl[..], &request].concat()).exits(0).stdout
-    }
-}
-
-impl Drop for Chain {
-    fn drop(&mut self) {
-        for child in self.running.values_mut() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
     }
 }
 
@@ -235,7 +215,7 @@ fn deploy_at_a_sequencer_tells_what_the_version_does_and_a_backup_keeps_it() {
 
 #[test]
 fn deploy_in_a_development_cluster_returns_when_the_sequencers_run_the_version() {
-    let (user, port, line) = (user_with_shops(), free_ports(), run_line());
+    let (user, port, line) = (user_with_shops(), free_ports().to_string(), run_line());
     let arguments = ["--layer2", "--dir", "c", "--port", &port, "--run", &line, "--files", "shop"];
     let mut dev = Dev::start(&user, &arguments);
     let ready = dev.event("ready");

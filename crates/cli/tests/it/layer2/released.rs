@@ -11,6 +11,7 @@ use crate::{
     binary::User,
     running::{Dev, EVENT_TIMEOUT, wait_for},
     situations::{Outcome, get, header, put},
+    stored::{ArchiveLock, unpack_archive},
 };
 use quorate_proof::{SentRequest, parse_request, parse_response, receipt::SoftReceipt};
 use serde_json::Value;
@@ -23,11 +24,11 @@ const TAIL: [&str; 3] = ["tail-1", "tail-2", "tail-3"];
 const MOMENTS: u32 = 6;
 
 /// Unpacks a stored cluster, and changes nothing but its ports.
-fn unpack(service: &str) -> Members {
-    let (user, port) = (User::new(), free_ports().parse::<u16>().unwrap());
+fn unpack(service: &str) -> (ArchiveLock, Members) {
+    let (user, port) = (User::new(), free_ports());
     let archive =
         format!("{}/testdata/stored/layer2-tail-{service}.tar.xz", env!("CARGO_MANIFEST_DIR"));
-    run_tool(Command::new("tar").args(["--no-same-owner", "-xJf", &archive, "-C", &user.path("")]));
+    let lock = unpack_archive(archive.as_ref(), user.home.path());
     let read = |name: &str| fs::read_to_string(user.path(name)).unwrap();
     let config: toml::Table = read("cluster/r0/quorate.toml").parse().unwrap();
     let (_, old) = config["listen"]["gateway"].as_str().unwrap().split_once(':').unwrap();
@@ -41,7 +42,7 @@ fn unpack(service: &str) -> Members {
         let name = format!("cluster/{name}/{file}");
         user.write(&name, offsets.fold(read(&name), move_port));
     }
-    Members::open(user, port, ["sequencer", "sequencer.toml"])
+    (lock, Members::open(user, port, ["sequencer", "sequencer.toml"]))
 }
 
 fn run_tool(command: &mut Command) {
@@ -103,7 +104,7 @@ fn check_whole(members: &Members, service: &str) {
 }
 
 fn open_with_dev(service: &str) {
-    let members = unpack(service);
+    let (_lock, members) = unpack(service);
     let mut dev = Dev::start(&members.user, &["--dir", "cluster"]);
     dev.event("ready");
     check_whole(&members, service);
@@ -156,7 +157,7 @@ fn interrupt_migration(members: &mut Members, sequencer: usize) {
 }
 
 fn open_with_kills(service: &str) {
-    let mut members = unpack(service);
+    let (_lock, mut members) = unpack(service);
     let configs = SEQUENCERS.map(|member| members.path(NAMES[member]).join("sequencer.toml"));
     let written = configs.each_ref().map(|path| fs::read(path).unwrap());
     interrupt_migration(&mut members, SEQUENCERS[0]);

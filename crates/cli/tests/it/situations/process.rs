@@ -1,19 +1,17 @@
 //! One process that an operator starts, and the processes that it starts in turn.
 
 use super::modes::Kind;
-use crate::running::pid;
-use rustix::process::{Pid, Signal, kill_process};
+use crate::{
+    running::pid,
+    spawned::{Spawned, command_in},
+};
+use rustix::process::{Signal, kill_process};
 use std::{
-    fs::{self, OpenOptions},
+    fs,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
-    sync::LazyLock,
+    process::ExitStatus,
 };
-
-/// The path of CometBFT, which a process with a different home directory might not find.
-static COMETBFT: LazyLock<Option<PathBuf>> =
-    LazyLock::new(|| quorate_node::cometbft::find(None).ok());
 
 /// A process that can be restarted any number of times.
 pub(crate) struct Process {
@@ -26,7 +24,7 @@ pub(crate) struct Process {
     /// The program, if it is not `quorate`, and the user and group that run it.
     pub(crate) external: Option<(PathBuf, Option<(u32, u32)>)>,
     arguments: Vec<String>,
-    child: Option<Child>,
+    child: Option<Spawned>,
     /// Descendants of its earlier runs, which may have outlived them.
     orphans: Vec<Descendant>,
 }
@@ -53,14 +51,13 @@ impl Process {
     /// Starts the process in the site's directory, with its output in `NAME.log`.
     pub(crate) fn start(&mut self, quorate: &Path, folder: &Path) {
         assert!(self.child.is_none(), "{} is already running", self.name);
-        let log = OpenOptions::new().create(true).append(true).open(self.log_path(folder)).unwrap();
+
         let (program, user) = self.external.clone().unwrap_or((quorate.to_owned(), None));
         let mut command = command_in(&program, folder);
         if let Some((user, group)) = user {
             command.uid(user).gid(group);
         }
-        command.args(&self.arguments).stdin(Stdio::piped());
-        self.child = Some(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
+        self.child = Some(Spawned::new(command.args(&self.arguments), self.log_path(folder)));
     }
 
     pub(crate) fn log_path(&self, folder: &Path) -> PathBuf {
@@ -73,7 +70,7 @@ impl Process {
 
     /// Returns the exit status, only on the first call after the process has exited.
     pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
-        let status = self.child.as_mut()?.try_wait().unwrap()?;
+        let status = self.child.as_mut()?.child.try_wait().unwrap()?;
         self.child = None;
         Some(status)
     }
@@ -81,8 +78,8 @@ impl Process {
     /// Signals the process, and remembers its descendants in case they outlive it.
     pub(crate) fn signal(&mut self, signal: Signal) {
         self.orphans = self.descendants();
-        if let Some(child) = &self.child {
-            kill_process(Pid::from_child(child), signal).unwrap();
+        if let Some(child) = &mut self.child {
+            child.signal(signal);
         }
     }
 
@@ -107,7 +104,7 @@ impl Process {
         let all: Vec<_> = ids.filter_map(Descendant::with_parent).collect();
         let mut found: Vec<_> = self.orphans.iter().copied().filter(|it| it.is_alive()).collect();
         let mut parents: Vec<_> = found.iter().map(|it| it.id).collect();
-        parents.extend(self.child.as_ref().map(|child| u64::from(child.id())));
+        parents.extend(self.child.as_ref().map(|run| u64::from(run.child.id())));
         while let Some(parent) = parents.pop() {
             for (child, _) in all.iter().filter(|(_, its_parent)| *its_parent == parent) {
                 if !found.iter().any(|known| known.id == child.id) {
@@ -123,9 +120,6 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.signal_all(Signal::KILL);
-        if let Some(child) = &mut self.child {
-            let _ = child.wait();
-        }
     }
 }
 
@@ -149,19 +143,4 @@ impl Descendant {
             let _ = kill_process(pid(self.id), signal);
         }
     }
-}
-
-/// Returns a command that runs in a site's directory, without the developer's own settings.
-pub(crate) fn command_in(program: &Path, folder: &Path) -> Command {
-    let mut command = Command::new(program);
-    command
-        .current_dir(folder)
-        .env_clear()
-        .envs(crate::machine::limit())
-        .env("HOME", folder)
-        .env("TMPDIR", folder);
-    command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    command.envs(std::env::var_os("QUORATE_LOG").map(|filter| ("QUORATE_LOG", filter)));
-    command.envs(COMETBFT.as_ref().map(|path| ("QUORATE_COMETBFT", path)));
-    command
 }

@@ -4,9 +4,10 @@
 use super::{
     layout::{add, write_program},
     modes::Kind,
-    process::{Process, command_in},
+    process::Process,
     site::Site,
 };
+use crate::spawned::command_in;
 use serde_json::Value;
 use std::{
     env, fs,

@@ -4,11 +4,11 @@ use super::{
     clients::{Clients, put},
     layout,
     modes::{Kind, Mode, Tier},
-    process::{Process, command_in},
+    process::Process,
     route::Servers,
     session,
 };
-use crate::{binary::Run, kill_loop::random::seed};
+use crate::{binary::Run, kill_loop::random::seed, spawned::command_in, stored::ArchiveLock};
 use quorate_client::{Call, Endpoint, plain, read_policy};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -51,6 +51,7 @@ pub(super) struct Site {
     pub(super) mode: Mode,
     pub(super) options: Options,
     pub(super) processes: Vec<Process>,
+    pub(super) archive: Option<ArchiveLock>,
     /// The error codes with which a process may currently exit by itself. It is then restarted.
     pub(super) tolerated: Vec<&'static str>,
     clients: Option<Arc<Clients>>,
@@ -84,6 +85,7 @@ impl Site {
             processes: Vec::new(),
             // A gate may be started before its database is back.
             tolerated: vec!["gate-database"],
+            archive: None,
             clients: None,
             heads: BTreeMap::new(),
             runtime: runtime.worker_threads(1).enable_all().build().unwrap(),

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     kill_loop::{history::KeyRequest, keys::LastCounter},
     running::free_ports,
+    stored::unpack_archive,
 };
 use quorate_proof::SentRequest;
 use quorate_testing::skip;
@@ -101,8 +102,8 @@ fn store(site: &Site) {
 }
 
 fn unpacked(mode: &Mode, options: Options) -> Site {
-    let site = Site::new(mode, options);
-    tar(&site, &["-xJ", "--no-same-owner"]);
+    let mut site = Site::new(mode, options);
+    site.archive = Some(unpack_archive(&archive(mode), &site.path("")));
     site
 }
 
