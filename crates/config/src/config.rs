@@ -146,7 +146,8 @@ pub struct ConfigFile {
     /// The highest version to which a sequencer may raise layer 2. Without it, any version that the
     /// build knows is allowed. Fixed.
     pub layer2_rules: Option<u32>,
-    /// Each `HOST[:PORT]` that the gateway accepts besides `name`. Any other gets 421.
+    /// Each `HOST[:PORT]` that the gateway accepts besides `name` and those of the public URLs.
+    /// Any other gets 421.
     #[serde(default)]
     pub aliases: Vec<String>,
     /// The URLs that clients use, the main one first. The service sees the one used in `Host`,

@@ -164,11 +164,18 @@ impl Deploy {
         let authorities = self.target.cacert.authorities();
         let asked =
             Preamble { again: self.again.is_some().then_some(true), ..Preamble::of(&request.run) };
-        rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
+        let missing =
+            rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
         let (StagedVersion { version, is_running, withdraws, .. }, reached) =
             propose(target, request, console).await?;
         if !console.is_json() {
             console.line(format_args!("version   {version}"));
+            for lacked in missing.iter().filter(|lacked| **lacked != version) {
+                console.note(format_args!(
+                    "warning: this is not the deployed version {lacked}, which the replica lacks; \
+                     to supply that, also repeat its --root and other options"
+                ));
+            }
         }
         if withdraws && !console.is_json() {
             console.line("withdrawn your acceptance of another version");

@@ -9,7 +9,10 @@ use crate::{
 };
 use quorate_config::{
     Config,
-    joint::{change::recovery::Recovery, late::LateMember},
+    joint::{
+        change::recovery::{Recovery, settings_left_behind},
+        late::LateMember,
+    },
 };
 use quorate_host::program::states::StateFile;
 use quorate_ledger::{FileDisk, Log, Owner};
@@ -246,6 +249,13 @@ impl Recover {
             Failure::usage("recovery-invalid", "the folder's quorate.toml is another member's")
         })?;
         self.own.warn_of_differences(config.local_file(), is_new, console)?;
+        let left = settings_left_behind(recovery.before().local_file(), config.local_file());
+        if !left.is_empty() && !console.is_json() {
+            console.note(format_args!(
+                "warning: before you start, compare these with the old quorate.toml: {}",
+                left.join(", ")
+            ));
+        }
         recovery.save_secrets(&config).map_err(|it| failure(&it))?;
         backup::restore(&config, &source.from, &source.states.store, source.state.as_ref())
             .map_err(|it| backup_failure(&it))?;

@@ -88,7 +88,8 @@ impl Restore {
         } else {
             console.line(format_args!(
                 "restored: {size} entries for {replica}, in {}\n\
-                 Start the replica. It rejoins as after a lost disk, and fetches newer entries.",
+                 Start the replica. It rejoins as after a lost disk, and fetches newer entries.\n\
+                 That needs a quorum with intact disks. Without one, use `quorate recover`.",
                 data.display()
             ));
         }

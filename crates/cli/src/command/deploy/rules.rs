@@ -14,13 +14,15 @@ const AFTER_EDITION_0: &str = "warning: after this deployment, replace the secre
 const FROM_EDITION_2: &str = "warning: from edition 2 on, a GET that never ends restores all \
     instances, unless `read_routes` names it; and with `namespaces`, the user is `quorate`";
 
-/// Checks the replicas and their sequencers, and warns of those that cannot be reached.
+/// Checks the replicas and their sequencers, and warns of those that cannot be reached. Returns
+/// the deployed versions that they lack.
 pub(super) async fn check_replicas(
     replicas: &[Endpoint],
     authorities: &Authorities,
     asked: &Preamble,
     console: &Console,
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut missing = BTreeSet::new();
     let (mut notes, mut sequencers) = (BTreeSet::new(), BTreeSet::new());
     for endpoint in replicas {
         let Ok(status) = status::fetch(authorities, endpoint).await else {
@@ -29,13 +31,8 @@ pub(super) async fn check_replicas(
         };
         sequencers.extend(status.layer2.into_iter().flat_map(|it| it.sequencers).map(|it| it.url));
         if let Some(instance) = status.instance.filter(|it| it.version.is_some()) {
-            if let (Some(DEPLOY_MISSING), Some(version)) =
-                (instance.code.as_deref(), &instance.version)
-            {
-                notes.insert(format!(
-                    "warning: {endpoint} lacks the version {version}, and cannot inherit its \
-                     --root or other options; any other hash below accepts a new deployment"
-                ));
+            if instance.code.as_deref() == Some(DEPLOY_MISSING) {
+                missing.extend(instance.version);
             }
             notes.extend(check(endpoint, instance.rules, asked)?);
         }
@@ -55,7 +52,7 @@ pub(super) async fn check_replicas(
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
     }
-    Ok(())
+    Ok(missing)
 }
 
 /// Checks a sequencer. Returns the notes for its operator.

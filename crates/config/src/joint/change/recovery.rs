@@ -6,7 +6,7 @@
 
 use super::{assemble, extended_urls, has_secret, id_of, listed, members::new_entry, settings};
 use crate::{
-    config::{Config, ConfigError, Layer2Membership, MembershipConfig, read_text},
+    config::{Config, ConfigError, ConfigFile, Layer2Membership, MembershipConfig, read_text},
     init::InitError,
     member::{named_keys, parse_key, parse_members},
     secrets::save_common_secret,
@@ -263,6 +263,24 @@ impl Recovery {
             self.end.record.time.seconds(),
         )
     }
+}
+
+/// Names the settings that an old member chose for itself, and that a new file lacks. They are not
+/// copied, because the old file may be another organisation's.
+#[must_use]
+pub fn settings_left_behind(old: &ConfigFile, new: &ConfigFile) -> Vec<&'static str> {
+    let differences = [
+        ("aliases", old.aliases.iter().any(|alias| !new.aliases.contains(alias))),
+        ("cors_origins", old.cors_origins != new.cors_origins),
+        ("counter_socket", old.counter_socket != new.counter_socket),
+        ("counter_user", old.counter_user != new.counter_user),
+        ("copy.start_timeout_ms", old.instance.start_timeout_ms != new.instance.start_timeout_ms),
+        ("[limits]", old.limits != new.limits),
+        ("[log]", old.log != new.log),
+        ("[snapshots]", old.snapshots != new.snapshots),
+        ("[tls]", old.tls.is_some() && new.tls.is_none()),
+    ];
+    differences.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name).collect()
 }
 
 fn check_new_keys(

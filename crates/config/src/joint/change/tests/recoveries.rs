@@ -87,3 +87,11 @@ fn a_stored_recovery_counts_unless_the_file_contradicts_it_and_a_merged_one_neve
         .unwrap();
     assert_eq!(Config::load(&path).unwrap().policy(), cluster.reader.policy());
 }
+
+#[test]
+fn an_old_members_own_settings_are_named() {
+    let new = Cluster::with(&[""; 4], |_| {}).reader.local_file().clone();
+    let mut old = new.clone();
+    old.cors_origins = vec!["https://shop.example".to_owned()];
+    assert_eq!(recovery::settings_left_behind(&old, &new), ["cors_origins"]);
+}
