@@ -69,13 +69,13 @@ class Steps:
         groups, has = cluster.groups(), cluster.has
         has_sites = cluster.engine == "steward"
         has_spare_replica = any(len(group) > cluster.group_size_min for group in groups)
-        can_split = len(groups) == 1 and cluster.engine in ("pbft", "dqpbft")
+        can_split = len(groups) == 1 and cluster.engine.endswith("pbft")
         conditions = {
             "add": not has_sites and len(cluster.members) < SPLIT_SIZE,
             "remove": not has_sites and has_spare_replica,
             "restore": bool(cluster.backups),
             "prune": has("checkpoints") and not has("pruning"),
-            "split": can_split and not has("layer2", "outbox", "aggregate"),
+            "split": can_split and not has("layer2", "outbox"),
             "secret": not has("layer2"),
             "away": cluster.group_size_min == 4,
             "disaster": not has("layer2") and cluster.engine != "ring",
@@ -198,6 +198,7 @@ class Steps:
         if missing_count > 0:
             self.do_add(group, missing_count)
         agree(self.cluster, self.cluster.replicas(None), "split", *BY_TENANT)
+        self.cluster.features.discard("aggregate")
 
     def do_prune(self, _group):
         cluster = self.cluster

@@ -4,9 +4,8 @@
 //! an idempotency key first. Executing a request twice is harmless.
 
 use crate::{
-    api::router::addressed,
     inbox::{Inbox, Notice},
-    other_groups::followed::Followed,
+    other_groups::{addressed, followed::Followed},
     tasks,
 };
 use quorate_client::{Call, Client, Endpoint};

@@ -1,10 +1,11 @@
 //! Reaches the gateways of a chain's other groups.
 
 use crate::error::RunError;
-use quorate_client::{Authorities, Client, Options};
+use quorate_client::{Authorities, Call, Client, Endpoint, Options};
 use quorate_config::{Config, GroupsTable};
+use quorate_gateway::CLIENT_HOST;
 use quorate_groups::Rounds;
-use quorate_proof::{Policy, Tolerance};
+use quorate_proof::{Policy, PublicUrl, Tolerance};
 use quorate_service::Service;
 use std::sync::{Arc, Mutex};
 
@@ -32,6 +33,19 @@ pub(crate) fn client(
         Options { authorities, ..Options::default() },
     );
     Ok(client.tolerating(tolerance))
+}
+
+/// Names the gateway as the host, because its front end may select by that. A gateway would refuse
+/// an address that is no public URL.
+pub(crate) fn addressed(call: &Call, gateway: &Endpoint, public_urls: &[PublicUrl]) -> Call {
+    let mut call = call.clone();
+    if public_urls.iter().any(|it| it.is_host(gateway.authority()))
+        && let Some((name, _)) = call.fields.iter_mut().find(|it| it.0 == "host")
+    {
+        *name = CLIENT_HOST.to_owned();
+        call.fields.push(("host".to_owned(), gateway.authority().to_owned()));
+    }
+    call
 }
 
 /// Returns the rules for other groups' requests, if this replica belongs to the ordering group.

@@ -52,7 +52,8 @@ pub fn run(
     }
     if config.ordering_policy().is_some()
         && config.own_member().is_some()
-        && crate::Followed::open(&config)?.is_some_and(|followed| followed.is_replaced())
+        && crate::other_groups::followed::Followed::open(&config)?
+            .is_some_and(|followed| followed.is_replaced())
     {
         return Ok(retire_replaced(&config));
     }

@@ -56,9 +56,13 @@ pub(crate) fn free_ports_for(members: u16) -> u16 {
 }
 
 /// Returns a member's status page, or null if it has none.
-pub(crate) fn status_of(url: &str) -> Value {
+pub(crate) fn status_of(gateway: &str) -> Value {
+    json_at(gateway, "/.well-known/quorate/status")
+}
+
+pub(crate) fn json_at(url: &str, path: &str) -> Value {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let call = Call::get("/.well-known/quorate/status", "?");
+    let call = Call::get(path, "?");
     let page =
         runtime.block_on(plain(&Url::parse(url).unwrap().endpoint, call, Duration::from_secs(30)));
     page.ok().and_then(|page| serde_json::from_slice(&page.body).ok()).unwrap_or_default()

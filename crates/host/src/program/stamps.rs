@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-/// The file beside a `work` folder that holds the content ids of the files that were installed.
+/// The file beside a `work` folder that holds each installed file's content id.
 pub(super) const STAMPS_FILE: &str = "stamps";
 
 /// The magic numbers of ext4, XFS and Btrfs.
@@ -103,7 +103,7 @@ impl<V: BorshDeserialize + BorshSerialize> StampTable<V> {
     }
 }
 
-/// The content ids of copies.
+/// Maps copies to their content ids.
 pub(super) type ContentIds = StampTable<Stamp>;
 
 impl ContentIds {

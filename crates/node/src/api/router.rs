@@ -5,10 +5,10 @@
 
 mod table;
 
-use crate::other_groups::followed::Followed;
-use quorate_client::{Call, Endpoint, SendError, TransportError};
+use crate::other_groups::{addressed, followed::Followed};
+use quorate_client::{Call, SendError, TransportError};
 use quorate_config::Config;
-use quorate_gateway::{CLIENT_HOST, Limits, codes};
+use quorate_gateway::{Limits, codes};
 use quorate_proof::{
     GroupId, PolicyChain, PublicUrl, ReadKind, Shard, idempotency, public_url::FORWARDED,
     read::READ,
@@ -129,19 +129,6 @@ impl Router {
     }
 }
 
-/// Names the gateway as the host, because its front end may select by that. A gateway would refuse
-/// an address that is no public URL.
-pub(crate) fn addressed(call: &Call, gateway: &Endpoint, public_urls: &[PublicUrl]) -> Call {
-    let mut call = call.clone();
-    if public_urls.iter().any(|it| it.is_host(gateway.authority()))
-        && let Some((name, _)) = call.fields.iter_mut().find(|it| it.0 == "host")
-    {
-        *name = CLIENT_HOST.to_owned();
-        call.fields.push(("host".to_owned(), gateway.authority().to_owned()));
-    }
-    call
-}
-
 /// Returns what a client is told of a failed attempt, unless the request never left. It omits the
 /// other gateway's text, which nothing proves.
 fn refusal_for(group: GroupId, error: &SendError) -> Option<Refusal> {
@@ -193,10 +180,11 @@ mod tests {
         let (method, path, query, body) = Default::default();
         let call = Call { method, path, query, fields: vec![("host".into(), "a".into())], body };
         let urls = [PublicUrl::parse("http://b:81").unwrap()];
-        let fields = |to| addressed(&call, &Endpoint::parse(to).unwrap(), &urls).fields;
+        let fields =
+            |to| addressed(&call, &quorate_client::Endpoint::parse(to).unwrap(), &urls).fields;
         assert_eq!(
             fields("b:81"),
-            [(CLIENT_HOST.into(), "a".into()), ("host".into(), "b:81".into())]
+            [(quorate_gateway::CLIENT_HOST.into(), "a".into()), ("host".into(), "b:81".into())]
         );
         assert_eq!(fields("c:81"), call.fields);
     }

@@ -1,6 +1,6 @@
 //! Keeps what a member learns about other groups' members, so that removed keys stay void.
 
-use crate::api::router::addressed;
+use super::addressed;
 use crate::error::RunError;
 use quorate_client::{Call, Client, Endpoint, Url};
 use quorate_config::{Config, MembershipConfig};

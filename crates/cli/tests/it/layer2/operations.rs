@@ -5,7 +5,7 @@ use crate::{
     binary::{Run, User},
     metrics::{documented, exposed},
     programs::{SHOP, run_line},
-    running::{Dev, status_of, wait_for},
+    running::{Dev, json_at, wait_for},
     situations::join,
     spawned::{Spawned, quorate_of},
 };
@@ -79,7 +79,7 @@ impl Chain {
     }
 
     fn status(&self, member: &str) -> Value {
-        status_of(&self.operations(member))
+        json_at(&self.operations(member), "/status")
     }
 
     fn wait_for_pair(&self) {

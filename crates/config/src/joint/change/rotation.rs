@@ -56,8 +56,8 @@ pub fn withdraw(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the file with the TLS key that this member had before it rotated into this epoch. Members
-/// that are behind know only that key.
+/// Returns the file with the TLS key that this member had before it rotated into this epoch.
+/// Members that are behind know only that key.
 #[must_use]
 pub fn former_tls_key(config: &Config) -> PathBuf {
     config.keys().join(format!("{FORMER_TLS_PREFIX}{}.key", config.policies().epoch()))

@@ -41,7 +41,7 @@ impl Spare {
         })
     }
 
-    /// Copies a file or a link with the content `id`, apart from its mode. It uses the spare file
+    /// Copies a file or a link with this content id, apart from its mode. It uses the spare file
     /// `name` if it can.
     pub(super) fn copy(
         &self,

@@ -21,7 +21,7 @@ use std::{
 const MAGIC: [u8; 22] = *b"quorate-state-layout/1";
 const ROW_BYTES: u64 = 16;
 
-/// Some bytes of a packed state, and then the `length` bytes of a kept file, unless `file` is empty.
+/// Some bytes of a packed state, and then `length` bytes of a kept file, unless `file` is empty.
 #[derive(BorshDeserialize, BorshSerialize, Default)]
 pub(super) struct Piece {
     pub(super) bytes: Vec<u8>,

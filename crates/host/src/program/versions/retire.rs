@@ -49,8 +49,8 @@ impl Drop for FolderLock {
 }
 
 impl ProgramVersions {
-    /// Like [`Self::retire_unused`], and removes the folders that were never committed. So no switch
-    /// may be in progress.
+    /// Like [`Self::retire_unused`], and removes the folders that were never committed. So no
+    /// switch may be in progress.
     pub(in crate::program) fn remove_older_states(&self) -> Result<(), FilesError> {
         // Without a committed state, such a folder may hold the only files of the program.
         if self.newest().is_none() {

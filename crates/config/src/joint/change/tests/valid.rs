@@ -160,7 +160,7 @@ fn a_linear_engine_splits_and_gives_up_its_aggregate_proofs() {
     let cluster = Cluster::with(&[""; 8], |plan| plan.engine = EngineKind::LinearPbft);
     let files = cluster.folders.files(&["m01", "m02", "m03", "m04", "m05", "m06", "m07"]);
     let cluster = cluster.after(|_| Change::Aggregate(files));
-    let lines = cluster.read(&cluster.propose(&split())).unwrap();
+    let lines = cluster.read(&cluster.propose(&Change::Split(Split::default()))).unwrap();
     assert!(lines.contains(&"stop offering aggregate proofs".to_owned()), "{lines:?}");
     assert!(!lines.concat().contains("list the current"), "{lines:?}");
 }
