@@ -9,7 +9,8 @@ use crate::{
     trust::{pin_failure, trust_failure},
 };
 use quorate_client::{
-    Authorities, Call, Endpoint, Ground, PinError, Pins, TrustError, Trusted, plain_with,
+    Authorities, Call, Client, Endpoint, Ground, Options, PinError, Pins, TrustError, Trusted,
+    plain_with,
 };
 #[cfg(target_os = "linux")]
 use quorate_config::Config;
@@ -42,6 +43,24 @@ pub(crate) fn trusted(trusted: &Trusted) -> Result<PolicyTree, Failure> {
         Ground::Pinned(path) if Policy::parse(trusted.policy.text()).is_err() => read(path),
         _ => Ok(PolicyTree::of(trusted.policy.clone())?),
     }
+}
+
+/// Returns a client. Under `ring` it gets the earlier epochs in the policy's file too, because a
+/// group's replacement may begin in one of them.
+pub(crate) fn client(
+    policy: &Policy,
+    file: Option<&Path>,
+    endpoints: &[Endpoint],
+    options: Options,
+) -> Result<Client, Failure> {
+    let client = Client::new(policy.clone().into(), endpoints.to_vec(), options);
+    if let Some(file) = file
+        && file.is_file()
+        && policy.ordering_part().is_some()
+    {
+        return Ok(client.with_policies(read(file)?.into()));
+    }
+    Ok(client)
 }
 
 /// Fetches a gateway's chain, which nothing vouches for yet. An earlier release serves none.

@@ -15,7 +15,7 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quorate_client::{
-    Assurance, Call, Client, Endpoint, Ground, LayeredAnswer, LayeredError, Options, ProvenRead,
+    Assurance, Call, Endpoint, Ground, LayeredAnswer, LayeredError, Options, ProvenRead,
     ReadAnswer, SendError, TransportError, Trusted, Url, receipt::NOT_LEADING, served_policy,
 };
 use quorate_proof::{
@@ -132,20 +132,24 @@ impl Curl {
         let deadline = self.deadline(call.body.len());
         let authorities = self.policy.authorities();
         let options = Options { http2: self.http2, authorities, deadline, ..Options::default() };
-        let policy = trusted.policy.clone().into();
-        let mut client = Client::new(policy, endpoints.clone(), options)
-            .waiting_for_restarts(&endpoints, crate::http::restart_wait(self.max_time))
-            .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
-            .tolerating(self.tolerance.tolerance());
+        let file = self.policy.given();
+        let mut client =
+            crate::policies::client(&trusted.policy, file.as_deref(), &endpoints, options)?
+                .waiting_for_restarts(&endpoints, crate::http::restart_wait(self.max_time))
+                .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
+                .tolerating(self.tolerance.tolerance());
         if let Some(path) = &self.sign {
             client = client.signing_as(keys::request_signer(path)?);
         }
         let is_write = !matches!(call.method.as_str(), "GET" | "HEAD");
+        let given = client.policies();
         let answer = match self.read {
             Some(kind) => client.read(&endpoints, call, kind).await,
             None => client.call(&endpoints, call).await.map(|it| ReadAnswer::Ordered(it.into())),
         };
-        if let Some(chain) = client.policies().filter(|it| it.has_changes()) {
+        if let Some(chain) =
+            client.policies().filter(|chain| chain.has_changes() && Some(chain) != given.as_ref())
+        {
             match &trusted.ground {
                 Ground::Given(path) if !console.is_json() => console.note(format_args!(
                     "note: {} is of an earlier epoch; renew it with `quorate policy chain`",

@@ -65,7 +65,7 @@ pub(crate) struct Dev {
     replicas: Option<u16>,
     #[arg(long, help = format!("{} [default: pbft]", setup::ENGINE_HELP))]
     engine: Option<String>,
-    /// Let clients ask for proofs with one BLS signature. Not with sites, groups, splits or layer 2
+    /// Let clients ask for proofs with one BLS signature. Not with sites, groups or layer 2
     #[arg(long)]
     aggregate: bool,
     #[command(flatten)]

@@ -40,7 +40,7 @@ pub(crate) struct Init {
     dir: PathBuf,
     #[arg(long, default_value = "pbft", help = ENGINE_HELP)]
     engine: String,
-    /// Let clients ask for proofs with one BLS signature. Not with sites, groups, splits or layer 2
+    /// Let clients ask for proofs with one BLS signature. Not with sites, groups or layer 2
     #[arg(long)]
     aggregate: bool,
     /// The service: `kv`, `cart`, or the `http://HOST:PORT` of an HTTP program with one instance

@@ -135,7 +135,8 @@ impl Proxy {
             ..Options::default()
         };
         let health = Arc::new(GatewayHealth::new(endpoints.clone(), options.attempt));
-        let client = Client::new(policy.clone(), endpoints.clone(), options)
+        let file = self.policy.given();
+        let client = crate::policies::client(&policy, file.as_deref(), &endpoints, options)?
             .waiting_for_restarts(&endpoints, crate::http::restart_wait(self.max_time))
             .allowing_per_mebibyte(TIMEOUT_PER_MEBIBYTE)
             .tolerating(self.tolerance.tolerance());

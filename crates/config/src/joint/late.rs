@@ -102,7 +102,16 @@ impl LateMember {
             tree.chains().iter().try_for_each(|chain| check_not_replaced(&keys, chain))?;
             return Ok(None);
         };
-        let (plan, file) = self.derive(tree, membership, id, &own.contact())?;
+        let (plan, mut file) = self.derive(tree, membership, id, &own.contact())?;
+        // The member may have published another port since its member file was written. A port
+        // that was forwarded before probably still is.
+        let port_of = |address: &str| address.rsplit_once(':')?.1.parse().ok();
+        if port_of(&own.address) == Some(file.listen.replica.port())
+            && let Some(listed) = file.members.iter().find(|member| member.id == id)
+            && let Some(port) = port_of(&listed.address)
+        {
+            file.listen.replica.set_port(port);
+        }
         if file.members.iter().any(|it| it.counter_identity.is_some())
             && self.counter_identity.is_none()
         {

@@ -3,7 +3,7 @@
 use super::{PolicyArgument, block_on, parse_url};
 use crate::{Console, Exit, Failure, policies};
 use quorate_client::Ground;
-use quorate_proof::PolicyTree;
+use quorate_proof::{EpochProof, PolicyChain, PolicyTree};
 use std::path::PathBuf;
 
 #[derive(clap::Args)]
@@ -53,6 +53,12 @@ impl Chain {
 fn add_trusted(tree: &mut PolicyTree, other: &PolicyTree) -> Result<(), Failure> {
     tree.merge_trusted(other)?;
     for theirs in other.chains() {
+        if tree.overlapping(theirs.group()).any(|own| replaces(own, theirs)) {
+            continue;
+        }
+        if tree.overlapping(theirs.group()).all(|own| replaces(theirs, own)) {
+            *tree = tree.clone().replacing(theirs.clone());
+        }
         let differs = |policy: &quorate_proof::Policy| policy != theirs.newest();
         if tree
             .overlapping(theirs.group())
@@ -65,4 +71,33 @@ fn add_trusted(tree: &mut PolicyTree, other: &PolicyTree) -> Result<(), Failure>
         }
     }
     Ok(())
+}
+
+/// Whether the chains part at a recovery of the first, after which the second has no recovery.
+fn replaces(recovered: &PolicyChain, lost: &PolicyChain) -> bool {
+    let shared =
+        recovered.proofs().zip(lost.proofs()).take_while(|(a, b)| a.next == b.next).count();
+    recovered.first() == lost.first()
+        && recovered.proofs().nth(shared).is_some_and(EpochProof::is_recovery)
+        && !lost.proofs().skip(shared).any(EpochProof::is_recovery)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trusted_recovery_replaces_lost_epochs_but_no_other_recovery() {
+        let read = |name: &str| {
+            let vectors =
+                concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/proof/testdata/epochs");
+            policies::read(format!("{vectors}/lost-{name}.txt").as_ref()).unwrap()
+        };
+        for (first, second) in [("rival", "unnamed"), ("unnamed", "rival")] {
+            let mut tree = read(first);
+            add_trusted(&mut tree, &read(second)).unwrap();
+            assert_eq!(tree.text(), read("unnamed").text());
+        }
+        assert!(!replaces(&read("unnamed").chains()[0], &read("replaced-later").chains()[0]));
+    }
 }

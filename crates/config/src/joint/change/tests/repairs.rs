@@ -31,6 +31,8 @@ fn a_published_address_replaces_earlier_ones_but_not_an_operators_own() {
     assert!(propose(&cluster.proposer, &moved("no port"), &ids(&[]), None).is_err());
     let cluster = cluster.after(|_| moved("new.example:1")).after(|_| RENEW);
     assert_eq!(cluster.join("m01", None).unwrap().members()[0].address, "new.example:1");
+    fs::remove_file(cluster.folders.dir("m00/quorate.toml")).unwrap();
+    assert_eq!(cluster.join("m00", None).unwrap().local_file().listen.replica.port(), 1);
     fs::write(&path, fs::read_to_string(&path).unwrap().replacen(&first, "tunnel:2", 1)).unwrap();
     assert_eq!(Config::load(&path).unwrap().members()[0].address, "tunnel:2");
 }
