@@ -65,6 +65,7 @@ mod epochs;
 mod fake;
 mod fetch_wait;
 mod findings;
+mod full_disk;
 mod git;
 mod history;
 mod in_flight;

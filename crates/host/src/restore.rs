@@ -6,6 +6,7 @@ use super::{
     batch_answers::BatchAnswers,
     crashing_requests::CrashingRequests,
     fetch_wait::FetchWait,
+    full_disk::{self, free_bytes},
     history::CallHistory,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{Unbatcher, finish_entry},
@@ -663,6 +664,13 @@ impl<D: Disk> Restorer<D> {
         let factor = if self.tracker.waits_longer(&call.request) { SLOW_TIMEOUT_FACTOR } else { 1 };
         let began = Instant::now();
         let answer = self.execute(call, factor).await?;
+        if self.layer2.is_none()
+            && let Some(program) = &self.program
+        {
+            full_disk::check_answer(call.index, answer.status, || {
+                free_bytes(&program.process.plan().home)
+            })?;
+        }
         // A batch of layer 2 has the timeout for each of its requests.
         if self.layer2.is_none() && factor > 1 && began.elapsed() > self.instance.call_timeout() {
             self.metrics.slow_calls.inc();

@@ -312,9 +312,9 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 
 /// Refuses a copy that would only fill the disk.
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    let disk = rustix::fs::statvfs(folder)?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if disk.f_blocks > 0 && free < bytes {
+    if let Some(free) = crate::full_disk::free_bytes(folder)
+        && free < bytes
+    {
         let (needed, free) = (bytes >> 20, free >> 20);
         return Err(io::Error::other(format!(
             "a copy of the program's files needs {needed} MiB, and this disk has {free} MiB free"
