@@ -5,7 +5,7 @@
 //! also restricts the program in its own folder.
 
 use super::{
-    super::descendants::{group_of, parent_of},
+    super::descendants::{group_of, parent_of, stat_word},
     Allowance, KernelFeatures, SandboxExceptions,
     kernel::{ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
@@ -269,7 +269,10 @@ fn protected_targets() -> Vec<i32> {
     let with_group = |id: i32| [id, group_of(id).map_or(id, |group| -group)];
     let guard = Pid::as_raw(getppid());
     let replica = parent_of(guard).unwrap_or(guard);
-    let others = numbers("/proc".to_owned()).into_iter().rev();
+    let mut others = numbers("/proc".to_owned());
+    // Ids wrap around, so the highest ones need not be the newest.
+    others.sort_by_cached_key(|id| start_time(*id));
+    let others = others.into_iter().rev();
     let all = [-1].into_iter().chain([guard, replica].into_iter().flat_map(with_group));
     let all =
         all.chain(numbers(format!("/proc/{replica}/task"))).chain(others.flat_map(with_group));
@@ -280,6 +283,11 @@ fn protected_targets() -> Vec<i32> {
         }
     }
     targets
+}
+
+/// Returns the clock ticks from the boot to a process's start. See proc_pid_stat(5).
+fn start_time(id: i32) -> Option<u64> {
+    stat_word(&format!("/proc/{id}/stat"), 19)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -295,5 +303,15 @@ mod tests {
         denials.deny_unix_sockets();
         denials.deny_signals(&(1..).take(PROTECTED_MAX).collect::<Vec<_>>());
         assert!(denials.compile().unwrap().iter().all(|filter| filter.len() < 4_096));
+    }
+
+    #[test]
+    fn a_later_process_has_a_later_start_time() {
+        std::thread::sleep(std::time::Duration::from_millis(30));
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let [own, later] =
+            [getpid(), Pid::from_child(&child)].map(|id| start_time(id.as_raw_pid()));
+        child.wait().unwrap();
+        assert!(own.is_some() && own < later);
     }
 }
