@@ -39,8 +39,8 @@ pub(crate) fn client(
 /// an address that is no public URL.
 pub(crate) fn addressed(call: &Call, gateway: &Endpoint, public_urls: &[PublicUrl]) -> Call {
     let mut call = call.clone();
-    if public_urls.iter().any(|it| it.is_host(gateway.authority()))
-        && let Some((name, _)) = call.fields.iter_mut().find(|it| it.0 == "host")
+    if public_urls.iter().any(|url| url.is_host(gateway.authority()))
+        && let Some((name, _)) = call.fields.iter_mut().find(|(name, _)| name == "host")
     {
         *name = CLIENT_HOST.to_owned();
         call.fields.push(("host".to_owned(), gateway.authority().to_owned()));

@@ -43,7 +43,9 @@ impl GroupChoice {
             (None, [_]) => Some(0),
             (None, _) => actual.and_then(find),
         };
-        if let Some((named, actual)) = named.zip(actual).filter(|it| !it.0.overlaps(it.1)) {
+        if let Some((named, actual)) = named.zip(actual)
+            && !named.overlaps(actual)
+        {
             return Err(Failure::not_verified(
                 "origin-differs",
                 format!("this belongs to {actual}, not to {named}"),

@@ -54,7 +54,9 @@ pub(super) async fn review(
         (chain.end().and_then(|end| record.height.next().0.checked_sub(end.slot().0)), "")
     } else {
         let shared = lost::shared_slot(config, &chain).map_err(super::refusal)?;
-        (record.height.0.checked_sub(shared.0).filter(|_| lost::rewinds(after)), REWIND_WARNING)
+        let blocks =
+            if lost::rewinds(after) { record.height.0.checked_sub(shared.0) } else { None };
+        (blocks, REWIND_WARNING)
     };
     match lost {
         None => Err(Failure::usage(

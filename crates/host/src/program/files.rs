@@ -261,7 +261,7 @@ pub(super) fn copy(from: &Path, to: &Path, time: Option<SystemTime>) -> Result<(
             created.push(copy);
         } else if metadata.is_file() {
             fs::copy(&path, &copy).map_err(FilesError::at(&path))?;
-            let time = time.filter(|_| !is_python(&path));
+            let time = if is_python(&path) { None } else { time };
             let time = time.map_or_else(|| metadata.modified(), Ok);
             time.and_then(|time| set_time(&copy, time)).map_err(FilesError::at(&copy))?;
         }

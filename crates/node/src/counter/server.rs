@@ -197,7 +197,10 @@ impl CounterServer {
         if chain.is_none() {
             *chain = Chain::new(origin).ok();
         }
-        let chain = chain.as_mut().filter(|_| self.is_standalone || epoch == Epoch(0))?;
+        if !self.is_standalone && epoch != Epoch(0) {
+            return None;
+        }
+        let chain = chain.as_mut()?;
         if chain.origin == origin && !chain.open(epoch).ok()? {
             return Some(CounterReply::EpochOver);
         }

@@ -50,7 +50,7 @@ impl Spare {
         id: Option<Stamp>,
         to: &Path,
     ) -> io::Result<()> {
-        let found = self.entries.get(name).filter(|_| original.is_file());
+        let found = if original.is_file() { self.entries.get(name) } else { None };
         let (Some((path, metadata)), Some(ids)) = (found, &self.ids) else {
             return copy_entry(from, to);
         };
