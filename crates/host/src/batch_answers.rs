@@ -3,6 +3,7 @@
 //! The log holds only the hashes of a batch's responses. So the instance's own response is all that
 //! can be shown, and the client that sent the request has the other one.
 
+use crate::full_disk::is_server_error;
 use quorate_rollup::message::BaseAnswer;
 use quorate_types::{Call, Response};
 use std::collections::BTreeSet;
@@ -14,20 +15,31 @@ const DESCRIBED_MAX: usize = 20;
 const PATH_CHARS_MAX: usize = 120;
 const BODY_BYTES_MAX: usize = 200;
 
-/// An excerpt of each answer that the instance gave for the last entry, by position.
+/// The answers that the instance gave for the last entry.
 #[derive(Debug, Default)]
-pub(super) struct BatchAnswers(Vec<(u64, String)>);
+pub(super) struct BatchAnswers {
+    /// An excerpt of each, by position.
+    excerpts: Vec<(u64, String)>,
+    has_server_error: bool,
+}
 
 impl BatchAnswers {
     pub(super) fn clear(&mut self) {
-        self.0.clear();
+        self.excerpts.clear();
+        self.has_server_error = false;
+    }
+
+    pub(super) fn has_server_error(&self) -> bool {
+        self.has_server_error
     }
 
     pub(super) fn add(&mut self, call: &Call, answer: &Response) {
         let (method, path, bytes) = (&call.request.method, &call.request.path, answer.body.len());
         let shown = String::from_utf8_lossy(&answer.body[..bytes.min(BODY_BYTES_MAX)]);
         let (status, request) = (answer.status, format!("{method} {path:.PATH_CHARS_MAX$}"));
-        self.0.push((call.index.0, format!("{request} got {status} with {bytes} bytes {shown:?}")));
+        let excerpt = format!("{request} got {status} with {bytes} bytes {shown:?}");
+        self.excerpts.push((call.index.0, excerpt));
+        self.has_server_error |= is_server_error(answer);
     }
 
     /// Returns one line per request that only the log or only the replay confirms. If there is
@@ -35,7 +47,8 @@ impl BatchAnswers {
     pub(super) fn describe(&self, logged: &Response, replayed: &Response) -> String {
         let differing = &unconfirmed(logged) ^ &unconfirmed(replayed);
         let is_shown = |position: &u64| differing.is_empty() || differing.contains(position);
-        let shown = self.0.iter().filter(|(position, _)| is_shown(position)).take(DESCRIBED_MAX);
+        let shown =
+            self.excerpts.iter().filter(|(position, _)| is_shown(position)).take(DESCRIBED_MAX);
         shown.map(|(position, text)| format!("\n  position {position}: {text}")).collect()
     }
 }
@@ -56,22 +69,37 @@ mod tests {
         Response::new(200).with_body("text/plain", answer.text())
     }
 
+    fn call(position: u64) -> Call {
+        let request = Request {
+            method: "POST".to_owned(),
+            path: format!("/orders/{position}"),
+            query: "?".to_owned(),
+            fields: Vec::new(),
+            body: "".into(),
+            salt: Salt([0; 16]),
+            signature: None,
+        };
+        let (index, time, seed) = (Index(position), UnixMillis(0), Digest::ZERO);
+        Call { index, time, seed, request: request.into() }
+    }
+
+    #[test]
+    fn a_server_error_counts_until_the_next_batch() {
+        let mut answers = BatchAnswers::default();
+        for (status, expected) in [(200, false), (404, false), (500, true), (200, true)] {
+            answers.add(&call(7), &Response::new(status));
+            assert_eq!(answers.has_server_error(), expected);
+        }
+        answers.clear();
+        assert!(!answers.has_server_error());
+    }
+
     #[test]
     fn the_requests_that_differ_are_shown_with_the_instances_response() {
         let mut answers = BatchAnswers::default();
         for (position, body) in [(7, "tea"), (8, "milk\nentry 9"), (9, &"x".repeat(999))] {
-            let request = Request {
-                method: "POST".to_owned(),
-                path: format!("/orders/{position}"),
-                query: "?".to_owned(),
-                fields: Vec::new(),
-                body: "".into(),
-                salt: Salt([0; 16]),
-                signature: None,
-            };
-            let (index, time, seed) = (Index(position), UnixMillis(0), Digest::ZERO);
             let answer = Response::new(201).with_body("text/plain", body.to_owned());
-            answers.add(&Call { index, time, seed, request: request.into() }, &answer);
+            answers.add(&call(position), &answer);
         }
         assert_eq!(
             answers.describe(&batch(&[7]), &batch(&[7, 8])),

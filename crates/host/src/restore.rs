@@ -6,7 +6,7 @@ use super::{
     batch_answers::BatchAnswers,
     crashing_requests::CrashingRequests,
     fetch_wait::FetchWait,
-    full_disk::{self, free_bytes},
+    full_disk::{Room, is_server_error},
     history::CallHistory,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{Unbatcher, finish_entry},
@@ -43,6 +43,8 @@ pub(super) struct Restorer<D> {
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
     batch_answers: BatchAnswers,
+    /// Somebody may free space right after a call has failed for the lack of it.
+    room_before_call: Room,
     history: CallHistory<D>,
     reset: Option<ResetMethod>,
     /// The program, if this replica runs it itself.
@@ -78,6 +80,7 @@ impl<D: Disk> Restorer<D> {
             instance,
             layer2,
             batch_answers: BatchAnswers::default(),
+            room_before_call: Room::default(),
             history,
             reset,
             program,
@@ -453,6 +456,8 @@ impl<D: Disk> Restorer<D> {
             Err(loss) if !loss.is_caused_by_request() || self.layer2.is_some() => return Err(loss),
             Err(loss) => return self.count_crash(call, logged, loss).await.map(Some),
         };
+        // This comes first, because an acceptance must not cover a write that found no room.
+        self.check_room()?;
         if !self.review.is_accepted(index, logged, difference.parts, &self.history).await {
             locked(&self.metrics.first.lessons).pacing.note_difference(index);
             return Ok(Some(difference));
@@ -501,6 +506,7 @@ impl<D: Disk> Restorer<D> {
         logged: &Exchange,
         loss: StateLoss,
     ) -> Result<Difference, StateLoss> {
+        self.check_room()?;
         self.crashing.count_failure(call.index);
         if is_read_only(&call.request) {
             // A read may have side effects, so the program gets more start-up time before a skip.
@@ -664,12 +670,13 @@ impl<D: Disk> Restorer<D> {
         let factor = if self.tracker.waits_longer(&call.request) { SLOW_TIMEOUT_FACTOR } else { 1 };
         let began = Instant::now();
         let answer = self.execute(call, factor).await?;
-        if self.layer2.is_none()
-            && let Some(program) = &self.program
-        {
-            full_disk::check_answer(call.index, answer.status, || {
-                free_bytes(&program.process.plan().home)
-            })?;
+        let has_failed = if self.layer2.is_some() {
+            self.batch_answers.has_server_error()
+        } else {
+            is_server_error(&answer)
+        };
+        if has_failed {
+            self.check_room()?;
         }
         // A batch of layer 2 has the timeout for each of its requests.
         if self.layer2.is_none() && factor > 1 && began.elapsed() > self.instance.call_timeout() {
@@ -678,6 +685,20 @@ impl<D: Disk> Restorer<D> {
             warn!(entry, ms, code = "copy-slow", "a slow request has delayed all others");
         }
         Ok(answer)
+    }
+
+    /// Only the disk of the replica's own program is known.
+    fn room(&self) -> Room {
+        self.program
+            .as_ref()
+            .map(|program| Room::of(&program.process.plan().home))
+            .unwrap_or_default()
+    }
+
+    /// Blames the disk for the last call's failure, if it was full before or after that call.
+    fn check_room(&self) -> Result<(), StateLoss> {
+        self.room_before_call.check()?;
+        self.room().check()
     }
 
     /// Returns whether another process has replaced the one that executed the earlier requests.
@@ -702,6 +723,7 @@ impl<D: Disk> Restorer<D> {
         if self.is_replaced() {
             return Err(StateLoss::Replaced);
         }
+        self.room_before_call = self.room();
         self.metrics.calls.inc();
         let began = Instant::now();
         let result = match &mut self.layer2 {

@@ -5,6 +5,7 @@
 //! states are numbered by position, because a sequencer executes a record before it has an entry.
 
 use super::{
+    full_disk::{Room, is_server_error},
     instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
         FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, ServedFiles,
@@ -355,8 +356,16 @@ impl SequencerInstance {
         let client = self.client.as_mut()?;
         client.announce(&mut self.process, call).await;
         let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
+        let room_before = Room::of(&self.plan.home);
         match client.call_for_layer2(call, timeout_factor).await {
             Ok(answer) => {
+                if is_server_error(&answer)
+                    && let Err(reason) = room_before.check().and(Room::of(&self.plan.home).check())
+                {
+                    warn!(%reason, code = reason.code(), "the instance must be restored");
+                    self.client = None;
+                    return None;
+                }
                 self.files = Files::Used;
                 Some(answer)
             }

@@ -58,9 +58,9 @@ pub(super) enum StateLoss {
     /// The program exited while it executed a request.
     #[error("entry {}: {error}", .index.0)]
     Crashed { index: Index, error: ProgramError },
-    /// The program answered with a server error, which its full disk may have caused.
-    #[error("entry {}: the program failed while its disk was full; free some space", .0.0)]
-    DiskFull(Index),
+    /// The program failed or differed, which its full disk may have caused.
+    #[error("the program failed while its disk was full; make room for a copy of its files")]
+    DiskFull,
     /// The program had to be killed while it saved its state.
     #[error("{0}")]
     NotSaved(String),
@@ -110,7 +110,7 @@ impl StateLoss {
             Self::ReplayDiffers(_) => REPLAY_DIFFERS,
             Self::ExecutedAlone => "copies-silent",
             Self::Call { error, .. } => error.code(),
-            Self::DiskFull(_) => "disk-full",
+            Self::DiskFull => "disk-full",
             Self::NotSaved(_) => "program-not-saved",
             Self::Reset(_) => "copy-reset-failed",
             Self::Load(_) => "copy-load-failed",

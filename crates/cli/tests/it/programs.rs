@@ -1,5 +1,6 @@
 //! A program that the replicas run themselves: `quorate dev --run`.
 
+mod mounts;
 mod sandbox;
 
 use crate::{

@@ -113,7 +113,12 @@ impl Dev {
 
     /// Starts `quorate dev` from the given binary.
     pub(crate) fn start_binary(binary: &Path, user: &User, arguments: &[&str]) -> Self {
-        let mut child = Command::new(binary)
+        Self::start_command(&mut Command::new(binary), user, arguments)
+    }
+
+    /// Starts `quorate dev` through a command that passes on further arguments.
+    pub(crate) fn start_command(command: &mut Command, user: &User, arguments: &[&str]) -> Self {
+        let mut child = command
             .args(["--output", "json", "dev"])
             .args(arguments)
             .current_dir(user.home.path())

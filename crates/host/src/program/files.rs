@@ -312,7 +312,7 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 
 /// Refuses a copy that would only fill the disk.
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    if let Some(free) = crate::full_disk::free_bytes(folder)
+    if let Some(free) = crate::full_disk::Room::of(folder).bytes
         && free < bytes
     {
         let (needed, free) = (bytes >> 20, free >> 20);
