@@ -233,9 +233,15 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
+/// A byte may be written as `+a`, because saved exchanges may hold signatures in that form.
 fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut bytes = [0; N];
-    hex::decode_to_slice(text, &mut bytes).ok()?;
+    if text.len() != 2 * N || !text.is_ascii() {
+        return None;
+    }
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
+    }
     Some(bytes)
 }
 
@@ -258,5 +264,13 @@ mod tests {
         assert!(!clients[2].public.check(&hex(&instance.sign(&digest)), &digest));
         assert!(!clients[1].public.check("zz", &digest));
         assert!(generate_keys(dir.path(), 3).is_err(), "existing keys were overwritten");
+    }
+
+    #[test]
+    fn every_spelling_that_a_saved_signature_may_have_is_read() {
+        assert_eq!(unhex("0a0A+a"), Some([10; 3]));
+        for text in ["a+", "-a", "a", "é"] {
+            assert_eq!(unhex::<1>(text), None);
+        }
     }
 }
