@@ -3,9 +3,12 @@
 
 use crate::{Console, Failure, files};
 use quorate_gateway::ProgramRules;
-use quorate_host::program::versions::{ProgramVersions, VersionHashes};
+use quorate_host::program::{
+    Preamble,
+    versions::{ProgramVersions, VersionHashes},
+};
 use quorate_types::{Digest, Index};
-use std::path::Path;
+use std::{fs, path::Path};
 
 pub(crate) const CODE: &str = "first-version-differs";
 
@@ -64,6 +67,7 @@ pub(crate) fn with_gateway(own: VersionHashes, rules: Option<ProgramRules>) -> C
 /// Compares with a backup, whose log has `deployed` some versions.
 pub(crate) fn with_backup(
     own: Digest,
+    command: &str,
     store: &ProgramVersions,
     deployed: &[(Index, Digest)],
 ) -> Comparison {
@@ -80,10 +84,31 @@ pub(crate) fn with_backup(
         return Comparison::Unclear(format!("the backup does not show whether {own} came first"));
     }
     let folders = candidates.iter().map(|version| store.folder(version).display().to_string());
-    Comparison::Different(format!(
+    let mut reason = format!(
         "your first version is {own}, but the backup's is {}, which has its `line` and its `files`",
         Vec::from_iter(folders).join(" or ")
-    ))
+    );
+    if let [first] = &candidates[..]
+        && let Ok(stored) = fs::read_to_string(store.folder(first).join("line"))
+    {
+        reason = format!("{reason}. {}", differing_part(command, &stored));
+    }
+    Comparison::Different(reason)
+}
+
+/// Names the first part in which two versions with these stored command lines differ.
+fn differing_part(own: &str, stored: &str) -> String {
+    let root = Preamble::of(stored).root;
+    if own == stored {
+        return "Only the files differ".to_owned();
+    }
+    if Preamble::of(own).root == root {
+        return "The line differs".to_owned();
+    }
+    match root {
+        Some(hash) => format!("It has another root, whose archive has the SHA-256 {hash}"),
+        None => "It has no root".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -91,27 +116,26 @@ mod tests {
     use super::{Comparison::*, *};
     use crate::console::OutputFormat;
     use quorate_types::Wire as _;
-    use std::fs;
 
     #[test]
     fn a_backup_shows_other_files_another_argument_and_a_later_version() {
         let (home, app) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let store = ProgramVersions::beside(&home.path().join("program"));
         let own = |line| hash(line, Some(app.path())).unwrap().version;
-        assert!(matches!(with_backup(own("run"), &store, &[]), Unclear(_)));
+        assert!(matches!(with_backup(own("run"), "run", &store, &[]), Unclear(_)));
         let [first, later] =
             ["run", "run 2"].map(|line| store.add(line, Some(app.path())).unwrap().0);
         let deployed = [(Index(5), later)];
-        assert_eq!(with_backup(own("run"), &store, &deployed), Equal);
+        assert_eq!(with_backup(own("run"), "run", &store, &deployed), Equal);
         for line in ["run 2", "run 3"] {
-            assert!(matches!(with_backup(own(line), &store, &deployed), Different(_)));
+            assert!(matches!(with_backup(own(line), line, &store, &deployed), Different(_)));
         }
-        assert!(matches!(with_backup(later, &store, &[]), Unclear(_)));
+        assert!(matches!(with_backup(later, "run 2", &store, &[]), Unclear(_)));
         fs::write(store.path().join("first"), first.to_wire()).unwrap();
-        assert!(matches!(with_backup(later, &store, &[]), Different(_)));
+        assert!(matches!(with_backup(later, "run 2", &store, &[]), Different(_)));
         fs::write(app.path().join("price"), "120").unwrap();
         for is_allowed in [false, true] {
-            let result = with_backup(own("run"), &store, &[])
+            let result = with_backup(own("run"), "run", &store, &[])
                 .enforce(is_allowed, &Console::new(OutputFormat::Text));
             assert_eq!(result.is_ok(), is_allowed);
         }
@@ -137,5 +161,19 @@ mod tests {
         ));
         fs::write(app.path().join("price"), "120").unwrap();
         assert!(matches!(compare("run"), Different(_)));
+    }
+
+    #[test]
+    fn a_refusal_names_the_part_that_differs() {
+        let (home, hash) = (tempfile::tempdir().unwrap(), "ab".repeat(32));
+        let store = ProgramVersions::beside(&home.path().join("program"));
+        store.add("run", None).unwrap();
+        let rooted = Preamble { root: Some(hash.clone()), ..Preamble::default() }.join("run");
+        for (own, part) in [("run", "files differ"), ("walk", "line differs"), (&rooted, "no root")]
+        {
+            let found = with_backup(Digest::ZERO, own, &store, &[]);
+            assert!(matches!(&found, Different(reason) if reason.ends_with(part)), "{found:?}");
+        }
+        assert!(differing_part("run", &rooted).ends_with(&hash));
     }
 }

@@ -209,7 +209,7 @@ impl Recover {
         rules.root = given.rules().root;
         let command = rules.join(line.as_ref().unwrap_or(&given.run));
         let own = first_version::hash(&command, member.first_files().as_deref())?.version;
-        first_version::with_backup(own, &states.store, &states.contents.deployed)
+        first_version::with_backup(own, &command, &states.store, &states.contents.deployed)
             .enforce(self.own.other_first_version, console)?;
         if let (Some(files), Ok(backup)) = (&given.files, self.from.canonicalize())
             && files.starts_with(backup)

@@ -116,8 +116,13 @@ impl Restore {
             && let Ok(own) = first_version::hash(&plan.command, plan.files.as_deref())
         {
             // Another member's backup may name another interpreter, so this only warns.
-            first_version::with_backup(own.version, &states.store, &states.contents.deployed)
-                .enforce(true, console)?;
+            first_version::with_backup(
+                own.version,
+                &plan.command,
+                &states.store,
+                &states.contents.deployed,
+            )
+            .enforce(true, console)?;
         }
         let state = match &self.trust_state {
             Some(path) => Some(states.trusted(path, config, &from, console)?),
