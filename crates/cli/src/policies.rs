@@ -178,3 +178,23 @@ fn advance_pin(pins: &Pins, endpoint: &Endpoint, tree: &PolicyTree) -> Result<()
     let is_merged = pinned.has_changes() && pinned.merge(tree).is_ok();
     pins.replace_with_chain(endpoint, if is_merged { &pinned } else { tree })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_with_an_updated_chain_follows_a_replacement_from_an_earlier_epoch() {
+        let vectors =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/proof/testdata/epochs");
+        let (file, replaced) = (vectors.join("lost-rival.txt"), vectors.join("lost-replaced.txt"));
+        let (policy, replaced) =
+            (read(&file).unwrap().current().unwrap(), read(&replaced).unwrap());
+        for (file, follows) in [(Some(file.as_path()), true), (None, false)] {
+            let client = client(&policy, file, &[], Options::default()).unwrap();
+            client.follow_policies(replaced.chains()[0].group(), &replaced.text());
+            let current = client.policies().unwrap().current().unwrap();
+            assert_eq!(current == replaced.current().unwrap(), follows);
+        }
+    }
+}
