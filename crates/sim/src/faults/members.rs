@@ -136,8 +136,10 @@ impl Plan {
     /// Replaces the changes with one after which a faulty member loses its disk. Either another
     /// member is exempt, and must vote. Or that member is, old or new, and must not vote twice.
     fn exempt_a_correct_member(&mut self, rng: &mut Rng) {
-        let applies = self.engine.fault_model() == FaultModel::Bft && self.sites.is_none();
-        let Some(faulty) = self.roles.faulty.first().copied().filter(|_| applies) else { return };
+        if self.engine.fault_model() != FaultModel::Bft || self.sites.is_some() {
+            return;
+        }
+        let Some(faulty) = self.roles.faulty.first().copied() else { return };
         let machines = self.layout().machines_of(faulty).collect();
         let loss = Fault::Crash {
             machines,

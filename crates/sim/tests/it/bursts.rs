@@ -22,6 +22,19 @@ fn every_engine_drains_a_burst() {
 }
 
 #[test]
+fn no_client_hangs_up_in_a_burst() {
+    let options = Options {
+        mix: Mix::Burst,
+        engine: EngineKind::Steward,
+        real_one_in: 0,
+        ..Options::new(13, 1)
+    };
+    let outcome = run(options.plan(13));
+    assert_eq!(outcome.injected.get("client-abandons"), None);
+    assert_eq!(outcome.failures, []);
+}
+
+#[test]
 fn a_censoring_primary_and_a_slow_one_are_replaced() {
     for seed in 0..4 {
         let outcome = run(Plan::with_faulty_primary(seed));
