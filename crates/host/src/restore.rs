@@ -440,6 +440,10 @@ impl<D: Disk> Restorer<D> {
                     difference.detail += &self.batch_answers.describe(&logged.response, &answer);
                     difference
                 }
+                // A batch matches whatever its unconfirmed and forced requests got.
+                None if self.batch_answers.has_server_error() => {
+                    return self.check_room().map(|()| None);
+                }
                 None => return Ok(None),
             },
             // An instance that only lagged has kept its state, so a read may time out harmlessly.
