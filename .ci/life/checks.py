@@ -4,17 +4,22 @@ A function named `..._problem` returns what time may still fix, or None. It rais
 must never happen.
 """
 
+from __future__ import annotations
+
 import json
 import random
 import shutil
 import time
 from pathlib import Path
+from typing import Callable
 
-from cluster import ORDERING_GROUP, TRUSTED_POLICY
-from commands import Wrong
+from cluster import ORDERING_GROUP, TRUSTED_POLICY, Cluster
+from commands import Json, Wrong
+from members import Member
+from writers import Writer
 
 
-def wait(cluster, find_problem, *arguments):
+def wait(cluster: Cluster, find_problem: Callable[..., str | None], *arguments: object) -> None:
     """Waits until `find_problem(*arguments)` returns nothing."""
     deadline = time.monotonic() + cluster.timeout_seconds
     while True:
@@ -29,12 +34,12 @@ def wait(cluster, find_problem, *arguments):
         time.sleep(0.5)
 
 
-def retry(cluster, *arguments):
+def retry(cluster: Cluster, *arguments: object) -> None:
     """Repeats a command until it succeeds."""
     wait(cluster, cluster.quorate.error_of, *arguments)
 
 
-def check(cluster):
+def check(cluster: Cluster) -> None:
     settle(cluster)
     wait_for_writes(cluster, 4)
     for writer in cluster.writers:
@@ -44,11 +49,11 @@ def check(cluster):
     settle(cluster)
 
 
-def settle(cluster, members=None, epoch=0):
+def settle(cluster: Cluster, members: list[Member] | None = None, epoch: int = 0) -> None:
     """Waits until the members are ready and in step, and notes their ids and groups."""
     members = members or cluster.running()
 
-    def first_problems():
+    def first_problems() -> str:
         problems = []
         for member in members:
             if not member.is_alive():
@@ -66,11 +71,11 @@ def settle(cluster, members=None, epoch=0):
     wait(cluster, first_problems)
 
 
-def instance_of(status):
+def instance_of(status: Json) -> Json:
     return status.get("copy") or status.get("instance") or {}
 
 
-def supply_missing_version(cluster, member, status):
+def supply_missing_version(cluster: Cluster, member: Member, status: Json) -> None:
     """Deploys the version that the status asks for, as an operator would."""
     instance = instance_of(status)
     if instance.get("code") != "deploy-missing":
@@ -80,7 +85,7 @@ def supply_missing_version(cluster, member, status):
             cluster.quorate.attempt("deploy", "--config", member.config, *options)
 
 
-def status_problem(member, status, epoch):
+def status_problem(member: Member, status: Json, epoch: int) -> str | None:
     if any("charge" in json.dumps(finding) for finding in status.get("divergent", [])):
         raise Wrong(f"{member.name} accuses a correct replica: {status['divergent']}"[:400])
     instance = instance_of(status)
@@ -96,10 +101,10 @@ def status_problem(member, status, epoch):
     return None
 
 
-def wait_for_writes(cluster, count):
+def wait_for_writes(cluster: Cluster, count: int) -> None:
     goals = [(writer, len(writer.answered) + count) for writer in cluster.writers]
 
-    def progress_problem():
+    def progress_problem() -> str | None:
         for writer, goal in goals:
             if len(writer.answered) < goal:
                 return f"writes get {writer.last_response}"
@@ -108,14 +113,14 @@ def wait_for_writes(cluster, count):
     wait(cluster, progress_problem)
 
 
-def check_repeated_key(writer):
+def check_repeated_key(writer: Writer) -> None:
     key, first = random.choice(writer.answered)
     status, again = writer.send(key)
     if status == 201 and again != first:
         raise Wrong(f"a repeated key gets {again} instead of {first}")
 
 
-def read_problem(cluster, writer):
+def read_problem(cluster: Cluster, writer: Writer) -> str | None:
     expected = [[key, answer["code"]] for key, answer in writer.answered]
     gateways = cluster.gateways()
     if cluster.has("layer2"):
@@ -124,7 +129,7 @@ def read_problem(cluster, writer):
         if not gateways:
             return "no sequencer leads"
     url = random.choice(gateways).url + writer.path
-    options = ["--policy", TRUSTED_POLICY, "--max-time", 20]
+    options: list[object] = ["--policy", TRUSTED_POLICY, "--max-time", 20]
     if cluster.has("reads"):
         options += ["--read", "current"]
     if cluster.has("aggregate"):
@@ -142,13 +147,13 @@ def read_problem(cluster, writer):
     return None
 
 
-def check_charges(cluster):
+def check_charges(cluster: Cluster) -> None:
     keys_by_order = cluster.bank.keys_by_order
-    due = set()
+    due: set[str] = set()
     for writer in cluster.writers:
         due.update(key for key, answer in writer.answered if answer["charged"])
 
-    def delivery_problem():
+    def delivery_problem() -> str | None:
         missing = due - set(keys_by_order)
         return f"{len(missing)} calls were never sent" if missing else None
 
@@ -158,7 +163,7 @@ def check_charges(cluster):
         raise Wrong("one order was charged under two keys")
 
 
-def audit(cluster, member):
+def audit(cluster: Cluster, member: Member) -> None:
     """Audits a replica's log, and replays it if its beginning still exists."""
     command = ["audit", "--policy", member.policy]
     if member.group:
@@ -178,6 +183,6 @@ def audit(cluster, member):
                 for part in Path(other.name, "archive").glob("*.archive"):
                     shutil.copy(part, source)
     else:
-        source = cluster.back_up(member)
+        source = Path(cluster.back_up(member))
     output = cluster.quorate.run(*command, "--config", member.config, source)
     print(" ".join(output.split())[:330])

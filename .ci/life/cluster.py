@@ -1,5 +1,7 @@
 """Creates a cluster, and tracks its members, versions and backups."""
 
+from __future__ import annotations
+
 import json
 import os
 import re
@@ -9,7 +11,7 @@ import sys
 from pathlib import Path
 
 from bank import Bank
-from commands import CLUSTER_NAME
+from commands import CLUSTER_NAME, Quorate
 from members import Member
 from writers import Writer
 
@@ -32,29 +34,31 @@ SHOP_COMMAND = f"INSTANCE={{i}} {shlex.quote(PYTHON)} -S shop.py"
 
 
 class Cluster:
-    def __init__(self, quorate, port, engine, features, timeout_seconds):
+    def __init__(
+        self, quorate: Quorate, port: int, engine: str, features: list[str], timeout_seconds: int
+    ) -> None:
         self.quorate = quorate
         self.port = port
         self.engine = engine
         self.features = set(features)
         self.timeout_seconds = timeout_seconds
         self.group_size_min = 3 if re.search("hybster|destiny|ring", engine) else 4
-        self.members = []
+        self.members: list[Member] = []
         # This list also keeps the members that have left.
-        self.created = []
-        self.absent = None
-        self.backups = []
+        self.created: list[Member] = []
+        self.absent: Member | None = None
+        self.backups: list[tuple[str, str | None]] = []
         self.version_count = 0
-        self.first_version = []
-        self.deploy_options_by_hash = {}
+        self.first_version: list[object] = []
+        self.deploy_options_by_hash: dict[str, list[object]] = {}
         self.bank = Bank(port + BANK_PORT_OFFSET)
         self.writers = [Writer(shop, self.gateways, self.has("layer2")) for shop in SHOPS]
 
-    def has(self, *features):
+    def has(self, *features: str) -> bool:
         """Says whether the cluster has any of these features."""
         return not self.features.isdisjoint(features)
 
-    def create(self):
+    def create(self) -> None:
         self.add_founders()
         self.first_version = self.new_version()
         options = self.init_options()
@@ -64,13 +68,13 @@ class Cluster:
         shutil.copy(self.members[0].policy, TRUSTED_POLICY)
         self.bank.start()
 
-    def add_founders(self):
-        groups = [None]
+    def add_founders(self) -> None:
+        groups: list[str | None] = [None]
         if self.engine == "ring":
             groups = ["g0", "g1", ORDERING_GROUP]
         elif self.has("groups"):
             groups = ["g0", "g1"]
-        sites = ["a", "b", "c"] if self.engine == "steward" else [None]
+        sites: list[str | None] = ["a", "b", "c"] if self.engine == "steward" else [None]
         for group in groups:
             size = 4 if group == ORDERING_GROUP else self.group_size_min
             for site in sites:
@@ -80,7 +84,7 @@ class Cluster:
             for organisation in ("s0", "s1"):
                 self.members.append(self.new_member(organisation, is_sequencer=True))
 
-    def init_options(self):
+    def init_options(self) -> list[object]:
         options = ["--name", CLUSTER_NAME, "--engine", self.engine, *self.first_version]
         options += [f"--member={member.file}" for member in self.members]
         if self.has("checkpoints"):
@@ -95,7 +99,13 @@ class Cluster:
             options += BY_TENANT
         return options
 
-    def new_member(self, organisation, group=None, site=None, is_sequencer=False):
+    def new_member(
+        self,
+        organisation: str,
+        group: str | None = None,
+        site: str | None = None,
+        is_sequencer: bool = False,
+    ) -> Member:
         name = f"m{len(self.created):02}"
         port = self.least_recently_used_port()
         member = Member(self.quorate, name, organisation, port, group, site, is_sequencer)
@@ -103,13 +113,13 @@ class Cluster:
         self.created.append(member)
         return member
 
-    def least_recently_used_port(self):
-        ports = {self.port + offset for offset in GATEWAY_PORT_OFFSETS}
+    def least_recently_used_port(self) -> int:
+        ports: set[int] = {self.port + offset for offset in GATEWAY_PORT_OFFSETS}
         free = sorted(ports - {member.port for member in self.members})
         last_use = {member.port: position for position, member in enumerate(self.created)}
         return min(free, key=lambda port: last_use.get(port, -1))
 
-    def new_version(self):
+    def new_version(self) -> list[object]:
         """Writes the shop's next version, and returns the options that name it."""
         self.version_count += 1
         folder = Path(f"v{self.version_count}")
@@ -123,13 +133,13 @@ class Cluster:
         (folder / "version.json").write_text(json.dumps(version))
         return ["--run", SHOP_COMMAND, "--files", folder]
 
-    def back_up(self, member):
+    def back_up(self, member: Member) -> str:
         folder = f"backup{len(self.backups)}"
         self.quorate.run("snapshot", "--config", member.config, folder)
         self.backups.append((folder, member.group))
         return folder
 
-    def configure_and_start(self, member):
+    def configure_and_start(self, member: Member) -> None:
         # These sizes let minutes stand for months.
         member.configure("snapshots", every_bytes=65536, install_lag=30)
         if self.has("pruning") and not member.is_sequencer:
@@ -138,28 +148,28 @@ class Cluster:
             member.configure("log", keep_bytes=65536, keep_entries=30, archive="archive")
         member.start()
 
-    def running(self):
+    def running(self) -> list[Member]:
         return [member for member in self.members if member.process]
 
-    def serving(self):
+    def serving(self) -> list[Member]:
         """Lists the running members that have an instance of the shop."""
         return [member for member in self.running() if member.group != ORDERING_GROUP]
 
-    def gateways(self):
+    def gateways(self) -> list[Member]:
         """Lists the members that clients use."""
         if self.has("layer2"):
             return [member for member in self.serving() if member.is_sequencer]
         return self.serving()
 
-    def replicas(self, group):
+    def replicas(self, group: str | None) -> list[Member]:
         return [
             member for member in self.running() if member.group == group and not member.is_sequencer
         ]
 
-    def groups(self):
+    def groups(self) -> list[list[Member]]:
         """Lists the running replicas of each group that runs the shop."""
-        names = sorted({member.group for member in self.serving()})
+        names = sorted({member.group for member in self.serving()}, key=str)
         return [self.replicas(name) for name in names]
 
-    def answered_count(self):
+    def answered_count(self) -> int:
         return sum(len(writer.answered) for writer in self.writers)

@@ -1,14 +1,20 @@
 """Runs `quorate` commands, and sends HTTP requests."""
 
+from __future__ import annotations
+
 import http.client
 import json
+import re
 import shlex
 import subprocess
 import time
+from typing import Any, Dict
 
 HOST = "127.0.0.1"
 CLUSTER_NAME = "shop.localhost"
 COMMAND_TIMEOUT_SECONDS = 150
+
+Json = Dict[str, Any]
 
 
 class Wrong(Exception):
@@ -18,16 +24,16 @@ class Wrong(Exception):
 class Quorate:
     """The binary under test. It records each command that ends in commands.log."""
 
-    def __init__(self, binary):
+    def __init__(self, binary: str) -> None:
         self.binary = binary
 
-    def attempt(self, *arguments):
+    def attempt(self, *arguments: object) -> subprocess.CompletedProcess[str]:
         """Runs a command that may fail, and returns the completed process."""
-        arguments = [str(argument) for argument in arguments]
-        command = shlex.join(["quorate", *arguments])
+        words = [str(argument) for argument in arguments]
+        command = shlex.join(["quorate", *words])
         try:
             done = subprocess.run(
-                [self.binary, *arguments],
+                [self.binary, *words],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 text=True,
@@ -41,24 +47,39 @@ class Quorate:
             print(f"{done.stdout[:900]}{done.stderr}=> {done.returncode}", file=log)
         return done
 
-    def run(self, *arguments):
+    def run(self, *arguments: object) -> str:
         """Runs a command that must succeed, and returns its output."""
         done = self.attempt(*arguments)
         if done.returncode != 0:
             raise Wrong(describe_failure(done))
         return done.stdout
 
-    def error_of(self, *arguments):
+    def error_of(self, *arguments: object) -> str | None:
         """Runs a command, and returns its error or None."""
         done = self.attempt(*arguments)
         return describe_failure(done) if done.returncode != 0 else None
 
 
-def describe_failure(done):
+def describe_failure(done: subprocess.CompletedProcess[str]) -> str:
     return f"`quorate {shlex.join(done.args[1:])}` fails: {done.stderr}"
 
 
-def request(port, method, path, body=None, headers=None, timeout_seconds=25):
+def find(pattern: str, output: str) -> str:
+    """Returns the pattern's first group in a command's output."""
+    match = re.search(pattern, output)
+    if match is None:
+        raise Wrong(f"`{pattern}` is missing from this output: {output}")
+    return match[1]
+
+
+def request(
+    port: int,
+    method: str,
+    path: str,
+    body: str | None = None,
+    headers: dict[str, str] | None = None,
+    timeout_seconds: int = 25,
+) -> tuple[int, Json]:
     """Returns the status and the JSON body. The status is 0 if no such response arrives."""
     connection = http.client.HTTPConnection(HOST, port, timeout=timeout_seconds)
     try:

@@ -13,6 +13,8 @@ The last line begins with `right:` (exit code 0), `wrong:` (1), or `not tried:` 
 failed before it answered a write.
 """
 
+from __future__ import annotations
+
 import argparse
 import json
 import os
@@ -25,6 +27,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Callable
 
 from checks import audit
 from cluster import FEATURES, Cluster
@@ -35,15 +38,15 @@ EXIT_CODES = {"right": 0, "wrong": 1, "not tried": 2}
 RANDOM_STEP = "?"
 
 
-def executable(text):
+def executable(text: str) -> str:
     path = shutil.which(text)
     if path is None:
         raise argparse.ArgumentTypeError(f"{text} is not an executable")
     return os.path.abspath(path)
 
 
-def list_of(known):
-    def parse(text):
+def list_of(known: list[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
         names = text.split(",")
         for name in names:
             if name not in known:
@@ -53,7 +56,7 @@ def list_of(known):
     return parse
 
 
-def parse_options():
+def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -70,7 +73,7 @@ def parse_options():
     return parser.parse_args()
 
 
-def live(cluster, options):
+def live(cluster: Cluster, options: argparse.Namespace) -> str:
     """Takes all steps, audits each group, and returns a summary."""
     steps = Steps(cluster, options.seed)
     steps.begin()
@@ -94,7 +97,7 @@ def live(cluster, options):
     )
 
 
-def judge(cluster, options):
+def judge(cluster: Cluster, options: argparse.Namespace) -> tuple[str, str]:
     """Runs the test in a temporary folder, and returns the verdict with its reason."""
     folder = tempfile.mkdtemp(prefix="life-")
     os.chdir(folder)
@@ -122,7 +125,7 @@ def judge(cluster, options):
     return verdict, reason
 
 
-def main():
+def main() -> int:
     options = parse_options()
     command = shlex.join(sys.argv)
     if options.seed is None:

@@ -1,18 +1,29 @@
 """The folder and the process of one replica or sequencer."""
 
+from __future__ import annotations
+
 import json
 import re
 import signal
 import subprocess
 from pathlib import Path
 
-from commands import HOST, request
+from commands import HOST, Json, Quorate, request
 
 OPERATIONS_PORT_OFFSET = 100
 
 
 class Member:
-    def __init__(self, quorate, name, organisation, port, group, site, is_sequencer):
+    def __init__(
+        self,
+        quorate: Quorate,
+        name: str,
+        organisation: str,
+        port: int,
+        group: str | None,
+        site: str | None,
+        is_sequencer: bool,
+    ) -> None:
         self.quorate = quorate
         self.name = name
         self.organisation = organisation
@@ -26,10 +37,10 @@ class Member:
         self.data = f"{name}/data"
         self.log = f"{name}.log"
         self.url = f"http://{HOST}:{port}"
-        self.process = None
-        self.id = None
+        self.process: subprocess.Popen[bytes] | None = None
+        self.id: str | None = None
 
-    def create_keys(self):
+    def create_keys(self) -> None:
         options = ["--host", HOST, "--port", self.port, "--dir", self.name]
         if self.group:
             options += ["--group", self.group]
@@ -40,26 +51,26 @@ class Member:
         name = f"org-{self.organisation}.example/{self.name}"
         self.quorate.run("member", "new", "--name", name, *options)
 
-    def start(self):
+    def start(self) -> None:
         command = [self.quorate.binary, "start", "--config", self.config]
         with open(self.log, "a") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
 
-    def stop(self, signal_number=signal.SIGKILL):
+    def stop(self, signal_number: int = signal.SIGKILL) -> None:
         if self.process:
             self.process.send_signal(signal_number)
             self.process.wait()
             self.process = None
 
-    def is_alive(self):
+    def is_alive(self) -> bool:
         return self.process is not None and self.process.poll() is None
 
-    def status(self):
+    def status(self) -> Json:
         """Returns an empty status if the member does not answer."""
         _, status = request(self.port + OPERATIONS_PORT_OFFSET, "GET", "/status", timeout_seconds=5)
         return status
 
-    def configure(self, table=None, **values):
+    def configure(self, table: str | None = None, **values: object) -> None:
         """Sets keys in a table of quorate.toml, or at its top."""
         text = Path(self.config).read_text()
         heading = f"\n[{table}]\n"

@@ -1,10 +1,15 @@
 """The replicated program. All its state is in SQLite, and version.json selects its features."""
 
+from __future__ import annotations
+
 import json
 import os
 import secrets
 import sqlite3
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Dict, Tuple
+
+Response = Tuple[int, object, Dict[str, str]]
 
 with open("version.json") as file:
     VERSION = json.load(file)
@@ -23,7 +28,7 @@ class Shop(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     wbufsize = -1
 
-    def route(self, body):
+    def route(self, body: str) -> Response:
         """Returns the response's status, JSON value and headers."""
         parts = self.path.split("?")[0].split("/")
         if self.path.startswith(OUTBOX):
@@ -34,7 +39,7 @@ class Shop(BaseHTTPRequestHandler):
             return 200, orders.fetchall(), {}
         return self.add_order(shop, body.strip())
 
-    def add_order(self, shop, item):
+    def add_order(self, shop: str, item: str) -> Response:
         code = secrets.token_hex(4)
         db.execute("INSERT INTO orders VALUES (?, ?, ?)", (shop, item, code))
         [count] = db.execute("SELECT count(*) FROM orders WHERE shop = ?", (shop,)).fetchone()
@@ -47,7 +52,7 @@ class Shop(BaseHTTPRequestHandler):
         answer = {"count": count, "code": code, "version": VERSION["number"], "charged": is_charged}
         return 201, answer, headers
 
-    def serve_outbox(self, call):
+    def serve_outbox(self, call: str) -> Response:
         if self.command == "POST":
             pending = [call_id for (call_id,) in db.execute("SELECT id FROM calls LIMIT 64")]
             return 200, {"calls": {"bank": pending}}, {}
@@ -58,14 +63,14 @@ class Shop(BaseHTTPRequestHandler):
             return 404, None, {}
         return 200, row[0], {"Call": "POST /charges"}
 
-    def serve(self):
+    def serve(self) -> None:
         length = int(self.headers["Content-Length"] or 0)
         with db:
             status, value, headers = self.route(self.rfile.read(length).decode())
         body = json.dumps(value).encode()
         self.send_response_only(status)
         self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", len(body))
+        self.send_header("Content-Length", str(len(body)))
         for name, text in headers.items():
             self.send_header(name, text)
         self.end_headers()

@@ -3,18 +3,23 @@
 To add a step, name it in `STEPS`, write its `do_` method, and give `allows` its conditions.
 """
 
+from __future__ import annotations
+
 import os
 import random
-import re
 import shutil
 import signal
 import tempfile
 import time
 from pathlib import Path
+from typing import Sequence
 
 from checks import check, settle, wait, wait_for_writes
-from cluster import BY_TENANT, CHECKPOINTS, ORDERING_GROUP, TRUSTED_POLICY
+from cluster import BY_TENANT, CHECKPOINTS, ORDERING_GROUP, TRUSTED_POLICY, Cluster
+from commands import find
 from epochs import agree, join, update_policies
+from members import Member
+from writers import Writer
 
 # Seeds draw from this list, so any change to it gives them other steps.
 STEPS = [
@@ -46,13 +51,13 @@ SPLIT_SIZE = 8
 class Steps:
     """Each `do_` method gets the running replicas of one group, in a random order."""
 
-    def __init__(self, cluster, seed):
+    def __init__(self, cluster: Cluster, seed: int) -> None:
         self.cluster = cluster
         self.quorate = cluster.quorate
         self.random = random.Random(seed)
-        self.inherited_options = []
+        self.inherited_options: Sequence[object] = []
 
-    def begin(self):
+    def begin(self) -> None:
         cluster = self.cluster
         cluster.create()
         settle(cluster)
@@ -62,7 +67,7 @@ class Steps:
             writer.start()
         check(cluster)
 
-    def allows(self, name):
+    def allows(self, name: str) -> bool:
         cluster = self.cluster
         if cluster.absent and name not in STEPS_WHILE_AWAY:
             return False
@@ -88,7 +93,7 @@ class Steps:
             return all(group[0].status().get("epoch", 0) > 0 for group in groups)
         return conditions.get(name, True)
 
-    def take(self, name):
+    def take(self, name: str) -> None:
         cluster = self.cluster
         returning = cluster.absent
         group = self.random.choice(cluster.groups())
@@ -102,33 +107,34 @@ class Steps:
             update_policies(cluster)
         check(cluster)
 
-    def do_kill(self, _group):
+    def do_kill(self, _group: list[Member]) -> None:
         member = self.random.choice(self.cluster.members)
         member.stop()
         wait_for_writes(self.cluster, self.random.choice([0, 3, 25]))
         member.start()
 
-    def do_away(self, group):
+    def do_away(self, group: list[Member]) -> None:
         """A member misses the next step."""
         self.cluster.absent = group[0]
         group[0].stop()
 
-    def do_restart(self, _group):
+    def do_restart(self, _group: list[Member]) -> None:
         for member in self.cluster.members:
-            member.process.kill()
+            if member.process:
+                member.process.kill()
         for member in self.cluster.members:
             member.stop()
             member.start()
 
-    def do_wipe(self, _group):
+    def do_wipe(self, _group: list[Member]) -> None:
         member = self.random.choice(self.cluster.members)
         lose_disk(member)
         member.start()
 
-    def do_backup(self, group):
+    def do_backup(self, group: list[Member]) -> None:
         self.cluster.back_up(group[0])
 
-    def do_restore(self, group):
+    def do_restore(self, group: list[Member]) -> None:
         backup, owner = self.random.choice(self.cluster.backups)
         member = group[0]
         if owner and owner != member.group:
@@ -137,13 +143,13 @@ class Steps:
         self.quorate.run("restore", "--config", member.config, backup)
         member.start()
 
-    def do_lose_config(self, group):
+    def do_lose_config(self, group: list[Member]) -> None:
         member, peer = group[:2]
         member.stop()
         os.remove(member.config)
         join(self.cluster, member, peer)
 
-    def do_deploy(self, _group, options=()):
+    def do_deploy(self, _group: list[Member], options: Sequence[object] = ()) -> None:
         cluster = self.cluster
         version = cluster.new_version()
         if options:
@@ -151,27 +157,27 @@ class Steps:
         sequencers_first = sorted(cluster.serving(), key=lambda member: not member.is_sequencer)
         for member in sequencers_first:
             output = self.quorate.run("deploy", "--config", member.config, *version, *options)
-            version_hash = re.search(r"version +(\S+)", output)[1]
+            version_hash = find(r"version +(\S+)", output)
             # A replica that lacks a version needs the inherited options too.
             cluster.deploy_options_by_hash[version_hash] = [*version, *self.inherited_options]
         wait(cluster, version_problem, cluster)
 
-    def do_rotate(self, group):
+    def do_rotate(self, group: list[Member]) -> None:
         agree(self.cluster, group, "rotate")
 
-    def do_secret(self, group):
+    def do_secret(self, group: list[Member]) -> None:
         if group[0].status()["epoch"] == 0:
             agree(self.cluster, group, "renew")
         agree(self.cluster, group, "renew", "--new-secret")
 
-    def do_replace(self, group):
+    def do_replace(self, group: list[Member]) -> None:
         *others, old = group
         old.stop()
         new = self.cluster.new_member(old.organisation, old.group, old.site)
         change = ["replace", old.id, "--member", new.file]
         agree(self.cluster, others, *change, joining=[new], retiring=[old])
 
-    def do_replace_sequencer(self, group):
+    def do_replace_sequencer(self, group: list[Member]) -> None:
         cluster = self.cluster
         old = self.random.choice([member for member in cluster.members if member.is_sequencer])
         number = [member for member in cluster.created if member.is_sequencer].index(old)
@@ -179,7 +185,7 @@ class Steps:
         change = ["replace-sequencer", f"s{number}", "--member", new.file]
         agree(cluster, group, *change, joining=[new], retiring=[old])
 
-    def do_add(self, group, count=1):
+    def do_add(self, group: list[Member], count: int = 1) -> None:
         joining = [
             self.cluster.new_member(str(position % 4), group[0].group)
             for position in range(len(group), len(group) + count)
@@ -187,20 +193,20 @@ class Steps:
         files = [member.file for member in joining]
         agree(self.cluster, group, "add", "--member", *files, joining=joining)
 
-    def do_remove(self, group):
+    def do_remove(self, group: list[Member]) -> None:
         if len(group) <= self.cluster.group_size_min:
             group = max(self.cluster.groups(), key=len)
         member = group[-1]
         agree(self.cluster, group, "remove", member.id, retiring=[member])
 
-    def do_split(self, group):
+    def do_split(self, group: list[Member]) -> None:
         missing_count = SPLIT_SIZE - len(self.cluster.members)
         if missing_count > 0:
             self.do_add(group, missing_count)
         agree(self.cluster, self.cluster.replicas(None), "split", *BY_TENANT)
         self.cluster.features.discard("aggregate")
 
-    def do_prune(self, _group):
+    def do_prune(self, _group: list[Member]) -> None:
         cluster = self.cluster
         cluster.features.add("pruning")
         replicas = [member for group in cluster.groups() for member in group]
@@ -210,17 +216,17 @@ class Steps:
             settle(cluster)
         wait(cluster, pruning_problem, replicas)
 
-    def do_add_checkpoints(self, group):
+    def do_add_checkpoints(self, group: list[Member]) -> None:
         self.do_deploy(group, CHECKPOINTS)
         self.cluster.features.add("checkpoints")
 
-    def do_add_outbox(self, group):
+    def do_add_outbox(self, group: list[Member]) -> None:
         for replicas in self.cluster.groups():
             agree(self.cluster, replicas, "outbox", *self.cluster.bank.destination)
         self.cluster.features.add("outbox")
         self.do_deploy(group)
 
-    def do_add_aggregate(self, group):
+    def do_add_aggregate(self, group: list[Member]) -> None:
         files = []
         for member in group[1:]:
             file = Path(f"{member.name}.key")
@@ -229,7 +235,7 @@ class Steps:
         agree(self.cluster, group, "aggregate", "--member", *files)
         self.cluster.features.add("aggregate")
 
-    def do_disaster(self, group):
+    def do_disaster(self, group: list[Member]) -> None:
         """A group loses all its data, after a backup that has every answered write."""
         cluster = self.cluster
         for writer in cluster.writers:
@@ -255,7 +261,7 @@ class Steps:
         for writer in cluster.writers:
             writer.turn.release()
 
-    def recover(self, group, backup):
+    def recover(self, group: list[Member], backup: str) -> list[Member]:
         """Builds new members from a backup, and from one old member's configuration and keys."""
         cluster = self.cluster
         successors = [cluster.new_member(old.organisation, old.group, old.site) for old in group]
@@ -270,12 +276,12 @@ class Steps:
         return successors
 
 
-def lose_disk(member):
+def lose_disk(member: Member) -> None:
     member.stop()
     os.rename(member.data, tempfile.mkdtemp(prefix="lost-", dir="."))
 
 
-def try_to_delete(folder):
+def try_to_delete(folder: str) -> str | None:
     # An instance may still write for a moment after its replica was killed.
     try:
         shutil.rmtree(folder)
@@ -284,13 +290,13 @@ def try_to_delete(folder):
     return None
 
 
-def try_to_pause(writer):
+def try_to_pause(writer: Writer) -> str | None:
     if writer.turn.acquire(timeout=1):
         return None
     return f"writes get {writer.last_response}"
 
 
-def version_problem(cluster):
+def version_problem(cluster: Cluster) -> str | None:
     for writer in cluster.writers:
         _key, answer = writer.answered[-1]
         if answer["version"] != cluster.version_count:
@@ -298,7 +304,7 @@ def version_problem(cluster):
     return None
 
 
-def pruning_problem(replicas):
+def pruning_problem(replicas: list[Member]) -> str | None:
     for member in replicas:
         log = member.status().get("log", {})
         if log.get("kept_from", 0) < 2:

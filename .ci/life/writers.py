@@ -1,11 +1,15 @@
 """The clients, which write during every step and remember each answer."""
 
+from __future__ import annotations
+
 import random
 import secrets
 import threading
 import time
+from typing import Callable
 
-from commands import CLUSTER_NAME, request
+from commands import CLUSTER_NAME, Json, request
+from members import Member
 
 PAUSE_SECONDS = 0.3
 # Large bodies let a short run write snapshots and prune its log.
@@ -15,25 +19,27 @@ BODY_BYTES = 6000
 class Writer(threading.Thread):
     """Writes one shop's orders in turn, and repeats each key until it has an answer."""
 
-    def __init__(self, shop, list_gateways, needs_final_proof):
+    def __init__(
+        self, shop: str, list_gateways: Callable[[], list[Member]], needs_final_proof: bool
+    ) -> None:
         super().__init__(daemon=True)
         self.path = f"/shops/{shop}/orders"
         self.list_gateways = list_gateways
         self.needs_final_proof = needs_final_proof
         # A step takes this lock to pause the writer between two writes.
         self.turn = threading.Lock()
-        self.answered = []
+        self.answered: list[tuple[str, Json]] = []
         self.refused_count = 0
-        self.last_response = None
-        self.fault = None
+        self.last_response: tuple[int, str | None] | None = None
+        self.fault: str | None = None
 
-    def run(self):
+    def run(self) -> None:
         while not self.fault:
             time.sleep(PAUSE_SECONDS)
             with self.turn:
                 self.write(secrets.token_hex(16))
 
-    def write(self, key):
+    def write(self, key: str) -> None:
         while True:
             status, answer = self.send(key)
             code = answer.get("code")
@@ -50,7 +56,7 @@ class Writer(threading.Thread):
                 return
             time.sleep(PAUSE_SECONDS)
 
-    def send(self, key):
+    def send(self, key: str) -> tuple[int, Json]:
         gateways = self.list_gateways()
         if not gateways:
             return 0, {}
@@ -60,7 +66,7 @@ class Writer(threading.Thread):
         gateway = random.choice(gateways)
         return request(gateway.port, "POST", self.path, key.ljust(BODY_BYTES), headers)
 
-    def record(self, key, answer):
+    def record(self, key: str, answer: Json) -> None:
         self.answered.append((key, answer))
         count = len(self.answered)
         if answer["count"] != count:
