@@ -10,13 +10,15 @@ import json
 import random
 import shutil
 import time
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Callable
+from typing import Any, Callable, Iterator
 
 from cluster import ORDERING_GROUP, TRUSTED_POLICY, Cluster
 from commands import Json, Wrong
+from folder import describe
 from members import Member
-from writers import Writer
+from writers import MODEL, Writer
 
 
 def wait(cluster: Cluster, find_problem: Callable[..., str | None], *arguments: object) -> None:
@@ -75,12 +77,19 @@ def instance_of(status: Json) -> Json:
     return status.get("copy") or status.get("instance") or {}
 
 
+def edition_of(status: Json) -> int:
+    for rule in instance_of(status)["rules"]["agree"]:
+        if rule.startswith("edition-"):
+            return int(rule.split("-")[1])
+    return 0
+
+
 def supply_missing_version(cluster: Cluster, member: Member, status: Json) -> None:
     """Deploys the version that the status asks for, as an operator would."""
     instance = instance_of(status)
     if instance.get("code") != "deploy-missing":
         return
-    for version_hash, options in cluster.deploy_options_by_hash.items():
+    for version_hash, options in list(cluster.deploy_options_by_hash.items()):
         if version_hash[:12] in instance["reason"]:
             cluster.quorate.attempt("deploy", "--config", member.config, *options)
 
@@ -113,6 +122,32 @@ def wait_for_writes(cluster: Cluster, count: int) -> None:
     wait(cluster, progress_problem)
 
 
+def try_to_pause(writer: Writer) -> str | None:
+    if writer.turn.acquire(timeout=1):
+        return None
+    return f"writes get {writer.last_response}"
+
+
+@contextmanager
+def paused(cluster: Cluster) -> Iterator[None]:
+    """Holds the writers between two writes."""
+    for writer in cluster.writers:
+        wait(cluster, try_to_pause, writer)
+    try:
+        yield
+    finally:
+        for writer in cluster.writers:
+            writer.turn.release()
+
+
+def version_problem(cluster: Cluster) -> str | None:
+    for writer in cluster.writers:
+        _key, answer = writer.answered[-1]
+        if answer["version"] != cluster.version_count:
+            return f"v{cluster.version_count} does not answer"
+    return None
+
+
 def check_repeated_key(writer: Writer) -> None:
     key, first = random.choice(writer.answered)
     status, again = writer.send(key)
@@ -121,37 +156,68 @@ def check_repeated_key(writer: Writer) -> None:
 
 
 def read_problem(cluster: Cluster, writer: Writer) -> str | None:
-    expected = [[key, answer["code"]] for key, answer in writer.answered]
+    if not cluster.has("files"):
+        expected = [[key, answer["code"]] for key, answer in writer.answered]
+        problem, orders = read(cluster, writer.path)
+        if not problem:
+            check_orders(writer.path, orders, expected)
+        return problem
+    # Any later write would change the folder.
+    with paused(cluster):
+        problem, found = read(cluster, writer.path)
+        if not problem:
+            check_folder(found, len(writer.answered))
+    return problem
+
+
+def read(cluster: Cluster, path: str) -> tuple[str | None, Any]:
+    """Returns a problem, or else the JSON value of a verified read."""
     gateways = cluster.gateways()
     if cluster.has("layer2"):
         # A standby refuses the read, and `curl` would ask it again until its timeout.
         gateways = [member for member in gateways if member.status().get("role") == "leading"]
         if not gateways:
-            return "no sequencer leads"
-    url = random.choice(gateways).url + writer.path
+            return "no sequencer leads", None
+    url = random.choice(gateways).url + path
     options: list[object] = ["--policy", TRUSTED_POLICY, "--max-time", 20]
     if cluster.has("reads"):
         options += ["--read", "current"]
     if cluster.has("aggregate"):
         options += ["-H", "Prefer: proof=aggregate"]
     done = cluster.quorate.attempt("curl", url, *options)
-    if done.returncode != 0 or not done.stdout.startswith("["):
-        return f"no verified read: {done.stderr}"
-    orders = json.loads(done.stdout)
+    if done.returncode != 0 or not done.stdout.startswith(("[", '{"count"')):
+        return f"no verified read: {done.stdout[:200]} {done.stderr}", None
+    return None, json.loads(done.stdout)
+
+
+def check_folder(found: Json, answered_count: int) -> None:
+    if found["count"] != answered_count:
+        raise Wrong(f"the program holds {found['count']} of {answered_count} answered writes")
+    entries, expected = found["entries"], describe(MODEL)
+    differences = [
+        f"{path[:80]!a} is {entries.get(path, 'missing')} instead of {expected.get(path, 'missing')}"
+        for path in sorted({*entries, *expected})
+        if entries.get(path) != expected.get(path)
+    ]
+    if differences:
+        raise Wrong(
+            f"{len(differences)} entries differ from the model: {'; '.join(differences[:3])}"
+        )
+
+
+def check_orders(path: str, orders: list[list[str]], expected: list[list[str]]) -> None:
     has_duplicates = len({key for key, _code in orders}) < len(orders)
     if orders[: len(expected)] != expected or has_duplicates:
         raise Wrong(
-            f"{writer.path} has {len(orders)} orders, "
-            f"which are not the {len(expected)} answered ones"
+            f"{path} has {len(orders)} orders, which are not the {len(expected)} answered ones"
         )
-    return None
 
 
 def check_charges(cluster: Cluster) -> None:
     keys_by_order = cluster.bank.keys_by_order
     due: set[str] = set()
     for writer in cluster.writers:
-        due.update(key for key, answer in writer.answered if answer["charged"])
+        due.update(key for key, answer in writer.answered if answer.get("charged"))
 
     def delivery_problem() -> str | None:
         missing = due - set(keys_by_order)

@@ -8,14 +8,19 @@ import re
 import shlex
 import shutil
 import sys
+import time
 from pathlib import Path
+from typing import Sequence
 
 from bank import Bank
-from commands import CLUSTER_NAME, Quorate
+from commands import CLUSTER_NAME, Quorate, describe_failure, find
+from disks import SAVE_BYTES, Disk
 from members import Member
-from writers import Writer
+from writers import MODEL, FilesWriter, Writer
 
-FEATURES = ["checkpoints", "reads", "outbox", "aggregate", "layer2", "groups", "cookie"]
+FEATURES = ["checkpoints", "reads", "outbox", "aggregate", "layer2", "groups", "cookie", "files"]
+# `files.py` replaces the shop, so it cannot have these.
+SHOP_FEATURES = ["reads", "outbox", "groups", "cookie"]
 # After a split, g0 owns the first shop and g1 the second.
 SHOPS = ["coffee", "tea"]
 BY_TENANT = ["--by", "path:/shops/{tenant}"]
@@ -26,11 +31,14 @@ TRUSTED_POLICY = "trusted.txt"
 GATEWAY_PORT_OFFSETS = [*range(12), *range(400, 412)]
 BANK_PORT_OFFSET = 900
 
-SHOP_SOURCE = Path(__file__).resolve().with_name("shop.py")
+SOURCE_FOLDER = Path(__file__).resolve().parent
+# The first source of each program is the one that runs.
+SHOP_SOURCES = ["shop.py"]
+FILES_SOURCES = ["files.py", "folder.py"]
 # The sandbox may hide an interpreter in a home folder, so the system's comes first.
 PYTHON = shutil.which("python3", path=os.defpath) or sys.executable
 # The placeholder gives each instance a different command line for the same version.
-SHOP_COMMAND = f"INSTANCE={{i}} {shlex.quote(PYTHON)} -S shop.py"
+COMMAND_PREFIX = f"INSTANCE={{i}} {shlex.quote(PYTHON)} -S"
 
 
 class Cluster:
@@ -52,15 +60,32 @@ class Cluster:
         self.first_version: list[object] = []
         self.deploy_options_by_hash: dict[str, list[object]] = {}
         self.bank = Bank(port + BANK_PORT_OFFSET)
-        self.writers = [Writer(shop, self.gateways, self.has("layer2")) for shop in SHOPS]
+        self.inherited_options: Sequence[object] = []
+        self.disks: list[Disk] = []
+        # The chain has the first edition, and the operations and faults follow the second.
+        self.edition = self.drawn_edition = 0
+        self.files_writer: FilesWriter | None = None
+        self.writers: list[Writer]
+        if self.has("files"):
+            self.files_writer = FilesWriter(self.gateways, self.has("layer2"))
+            self.writers = [self.files_writer]
+        else:
+            paths = [f"/shops/{shop}/orders" for shop in SHOPS]
+            self.writers = [Writer(path, self.gateways, self.has("layer2")) for path in paths]
 
     def has(self, *features: str) -> bool:
         """Says whether the cluster has any of these features."""
         return not self.features.isdisjoint(features)
 
-    def create(self) -> None:
+    def create(self, edition: int | None) -> None:
+        if self.has("files"):
+            # The model gets the file system and the umask that the program has.
+            self.disks.append(Disk(MODEL))
+            os.umask(0o022)
         self.add_founders()
         self.first_version = self.new_version()
+        if edition is not None:
+            self.first_version += ["--edition", edition]
         options = self.init_options()
         for member in self.members:
             self.quorate.run("init", "--dir", member.name, *options)
@@ -109,6 +134,9 @@ class Cluster:
         name = f"m{len(self.created):02}"
         port = self.least_recently_used_port()
         member = Member(self.quorate, name, organisation, port, group, site, is_sequencer)
+        if self.has("files"):
+            member.disk = Disk(name)
+            self.disks.append(member.disk)
         member.create_keys()
         self.created.append(member)
         return member
@@ -120,24 +148,45 @@ class Cluster:
         return min(free, key=lambda port: last_use.get(port, -1))
 
     def new_version(self) -> list[object]:
-        """Writes the shop's next version, and returns the options that name it."""
+        """Writes the program's next version, and returns the options that name it."""
         self.version_count += 1
         folder = Path(f"v{self.version_count}")
         folder.mkdir()
-        shutil.copy(SHOP_SOURCE, folder)
+        sources = FILES_SOURCES if self.has("files") else SHOP_SOURCES
+        for source in sources:
+            shutil.copy(SOURCE_FOLDER / source, folder)
         version = {
             "number": self.version_count,
             "outbox": self.has("outbox"),
             "cookie": self.has("cookie"),
+            "save_bytes": SAVE_BYTES,
         }
         (folder / "version.json").write_text(json.dumps(version))
-        return ["--run", SHOP_COMMAND, "--files", folder]
+        return ["--run", f"{COMMAND_PREFIX} {sources[0]}", "--files", folder]
+
+    def try_to_deploy(
+        self, member: Member, version: list[object], options: Sequence[object] = ()
+    ) -> str | None:
+        """Deploys a version at one member, and returns the error or None."""
+        done = self.quorate.attempt("deploy", "--config", member.config, *version, *options)
+        if done.returncode != 0:
+            return describe_failure(done)
+        # A replica that lacks a version needs the inherited options too.
+        version_hash = find(r"version +(\S+)", done.stdout)
+        self.deploy_options_by_hash[version_hash] = [*version, *self.inherited_options]
+        return None
 
     def back_up(self, member: Member) -> str:
         folder = f"backup{len(self.backups)}"
         self.quorate.run("snapshot", "--config", member.config, folder)
         self.backups.append((folder, member.group))
         return folder
+
+    def back_up_all_writes(self, member: Member) -> str:
+        """The writers must be paused."""
+        # The replica that takes the backup may lag behind those that answered.
+        time.sleep(3)
+        return self.back_up(member)
 
     def configure_and_start(self, member: Member) -> None:
         # These sizes let minutes stand for months.

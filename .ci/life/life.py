@@ -3,14 +3,19 @@
 
     .ci/life/life.py --binary quorate --port 20000 --with checkpoints,reads
     .ci/life/life.py --binary quorate --port 20000 --with checkpoints --steps prune,disaster
+    .ci/life/life.py --binary quorate --port 20000 --with files,checkpoints
 
 After each step, all members must be ready and in step. A verified read must show each answered
 write once and in order, and a repeat of an old key must execute nothing. At the end, the audits
 must pass. The seed fixes the steps and their members, but not the timing. To reduce a failure, pass
 fewer of the printed steps to --steps. KEEP=1 keeps the folder of a failure.
 
-The last line begins with `right:` (exit code 0), `wrong:` (1), or `not tried:` (2) if the cluster
-failed before it answered a write.
+With `files`, the program changes its folder in every way, and the members' machines fail. Every
+answered write must be there, or the service must refuse to answer while its status names the cause.
+Each member then gets a small file system, which needs root.
+
+The last line begins with `right:` (exit code 0), `wrong:` (1), `not tried:` (2) if the cluster
+failed before it answered a write, or `skipped:` (3) if nothing can be mounted.
 """
 
 from __future__ import annotations
@@ -30,11 +35,13 @@ from pathlib import Path
 from typing import Callable
 
 from checks import audit
-from cluster import FEATURES, Cluster
+from cluster import FEATURES, SHOP_FEATURES, Cluster
 from commands import Quorate, Wrong
-from steps import STEPS, Steps
+from disks import enter_private_mounts
+from operations import EDITIONS
+from steps import FAULTS, STEPS, Steps
 
-EXIT_CODES = {"right": 0, "wrong": 1, "not tried": 2}
+EXIT_CODES = {"right": 0, "wrong": 1, "not tried": 2, "skipped": 3}
 RANDOM_STEP = "?"
 
 
@@ -68,26 +75,52 @@ def parse_options() -> argparse.Namespace:
     add("--engine", default="pbft")
     add("--with", dest="features", type=list_of(FEATURES), default=[], help=", ".join(FEATURES))
     add("--steps", type=list_of([*STEPS, RANDOM_STEP]), help=", ".join(STEPS) + "; ? draws one")
-    add("--never", type=list_of(STEPS), default=[], help="steps that are not drawn")
+    add("--operations", type=list_of([*EDITIONS]), default=[*EDITIONS], help=", ".join(EDITIONS))
+    add("--never", type=list_of([*STEPS, *EDITIONS]), default=[], help="steps and operations")
+    add("--worst", action="store_true", help="let each fault hit all members, in its worst form")
+    add("--edition", type=int, help="the chain's edition; default: the binary's newest")
+    add("--draw-edition", type=int, help="draw what this edition keeps; default: the chain's")
     add("--timeout", type=int, default=90, help="the seconds until a wait fails")
-    return parser.parse_args()
+    options = parser.parse_args()
+    needs_shop = options.engine == "ring" or set(options.features) & set(SHOP_FEATURES)
+    if "files" in options.features and needs_shop:
+        parser.error(f"files excludes the engine ring, and {', '.join(SHOP_FEATURES)}")
+    return options
+
+
+def draw_step(steps: Steps, generator: random.Random, never: list[str]) -> str:
+    allowed = [step for step in STEPS if step not in never and steps.allows(step)]
+    faults = [step for step in allowed if step in FAULTS]
+    # The faults are few, and would be rare among all steps.
+    if faults and generator.random() < 0.5:
+        return generator.choice(faults)
+    return generator.choice(allowed)
 
 
 def live(cluster: Cluster, options: argparse.Namespace) -> str:
     """Takes all steps, audits each group, and returns a summary."""
-    steps = Steps(cluster, options.seed)
-    steps.begin()
+    steps = Steps(cluster, options.seed, options.worst)
+    operations = [name for name in options.operations if name not in options.never]
+    steps.begin(options.edition, options.draw_edition, operations)
     # The names have their own generator, so a seed picks the same members under --steps.
     generator = random.Random(options.seed)
     names = options.steps or [RANDOM_STEP] * options.count
+    can_recover = steps.allows("disaster") and "disaster" not in options.never
+    if not options.steps and cluster.has("files") and can_recover:
+        # Only a recovery shows what a backup lacks.
+        names.append("disaster")
     for name in names:
         if name == RANDOM_STEP:
-            allowed = [step for step in STEPS if step not in options.never and steps.allows(step)]
-            name = generator.choice(allowed)
+            name = draw_step(steps, generator, options.never)
+        if name == "disaster" and cluster.absent:
+            # The absent member returns after one step, and a disaster cannot be that step.
+            steps.take("backup")
         print(name, end=" ", flush=True)
         began = time.monotonic()
         steps.take(name)
         print(f"({time.monotonic() - began:.0f} s, {cluster.answered_count()} writes)", flush=True)
+    if cluster.files_writer and cluster.files_writer.refused_operations:
+        print("the sandbox refuses:", ", ".join(sorted(cluster.files_writer.refused_operations)))
     for group in cluster.groups():
         audit(cluster, group[0])
     refused_count = sum(writer.refused_count for writer in cluster.writers)
@@ -116,7 +149,10 @@ def judge(cluster: Cluster, options: argparse.Namespace) -> tuple[str, str]:
     finally:
         for member in cluster.created:
             member.stop()
-        if os.environ.get("KEEP") and verdict != "right":
+        keeps_files = bool(os.environ.get("KEEP")) and verdict != "right"
+        for disk in cluster.disks:
+            disk.unmount(keeps_files)
+        if keeps_files:
             print("\nkept", folder)
         else:
             # The instances end shortly after their replicas.
@@ -127,6 +163,11 @@ def judge(cluster: Cluster, options: argparse.Namespace) -> tuple[str, str]:
 
 def main() -> int:
     options = parse_options()
+    if "files" in options.features:
+        obstacle = enter_private_mounts()
+        if obstacle:
+            print(f"skipped: the feature `files` must mount file systems: {obstacle}")
+            return EXIT_CODES["skipped"]
     command = shlex.join(sys.argv)
     if options.seed is None:
         options.seed = secrets.randbits(32)

@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 from commands import HOST, Json, Quorate, request
+from disks import Disk
 
 OPERATIONS_PORT_OFFSET = 100
 
@@ -39,6 +40,8 @@ class Member:
         self.url = f"http://{HOST}:{port}"
         self.process: subprocess.Popen[bytes] | None = None
         self.id: str | None = None
+        # With `files`, the member's folder is a file system of its own. Its log stays outside.
+        self.disk: Disk | None = None
 
     def create_keys(self) -> None:
         options = ["--host", HOST, "--port", self.port, "--dir", self.name]

@@ -10,17 +10,18 @@ import random
 import shutil
 import signal
 import tempfile
-import time
 from pathlib import Path
 from typing import Sequence
 
-from checks import check, settle, wait, wait_for_writes
+from checks import check, edition_of, paused, settle, version_problem, wait, wait_for_writes
 from cluster import BY_TENANT, CHECKPOINTS, ORDERING_GROUP, TRUSTED_POLICY, Cluster
-from commands import find
+from commands import Wrong
 from epochs import agree, join, update_policies
+from faults import Faults
 from members import Member
-from writers import Writer
+from operations import EDITIONS, REFUSABLE
 
+FAULTS = ["kill-process", "fail-save", "fill-disk", "flip-bit", "sparse-file"]
 # Seeds draw from this list, so any change to it gives them other steps.
 STEPS = [
     "kill",
@@ -43,6 +44,7 @@ STEPS = [
     "add-outbox",
     "add-aggregate",
     "replace-sequencer",
+    *FAULTS,
 ]
 STEPS_WHILE_AWAY = ["deploy", "rotate", "secret", "backup", "prune", "split", "add-outbox"]
 SPLIT_SIZE = 8
@@ -51,20 +53,33 @@ SPLIT_SIZE = 8
 class Steps:
     """Each `do_` method gets the running replicas of one group, in a random order."""
 
-    def __init__(self, cluster: Cluster, seed: int) -> None:
+    def __init__(self, cluster: Cluster, seed: int, is_worst: bool) -> None:
         self.cluster = cluster
         self.quorate = cluster.quorate
         self.random = random.Random(seed)
-        self.inherited_options: Sequence[object] = []
+        self.seed = seed
+        self.is_worst = is_worst
 
-    def begin(self) -> None:
+    @property
+    def faults(self) -> Faults:
+        return Faults(self.cluster, self.random, self.is_worst)
+
+    def begin(self, edition: int | None, drawn_edition: int | None, operations: list[str]) -> None:
         cluster = self.cluster
-        cluster.create()
+        cluster.create(edition)
         settle(cluster)
         if cluster.engine == "ring":
             agree(cluster, cluster.replicas(ORDERING_GROUP), "renew")
-        for writer in cluster.writers:
-            writer.start()
+        if cluster.files_writer:
+            cluster.edition = edition_of(cluster.replicas(None)[0].status())
+            cluster.drawn_edition = cluster.edition if drawn_edition is None else drawn_edition
+            print(f"edition {cluster.edition}, drawing for {cluster.drawn_edition}", flush=True)
+            names = [name for name in operations if EDITIONS[name] <= cluster.drawn_edition]
+            cluster.files_writer.begin(self.seed, names or ["create"])
+            wait_for_writes(cluster, len(names) - len(REFUSABLE))
+        else:
+            for writer in cluster.writers:
+                writer.start()
         check(cluster)
 
     def allows(self, name: str) -> bool:
@@ -80,21 +95,30 @@ class Steps:
             "remove": not has_sites and has_spare_replica,
             "restore": bool(cluster.backups),
             "prune": has("checkpoints") and not has("pruning"),
-            "split": can_split and not has("layer2", "outbox"),
+            "split": can_split and not has("layer2", "outbox", "files"),
             "secret": not has("layer2"),
             "away": cluster.group_size_min == 4,
             "disaster": not has("layer2") and cluster.engine != "ring",
             "add-checkpoints": not has("checkpoints", "layer2"),
-            "add-outbox": not has("outbox", "layer2"),
+            "add-outbox": not has("outbox", "layer2", "files"),
             "add-aggregate": len(groups) == 1 and not has_sites and not has("aggregate", "layer2"),
             "replace-sequencer": has("layer2"),
+            "sparse-file": cluster.drawn_edition >= 3,
         }
+        if name in FAULTS and not self.allows_faults():
+            return False
         if name == "lose-config":
             return all(group[0].status().get("epoch", 0) > 0 for group in groups)
         return conditions.get(name, True)
 
+    def allows_faults(self) -> bool:
+        has = self.cluster.has
+        return has("files") and has("checkpoints") and not has("layer2")
+
     def take(self, name: str) -> None:
         cluster = self.cluster
+        if name in FAULTS and not self.allows_faults():
+            raise SystemExit(f"{name} needs the features files and checkpoints, without layer2")
         returning = cluster.absent
         group = self.random.choice(cluster.groups())
         self.random.shuffle(group)
@@ -153,13 +177,12 @@ class Steps:
         cluster = self.cluster
         version = cluster.new_version()
         if options:
-            self.inherited_options = options
+            cluster.inherited_options = options
         sequencers_first = sorted(cluster.serving(), key=lambda member: not member.is_sequencer)
         for member in sequencers_first:
-            output = self.quorate.run("deploy", "--config", member.config, *version, *options)
-            version_hash = find(r"version +(\S+)", output)
-            # A replica that lacks a version needs the inherited options too.
-            cluster.deploy_options_by_hash[version_hash] = [*version, *self.inherited_options]
+            error = cluster.try_to_deploy(member, version, options)
+            if error:
+                raise Wrong(error)
         wait(cluster, version_problem, cluster)
 
     def do_rotate(self, group: list[Member]) -> None:
@@ -235,14 +258,28 @@ class Steps:
         agree(self.cluster, group, "aggregate", "--member", *files)
         self.cluster.features.add("aggregate")
 
+    def do_kill_process(self, group: list[Member]) -> None:
+        self.faults.kill_process(group)
+
+    def do_fail_save(self, group: list[Member]) -> None:
+        self.faults.fail_save(group)
+
+    def do_fill_disk(self, group: list[Member]) -> None:
+        self.faults.fill_disk(group)
+
+    def do_flip_bit(self, group: list[Member]) -> None:
+        self.faults.flip_bit(group, lambda backup: self.replace_group(group, backup))
+
+    def do_sparse_file(self, group: list[Member]) -> None:
+        self.faults.sparse_file(group)
+
     def do_disaster(self, group: list[Member]) -> None:
         """A group loses all its data, after a backup that has every answered write."""
+        with paused(self.cluster):
+            self.replace_group(group, self.cluster.back_up_all_writes(group[0]))
+
+    def replace_group(self, group: list[Member], backup: str) -> None:
         cluster = self.cluster
-        for writer in cluster.writers:
-            wait(cluster, try_to_pause, writer)
-        # The replica that takes the backup may lag behind those that answered.
-        time.sleep(3)
-        backup = cluster.back_up(group[0])
         for member in group:
             member.stop()
         for member in group:
@@ -258,8 +295,6 @@ class Steps:
             shutil.copy(TRUSTED_POLICY, member.policy)
             member.start()
             settle(cluster, [member])
-        for writer in cluster.writers:
-            writer.turn.release()
 
     def recover(self, group: list[Member], backup: str) -> list[Member]:
         """Builds new members from a backup, and from one old member's configuration and keys."""
@@ -278,7 +313,11 @@ class Steps:
 
 def lose_disk(member: Member) -> None:
     member.stop()
-    os.rename(member.data, tempfile.mkdtemp(prefix="lost-", dir="."))
+    lost = tempfile.mkdtemp(prefix="lost-", dir=member.name)
+    os.rename(member.data, lost)
+    if member.disk:
+        # The files would take the small disk's space. The instance may still write for a moment.
+        shutil.rmtree(lost, ignore_errors=True)
 
 
 def try_to_delete(folder: str) -> str | None:
@@ -287,20 +326,6 @@ def try_to_delete(folder: str) -> str | None:
         shutil.rmtree(folder)
     except OSError as error:
         return f"{folder} cannot be deleted: {error}"
-    return None
-
-
-def try_to_pause(writer: Writer) -> str | None:
-    if writer.turn.acquire(timeout=1):
-        return None
-    return f"writes get {writer.last_response}"
-
-
-def version_problem(cluster: Cluster) -> str | None:
-    for writer in cluster.writers:
-        _key, answer = writer.answered[-1]
-        if answer["version"] != cluster.version_count:
-            return f"v{cluster.version_count} does not answer"
     return None
 
 
