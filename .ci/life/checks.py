@@ -59,7 +59,7 @@ def settle(cluster: Cluster, members: list[Member] | None = None, epoch: int = 0
         problems = []
         for member in members:
             if not member.is_alive():
-                raise Wrong(f"{member.name} exited: {Path(member.log).read_text()[-400:]}")
+                raise Wrong(f"{member.name} exited: {member.read_log()[-400:]}")
             status = member.status()
             supply_missing_version(cluster, member, status)
             problem = status_problem(member, status, epoch)

@@ -26,26 +26,37 @@ class Quorate:
 
     def __init__(self, binary: str) -> None:
         self.binary = binary
+        self.running: set[subprocess.Popen[str]] = set()
 
     def attempt(self, *arguments: object) -> subprocess.CompletedProcess[str]:
         """Runs a command that may fail, and returns the completed process."""
         words = [str(argument) for argument in arguments]
         command = shlex.join(["quorate", *words])
+        process = subprocess.Popen(
+            [self.binary, *words],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            errors="replace",
+        )
+        self.running.add(process)
         try:
-            done = subprocess.run(
-                [self.binary, *words],
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                timeout=COMMAND_TIMEOUT_SECONDS,
-                check=False,
-            )
+            stdout, stderr = process.communicate(timeout=COMMAND_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             raise Wrong(f"`{command}` hangs") from None
+        self.running.remove(process)
+        done = subprocess.CompletedProcess(process.args, process.returncode, stdout, stderr)
         with open("commands.log", "a") as log:
             print(time.strftime("%T"), "$", command, file=log)
             print(f"{done.stdout[:900]}{done.stderr}=> {done.returncode}", file=log)
         return done
+
+    def end_commands(self) -> None:
+        """Ends the commands that hang, or that other threads still wait for."""
+        for process in self.running.copy():
+            process.kill()
+            process.wait()
 
     def run(self, *arguments: object) -> str:
         """Runs a command that must succeed, and returns its output."""

@@ -13,7 +13,6 @@ import signal
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from typing import Callable, Iterator, Optional
 
 from checks import (
@@ -126,9 +125,9 @@ class Faults:
         settle(cluster)
         wait(cluster, read_problem, cluster, self.writer)
         for member in hit:
-            log = Path(member.log).read_bytes()[log_starts[member] :]
+            log = member.read_log(log_starts[member])
             for target in targets:
-                if f"{target}-damaged".encode() not in log:
+                if f"{target}-damaged" not in log:
                     raise Wrong(
                         f"{member.name} is in step, and has not noticed its damaged {target}"
                     )
@@ -276,6 +275,6 @@ def unhashed_problem(members: list[Member]) -> str | None:
 
 
 def may_be_last_copies(hit: list[Member], group: list[Member]) -> bool:
-    """Says whether all states are hit, while too few logs could repeat them from the beginning."""
-    whole = [member for member in group if member.status()["log"]["kept_from"] <= 1]
-    return len(hit) == len(group) and len(whole) < len(group)
+    """Says whether all states are hit, and a log lacks the requests that could replace them."""
+    starts = [member.status().get("log", {}).get("kept_from", 0) for member in group]
+    return len(hit) == len(group) and max(starts) > 1

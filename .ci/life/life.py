@@ -147,6 +147,7 @@ def judge(cluster: Cluster, options: argparse.Namespace) -> tuple[str, str]:
         statuses = {member.name: member.status() for member in cluster.created if member.process}
         Path("statuses.json").write_text(json.dumps(statuses, indent=1))
     finally:
+        cluster.quorate.end_commands()
         for member in cluster.created:
             member.stop()
         keeps_files = bool(os.environ.get("KEEP")) and verdict != "right"

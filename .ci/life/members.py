@@ -65,6 +65,9 @@ class Member:
             self.process.wait()
             self.process = None
 
+    def read_log(self, start: int = 0) -> str:
+        return Path(self.log).read_bytes()[start:].decode(errors="replace")
+
     def is_alive(self) -> bool:
         return self.process is not None and self.process.poll() is None
 

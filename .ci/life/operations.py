@@ -249,7 +249,7 @@ class Operations:
         return [["measure", file.path] for file in self.pick_file(1)]
 
     def draw_attribute(self) -> Calls:
-        return [["set-attribute", LASTING, "user.tea", str(self.number)]]
+        return [["set-attribute", LASTING, f"user.tea{self.number % 16}", str(self.number)]]
 
     def draw_fifo(self) -> Calls:
         return [["make-fifo", f"{LASTING}/{self.number}.fifo"]]
