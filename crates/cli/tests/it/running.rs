@@ -25,6 +25,9 @@ pub(crate) const EVENT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The ports of stored clusters that cannot move, because their policy chains name them.
 pub(crate) const STORED_PORTS: Range<u16> = 18_500..19_000;
 
+/// The ports of a stored cluster whose replay depends on its gateways' URLs.
+const REPLAYED_PORTS: Range<u16> = 17_500..18_000;
+
 /// A running `quorate dev`.
 pub(crate) struct Dev {
     pub(crate) child: Child,
@@ -48,6 +51,7 @@ pub(crate) fn free_ports_for(members: u16) -> u16 {
         let mut ports = (0..4).flat_map(|step| (0..members).map(move |i| base + 100 * step + i));
         if base % 100 + members <= 100
             && !STORED_PORTS.contains(&base)
+            && !REPLAYED_PORTS.contains(&base)
             && ports.all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
         {
             return base;

@@ -2,9 +2,10 @@
 
 use crate::{
     binary::User,
+    cluster::{MockGateway, plain_response, request_header},
     epochs::Consortium,
     machine,
-    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, free_ports_for, gateway},
+    running::{Dev, EVENT_TIMEOUT, STORED_PORTS, free_ports_for, gateway, wait_for},
 };
 use quorate_client::{Call, Client, Options, Url, read_policy};
 use quorate_host::program::Mechanism;
@@ -12,9 +13,10 @@ use regex::{Captures, Regex};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::ErrorKind,
+    net::TcpListener,
     os::{
         linux::net::SocketAddrExt as _,
         unix::net::{SocketAddr, UnixDatagram},
@@ -90,7 +92,8 @@ fn unpack(name: &str) -> Unpacked {
     let folders = fs::read_dir(user.path("cluster")).unwrap().map(|it| it.unwrap().path());
     let configs = folders.map(|it| it.join("quorate.toml")).filter(|it| it.exists());
     let first_port = free_ports_for(20);
-    for path in configs {
+    // Since 0.6.0, a replica refuses another URL for its old requests.
+    for path in configs.filter(|path| !path.with_file_name("data/replay.toml").exists()) {
         fs::write(&path, move_ports(&fs::read_to_string(&path).unwrap(), first_port)).unwrap();
     }
     Unpacked { user, dir, first_port, _lock: lock }
@@ -265,6 +268,42 @@ fn a_linear_engine_of_the_fifth_release_starts_with_all_its_data() {
 #[test]
 fn a_split_of_the_fifth_release_starts_with_all_its_data() {
     check_cluster(&unpack("split-0.5.0"), &[]);
+}
+
+#[test]
+fn a_traced_program_of_the_sixth_release_replays_with_the_same_values() {
+    if machine::require(&Mechanism::DEFAULT) {
+        check_cluster(&unpack("traced-0.6.0"), &[]);
+    }
+}
+
+/// `write-outbox.py` describes the three calls.
+#[test]
+fn an_outbox_of_the_sixth_release_delivers_its_waiting_calls_and_no_other() {
+    if !machine::require(&Mechanism::DEFAULT) {
+        return;
+    }
+    let cluster = unpack("outbox-0.6.0");
+    let (user, listener) = (&cluster.user, TcpListener::bind("127.0.0.1:18590").unwrap());
+    let receiver = MockGateway::with_listener(listener, |_| plain_response(200, "", ""));
+    let mut dev = Dev::start(user, &["--dir", "cluster"]);
+    let url = gateway(&dev.event("ready"), 0);
+    let results = || user.line(&format!("curl --policy {POLICY} {url}/results")).json();
+    wait_for("all results", || results().as_object().unwrap().len() == 3);
+    for (name, result) in results().as_object().unwrap() {
+        let vouched = if name.starts_with("/bank/") { "confirmed" } else { "single" };
+        assert_eq!(result["vouched"], vouched, "{name}");
+        assert_eq!(result["responses"][0]["status"], 200, "{name}");
+    }
+    let mut sent = BTreeSet::new();
+    for call in receiver.requests() {
+        let id = format!("{:0<32}", &call.path[1..]);
+        assert_eq!(request_header(&call, "idempotency-key"), Some(&*id));
+        sent.insert(call.path);
+    }
+    assert_eq!(Vec::from_iter(sent), ["/observed", "/waiting"]);
+    audit(user, &url);
+    assert_eq!(dev.stop(), Some(0));
 }
 
 #[test]
