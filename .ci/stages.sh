@@ -43,6 +43,8 @@ stage_tools() {
         PATH=$LOGS/venv/bin:$PATH
     fi
     has_second_opinions
+    # Without it, the test between two network namespaces is skipped.
+    command -v ss > /dev/null || install_package iproute2 || true
     executed 2 "Python packages imported"
 }
 
@@ -82,7 +84,8 @@ stage_documentation() {
 
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="bench/links.py crates/host/agreed/python crates/session/program/python examples/services/git
-    examples/session/statements.py bench/state.py bench/programs/orders.py"
+    examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life
+    crates/cli/testdata/stored/write-outbox.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
     examples/outbox"
 

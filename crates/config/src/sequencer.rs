@@ -224,6 +224,13 @@ impl SequencerConfig {
         Ok((seal, tls))
     }
 
+    /// Returns whether the gateway may show what only developers should see.
+    pub fn is_development(&self) -> bool {
+        self.source
+            .as_ref()
+            .map_or(self.policy.is_development(), |config| config.file().development)
+    }
+
     /// Returns whether the gateway serves plain HTTP beyond loopback. It is never true for a
     /// `sequencer.toml`, which cannot name a certificate.
     pub fn is_exposed(&self) -> bool {

@@ -87,7 +87,7 @@ pub use operations::{
 pub use relay::{Relay, Relayed, Upstream};
 pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerResponse};
 pub use status::{
-    AcceptedVersion, AnswerStatus, DeploymentStatus, DestinationStatus, DifferenceStatus,
+    AcceptedVersion, AnswerStatus, Audience, DeploymentStatus, DestinationStatus, DifferenceStatus,
     DivergentReplica, GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status,
     LogStatus, OutboxStatus, PeerStatus, ProgramRules, ProgramWarning, SandboxGap, SandboxStatus,
     SequencerDifference, SequencerInstance, SequencerReport, SequencerStatus, SiteStatus, Status,

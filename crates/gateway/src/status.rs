@@ -1,7 +1,9 @@
 //! The status of a replica, as `/status` serves it.
 
+mod audience;
 mod sequencer;
 
+pub use audience::Audience;
 pub use sequencer::{SequencerDifference, SequencerInstance, SequencerReport};
 
 use serde::{Deserialize, Serialize};

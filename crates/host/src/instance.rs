@@ -14,7 +14,7 @@ use super::{
     git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
     json,
-    listener::listeners,
+    listener::{Listener, listeners_at},
 };
 use crate::{
     BodyRules, LaterEpochs,
@@ -278,9 +278,10 @@ impl ServiceInstance {
 
     /// Returns the sockets that listen on the instance's port. Returns `None` if none is visible,
     /// or if the next call would reuse the connection.
-    pub(super) fn listeners(&self) -> Option<Vec<u64>> {
+    pub(super) fn listeners(&self) -> Option<Vec<Listener>> {
         let is_connected = self.connection.as_ref().is_some_and(Connection::is_reusable);
-        if is_connected { None } else { listeners(&self.endpoint) }
+        let found = if is_connected { Vec::new() } else { listeners_at(&self.endpoint) };
+        if found.is_empty() { None } else { Some(found) }
     }
 
     /// Sends all further calls to another endpoint.

@@ -48,7 +48,7 @@
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
 //! | `body_rules` | replaces values that cannot agree, such as durations |
-//! | `listener` | detects that another process listens on the instance's port |
+//! | `listener` | lists listening sockets, which show a restart and an open port |
 //! | [`program`] | starts the instance in a sandbox, if the replica runs the program itself |
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
 

@@ -11,6 +11,7 @@
 //! | this one | starts the program, and waits for its port |
 //! | `error` | says why a program does not run |
 //! | `readiness` | decides when a listening program is ready |
+//! | `reachable` | finds the ports that other machines can reach |
 //! | `port` | claims a port that no other program gets |
 //! | `environment` | lists the program's environment variables |
 //! | `files` | recreates the program's folder for each start |
@@ -58,6 +59,7 @@ mod output;
 mod packed;
 mod port;
 mod preamble;
+mod reachable;
 mod readiness;
 mod request_starts;
 mod root;
@@ -386,6 +388,10 @@ impl Program {
         self.wait_until_ready(deadline).await?;
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");
+        if let Some(guard) = self.guard_id() {
+            let is_traced = self.plan.rules().has(Mechanism::Trace);
+            self.plan.notices.set_reachable(reachable::open_ports(guard, port, is_traced));
+        }
         Ok(endpoint)
     }
 
@@ -477,6 +483,10 @@ impl Program {
         // If the guard hangs and is killed, the sandbox's init stops the program.
         running.guard.stop_guard(limit).await;
         self.running = None;
+    }
+
+    fn guard_id(&self) -> Option<i32> {
+        self.running.as_ref()?.guard.pid().map(u32::cast_signed)
     }
 
     fn start_error(&self, reason: &dyn std::fmt::Display) -> ProgramError {

@@ -10,9 +10,10 @@ use super::{
     history::CallHistory,
     instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{Unbatcher, finish_entry},
+    listener::Listener,
     metrics::{InstanceMetrics, InstanceState},
     own_program::OwnProgram,
-    program::ProgramPlan,
+    program::{Notice, NoticeBoard, ProgramPlan},
     reset::ResetMethod,
     review::ReplayReview,
     snapshots::InstanceSnapshots,
@@ -53,7 +54,9 @@ pub(super) struct Restorer<D> {
     metrics: Arc<InstanceMetrics>,
     tracker: InstanceTracker,
     /// The sockets on which the instance listened at the last connect, if they are visible.
-    listeners: Option<Vec<u64>>,
+    listeners: Option<Vec<Listener>>,
+    /// Warns once if other machines can reach an instance that the operator runs.
+    notices: NoticeBoard,
     review: ReplayReview,
     fetch_wait: FetchWait,
     crashing: CrashingRequests,
@@ -87,6 +90,7 @@ impl<D: Disk> Restorer<D> {
             snapshots,
             metrics,
             listeners: None,
+            notices: NoticeBoard::default(),
             review,
             crashing: CrashingRequests::default(),
             failed_by_itself: false,
@@ -712,6 +716,9 @@ impl<D: Disk> Restorer<D> {
             return false;
         }
         let Some(listeners) = self.instance.listeners() else { return false };
+        if listeners.iter().any(Listener::is_reachable) {
+            self.notices.post(Notice::Reachable(None));
+        }
         let known = self.listeners.replace(listeners.clone());
         self.tracker.has_executed() && known.is_some_and(|known| known != listeners)
     }

@@ -318,6 +318,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          that has changed stops the replay. Switch the call off, or refuse it by adding `offline` \
          to --agree. If the program starts that server itself, name its port with --own-port. The \
          warning stays until another version is deployed.";
+    "program-reachable":
+        "The instance listens beyond the loopback, so other machines can read its data, and write \
+         to it past the log. Later proofs would cover such a write. The mechanism `trace` prevents \
+         that for TCP, and for UDP on the ports that --own-port names. Otherwise let the program \
+         listen on 127.0.0.1, or close its ports with a firewall; {port} is an ephemeral one. Then \
+         execute the log with `quorate audit --config`. Gateways never show this warning.";
     "program-unconfined":
         "This system cannot keep the service's program from reading the replica's private keys. \
          That needs Linux 5.13 or later with Landlock, and a system call filter that allows \

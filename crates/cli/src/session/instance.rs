@@ -80,10 +80,11 @@ impl TierInstance {
         Ok(Self::Single(Box::new(ProgramPlan { command, ..plan }), loader_prefix))
     }
 
-    /// Sends the tracer's notices to a board. Only workers are traced.
+    /// Sends the notices about the program to a board.
     pub(crate) fn reporting_to(mut self, notices: &NoticeBoard) -> Self {
-        if let Self::Workers(workers) = &mut self {
-            workers.report_to(notices);
+        match &mut self {
+            Self::Single(plan, _) => plan.notices = notices.clone(),
+            Self::Workers(workers) => workers.report_to(notices),
         }
         self
     }

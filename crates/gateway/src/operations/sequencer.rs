@@ -18,9 +18,14 @@ use axum::{
 use quorate_types::Refusal;
 use tokio::net::TcpListener;
 
-/// The sequencer behind an operations listener, which also serves its pages `status`, `metrics` and
-/// `policy`.
+/// The sequencer behind an operations listener, which also serves its pages `metrics` and `policy`.
 pub trait SequencerOperations: Sequencer {
+    /// Returns the status, with what the gateway's page leaves out.
+    ///
+    /// # Errors
+    /// A [`Refusal`] (503) while the sequencer stops.
+    fn operators_status(&self) -> impl Future<Output = Result<SequencerPage, Refusal>> + Send;
+
     /// Checks whether the sequencer leads or is the standby of a pair, and its program runs.
     ///
     /// # Errors
@@ -48,7 +53,7 @@ pub async fn serve_sequencer_operations<S: SequencerOperations>(
     let routes = Router::new()
         .route("/readyz", get(readyz::<S>))
         .route("/metrics", page_at("metrics"))
-        .route("/status", page_at("status"))
+        .route("/status", get(status::<S>))
         .route(&format!("{PREFIX}policy"), page_at("policy"))
         .route(&format!("{PREFIX}policies"), page_at("policies"))
         .route("/deploy", post(deploy::<S>));
@@ -57,6 +62,11 @@ pub async fn serve_sequencer_operations<S: SequencerOperations>(
 
 async fn page(sequencer: impl Sequencer, name: &'static str) -> Routed {
     let SequencerPage { content_type, body, .. } = sequencer.page(name).await?;
+    Ok(uncached(ResourceBody { content_type, body }))
+}
+
+async fn status<S: SequencerOperations>(State(sequencer): State<S>) -> Routed {
+    let SequencerPage { content_type, body, .. } = sequencer.operators_status().await?;
     Ok(uncached(ResourceBody { content_type, body }))
 }
 

@@ -56,10 +56,6 @@ impl Program {
             never = slow_down => match never {},
         }
     }
-
-    fn guard_id(&self) -> Option<i32> {
-        self.running.as_ref()?.guard.pid().map(u32::cast_signed)
-    }
 }
 
 /// Processes that are stopped until this is dropped.

@@ -3,7 +3,7 @@
 //! The tracer prints each notice as a marked line into the program's output. A program can print
 //! such lines too, so they cause only warnings and suggestions.
 
-use quorate_gateway::ProgramWarning;
+use quorate_gateway::{Audience, ProgramWarning};
 use quorate_system::locked;
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,7 @@ pub const CALLS_UNDETECTED: &str = "outside calls are not detected without the m
 const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's executables, so its \
     expiry checks and maps may differ; build it with Go 1.22 to 1.26, without -pgo or -gcflags";
 
-/// Something that the tracer has noticed.
+/// Something that the tracer or the replica has noticed.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Notice {
     /// The program tried a TCP connection to anything but its own ports and its gate.
@@ -37,6 +37,8 @@ pub enum Notice {
     OwnPort(u16),
     /// The program started a Go executable that the mechanism `go` cannot edit.
     GoUnedited,
+    /// Other machines can reach this further port of the program, or else the one for requests.
+    Reachable(Option<u16>),
 }
 
 impl fmt::Display for Notice {
@@ -45,6 +47,8 @@ impl fmt::Display for Notice {
             Self::OutsideCall(address) => write!(f, "{MARK}outside-call {address}"),
             Self::OwnPort(port) => write!(f, "{MARK}own-port {port}"),
             Self::GoUnedited => write!(f, "{MARK}unedited go"),
+            Self::Reachable(Some(port)) => write!(f, "{MARK}reachable {port}"),
+            Self::Reachable(None) => write!(f, "{MARK}reachable main"),
         }
     }
 }
@@ -55,22 +59,35 @@ impl Notice {
             ("outside-call", address) => address.parse().ok().map(Self::OutsideCall),
             ("own-port", port) => port.parse().ok().map(Self::OwnPort),
             ("unedited", "go") => Some(Self::GoUnedited),
+            ("reachable", port) => Some(Self::Reachable(port.parse().ok())),
             _ => None,
         }
     }
 
-    /// Returns the warning for operators, if it needs one. Public pages must not name addresses.
+    /// Returns the warning that an audience gets, if any.
     #[must_use]
-    pub fn warning(self, names_addresses: bool) -> Option<ProgramWarning> {
+    pub fn warning(self, audience: Audience) -> Option<ProgramWarning> {
         let (code, reason) = match self {
             Self::OutsideCall(address) => {
-                ("program-outside-call", outside_call(Some(address).filter(|_| names_addresses)))
+                let named = if audience == Audience::Public { None } else { Some(address) };
+                ("program-outside-call", outside_call(named))
             }
+            // Whoever reads a gateway could use this.
+            Self::Reachable(_) if audience != Audience::Operators => return None,
+            Self::Reachable(port) => ("program-reachable", reachable(port)),
             Self::GoUnedited => ("program-go-unedited", GO_UNEDITED.to_owned()),
             Self::OwnPort(_) => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })
     }
+}
+
+fn reachable(port: Option<u16>) -> String {
+    let port = port.map_or("its port".to_owned(), |number| format!("port {number}"));
+    format!(
+        "other machines can read and change this instance directly, because it listens at {port} \
+         beyond the loopback; let it listen on 127.0.0.1, or close the port with a firewall"
+    )
 }
 
 fn outside_call(address: Option<SocketAddr>) -> String {
@@ -140,16 +157,34 @@ impl NoticeBoard {
         locked(&self.seen).0.clone()
     }
 
-    pub(super) fn post(&self, notice: Notice) {
+    /// Posts the ports that are reachable after a start. The status forgets those of earlier ones.
+    pub(super) fn set_reachable(&self, ports: BTreeSet<Notice>) {
+        if let Some(path) = &self.record {
+            let _writing = locked(&self.seen);
+            let (closed, kept): (Vec<_>, Vec<_>) =
+                Notices::read(path).0.into_iter().partition(|notice| {
+                    matches!(notice, Notice::Reachable(_)) && !ports.contains(notice)
+                });
+            if !closed.is_empty() {
+                let lines = String::from_iter(kept.iter().map(|notice| format!("{notice}\n")));
+                // The file only feeds the status.
+                let _ = fs::write(path, lines);
+            }
+        }
+        ports.into_iter().for_each(|notice| self.post(notice));
+    }
+
+    pub(crate) fn post(&self, notice: Notice) {
         let mut seen = locked(&self.seen);
         if let Some(path) = self.record.as_ref().filter(|it| Notices::read(it).add(notice)) {
             // The file only feeds the status, so its errors must not stop the program.
             let file = File::options().create(true).append(true).open(path);
             let _ = file.and_then(|mut it| it.write_all(format!("{notice}\n").as_bytes()));
         }
-        let Some(warning) = seen.add(notice).then(|| notice.warning(true)).flatten() else {
+        if !seen.add(notice) {
             return;
-        };
+        }
+        let Some(warning) = notice.warning(Audience::Operators) else { return };
         match &self.reporter {
             Some(report) => report(warning),
             None => tracing::warn!(code = warning.code, "{}", warning.reason),
@@ -184,7 +219,24 @@ mod tests {
         (0..100).map(Notice::OwnPort).chain([call, call]).for_each(|it| board.post(it));
         assert_eq!(fs::read_to_string(file.path()).unwrap().lines().count(), NOTICES_MAX + 1);
         assert_eq!(Notices::read(file.path()).0, board.all());
-        assert!(call.warning(true).unwrap().reason.ends_with("--own-port 5432"));
-        assert!(!call.warning(false).unwrap().reason.contains("5432"));
+        assert!(call.warning(Audience::Operators).unwrap().reason.ends_with("--own-port 5432"));
+        assert!(!call.warning(Audience::Public).unwrap().reason.contains("5432"));
+    }
+
+    #[test]
+    fn an_open_port_is_shown_only_to_operators_and_only_until_a_start_without_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let board = NoticeBoard::default().recording_in(file.path().to_owned());
+        let [main, other] = [None, Some(6379)].map(Notice::Reachable);
+        board.post(Notice::GoUnedited);
+        board.set_reachable([main, other].into());
+        assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main, other].into());
+        board.set_reachable([main].into());
+        assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main].into());
+        let audiences = [Audience::Public, Audience::Developers, Audience::Operators];
+        assert_eq!(
+            audiences.map(|audience| main.warning(audience).is_some()),
+            [false, false, true]
+        );
     }
 }

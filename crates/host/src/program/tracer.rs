@@ -14,7 +14,7 @@
 //! | `vdso` | gives each process the clock file |
 //! | `go` | edits Go's runtime |
 //! | `opened` | reports which files of the machine the program uses |
-//! | `network` | translates ports |
+//! | `network` | translates ports, and ties listeners to the loopback device |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order |
 
 mod attributes;
@@ -38,7 +38,7 @@ use clock::{Clock, PendingWait};
 use devices::Devices;
 use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
-use network::{Network, PendingAddress};
+use network::{Network, PendingAddress, PostponedCall};
 use nix::{
     sys::ptrace::{self, Options},
     unistd::Pid,
@@ -83,6 +83,8 @@ enum AfterCall {
     /// Puts back the first two arguments.
     Arguments([u64; 2]),
     Address(PendingAddress),
+    /// Makes the call that the tracer has replaced.
+    Repeat(Box<PostponedCall>),
     Wait(PendingWait),
     Stat(PendingStat),
     /// Sorts the folder entries that are returned here.
@@ -256,6 +258,7 @@ impl Tracer {
             (AfterCall::Restore(address, bytes), _) => thread.patch(address, &bytes),
             (AfterCall::Arguments(arguments), _) => thread.set_arguments(arguments),
             (AfterCall::Wait(wait), _) => self.clock.finish_wait(thread, &wait, result),
+            (AfterCall::Repeat(call), _) => self.network.repeat(thread, &call),
             (_, None) => None,
             (AfterCall::Address(address), _) => {
                 self.network.finish(thread, address, result.cast_unsigned())

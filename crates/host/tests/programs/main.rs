@@ -1,6 +1,7 @@
 //! Runs a real program at replicas and at sequencers of a chain with a layer 2.
 
 mod clock_file;
+mod reachable;
 mod replica;
 mod runtimes;
 mod sequencer;
@@ -49,6 +50,8 @@ fn main() {
         traced::traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals
         traced::further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
         traced::outside_calls_are_noticed_in_every_edition_and_refused_offline
+        reachable::no_other_machine_reaches_a_traced_program_and_its_addresses_stay
+        reachable::the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
         runtimes::javas_generators_and_sets_agree_and_repeat_nothing
         runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
         clock_file::the_clock_file_gives_the_tracers_times_without_its_stops

@@ -25,8 +25,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::{AnswerRules, Config};
 use quorate_crypto::VoteSigner;
 use quorate_gateway::{
-    AnswerStatus, Counters, Fault, InstanceStatus, LaneSummary, LastHead, LogStatus, PeerStatus,
-    ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
+    AnswerStatus, Audience, Counters, Fault, InstanceStatus, LaneSummary, LastHead, LogStatus,
+    PeerStatus, ProgramWarning, Resource, ResourceBody, Status, TimedResponse, Timing, codes,
     proposals::Proposals, wait_for_response,
 };
 use quorate_host::{
@@ -350,7 +350,7 @@ impl Node {
             divergent,
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
-            instance: self.instance(self.config.file().development),
+            instance: self.instance(Audience::of_gateway(development)),
             deployment: deploy::status(&self.deployments(), config.committee()),
             answers: self.answers(),
             log: self.log(),
@@ -368,7 +368,7 @@ impl Node {
 
     /// Returns the status with the paths that a gateway does not show.
     pub(crate) fn operators_status(&self) -> Status {
-        Status { instance: self.instance(true), ..self.current_status() }
+        Status { instance: self.instance(Audience::Operators), ..self.current_status() }
     }
 
     fn system_changes(&self) -> Option<SystemChanges> {
@@ -376,7 +376,8 @@ impl Node {
         Some(store.system_changes(self.status.instance()?.version()))
     }
 
-    fn instance(&self, names_paths: bool) -> Option<InstanceStatus> {
+    fn instance(&self, audience: Audience) -> Option<InstanceStatus> {
+        let names_paths = audience != Audience::Public;
         let instance = self.status.instance()?;
         let state = instance.state();
         let next = match state {
@@ -395,7 +396,7 @@ impl Node {
         }
         let mut rules = self.config.program().map(|plan| {
             let (store, version) = (ProgramVersions::beside(&plan.home), instance.version());
-            let mut rules = store.status(version, self.config.file().development);
+            let mut rules = store.status(version, audience);
             rules.checkpoint_entries =
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
             rules.warnings.extend(instance.replay_warning());

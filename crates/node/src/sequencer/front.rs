@@ -13,8 +13,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_config::SequencerConfig;
 use quorate_crypto::SecretKey;
 use quorate_gateway::{
-    NewVersion, Sequencer, SequencerOperations, SequencerPage, SequencerResponse, StagedVersion,
-    codes,
+    Audience, NewVersion, Sequencer, SequencerOperations, SequencerPage, SequencerResponse,
+    StagedVersion, codes,
 };
 use quorate_host::program::versions::ProgramVersions;
 use quorate_proof::{Policy, PolicyChain};
@@ -109,15 +109,15 @@ impl Front {
         Ok(page(200, TEXT, "ready\n".to_owned()))
     }
 
-    async fn status_page(&self) -> Result<SequencerPage, Refusal> {
+    async fn status_page(&self, audience: Audience) -> Result<SequencerPage, Refusal> {
         let (origin, status) = (self.policy.origin_text(), self.status().await?);
         let epoch = self.policies().epoch().0;
         let mut report = report::status(&self.name, origin, epoch, self.replicas().n(), &status);
         if let Some((versions, instance)) = self.versions.as_ref().zip(report.instance.as_mut()) {
             let version = status.sequencer.instance.and_then(|it| it.version);
-            let is_private = self.policy.is_development();
-            let rules = instance.rules.insert(versions.status(version, is_private));
-            rules.warnings.extend(versions.system_changes(version).warning(is_private));
+            let rules = instance.rules.insert(versions.status(version, audience));
+            let names_paths = audience != Audience::Public;
+            rules.warnings.extend(versions.system_changes(version).warning(names_paths));
         }
         Ok(page(200, JSON, json!(report).to_string()))
     }
@@ -150,6 +150,10 @@ fn check_role(status: &SequencerStatus, or_standby: bool) -> Result<(), Refusal>
 }
 
 impl SequencerOperations for Front {
+    async fn operators_status(&self) -> Result<SequencerPage, Refusal> {
+        self.status_page(Audience::Operators).await
+    }
+
     async fn in_service(&self) -> Result<(), Refusal> {
         let status = self.status().await?.sequencer;
         check_role(&status, true)?;
@@ -215,7 +219,10 @@ impl Sequencer for Front {
                 Ok(page(200, TEXT, self.policies().newest().text().to_owned()))
             }
             None if path == "policies" => Ok(page(200, TEXT, self.policies().text())),
-            None if path == "status" => self.status_page().await,
+            None if path == "status" => {
+                let audience = Audience::of_gateway(self.config.borrow().is_development());
+                self.status_page(audience).await
+            }
             None if path == "readyz" => self.ready().await,
             None if path == "metrics" => self.metrics().await,
             _ => Err(codes::NOT_FOUND.refusal(format!("a sequencer has no page {path}"))),

@@ -134,7 +134,7 @@ impl Settings {
             .all()
             .into_iter()
             .filter(|it| !is_own(it))
-            .filter_map(|it| it.warning(true))
+            .filter_map(|notice| notice.warning(quorate_gateway::Audience::Operators))
             .collect()
     }
 }

@@ -4,7 +4,7 @@ use crate::{
     Console, Exit, Failure,
     arguments::parse_instance_url,
     files::{self, create_temp_folder, remove_folder},
-    notices::notice_board,
+    notices::{notice_board, printing_board},
     runtime::{end_signal, multi_threaded},
     session::{
         BODY_BYTES_MAX, SessionLimits, TlsArguments,
@@ -146,6 +146,7 @@ impl SealedArguments {
                 console.line(format_args!("database {url}"));
             }
             let program = parse_instance_url(self.sidecar.as_deref().unwrap_or_default())?.endpoint;
+            printing_board(console).check_external(&program);
             let (_events, receiver) = mpsc::channel(1);
             let sidecar = serve_sidecar(listen, certificate, program, key, receiver, console);
             return runtime.block_on(sidecar);

@@ -8,6 +8,7 @@ use crate::program::{
     states::PackedState,
     versions::{NextState, StartPoint, tests::Fixture},
 };
+use quorate_gateway::Audience;
 use quorate_proof::sha256;
 use quorate_rollup::units::Position;
 use quorate_types::{Index, UnixMillis};
@@ -180,11 +181,14 @@ fn later_versions_inherit_the_rule_and_a_missing_version_keeps_its_own() {
         versions.add_deployed(line, files.as_deref(), decided).unwrap().0
     };
     let (old, opted) = (deploy("old", &[]), deploy(&Preamble::NEWEST.join("run"), &[]));
-    assert_eq!(versions.status(Some(old), false).warnings[0].code, "program-old-folder-rules");
-    assert!(versions.status(Some(old), false).lacks_trace());
-    assert!(!versions.status(None, false).lacks_trace(), "unknown rules may have it");
     assert_eq!(
-        versions.status(Some(deploy("later", &[opted])), false).agree,
+        versions.status(Some(old), Audience::Public).warnings[0].code,
+        "program-old-folder-rules"
+    );
+    assert!(versions.status(Some(old), Audience::Public).lacks_trace());
+    assert!(!versions.status(None, Audience::Public).lacks_trace(), "unknown rules may have it");
+    assert_eq!(
+        versions.status(Some(deploy("later", &[opted])), Audience::Public).agree,
         Preamble::NEWEST.names()
     );
     let traced = deploy(&Preamble::of_names(&["trace".into()]).unwrap().join("run"), &[opted]);
@@ -208,9 +212,12 @@ fn a_deployment_inherits_the_edition_and_raises_it_only_if_asked() {
     let deploy =
         |line: &str, decided: &[Digest]| versions.add_deployed(line, files, decided).unwrap().0;
     let (old, raised) = (deploy("next", &[]), deploy(&Preamble::NEWEST.join("next"), &[]));
-    assert_eq!(versions.status(Some(old), false).agree, ["folder", "contained"]);
-    assert_eq!(versions.status(Some(old), false).warnings[0].code, "program-old-edition");
-    assert_eq!(versions.status(Some(raised), false).warnings, []);
+    assert_eq!(versions.status(Some(old), Audience::Public).agree, ["folder", "contained"]);
+    assert_eq!(
+        versions.status(Some(old), Audience::Public).warnings[0].code,
+        "program-old-edition"
+    );
+    assert_eq!(versions.status(Some(raised), Audience::Public).warnings, []);
     assert_eq!(deploy("next", &[raised]), raised);
     for missing in [old, raised] {
         fs::remove_dir_all(versions.folder(&missing)).unwrap();
@@ -229,7 +236,10 @@ fn own_ports_are_inherited_and_need_the_tracer_and_the_edition() {
     };
     assert_eq!(["trace", "edition-1"].map(|it| deploy(&[it, "own-port-6400"], &[])), [None; 2]);
     let version = deploy(&["trace", "edition-1", "own-port-6400"], &[]).unwrap();
-    assert_eq!(versions.status(Some(version), false).agree.last().unwrap(), "own-port-6400");
+    assert_eq!(
+        versions.status(Some(version), Audience::Public).agree.last().unwrap(),
+        "own-port-6400"
+    );
     assert_eq!(deploy(&[], &[version]), Some(version));
     fs::remove_dir_all(versions.folder(&version)).unwrap();
     assert_eq!(deploy(&["own-port-6400"], &[version]), Some(version));

@@ -16,13 +16,14 @@ use std::{collections::BTreeMap, io, os::fd::OwnedFd};
 const SET_CLOSE_ON_EXEC: i32 = 0x5451;
 
 /// The calls that stop whatever their arguments are.
-const ALWAYS: [libc::c_long; 15] = [
+const ALWAYS: [libc::c_long; 16] = [
     libc::SYS_time,
     libc::SYS_gettimeofday,
     libc::SYS_getrandom,
     libc::SYS_open,
     libc::SYS_openat,
     libc::SYS_bind,
+    libc::SYS_listen,
     libc::SYS_connect,
     libc::SYS_getsockname,
     libc::SYS_getpeername,

@@ -1,11 +1,17 @@
-//! Lets every instance see the same ports.
+//! Lets every instance see the same ports, and keeps other machines from them.
 //!
 //! Each listens on the agreed port. From edition 1 on, its other TCP listeners get spare ports on
 //! the loopback, so instances on one machine stay apart. Its replica then has a fixed port too.
 //! A TCP connection to any other address is reported.
+//!
+//! In every edition, each listener is tied to the loopback device. So is a UDP socket on one of the
+//! program's ports. Other UDP sockets stay open, because resolvers bind them too.
 
 mod address;
+mod loopback;
 mod table;
+
+pub(super) use loopback::PostponedCall;
 
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
 use crate::program::{AGREED_PORT, Notice, notices::Notices};
@@ -49,6 +55,8 @@ pub(super) struct Network {
     ipv6_only: Sockets,
     /// The real ports of listeners that asked for both families, and got only `127.0.0.1`.
     dual_stack: BTreeSet<u16>,
+    /// The sockets whose call is about to be repeated, and must then run.
+    just_tied: Sockets,
 }
 
 /// The inode numbers of the newest sockets of one kind.
@@ -87,6 +95,7 @@ impl Network {
             ipv6_only,
             on_loopback: Sockets::default(),
             dual_stack: BTreeSet::new(),
+            just_tied: Sockets::default(),
         }
     }
 
@@ -98,6 +107,13 @@ impl Network {
             && Address::write_loopback(thread, at, length_at, AGREED_PORT).is_some()
         {
             return Some(Action::Return(0));
+        }
+        if self.opens_port(call) {
+            if self.just_tied.has(thread, socket) {
+                self.just_tied.set(thread, socket, false);
+            } else if let Some(postponed) = PostponedCall::tie_first(thread) {
+                return Some(Action::Finish(AfterCall::Repeat(Box::new(postponed))));
+            }
         }
         Some(Action::Finish(match call.number {
             libc::SYS_bind => self.bind(thread, socket, Address::read(thread, at)?)?,
@@ -121,6 +137,29 @@ impl Network {
             }
             _ => return None,
         }))
+    }
+
+    /// Whether other machines could send to the call's socket afterwards.
+    fn opens_port(&self, call: &SystemCall) -> bool {
+        let (thread, [socket, at, ..]) = (call.thread, call.arguments);
+        let is_own = |address: Address| self.table.real(address.value.port()).is_some();
+        match call.number {
+            libc::SYS_listen => {
+                protocol(thread, socket).is_some_and(|name| !name.starts_with(b"UNIX"))
+            }
+            libc::SYS_bind => {
+                Address::read(thread, at).is_some_and(is_own)
+                    && protocol(thread, socket).is_some_and(|name| name.starts_with(b"UDP"))
+            }
+            _ => false,
+        }
+    }
+
+    /// Lets a postponed call run, even if the kernel has refused the option. The replica checks the
+    /// sockets after each start.
+    pub(super) fn repeat(&mut self, thread: Thread, call: &PostponedCall) -> Option<()> {
+        self.just_tied.set(thread, call.socket(), true);
+        call.repeat(thread)
     }
 
     fn bind(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
@@ -200,7 +239,13 @@ fn is_free(port: u16) -> bool {
 
 /// Go listens with Multipath TCP where the kernel has it, so that counts too.
 fn is_tcp(thread: Thread, socket: u64) -> bool {
+    protocol(thread, socket)
+        .is_some_and(|name| name.starts_with(b"TCP") || name.starts_with(b"MPTCP"))
+}
+
+/// Returns the kernel's name for a socket's protocol, such as `TCPv6`, padded with zeros.
+fn protocol(thread: Thread, socket: u64) -> Option<[u8; 32]> {
     let mut name = [0; 32];
-    rustix::fs::getxattr(thread.descriptor(socket), "system.sockprotoname", &mut name).is_ok()
-        && (name.starts_with(b"TCP") || name.starts_with(b"MPTCP"))
+    rustix::fs::getxattr(thread.descriptor(socket), "system.sockprotoname", &mut name).ok()?;
+    Some(name)
 }

@@ -2,7 +2,7 @@
 
 use super::{NOTICES_FILE, ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
 use crate::program::{FilesError, Mechanism, Preamble, notices::Notices};
-use quorate_gateway::{ProgramRules, ProgramWarning};
+use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 use tracing::warn;
@@ -129,14 +129,14 @@ impl ProgramVersions {
     }
 
     /// Returns what a status page says about the running version.
-    pub fn status(&self, version: Option<Digest>, names_addresses: bool) -> ProgramRules {
+    pub fn status(&self, version: Option<Digest>, audience: Audience) -> ProgramRules {
         let rules = version.and_then(|it| self.rules_of(&it));
         let not_saved = fs::read_to_string(self.0.join(NOT_SAVED_FILE)).ok();
         let not_saved = not_saved.map(|reason| warning(NOT_SAVED, &reason));
         let notices =
             version.iter().flat_map(|it| Notices::read(&self.folder(it).join(NOTICES_FILE)).0);
         let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
-        warnings.extend(notices.filter_map(|it| it.warning(names_addresses)));
+        warnings.extend(notices.filter_map(|notice| notice.warning(audience)));
         warnings.dedup();
         let rules = rules.unwrap_or_default();
         let dropped =

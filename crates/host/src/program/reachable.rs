@@ -1,0 +1,51 @@
+//! Finds the ports at which other machines can reach a program.
+//!
+//! The tracer closes them. Without it, only the operator can, who therefore gets a warning.
+
+use super::{Notice, NoticeBoard, descendants::process_tree, port_range};
+use crate::listener::{self, Listener, TCP, UDP};
+use quorate_client::Endpoint;
+use std::{cell::LazyCell, collections::BTreeSet, fs};
+
+/// Returns a notice for each such port of the processes below a guard. `port` gets the requests.
+pub(super) fn open_ports(guard: i32, port: u16, is_traced: bool) -> BTreeSet<Notice> {
+    let own = LazyCell::new(|| sockets_below(guard));
+    let mut found = BTreeSet::new();
+    for stream in listener::list(TCP, None).into_iter().filter(Listener::is_reachable) {
+        if is_traced && stream.device.is_none() {
+            // The kernel does not show what the tracer has done.
+        } else if stream.address.port() == port {
+            found.insert(Notice::Reachable(None));
+        } else if own.contains(&stream.inode) {
+            found.insert(Notice::Reachable(Some(stream.address.port())));
+        }
+    }
+    // A resolver waits for its responses on one of these.
+    let ephemeral = port_range();
+    for datagrams in listener::list(UDP, None).into_iter().filter(Listener::is_reachable) {
+        let number = datagrams.address.port();
+        if !ephemeral.contains(&number) && own.contains(&datagrams.inode) {
+            found.insert(Notice::Reachable(Some(number)));
+        }
+    }
+    found
+}
+
+/// Returns the inodes of the sockets that a process or its descendants hold.
+fn sockets_below(guard: i32) -> BTreeSet<u64> {
+    let inode = |descriptor: fs::DirEntry| {
+        let target = fs::read_link(descriptor.path()).ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    let folders = process_tree(guard).into_iter().map(|id| fs::read_dir(format!("/proc/{id}/fd")));
+    folders.flatten().flatten().flatten().filter_map(inode).collect()
+}
+
+impl NoticeBoard {
+    /// Warns if other machines can reach an instance that its operator runs on this one.
+    pub fn check_external(&self, instance: &Endpoint) {
+        if listener::listeners_at(instance).iter().any(Listener::is_reachable) {
+            self.post(Notice::Reachable(None));
+        }
+    }
+}
