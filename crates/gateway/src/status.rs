@@ -227,7 +227,7 @@ pub struct LastHead {
 /// The status of a replica's service instance.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct InstanceStatus {
-    /// The instance's URL.
+    /// The instance's URL. The public gets the configured `service` instead.
     pub url: String,
     /// `in-step`, `restoring`, `stopped` or `fenced`.
     #[serde(rename = "standing")]

@@ -60,7 +60,7 @@ impl InstanceState {
 pub struct InstanceProblem {
     /// A stable code that `quorate explain` knows.
     pub code: &'static str,
-    /// A description for operators.
+    /// A description for operators. It may quote the command line and the program's output.
     pub reason: String,
 }
 

@@ -5,6 +5,7 @@ mod modes;
 mod outbox;
 mod recovery;
 mod ring;
+mod secrets;
 mod split;
 
 use crate::{

@@ -1,4 +1,16 @@
 //! Decides what the readers of a status may see.
+//!
+//! A reason can quote a command line, a program's output or a client's request. So the public gets
+//! its code, and its text only if that is known to quote nothing.
+
+use super::{InstanceStatus, SequencerReport, Status};
+
+/// What the public reads instead of a reason.
+const OPERATORS_ONLY: &str =
+    "the reason is in this member's log, and in the status on its operations listener";
+
+/// The codes whose reasons consist only of our own words, numbers and names of headers.
+const PUBLIC_REASONS: [&str; 2] = ["replay-differs", "log-needed"];
 
 /// The readers of a status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -16,5 +28,96 @@ impl Audience {
     #[must_use]
     pub fn of_gateway(is_development: bool) -> Self {
         if is_development { Self::Developers } else { Self::Public }
+    }
+}
+
+impl Status {
+    /// Removes what the audience must not see.
+    #[must_use]
+    pub fn shown_to(mut self, audience: Audience) -> Self {
+        if audience != Audience::Public {
+            return self;
+        }
+        self.instance = self.instance.map(|instance| instance.in_public(&self.service));
+        if let Some(log) = &mut self.log {
+            hide(log.code.as_deref(), log.reason.as_mut());
+        }
+        if let Some(outbox) = &mut self.outbox {
+            let of_calls = outbox.destinations.iter_mut().map(|destination| &mut destination.error);
+            for error in of_calls.chain([&mut outbox.error]).flatten() {
+                hide(Some(&error.code), Some(&mut error.reason));
+            }
+        }
+        self
+    }
+}
+
+impl InstanceStatus {
+    /// Returns the status without the text of its problem, and without the program's port.
+    fn in_public(mut self, service: &str) -> Self {
+        hide(self.code.as_deref(), self.reason.as_mut());
+        Self { url: service.to_owned(), ..self }
+    }
+}
+
+impl SequencerReport {
+    /// Removes what the audience must not see.
+    #[must_use]
+    pub fn shown_to(mut self, audience: Audience) -> Self {
+        if audience == Audience::Public
+            && let Some(instance) = &mut self.instance
+        {
+            hide(instance.code.as_deref(), instance.reason.as_mut());
+        }
+        self
+    }
+}
+
+fn hide(code: Option<&str>, reason: Option<&mut String>) {
+    if let Some(reason) = reason
+        && !code.is_some_and(|code| PUBLIC_REASONS.contains(&code))
+    {
+        OPERATORS_ONLY.clone_into(reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, from_value, json};
+
+    fn count_secrets(page: &Value) -> usize {
+        page.to_string().matches("SECRET").count()
+    }
+
+    #[test]
+    fn the_public_gets_a_replicas_codes_without_their_reasons() {
+        let error = json!({ "code": "outbox-call-invalid", "reason": "SECRET" });
+        let destination =
+            json!({ "name": "bank", "listed": 1, "oldest_seconds": 0, "error": error });
+        let status: Status = from_value(json!({
+            "replica": 0, "replicas": 4, "origin": "shop", "engine": "pbft", "service": "program",
+            "fault_model": "bft", "development": false, "ready": true, "view": 0, "primary": 0,
+            "height": 0, "lag": 0, "peers": [], "divergent": [], "version": "1",
+            "copy": { "url": "SECRET", "standing": "restoring", "code": "program-ended", "reason": "SECRET" },
+            "log": { "kept_from": 0, "code": "archive-failed", "reason": "SECRET" },
+            "outbox": { "destinations": [destination], "error": error },
+        }))
+        .unwrap();
+        let [public, developers, operators] =
+            [Audience::Public, Audience::Developers, Audience::Operators]
+                .map(|audience| json!(status.clone().shown_to(audience)));
+        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 5, 5]);
+        assert_eq!([&public["copy"]["code"], &public["copy"]["url"]], ["program-ended", "program"]);
+    }
+
+    #[test]
+    fn the_public_gets_a_sequencers_code_without_its_reason() {
+        let instance = from_value(json!({ "code": "program-ended", "reason": "SECRET" })).unwrap();
+        let report = SequencerReport { instance, ..SequencerReport::default() };
+        let [public, operators] = [Audience::Public, Audience::Operators]
+            .map(|audience| json!(report.clone().shown_to(audience)));
+        assert_eq!([&public, &operators].map(count_secrets), [0, 1]);
+        assert_eq!(public["instance"]["code"], "program-ended");
     }
 }

@@ -123,7 +123,11 @@ impl Node {
     }
 
     /// Returns the reason why the replica could not answer a request now.
-    pub(super) fn not_ready_reason(&self, latest: &LatestStatus) -> Option<Refusal> {
+    pub(super) fn not_ready_reason(
+        &self,
+        latest: &LatestStatus,
+        audience: Audience,
+    ) -> Option<Refusal> {
         let status = &self.status;
         if let Some(refusal) = self.refusal_of_outsider() {
             return Some(refusal);
@@ -149,7 +153,8 @@ impl Node {
         if let Some(outage) = self.order_outage() {
             return Some(outage);
         }
-        if let Some(reason) = self.cometbft.as_ref().and_then(|cometbft| cometbft.problem()) {
+        if let Some(reason) = self.cometbft.as_ref().and_then(|cometbft| cometbft.problem(audience))
+        {
             return not_ready(&reason);
         }
         match replica {
@@ -303,9 +308,9 @@ impl Node {
             .transpose()
     }
 
-    pub(super) fn current_status(&self) -> Status {
+    pub(super) fn status_for(&self, audience: Audience) -> Status {
         let (config, latest) = (&self.config, self.status.latest());
-        let reason = self.not_ready_reason(&latest);
+        let reason = self.not_ready_reason(&latest, audience);
         let (view, primary, height, lag) = match &latest.replica {
             None => (0, 0, 0, 0),
             Some(replica) => {
@@ -350,7 +355,7 @@ impl Node {
             divergent,
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
-            instance: self.instance(Audience::of_gateway(development)),
+            instance: self.instance(audience),
             deployment: deploy::status(&self.deployments(), config.committee()),
             answers: self.answers(),
             log: self.log(),
@@ -364,11 +369,7 @@ impl Node {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             operations: development.then_some(operations_url),
         }
-    }
-
-    /// Returns the status with the paths that a gateway does not show.
-    pub(crate) fn operators_status(&self) -> Status {
-        Status { instance: self.instance(Audience::Operators), ..self.current_status() }
+        .shown_to(audience)
     }
 
     fn system_changes(&self) -> Option<SystemChanges> {
@@ -634,7 +635,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 impl Node {
     pub(super) fn metrics_text(&self) -> String {
         let (latest, committee) = (self.status.latest(), self.config.committee());
-        let is_ready = self.not_ready_reason(&latest).is_none();
+        let is_ready = self.not_ready_reason(&latest, Audience::Operators).is_none();
         let mut metrics = self.status.exposition(&self.links, is_ready);
         metrics.gauge("replicas", "Replicas in the cluster", committee.n());
         metrics.gauge("quorum", "Replicas needed to order a request", committee.quorum_min());

@@ -3,8 +3,8 @@
 use super::backend::Node;
 use crate::driver::thread::MAY_TAKE_EFFECT;
 use quorate_gateway::{
-    Backend, Fault, NewAcceptance, NewVersion, OperationsBackend, RecordedAcceptance, Resource,
-    ResourceBody, StagedVersion, Status, TimedResponse, codes::EPOCH_CHANGE,
+    Audience, Backend, Fault, NewAcceptance, NewVersion, OperationsBackend, RecordedAcceptance,
+    Resource, ResourceBody, StagedVersion, Status, TimedResponse, codes::EPOCH_CHANGE,
 };
 use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
@@ -86,7 +86,8 @@ impl Backend for CurrentNode {
     }
 
     async fn status(&self) -> Status {
-        self.get().current_status()
+        let node = self.get();
+        node.status_for(Audience::of_gateway(node.config.file().development))
     }
 
     fn policy(&self) -> Option<Arc<Policy>> {
@@ -111,7 +112,7 @@ impl Backend for CurrentNode {
 impl OperationsBackend for CurrentNode {
     async fn ready(&self) -> Result<(), Refusal> {
         let node = self.get();
-        node.not_ready_reason(&node.status.latest()).map_or(Ok(()), Err)
+        node.not_ready_reason(&node.status.latest(), Audience::Operators).map_or(Ok(()), Err)
     }
 
     fn metrics_text(&self) -> String {
@@ -119,7 +120,7 @@ impl OperationsBackend for CurrentNode {
     }
 
     async fn status(&self) -> Status {
-        self.get().operators_status()
+        self.get().status_for(Audience::Operators)
     }
 
     async fn published(&self, resource: Resource) -> Result<ResourceBody, Refusal> {

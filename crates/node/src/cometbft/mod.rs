@@ -71,6 +71,7 @@ use exchange::ProgressExchange;
 use home::{ABCI_SOCKET, Home, RPC_SOCKET};
 use quorate_config::Config;
 use quorate_crypto::{Domain, ReplicaKeys};
+use quorate_gateway::Audience;
 use quorate_proof::SoundKey;
 use quorate_protocol::{
     cometbft::BlockPosition,
@@ -128,13 +129,16 @@ impl CometBftStatus {
     }
 
     /// Returns the reason why this replica's CometBFT cannot order anything now.
-    pub(crate) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self, audience: Audience) -> Option<String> {
         let Health { works, problem, last_exit, .. } = self.get();
         let problem = problem.as_deref().unwrap_or("is starting");
         match last_exit {
             _ if works => None,
-            None => Some(format!("its CometBFT {problem}")),
-            Some(reason) => Some(format!("its CometBFT {problem}; its last exit: {reason}")),
+            // The reason quotes CometBFT's output, which may hold requests.
+            Some(reason) if audience != Audience::Public => {
+                Some(format!("its CometBFT {problem}; its last exit: {reason}"))
+            }
+            _ => Some(format!("its CometBFT {problem}")),
         }
     }
 
@@ -274,5 +278,18 @@ async fn submit_batches(
             warn!(reason, code, "CometBFT refused a batch; it will be resubmitted");
         }
         failed = submitted.is_err();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_public_does_not_read_why_cometbft_exited() {
+        let status = CometBftStatus::default();
+        status.record_exit("SECRET".to_owned());
+        let shows = |audience| status.problem(audience).unwrap().contains("SECRET");
+        assert_eq!([Audience::Public, Audience::Operators].map(shows), [false, true]);
     }
 }

@@ -119,7 +119,7 @@ impl Front {
             let names_paths = audience != Audience::Public;
             rules.warnings.extend(versions.system_changes(version).warning(names_paths));
         }
-        Ok(page(200, JSON, json!(report).to_string()))
+        Ok(page(200, JSON, json!(report.shown_to(audience)).to_string()))
     }
 
     async fn metrics(&self) -> Result<SequencerPage, Refusal> {

@@ -116,6 +116,7 @@ impl ProgramVersions {
     }
 
     /// Records and logs why the program was killed at the last switch, or that it was not.
+    /// Gateways publish the reason, so it must not quote the program.
     pub(crate) fn note_kill(&self, reason: Option<&str>) {
         let path = self.0.join(NOT_SAVED_FILE);
         // The file only feeds the status, so its errors must not fail the switch.

@@ -1,10 +1,12 @@
 //! Decides whether this node could begin the next epoch now (rule `all-are-ready`).
+//!
+//! Gateways publish these refusals with the proposals, so they name the codes of other problems.
 
 use crate::{api::backend::Node, counter::CounterProcess, other_groups};
 use quorate_client::Url;
 use quorate_config::{Config, Member};
 use quorate_crypto::{Cosigner, ReplicaKeys, counter::CounterBackend as _};
-use quorate_gateway::codes;
+use quorate_gateway::{Audience, codes};
 use quorate_host::InstanceState;
 use quorate_replica::epochs::approval::{is_quorum, required_members};
 use quorate_types::{PublicKey, Refusal, ReplicaId, Signature, Tally};
@@ -56,7 +58,7 @@ impl Node {
         if self.config.joining().is_some() {
             return self.check_learner(instance, earlier_size);
         }
-        self.not_ready_reason(&self.status.latest()).map_or(Ok(()), Err)?;
+        self.not_ready_reason(&self.status.latest(), Audience::Public).map_or(Ok(()), Err)?;
         if instance.is_some_and(|it| !matches!(it, InstanceState::InStep { .. })) {
             return Err(codes::NOT_READY.refusal("its instance of the service is not in step"));
         }
@@ -135,7 +137,7 @@ impl Node {
             Some(InstanceState::InStep { next }) if next.0 >= earlier_size => Ok(()),
             Some(_) => {
                 let problem = self.status.instance().and_then(|it| it.problem());
-                let reason = problem.map_or("it is executing the log".to_owned(), |it| it.reason);
+                let reason = problem.map_or("it is executing the log", |problem| problem.code);
                 Err(codes::LEARNER_BEHIND
                     .refusal(format!("its instance of the service is behind: {reason}")))
             }
