@@ -143,6 +143,15 @@ impl ProgramArguments {
         }
     }
 
+    /// Warns if a program gets no files, unlike under `dev`.
+    pub(crate) fn warn_without_files(&self, console: &Console) {
+        let has_root = self.root.as_deref().is_some_and(root::names_archive);
+        if self.run.is_some() && self.files.is_none() && !has_root {
+            let warning = "without --files, the program starts in an empty folder";
+            console.warning("program-no-files", warning);
+        }
+    }
+
     /// Returns whether a cluster uses the files of another folder.
     pub(crate) fn files_differ(&self, table: &InstanceTable) -> bool {
         differs(
@@ -302,6 +311,15 @@ pub(crate) fn failure(error: &InitError) -> Failure {
         | InitError::Write { .. } => Exit::Failed,
     };
     Failure { exit, ..Failure::failed(error.code(), error) }
+}
+
+/// Warns that other machines reach a development chain. `remedy` says what to do instead.
+pub(crate) fn warn_of_public_development(remedy: &str, console: &Console) {
+    let warning = format!(
+        "this is a development chain, and a gateway is not local: anybody can read every request \
+         and response there; {remedy}"
+    );
+    console.warning("development-public", &warning);
 }
 
 pub(crate) fn print_tls_advice(program: &Program, console: &Console) {

@@ -7,6 +7,7 @@
 
 mod bounds;
 mod counter;
+mod development;
 pub(crate) mod epochs;
 pub(crate) mod groups;
 pub(crate) mod halves;
@@ -26,6 +27,7 @@ mod sites;
 pub use crate::error::ConfigError;
 pub use bounds::PORT_STEP;
 pub use counter::counter_lock_path;
+pub use development::{is_development_name, is_public_development};
 pub use epochs::MembershipConfig;
 pub use groups::GroupsTable;
 pub use instance::{InstancePlan, InstanceTable, PROGRAM_SERVICE, RestoreMode, is_external};
@@ -700,12 +702,6 @@ impl Config {
     pub fn data(&self) -> PathBuf {
         self.folder.join(&self.file.data)
     }
-}
-
-/// Returns whether a service's public name is reserved for development.
-pub fn is_development_name(name: &str) -> bool {
-    let host = without_port(name);
-    host == "localhost" || host.ends_with(".localhost")
 }
 
 pub(crate) fn is_loopback(host: &str) -> bool {

@@ -52,6 +52,13 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "This program has no service of that name. A Rust service is part of its own program: use \
          that program instead of `quorate` for `start`, `dev`, `audit`, `snapshot` and `restore`. \
          The error lists the services that this program has.";
+    "development-public":
+        "Without --name, or with a NAME that ends in .localhost, `init` makes a development chain. \
+         Its gateways give anybody every request and response, and the program's command line and \
+         output. Its operations listeners take deployments without a signature. For production, \
+         create the chain with --name HOST. For an existing one, set `development = false` in \
+         every member's quorate.toml, restart them one by one, and replace the secrets that \
+         requests have held.";
     "config-not-for-development":
         "`development = true` allows fault injection and makes all exchanges public. It requires a \
          NAME that ends in .localhost, so that nobody mistakes such a cluster for a real one.";
@@ -318,6 +325,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          that has changed stops the replay. Switch the call off, or refuse it by adding `offline` \
          to --agree. If the program starts that server itself, name its port with --own-port. The \
          warning stays until another version is deployed.";
+    "program-no-files":
+        "`dev`, `doctor` and a deployment to a local cluster take the program's files from the \
+         current folder. `init` and `deploy --config` take them only from --files. Without it, the \
+         version has no files, so its command line can use only installed programs and those of \
+         its root.";
     "program-reachable":
         "The instance listens beyond the loopback, so other machines can read its data, and write \
          to it past the log. Later proofs would cover such a write. The mechanism `trace` prevents \

@@ -166,6 +166,7 @@ impl Deploy {
             Preamble { again: self.again.is_some().then_some(true), ..Preamble::of(&request.run) };
         let missing =
             rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
+        rules::warn_of_lost_files(&target.operations, &request, console).await;
         let (StagedVersion { version, is_running, withdraws, .. }, reached) =
             propose(target, request, console).await?;
         if !console.is_json() {

@@ -8,7 +8,9 @@ use crate::{
         print_tls_advice, service_for,
     },
 };
-use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
+use quorate_config::{
+    ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan, is_public_development,
+};
 use quorate_types::ReplicaId;
 use serde_json::json;
 use std::path::PathBuf;
@@ -55,7 +57,8 @@ pub(crate) struct Init {
     /// The host of each replica, or one host for all [default: 127.0.0.1]
     #[arg(long)]
     host: Vec<String>,
-    /// The public host name (authority) that all replicas serve
+    /// The public host name (authority) that all replicas serve. One that ends in .localhost makes
+    /// a development chain, whose gateways publish every request
     #[arg(long, default_value = "dev.localhost")]
     name: String,
     /// The public file of each member, including this one. Creates only this organisation's part of
@@ -97,12 +100,21 @@ impl Init {
             has_aggregates: self.aggregate,
             outbox: self.outbox.tables()?,
         };
-        let printed = if self.member.is_empty() {
-            quorate_config::init(&plan).map(|created| print_created(program, console, &created))
+        let configs = if self.member.is_empty() {
+            let created = quorate_config::init(&plan).map_err(|error| failure(&error))?;
+            print_created(program, console, &created);
+            created.configs
         } else {
-            quorate_config::join(&plan, &self.member).map(|it| print_joined(program, console, &it))
+            let joined =
+                quorate_config::join(&plan, &self.member).map_err(|error| failure(&error))?;
+            print_joined(program, console, &joined);
+            vec![joined.config]
         };
-        printed.map_err(|error| failure(&error))?;
+        if configs.iter().any(|path| is_public_development(path)) {
+            let remedy = "for production, create it again with --name HOST, before its first start";
+            setup::warn_of_public_development(remedy, console);
+        }
+        self.program.warn_without_files(console);
         self.program.warn_without_checkpoints(console);
         // The replicas may run on other machines, so this is no error.
         let mechanisms = plan.program.and_then(|it| it.rules().mechanisms).unwrap_or_default();

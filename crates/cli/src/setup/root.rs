@@ -4,9 +4,14 @@ use crate::Failure;
 use quorate_host::program::{Preamble, RootArchive};
 use std::path::Path;
 
+/// Whether its value is anything but `none`.
+pub(super) fn names_archive(path: &Path) -> bool {
+    !path.as_os_str().eq_ignore_ascii_case(Preamble::NO_ROOT)
+}
+
 /// Checks and hashes the archive that it names, if any.
 pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Failure> {
-    let path = path.filter(|path| !path.as_os_str().eq_ignore_ascii_case(Preamble::NO_ROOT));
+    let path = path.filter(|path| names_archive(path));
     path.map(RootArchive::read).transpose().map_err(|error| Failure::usage(error.code(), error))
 }
 

@@ -1,6 +1,7 @@
 //! Changes of members, with real processes.
 
 mod aggregate;
+mod defaults;
 mod modes;
 mod outbox;
 mod recovery;

@@ -2,7 +2,7 @@
 
 use crate::{Console, Failure, arguments::parse_url, status};
 use quorate_client::{Authorities, Endpoint};
-use quorate_gateway::ProgramRules;
+use quorate_gateway::{NewVersion, ProgramRules};
 use quorate_host::{
     DEPLOY_MISSING,
     program::{Mechanism, Preamble},
@@ -13,6 +13,28 @@ const AFTER_EDITION_0: &str = "warning: after this deployment, replace the secre
     Node scripts have drawn; see `quorate explain program-old-edition`";
 const FROM_EDITION_2: &str = "warning: from edition 2 on, a GET that never ends restores all \
     instances, unless `read_routes` names it; and with `namespaces`, the user is `quorate`";
+
+const NO_FILES: &str = "the running version has files, but this one has none, so it may not start; \
+    name its folder with --files. To take an acceptance back, deploy the running version";
+
+/// Warns if a version without files would replace one that has some.
+pub(super) async fn warn_of_lost_files(members: &[Endpoint], new: &NewVersion, console: &Console) {
+    if new.files.is_some() || new.again.is_some() {
+        return;
+    }
+    for member in members {
+        let status = status::fetch_document(&Authorities::of_system(), member).await;
+        if status.is_ok_and(|status| has_files(&status)) {
+            return console.warning("program-no-files", NO_FILES);
+        }
+    }
+}
+
+/// Reads the status of a replica or of a sequencer.
+fn has_files(status: &serde_json::Value) -> bool {
+    let instance = if status::is_sequencer(status) { "instance" } else { "copy" };
+    status[instance]["rules"]["has_files"] == true
+}
 
 /// Checks the replicas and their sequencers, and warns of those that cannot be reached. Returns
 /// the deployed versions that they lack.

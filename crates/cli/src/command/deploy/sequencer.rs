@@ -74,6 +74,7 @@ pub(super) async fn deploy(
     let asked = Preamble::of(&request.run);
     let notes = check_sequencer(&endpoint, &Authorities::of_system(), &asked).await?;
     notes.iter().filter(|_| !console.is_json()).for_each(|note| console.note(note));
+    super::rules::warn_of_lost_files(std::slice::from_ref(&endpoint), &request, console).await;
     let StagedVersion { version, is_running, .. } = post(&endpoint, "/deploy", &request).await?;
     if !console.is_json() {
         console.line(format_args!("version   {version}"));

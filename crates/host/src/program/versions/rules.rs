@@ -129,6 +129,11 @@ impl ProgramVersions {
         };
     }
 
+    fn has_files(&self, version: &Digest) -> bool {
+        fs::read_dir(self.folder(version).join("files"))
+            .is_ok_and(|mut files| files.next().is_some())
+    }
+
     /// Returns what a status page says about the running version.
     pub fn status(&self, version: Option<Digest>, audience: Audience) -> ProgramRules {
         let rules = version.and_then(|it| self.rules_of(&it));
@@ -150,6 +155,7 @@ impl ProgramVersions {
             first_files: first.map(|first| first.files.to_string()),
             agree: rules.names(),
             checkpoint_entries: None,
+            has_files: version.is_some_and(|version| self.has_files(&version)),
             edition_max: Preamble::NEWEST.edition,
             replace,
             warnings,

@@ -1,0 +1,53 @@
+//! Warnings of the defaults that harm a production chain.
+
+use super::*;
+
+fn warns(run: &Run, code: &str) -> bool {
+    run.stderr.contains(&format!("({code})"))
+}
+
+#[test]
+fn init_and_start_warn_of_a_development_chain_that_is_not_local() {
+    for (options, is_public) in [
+        ("--host a.example", true),
+        ("--host a.example --name shop.example", false),
+        ("--host localhost", false),
+    ] {
+        let init = User::new().line(&format!("init --dir cluster {options}")).exits(0);
+        assert_eq!(warns(&init, "development-public"), is_public, "{init:?}");
+    }
+
+    // Behind a front end, the gateway itself listens on the loopback.
+    let (user, port) = (User::new(), free_ports());
+    let members = Consortium { user: &user, port, running: BTreeMap::new() };
+    let mut init = "init --dir cluster/r0 --member".to_owned();
+    for folder in 0..4 {
+        members.new_member_with(folder, &format!(" --gateway https://shop{folder}.example"));
+        init += &format!(" cluster/r{folder}/member.toml");
+    }
+    assert!(warns(&user.line(&init).exits(0), "development-public"));
+    // With its standard input closed, the replica exits at once.
+    let start = || members.operate(0, "start --with-parent").exits(0);
+    assert!(warns(&start(), "development-public"));
+    let text = fs::read_to_string(user.path(&config(0))).unwrap();
+    user.write(&config(0), text.replace("development = true", "development = false"));
+    assert!(!warns(&start(), "development-public"));
+}
+
+#[test]
+fn init_and_deploy_warn_of_a_version_without_files() {
+    let (user, port) = (User::new(), free_ports());
+    write_program(&user);
+    for (options, lacks_files) in [("bare", true), ("whole --files app", false)] {
+        let init = user.line(&format!("init --run true --dir {options}")).exits(0);
+        assert_eq!(warns(&init, "program-no-files"), lacks_files, "{init:?}");
+    }
+    fs::remove_dir_all(user.path("app")).unwrap();
+    let members = start_program(&user, port, "--checkpoint-entries 0");
+    for (options, lacks_files) in
+        [("--run true", true), ("--run true --files app", false), ("--again", false)]
+    {
+        let deploy = members.operate(0, &format!("deploy {options}")).exits(0);
+        assert_eq!(warns(&deploy, "program-no-files"), lacks_files, "{deploy:?}");
+    }
+}
