@@ -262,10 +262,8 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
 
 /// Returns the rules that the options name, or else those of the newest member file's release.
 fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Preamble {
-    if program.root.is_some() {
-        return program.rules();
-    }
-    let edition = program.edition.or(replicas.iter().filter_map(|it| it.edition).max());
+    let needed = if program.root.is_some() { Some(Preamble::ROOT_EDITION) } else { None };
+    let edition = program.edition.or(replicas.iter().filter_map(|it| it.edition).max().max(needed));
     let has_rules = edition.is_some()
         || program.mechanisms.is_some()
         || !program.own_ports.is_empty()

@@ -303,12 +303,14 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          times that, every instance would have been restored. Make the request faster, raise the \
          timeout, or name it in `read_routes` if it changes nothing.";
     "program-old-edition":
-        "This version of the program has edition 0 or 1. Under both, instances finish a GET that \
-         timed out, but replays skip it. If it changed anything, the program may never restart. \
-         Under edition 0, Python and Node processes with the same command also draw the same \
-         random values, unless they handle the request themselves. Upgrade all replicas and \
-         sequencers. Then each operator runs `quorate deploy --edition 2` with the command line \
-         and the files. After edition 0, replace the keys and tokens that such scripts drew.";
+        "This version of the program has an edition before 3. Checkpoints then lose files named \
+         *.pid, and can keep the files of a program that failed to save. Under editions 0 and 1, \
+         instances also finish a GET that timed out, but replays skip it. If it changed anything, \
+         the program may never restart. Under edition 0, Python and Node processes with the same \
+         command also draw the same random values, unless they handle the request themselves. \
+         Upgrade all replicas and sequencers. Then each operator runs `quorate deploy --edition 3` \
+         with the command line and the files. After edition 0, replace the keys and tokens that \
+         such scripts drew.";
     "program-old-folder-rules":
         "This version of the program lacks folder preservation. So each checkpoint and deployment \
          revives shipped files that the program deleted, resets file times, and splits hard \

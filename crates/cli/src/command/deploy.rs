@@ -240,7 +240,8 @@ impl Deploy {
         }
         let archive = crate::setup::read_root(self.root.as_deref())?;
         if let Some(archive) = &archive {
-            let (root, edition) = (Some(archive.hash.to_string()), asked.edition.max(2));
+            let (root, edition) =
+                (Some(archive.hash.to_string()), asked.edition.max(Preamble::ROOT_EDITION));
             asked = Preamble { folder: true, root, edition, ..asked };
         } else if self.root.is_some() {
             asked.root = Some(Preamble::NO_ROOT.to_owned());

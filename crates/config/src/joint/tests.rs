@@ -262,6 +262,15 @@ fn a_chain_gets_an_edition_only_from_a_member_file_or_the_option() {
     assert_eq!(names, ["folder", "contained", "trace", "namespaces"]);
     replicas[2].edition = Some(1);
     assert_eq!(program_rules(&program, &replicas).edition, 1);
+    let root = quorate_host::program::RootArchive {
+        path: "a.tar".into(),
+        hash: quorate_types::Digest::ZERO,
+    };
+    let with_root = ProgramSpec { root: Some(root), ..program.clone() };
+    for (of_file, expected) in [(1, 2), (2, 2), (3, 3)] {
+        replicas[2].edition = Some(of_file);
+        assert_eq!(program_rules(&with_root, &replicas).edition, expected);
+    }
 }
 
 /// An organisation that repeats `init` with a newer release must get the same chain.

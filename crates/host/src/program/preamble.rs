@@ -78,7 +78,7 @@ impl Preamble {
     pub const NEWEST: Self = Self {
         folder: true,
         contained: true,
-        edition: 2,
+        edition: 3,
         mechanisms: None,
         replace: None,
         own_ports: None,
@@ -87,6 +87,9 @@ impl Preamble {
         root: None,
         again: None,
     };
+
+    /// The first edition under which a version can have a root.
+    pub const ROOT_EDITION: u8 = 2;
 
     /// The most [`Self::own_ports`].
     pub const OWN_PORTS_MAX: usize = 8;
@@ -157,7 +160,9 @@ impl Preamble {
         if self.root.is_some() && self.root_hash().is_none() {
             return Err("a root is named by 64 hex digits".to_owned());
         }
-        if self.root.is_some() && (!self.has(Mechanism::Namespaces) || self.edition < 2) {
+        if self.root.is_some()
+            && (!self.has(Mechanism::Namespaces) || self.edition < Self::ROOT_EDITION)
+        {
             return Err(
                 "--root needs the mechanism `namespaces` in --agree, and edition 2".to_owned()
             );

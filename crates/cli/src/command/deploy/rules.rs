@@ -13,6 +13,8 @@ const AFTER_EDITION_0: &str = "warning: after this deployment, replace the secre
     Node scripts have drawn; see `quorate explain program-old-edition`";
 const FROM_EDITION_2: &str = "warning: from edition 2 on, a GET that never ends restores all \
     instances, unless `read_routes` names it; and with `namespaces`, the user is `quorate`";
+const FROM_EDITION_3: &str = "warning: from edition 3 on, a checkpoint or deployment waits until \
+    the program exits on SIGTERM without an error; check that with `quorate doctor determinism`";
 
 const NO_FILES: &str = "the running version has files, but this one has none, so it may not start; \
     name its folder with --files. To take an acceptance back, deploy the running version";
@@ -67,9 +69,11 @@ pub(super) async fn check_replicas(
     if asked.again.is_some() {
         notes.insert("warning: state that the program holds only in memory is lost".to_owned());
     }
-    if needed_edition(asked) > 1 {
-        let note = "note: all members must run a release after 0.5.0 before a quorum accepts this";
-        notes.insert(note.to_owned());
+    if let edition @ 2.. = needed_edition(asked) {
+        let too_old = if edition == 2 { "0.5.0" } else { "0.6.0" };
+        notes.insert(format!(
+            "note: all members must run a release after {too_old} before a quorum accepts this"
+        ));
     }
     if !console.is_json() {
         notes.iter().for_each(|note| console.note(note));
@@ -129,8 +133,8 @@ fn check(
         return Err(Failure::failed("program-old-edition", message)
             .hint("upgrade all replicas and sequencers first"));
     }
-    let has_edition =
-        rules.iter().flat_map(|rules| &rules.agree).any(|name| name.starts_with("edition-"));
+    let mut names = rules.iter().flat_map(|rules| &rules.agree);
+    let edition = names.find_map(|name| name.strip_prefix("edition-")?.parse().ok()).unwrap_or(0);
     let warnings = rules.into_iter().flat_map(|it| it.warnings);
     let notes = warnings.map(|warning| match warning.code.as_str() {
         "program-old-folder-rules" if asked.folder => {
@@ -138,16 +142,18 @@ fn check(
             that the version ships, and resets file times and modes, one last time"
                 .to_owned()
         }
-        "program-old-edition" if asked.edition > u8::from(has_edition) => {
-            let notes = [
-                (!has_edition).then_some(AFTER_EDITION_0),
-                (asked.edition > 1).then_some(FROM_EDITION_2),
-            ];
-            Vec::from_iter(notes.into_iter().flatten()).join("\n")
+        "program-old-edition" if asked.edition > edition => {
+            notes_on_raising(edition, asked.edition)
         }
         _ => format!("warning: {warning}"),
     });
     Ok(notes.collect())
+}
+
+fn notes_on_raising(from: u8, to: u8) -> String {
+    let notes = [AFTER_EDITION_0, FROM_EDITION_2, FROM_EDITION_3].into_iter().zip(1..);
+    let passed = notes.filter(|(_, edition)| from < *edition && *edition <= to);
+    Vec::from_iter(passed.map(|(note, _)| note)).join("\n")
 }
 
 /// Fails if a replica that runs `version` keeps accepting another, as releases up to 0.4.0 do.
@@ -171,6 +177,12 @@ pub(super) async fn check_none_pending(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_raise_has_the_note_of_each_edition_that_it_passes() {
+        assert_eq!(notes_on_raising(0, 2), [AFTER_EDITION_0, FROM_EDITION_2].join("\n"));
+        assert_eq!(notes_on_raising(2, 3), FROM_EDITION_3);
+    }
 
     #[tokio::test]
     async fn a_member_that_gives_no_status_is_named_if_its_release_matters() {

@@ -18,9 +18,11 @@ const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files
 const OLD_EDITION: &str = "program-old-edition";
 const OLD_EDITION_REASON: &str = "Python and Node scripts that the program starts can repeat their \
     random values; upgrade all members, and then run \
-    `quorate deploy --edition 2 --run .. --files ..`";
+    `quorate deploy --edition 3 --run .. --files ..`";
 const EDITION_1_REASON: &str = "one GET that times out can keep the program from ever restarting; \
-    upgrade all members, and then run `quorate deploy --edition 2 --run .. --files ..`";
+    upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
+const EDITION_2_REASON: &str = "checkpoints lose files named *.pid, and can keep a failed save; \
+    upgrade all members, and then run `quorate deploy --edition 3 --run .. --files ..`";
 
 impl ProgramVersions {
     /// Returns the rules of a version, or `None` if it is missing.
@@ -169,6 +171,7 @@ fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
     let edition = match rules.edition {
         0 => Some(warning(OLD_EDITION, OLD_EDITION_REASON)),
         1 => Some(warning(OLD_EDITION, EDITION_1_REASON)),
+        2 => Some(warning(OLD_EDITION, EDITION_2_REASON)),
         _ => None,
     };
     folder.into_iter().chain(edition)
