@@ -1,44 +1,135 @@
 //! Keeps the errors that a full disk causes out of the log.
 //!
 //! Equal disks fill up together, so the instances would agree on such an error. But no replay could
-//! repeat it once there is room. Likewise, a replay that fails on a full disk is no difference.
+//! repeat it once there is room. Tracing each write would be slow, and would miss `mmap`. So a
+//! program gets a call only while its disk has a *margin* of free space:
+//!
+//! | free space | effect |
+//! |---|---|
+//! | below twice the margin | The status warns. |
+//! | below the margin, before a call or a save | The instance waits, and keeps its state. |
+//! | below an eighth of it, afterwards | The answer or the saved files are discarded. |
+//! | below 16 MiB, before or after a server error | Likewise. |
 
 use crate::state_loss::StateLoss;
+use quorate_gateway::ProgramWarning;
 use quorate_types::Response;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// A disk with less room counts as full, because a program may have undone its failed write.
-const FREE_BYTES_MIN: u64 = 16 << 20;
+/// The smallest margin on a disk of ordinary size.
+const MARGIN_MIN: Room = Room { bytes: 16 << 20, files: 64 };
 
-/// The same holds for the number of files that can still be created.
-const FREE_FILES_MIN: u64 = 64;
+/// A request may be stored several times over: as an upload, in a journal and in a database.
+const BODIES_PER_MARGIN: u64 = 4;
 
-/// What a disk has left. A value is `None` if the file system does not tell.
-#[derive(Clone, Copy, Debug, Default)]
+/// The margin takes at most this part of a disk, so that a small one keeps serving.
+const MARGINS_PER_DISK: u64 = 10;
+
+/// An amount of disk space. A file system that does not tell has the largest values.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Room {
-    pub(crate) bytes: Option<u64>,
-    files: Option<u64>,
+    pub(crate) bytes: u64,
+    files: u64,
 }
 
 impl Room {
-    pub(crate) fn of(folder: &Path) -> Self {
-        let Ok(disk) = rustix::fs::statvfs(folder) else { return Self::default() };
-        let bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-        Self {
-            bytes: if disk.f_blocks > 0 { Some(bytes) } else { None },
-            files: if disk.f_files > 0 { Some(disk.f_favail) } else { None },
+    pub(crate) const UNKNOWN: Self = Self { bytes: u64::MAX, files: u64::MAX };
+
+    /// Returns what is free on the disk of a path, which need not exist yet.
+    pub(crate) fn of(path: &Path) -> Self {
+        Self::free_and_total(path).0
+    }
+
+    fn free_and_total(path: &Path) -> (Self, Self) {
+        let (mut free, mut total) = (Self::UNKNOWN, Self::UNKNOWN);
+        if let Some(disk) = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok()) {
+            if disk.f_blocks > 0 {
+                free.bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+                total.bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
+            }
+            if disk.f_files > 0 {
+                (free.files, total.files) = (disk.f_favail, disk.f_files);
+            }
+        }
+        (free, total)
+    }
+
+    fn is_below(self, needed: Self) -> bool {
+        self.bytes < needed.bytes || self.files < needed.files
+    }
+
+    fn map(self, scale: impl Fn(u64) -> u64) -> Self {
+        Self { bytes: scale(self.bytes), files: scale(self.files) }
+    }
+}
+
+/// The free space that a program's disk must have. The default checks nothing.
+#[derive(Clone, Debug, Default)]
+pub struct DiskMargin(Option<(PathBuf, Room)>);
+
+impl DiskMargin {
+    /// Returns the margin of a program in this folder, whose bodies have at most `body_max` bytes.
+    pub(crate) fn new(home: &Path, body_max: usize) -> Self {
+        Self(Some((home.to_owned(), margin_of(Room::free_and_total(home).1, body_max))))
+    }
+
+    fn free_and_margin(&self) -> (Room, Room) {
+        match &self.0 {
+            Some((home, margin)) => (Room::of(home), *margin),
+            None => (Room::UNKNOWN, MARGIN_MIN),
         }
     }
 
-    /// Blames the disk for a program's failure, if it is full.
-    pub(crate) fn check(self) -> Result<(), StateLoss> {
-        if self.bytes.is_some_and(|bytes| bytes < FREE_BYTES_MIN)
-            || self.files.is_some_and(|files| files < FREE_FILES_MIN)
-        {
-            return Err(StateLoss::DiskFull);
-        }
-        Ok(())
+    /// Checks that the program may get a call, or save. Returns the free space.
+    pub(crate) fn check_before(&self) -> Result<Room, StateLoss> {
+        let (free, margin) = self.free_and_margin();
+        check_margin(free, margin).map(|()| free)
     }
+
+    /// Checks that the program has not run out of space.
+    pub(crate) fn check_after(&self) -> Result<(), StateLoss> {
+        let (free, margin) = self.free_and_margin();
+        check_rest(free, margin.map(|amount| amount / 8))
+    }
+
+    /// Blames the disk for a call's failure, although the program may have undone its write.
+    /// Somebody may free space right after a failure, so the space `before` it counts too.
+    pub(crate) fn check_failure(&self, before: Room) -> Result<(), StateLoss> {
+        check_rest(before, MARGIN_MIN)?;
+        check_rest(self.free_and_margin().0, MARGIN_MIN)
+    }
+
+    /// Returns a warning if the margin is near. Below it, no request can free any space.
+    pub fn warning(&self) -> Option<ProgramWarning> {
+        let (free, margin) = self.free_and_margin();
+        warning(free, margin)
+    }
+}
+
+fn margin_of(disk: Room, body_max: usize) -> Room {
+    let bytes = (body_max as u64).saturating_mul(BODIES_PER_MARGIN).max(MARGIN_MIN.bytes);
+    let most = disk.map(|amount| amount / MARGINS_PER_DISK);
+    Room { bytes: bytes.min(most.bytes), files: MARGIN_MIN.files.min(most.files) }
+}
+
+fn check_margin(free: Room, margin: Room) -> Result<(), StateLoss> {
+    if free.is_below(margin) { Err(StateLoss::NoRoom(margin.bytes >> 20)) } else { Ok(()) }
+}
+
+fn check_rest(free: Room, needed: Room) -> Result<(), StateLoss> {
+    if free.is_below(needed) { Err(StateLoss::DiskFull) } else { Ok(()) }
+}
+
+fn warning(free: Room, margin: Room) -> Option<ProgramWarning> {
+    if !free.is_below(margin.map(|amount| amount.saturating_mul(2))) {
+        return None;
+    }
+    let reason = format!(
+        "the program's disk is nearly full; below {} MiB or {} free files, it gets no requests",
+        margin.bytes >> 20,
+        margin.files
+    );
+    Some(ProgramWarning { code: "disk-low".to_owned(), reason })
 }
 
 /// Whether a full disk could explain a response that nothing can be compared with yet.
@@ -50,14 +141,39 @@ pub(crate) fn is_server_error(answer: &Response) -> bool {
 mod tests {
     use super::*;
 
+    const fn mebibytes(amount: u64) -> Room {
+        Room { bytes: amount << 20, ..Room::UNKNOWN }
+    }
+
     #[test]
-    fn a_disk_is_full_if_it_lacks_bytes_or_files() {
-        let (bytes, files) = (Some(FREE_BYTES_MIN), Some(FREE_FILES_MIN));
-        for full in [Room { bytes: Some(70_000), files }, Room { bytes, files: Some(1) }] {
-            assert_eq!(full.check().unwrap_err().code(), "disk-full");
+    fn the_margin_holds_four_bodies_but_takes_at_most_a_tenth_of_the_disk() {
+        let margin = |disk, body: usize| margin_of(mebibytes(disk), body << 20).bytes >> 20;
+        assert_eq!([margin(10_000, 1), margin(10_000, 32), margin(100, 32)], [16, 128, 10]);
+    }
+
+    #[test]
+    fn a_disk_that_lacks_bytes_or_files_gets_a_warning_and_then_no_calls() {
+        let effects =
+            |free| (warning(free, MARGIN_MIN).is_some(), check_margin(free, MARGIN_MIN).is_err());
+        let files = |files| Room { files, ..Room::UNKNOWN };
+        for [ample, low, full] in [[32, 31, 15].map(mebibytes), [128, 127, 63].map(files)] {
+            assert_eq!(
+                [ample, low, full].map(effects),
+                [(false, false), (true, false), (true, true)]
+            );
+            assert_eq!(check_margin(full, MARGIN_MIN).unwrap_err().code(), "disk-full");
+            assert_eq!(DiskMargin::default().check_failure(full).unwrap_err().code(), "disk-full");
         }
-        for room in [Room { bytes, files }, Room { bytes, files: None }, Room::default()] {
-            assert!(room.check().is_ok());
-        }
+        assert_eq!(effects(Room::UNKNOWN), (false, false));
+    }
+
+    #[test]
+    fn an_answer_is_discarded_only_below_an_eighth_of_the_margin() {
+        let folder = std::env::temp_dir();
+        let free = Room::of(&folder).bytes;
+        let with_margin = |bytes| DiskMargin(Some((folder.clone(), Room { bytes, files: 0 })));
+        assert!(with_margin(free * 2).check_before().is_err());
+        assert!(with_margin(free * 2).check_after().is_ok());
+        assert!(with_margin(free * 16).check_after().is_err());
     }
 }

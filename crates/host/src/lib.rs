@@ -33,6 +33,7 @@
 //! | `version_schedule` | knows which version of the program executes which entries |
 //! | `urls` | chooses the URL under which an instance sees a request |
 //! | `epochs` | tells what later members have changed |
+//! | `full_disk` | withholds calls from a program whose disk is nearly full |
 //! | `crashing_requests` | remembers the requests that crash the instance |
 //! | `review`, `findings` | decide about a replay that differs from the log, and describe it |
 //! | `switch_time` | tells how long requests wait for a checkpoint or a deployment |
@@ -96,6 +97,7 @@ mod worker;
 pub use body_rules::{BodyRule, BodyRules};
 pub use checkpoint_status::{CheckpointStatus, Compared};
 pub use epochs::{LaterEpoch, LaterEpochs};
+pub use full_disk::DiskMargin;
 pub use history::CallHistory;
 pub use instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance};
 pub use json::canonical_json;

@@ -1,8 +1,8 @@
 //! Publishes the instance's state for status pages and metrics.
 
 use super::{
-    CheckpointStatus, FIRST_INDEX, SwitchTime, findings::ReplayFindings, progress::ReplayProgress,
-    read_host::FirstInstance, state_loss::REPLAY_DIFFERS,
+    CheckpointStatus, DiskMargin, FIRST_INDEX, SwitchTime, findings::ReplayFindings,
+    progress::ReplayProgress, read_host::FirstInstance, state_loss::REPLAY_DIFFERS,
 };
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
@@ -70,6 +70,8 @@ pub struct InstanceMetrics {
     published: Mutex<Published>,
     /// What the read instance follows.
     pub(super) first: FirstInstance,
+    /// The free space that the program's disk must have.
+    pub disk: DiskMargin,
     /// The last checkpoint or deployment.
     pub switch: SwitchTime,
     /// How its states compare with those of other replicas.
@@ -102,6 +104,10 @@ struct Published {
 }
 
 impl InstanceMetrics {
+    pub(super) fn with_margin(disk: DiskMargin) -> Self {
+        Self { disk, ..Self::default() }
+    }
+
     /// Returns the instance's state.
     pub fn state(&self) -> InstanceState {
         locked(&self.published).state

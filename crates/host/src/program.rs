@@ -29,6 +29,7 @@
 //! | `notices` | tells operators what the tracer has noticed, such as outside calls |
 //! | `system` | notices that the machine's files have changed |
 //! | `user` | defines the user that all instances are |
+//! | `descriptors` | gives all instances the same limit on open files |
 //! | `root` | stores and unpacks the root file systems of versions |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `supervisor` | waits in those processes for children, signals and messages |
@@ -43,6 +44,7 @@
 
 mod clock_file;
 mod descendants;
+mod descriptors;
 mod diagnosis;
 mod environment;
 mod error;
@@ -514,6 +516,7 @@ impl Program {
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
             lock: files::lock(&plan.home),
+            descriptors: rules.descriptors(),
             umask: rules.folder.then_some(folder::UMASK),
             traced: is_traced.then_some(TracedProgram {
                 port: claimed.main.number(),

@@ -294,6 +294,10 @@ impl<D: Disk> Follower<D> {
                 if let Some(pause) = pause {
                     sleep(pause).await;
                 }
+                while self.first.disk.check_before().is_err() && !self.jobs.is_closed() {
+                    self.is_ready.store(false, Relaxed);
+                    sleep(RESTART_PAUSE.0).await;
+                }
                 running.client.announce(running.program, &call).await;
                 let answer = running
                     .client

@@ -39,13 +39,16 @@ use tracing::{debug, info, warn};
 /// How long a crashed process may take to exit after its connections broke.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// How often an idle instance that waits for room checks its disk.
+const ROOM_PERIOD: Duration = Duration::from_secs(1);
+
 /// Calls a service instance, and restores it from the log.
 pub(super) struct Restorer<D> {
     instance: ServiceInstance,
     layer2: Option<Unbatcher>,
     batch_answers: BatchAnswers,
-    /// Somebody may free space right after a call has failed for the lack of it.
-    room_before_call: Room,
+    /// The free space before the last call, or why that call was withheld.
+    room: Result<Room, StateLoss>,
     history: CallHistory<D>,
     reset: Option<ResetMethod>,
     /// The program, if this replica runs it itself.
@@ -83,7 +86,7 @@ impl<D: Disk> Restorer<D> {
             instance,
             layer2,
             batch_answers: BatchAnswers::default(),
-            room_before_call: Room::default(),
+            room: Ok(Room::UNKNOWN),
             history,
             reset,
             program,
@@ -130,10 +133,13 @@ impl<D: Disk> Restorer<D> {
             return;
         }
         let Some(program) = &mut self.program else { return std::future::pending().await };
-        match program.watch(&mut self.instance).await {
-            Ok(()) => _ = self.publish(),
-            Err(exit) => self.mark_lost(&exit),
+        let period = if self.room.is_ok() { Duration::MAX } else { ROOM_PERIOD };
+        match timeout(period, program.watch(&mut self.instance)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(exit)) => return self.mark_lost(&exit),
+            Err(_elapsed) => _ = self.check_margin(),
         }
+        self.publish();
     }
 
     /// Tries again to start a program without which layer 2 is running, if that is due.
@@ -311,6 +317,8 @@ impl<D: Disk> Restorer<D> {
     fn report_failure(&mut self, loss: &StateLoss) {
         if self.tracker.is_lost() {
             self.mark_lost(loss);
+        } else if self.room.is_err() {
+            self.publish();
         } else {
             warn!(reason = %loss, code = loss.code(), "the service instance has missed requests");
         }
@@ -326,6 +334,9 @@ impl<D: Disk> Restorer<D> {
         let began = Instant::now();
         loop {
             self.catch_up_in_version().await?;
+            if self.program.as_ref().is_some_and(|program| program.schedule.is_switch_due()) {
+                self.check_margin()?;
+            }
             let Some(program) = self.program.as_mut().filter(|it| it.schedule.is_switch_due())
             else {
                 if let Some(program) = &mut self.program {
@@ -588,6 +599,7 @@ impl<D: Disk> Restorer<D> {
         let mut next = FIRST_INDEX;
         if let Some(program) = &mut self.program {
             program.start(&self.history, self.layer2.as_mut(), &mut self.instance).await?;
+            self.metrics.disk.check_after()?;
             next = program.schedule.scanned();
             self.tracker.set_harmless(program.harmless_reads());
         } else {
@@ -695,18 +707,19 @@ impl<D: Disk> Restorer<D> {
         Ok(answer)
     }
 
-    /// Only the disk of the replica's own program is known.
-    fn room(&self) -> Room {
-        self.program
-            .as_ref()
-            .map(|program| Room::of(&program.process.plan().home))
-            .unwrap_or_default()
+    /// Withholds a call or a save while the disk lacks its margin.
+    fn check_margin(&mut self) -> Result<(), StateLoss> {
+        let room = self.metrics.disk.check_before();
+        if let (Ok(_), Err(reason)) = (&self.room, &room) {
+            warn!(%reason, code = reason.code(), "the instance waits for room");
+        }
+        self.room = room;
+        self.room.clone().map(drop)
     }
 
     /// Blames the disk for the last call's failure, if it was full before or after that call.
     fn check_room(&self) -> Result<(), StateLoss> {
-        self.room_before_call.check()?;
-        self.room().check()
+        self.metrics.disk.check_failure(self.room.clone()?)
     }
 
     /// Returns whether another process has replaced the one that executed the earlier requests.
@@ -725,6 +738,7 @@ impl<D: Disk> Restorer<D> {
 
     /// Sends a call to the instance. `factor` multiplies the call timeout.
     async fn execute(&mut self, call: &Call, factor: u32) -> Result<Response, StateLoss> {
+        self.check_margin()?;
         if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
             if let Some(exit) = program.process.try_wait() {
                 return Err(StateLoss::Program(exit));
@@ -734,7 +748,6 @@ impl<D: Disk> Restorer<D> {
         if self.is_replaced() {
             return Err(StateLoss::Replaced);
         }
-        self.room_before_call = self.room();
         self.metrics.calls.inc();
         let began = Instant::now();
         let result = match &mut self.layer2 {
@@ -762,7 +775,7 @@ impl<D: Disk> Restorer<D> {
                 if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
                     program.mark_called();
                 }
-                Ok(answer)
+                self.metrics.disk.check_after().and(Ok(answer))
             }
             Err(error) => {
                 self.metrics.failures.inc();
@@ -790,6 +803,7 @@ impl<D: Disk> Restorer<D> {
             StateLoss::Call { error: NoAnswer::TimedOut(_), .. } if !self.instance.is_stuck() => {
                 CallFailure::Late
             }
+            StateLoss::NoRoom(_) => CallFailure::Withheld,
             _ => CallFailure::Other,
         }
     }
@@ -798,7 +812,9 @@ impl<D: Disk> Restorer<D> {
     fn publish(&self) -> bool {
         let next = self.tracker.next();
         let outage = self.program.as_ref().and_then(OwnProgram::problem);
-        if let Some(problem) = outage.filter(|_| !self.tracker.is_lost()) {
+        if !self.tracker.is_lost()
+            && let Some(problem) = outage.or(self.room.as_ref().err().map(StateLoss::problem))
+        {
             self.metrics.publish_problem(problem, false);
             return self.metrics.publish_state(InstanceState::Restoring { next });
         }

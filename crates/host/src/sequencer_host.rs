@@ -5,7 +5,7 @@
 //! states are numbered by position, because a sequencer executes a record before it has an entry.
 
 use super::{
-    full_disk::{Room, is_server_error},
+    full_disk::{DiskMargin, Room, is_server_error},
     instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
         FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, ServedFiles,
@@ -57,6 +57,7 @@ pub struct SequencerHost {
     /// The channel closes when the thread has ended.
     ended: watch::Receiver<()>,
     versions: ProgramVersions,
+    disk: DiskMargin,
 }
 
 enum Work {
@@ -88,7 +89,10 @@ impl SequencerHost {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, queue) = unbounded_channel();
         let ((stop, mut stopping), (running, ended)) = (watch::channel(()), watch::channel(()));
+        let disk = DiskMargin::new(&plan.home, rules.body_max);
         let mut instance = SequencerInstance {
+            disk: disk.clone(),
+            lacks_room: false,
             process: Program::new(plan.clone()),
             plan,
             rules,
@@ -112,7 +116,7 @@ impl SequencerHost {
             drop(runtime);
             drop(running);
         })?;
-        Ok(Self { work, stop: Arc::new(stop), ended, versions })
+        Ok(Self { work, stop: Arc::new(stop), ended, versions, disk })
     }
 
     /// Queues a job. A [`HostEvent::Instance`] reports its end.
@@ -146,6 +150,11 @@ impl SequencerHost {
     /// Returns the store to which a deployment adds its version.
     pub fn versions(&self) -> ProgramVersions {
         self.versions.clone()
+    }
+
+    /// Returns the free space that the program's disk must have.
+    pub fn disk(&self) -> DiskMargin {
+        self.disk.clone()
     }
 
     /// Stops the program, also during a job, and waits until it has exited.
@@ -263,6 +272,9 @@ struct SequencerInstance {
     files: Files,
     next_start: Instant,
     saving: SaveAttempts,
+    disk: DiskMargin,
+    /// Whether the disk lacked its margin at the last check.
+    lacks_room: bool,
 }
 
 impl SequencerInstance {
@@ -330,6 +342,10 @@ impl SequencerInstance {
     async fn restart(&mut self) -> Result<(), StateLoss> {
         (self.client, self.files) = (None, Files::Unknown);
         self.process.stop().await;
+        if self.lacks_room {
+            // A restart would take more space.
+            self.check_margin()?;
+        }
         let served = ServedFiles::of(&self.plan.home);
         run_blocking(move || served.set_aside()).await?;
         sleep_until(self.next_start).await;
@@ -346,35 +362,48 @@ impl SequencerInstance {
         let plan = self.versions.plan(start, &self.plan);
         self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
         let endpoint = self.process.restart().await?;
+        self.check_margin()?;
         self.client = Some(ServiceInstance::new(endpoint, self.rules.clone()));
         Ok(())
+    }
+
+    fn check_margin(&mut self) -> Result<Room, StateLoss> {
+        let room = self.disk.check_before();
+        self.lacks_room = room.is_err();
+        room
     }
 
     async fn call(&mut self, call: &Call, is_ahead: bool) -> Option<Response> {
         self.check_running();
         self.files = Files::Unknown;
-        let client = self.client.as_mut()?;
-        client.announce(&mut self.process, call).await;
-        let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
-        let room_before = Room::of(&self.plan.home);
-        match client.call_for_layer2(call, timeout_factor).await {
+        let mut client = self.client.take()?;
+        match self.execute(&mut client, call, is_ahead).await {
             Ok(answer) => {
-                if is_server_error(&answer)
-                    && let Err(reason) = room_before.check().and(Room::of(&self.plan.home).check())
-                {
-                    warn!(%reason, code = reason.code(), "the instance must be restored");
-                    self.client = None;
-                    return None;
-                }
-                self.files = Files::Used;
+                (self.client, self.files) = (Some(client), Files::Used);
                 Some(answer)
             }
             Err(reason) => {
                 warn!(%reason, code = reason.code(), "the instance must be restored");
-                self.client = None;
                 None
             }
         }
+    }
+
+    async fn execute(
+        &mut self,
+        client: &mut ServiceInstance,
+        call: &Call,
+        is_ahead: bool,
+    ) -> Result<Response, StateLoss> {
+        let room = self.check_margin()?;
+        client.announce(&mut self.process, call).await;
+        let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
+        let answer = client.call_for_layer2(call, timeout_factor).await;
+        let answer = answer.map_err(|error| StateLoss::Call { index: call.index, error })?;
+        if is_server_error(&answer) {
+            self.disk.check_failure(room)?;
+        }
+        self.disk.check_after().and(Ok(answer))
     }
 
     /// Stops the program, and keeps its files as the state before the position `next`.
@@ -394,6 +423,7 @@ impl SequencerInstance {
             self.process.stop().await;
             return Ok(());
         };
+        self.check_margin()?;
         self.saving
             .stop(&mut self.process, start.version, time, &format!("position {next}"))
             .await?;

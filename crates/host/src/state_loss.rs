@@ -61,6 +61,9 @@ pub(super) enum StateLoss {
     /// The program failed or differed, which its full disk may have caused.
     #[error("the program failed while its disk was full; make room for a copy of its files")]
     DiskFull,
+    /// The disk lacks its margin, of this many MiB. The instance has got no call, and only lags.
+    #[error("the program gets no requests until its disk has {0} MiB and some files free")]
+    NoRoom(u64),
     /// The program had to be killed while it saved its state.
     #[error("{0}")]
     NotSaved(String),
@@ -110,7 +113,7 @@ impl StateLoss {
             Self::ReplayDiffers(_) => REPLAY_DIFFERS,
             Self::ExecutedAlone => "copies-silent",
             Self::Call { error, .. } => error.code(),
-            Self::DiskFull => "disk-full",
+            Self::DiskFull | Self::NoRoom(_) => "disk-full",
             Self::NotSaved(_) => "program-not-saved",
             Self::Reset(_) => "copy-reset-failed",
             Self::Load(_) => "copy-load-failed",
@@ -127,7 +130,7 @@ impl StateLoss {
 
     /// Returns whether another attempt costs next to nothing for as long as the cause lasts.
     pub(super) fn is_cheap_to_retry(&self) -> bool {
-        matches!(self, Self::MissingVersion(_) | Self::LogBehind(_))
+        matches!(self, Self::MissingVersion(_) | Self::LogBehind(_) | Self::NoRoom(_))
             || self.code() == AgreedError::NoSecretYet.code()
     }
 

@@ -1,8 +1,8 @@
 //! The thread that owns the service instance, and the handle through which a replica calls it.
 
 use crate::{
-    CallHistory, InstanceMetrics, InstanceSnapshots, ResetMethod, ReviewPlan, ServiceInstance,
-    Unbatcher,
+    CallHistory, DiskMargin, InstanceMetrics, InstanceSnapshots, ResetMethod, ReviewPlan,
+    ServiceInstance, Unbatcher,
     call_queue::{CallQueue, Work},
     restore::Restorer,
     state_loss::StateLoss,
@@ -68,7 +68,14 @@ impl Host {
     pub fn start<D: Disk>(parts: HostParts<D>) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (work, receiver) = mpsc::channel(WORK_MAX);
-        let metrics = Arc::new(InstanceMetrics::default());
+        // Only the disk of the replica's own program is known.
+        let disk = match &parts.reset {
+            Some(ResetMethod::Program(plan)) => {
+                DiskMargin::new(&plan.home, parts.history.rules.body_max)
+            }
+            _ => DiskMargin::default(),
+        };
+        let metrics = Arc::new(InstanceMetrics::with_margin(disk));
         let on_answers = Arc::clone(&parts.on_answers);
         let queue = CallQueue::new(receiver, Arc::clone(&on_answers));
         let restorer = Restorer::new(parts, Arc::clone(&metrics));

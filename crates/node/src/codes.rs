@@ -529,7 +529,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The limit on open files is too low for `limits.connections_max` and the replica's own \
          needs. The replica reserves what it needs and accepts fewer clients; the others get 503. \
          Raise the limit (`LimitNOFILE=` in a systemd unit, `ulimit -Hn` in a shell) to a few \
-         hundred above `connections_max`, or lower `connections_max`.";
+         hundred above `connections_max`, or lower `connections_max`. From edition 3 on, a \
+         program does not start if that limit is below 16,384.";
     "link-key-twice":
         "A peer's live link is replaced again and again, which means that two processes use its \
          keys. Probably a copy of its folder was started, perhaps on another host. The two can \

@@ -135,6 +135,7 @@ impl Running {
             name: config.sequencers.all[usize::from(config.me)].name.clone(),
             config: newest.subscribe(),
             versions: host.as_ref().map(SequencerHost::versions),
+            disk_margin: host.as_ref().map(SequencerHost::disk).unwrap_or_default(),
             disk_use: DiskUse::of(config.data.clone()),
             policy: config.policy,
             seal,

@@ -42,6 +42,8 @@ pub enum ReplayOrigin {
 pub enum CallFailure {
     /// The instance could not be reached, so it has not received the request.
     Unsent,
+    /// The driver has not made the call, so the instance only lags.
+    Withheld,
     /// The call timed out, but the instance is still responsive.
     Late,
     /// Anything else.
@@ -185,8 +187,13 @@ impl InstanceTracker {
 
     /// Handles a failed call or a failed attempt to catch up.
     pub fn fail(&mut self, failure: CallFailure) {
-        // An unreachable instance that has executed nothing is still in its initial state.
-        if self.is_lost || self.has_executed || failure != CallFailure::Unsent {
+        let is_unchanged = match failure {
+            CallFailure::Withheld => true,
+            // An unreachable instance that has executed nothing is still in its initial state.
+            CallFailure::Unsent => !self.has_executed,
+            CallFailure::Late | CallFailure::Other => false,
+        };
+        if self.is_lost || !is_unchanged {
             self.mark_lost();
         }
     }

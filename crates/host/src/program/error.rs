@@ -1,6 +1,6 @@
 //! The reasons why a program does not run.
 
-use super::{FilesError, Mechanism};
+use super::{FilesError, Mechanism, descriptors::AGREED_DESCRIPTORS};
 use crate::agreed::AgreedError;
 use std::time::Duration;
 use thiserror::Error;
@@ -27,6 +27,12 @@ pub enum ProgramError {
         /// How the system refused it.
         reason: String,
     },
+    /// Its edition needs more open files than this hard limit allows.
+    #[error(
+        "the program needs a limit of {AGREED_DESCRIPTORS} open files, but the hard limit is {0}; \
+         raise it with `LimitNOFILE=` in a unit, `nofile` in a container, or `ulimit -Hn`"
+    )]
+    FewDescriptors(u64),
     /// The operating system did not start it.
     #[error("`{command}` cannot be started: {reason}")]
     Start {
@@ -97,6 +103,7 @@ impl ProgramError {
             Self::Files(error) => error.code(),
             Self::Agreed(error) => error.code(),
             Self::Missing { .. } => "program-mechanism-missing",
+            Self::FewDescriptors(_) => "descriptors-few",
             Self::Start { .. } => "program-start",
             Self::Ended { .. } => "program-ended",
             Self::NotListening { .. } => "program-not-listening",

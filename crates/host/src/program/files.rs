@@ -56,6 +56,14 @@ pub enum FilesError {
         /// The operating system's error.
         reason: String,
     },
+    /// A file operation failed, because the disk or a quota is full.
+    #[error("{}: {reason}", path.display())]
+    Full {
+        /// The file or folder.
+        path: PathBuf,
+        /// The operating system's error.
+        reason: String,
+    },
     /// The program's files exceed the limits for copying.
     #[error(
         "{} holds more than {FILES_MAX} files or {} MiB, which is too much to copy unless --files \
@@ -83,6 +91,7 @@ impl FilesError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::System { .. } => "program-files",
+            Self::Full { .. } => "disk-full",
             Self::TooLarge(_) => "program-files-too-large",
             Self::Root { .. } => "program-root",
             Self::Busy(_) => "program-busy",
@@ -93,9 +102,14 @@ impl FilesError {
     pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Self + use<> {
         let path = path.to_owned();
         move |error| {
-            error.downcast().unwrap_or_else(|error| Self::System {
-                path: path.clone(),
-                reason: error.to_string(),
+            error.downcast().unwrap_or_else(|error: io::Error| {
+                let (path, reason) = (path.clone(), error.to_string());
+                match error.kind() {
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                        Self::Full { path, reason }
+                    }
+                    _ => Self::System { path, reason },
+                }
             })
         }
     }
@@ -312,13 +326,13 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 
 /// Refuses a copy that would only fill the disk.
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    if let Some(free) = crate::full_disk::Room::of(folder).bytes
-        && free < bytes
-    {
+    let free = crate::full_disk::Room::of(folder).bytes;
+    if free < bytes {
         let (needed, free) = (bytes >> 20, free >> 20);
-        return Err(io::Error::other(format!(
+        let reason = format!(
             "a copy of the program's files needs {needed} MiB, and this disk has {free} MiB free"
-        )));
+        );
+        return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
     }
     Ok(())
 }

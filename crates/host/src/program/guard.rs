@@ -12,7 +12,7 @@
 //! shell exits at once, but its child may have something to save.
 
 use super::{
-    GUARD_COMMAND, THIS_BINARY, clock_file,
+    GUARD_COMMAND, THIS_BINARY, clock_file, descriptors,
     sandbox::{Probe, Sandbox},
     supervisor::{self, Ended, StopRules, TracedProgram, supervise},
     tracer,
@@ -59,6 +59,8 @@ pub(super) struct GuardedJob {
     pub(super) lock: PathBuf,
     /// The program's umask, unless it gets the operator's.
     pub(super) umask: Option<u32>,
+    /// Its limit on open files, unless it gets the operator's.
+    pub(super) descriptors: Option<u64>,
     pub(super) traced: Option<TracedProgram>,
     pub(super) has_fixed_addresses: bool,
     /// Whether processes that have left the group get `SIGTERM` too.
@@ -162,6 +164,7 @@ fn sandbox_error(error: io::Error) -> io::Error {
 }
 
 fn run_shell(job: &GuardedJob) -> io::Result<Ended> {
+    job.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
     let mut command = Command::new("sh");
     command.arg("-c").arg(&job.line).stdin(Stdio::null());
     let stop = StopRules { signals_daemons: job.signals_daemons, ..StopRules::default() };

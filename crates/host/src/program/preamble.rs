@@ -178,8 +178,9 @@ impl Preamble {
         Ok(())
     }
 
-    /// Checks that this machine offers all mechanisms.
+    /// Checks that this machine offers all mechanisms, and enough descriptors.
     pub fn check_machine(&self) -> Result<(), ProgramError> {
+        self.check_descriptors()?;
         self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_in(self.edition))
     }
 

@@ -119,6 +119,13 @@ pub(crate) fn syncs_have_no_effect_from_edition_1_on() {
     }
 }
 
+pub(crate) fn every_instance_may_open_equally_many_files_from_edition_3_on() {
+    let line = "echo $(ulimit -Sn) $(ulimit -Hn)";
+    for rules in [Some(Preamble::NEWEST), rules_with(&Mechanism::DEFAULT)].iter().flatten() {
+        assert_eq!(run(&Site::with_common_secret(), rules, line), ["16384 16384"]);
+    }
+}
+
 pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
     let line = "echo $(id -u) $(touch new; stat -c %U:%G new) $GLIBC_TUNABLES";

@@ -402,6 +402,7 @@ impl Node {
                 version.and_then(|version| store.interval_of(&version, plan.checkpoint_entries));
             rules.warnings.extend(instance.replay_warning());
             rules.warnings.extend(changes);
+            rules.warnings.extend(instance.disk.warning());
             rules.warnings.extend(instance.checkpoints.warning());
             rules
         });

@@ -16,7 +16,7 @@ use quorate_gateway::{
     Audience, NewVersion, Sequencer, SequencerOperations, SequencerPage, SequencerResponse,
     StagedVersion, codes,
 };
-use quorate_host::program::versions::ProgramVersions;
+use quorate_host::{DiskMargin, program::versions::ProgramVersions};
 use quorate_proof::{Policy, PolicyChain};
 use quorate_rollup::{
     record::RequestId,
@@ -52,6 +52,7 @@ pub(super) struct FrontParts {
     pub(super) seal: SecretKey,
     /// The store of the service's program, if it is one.
     pub(super) versions: Option<ProgramVersions>,
+    pub(super) disk_margin: DiskMargin,
     pub(super) disk_use: DiskUse,
     /// Shares its verdicts with the sequencer's executor.
     pub(super) signatures: ClientSignatures,
@@ -118,6 +119,7 @@ impl Front {
             let rules = instance.rules.insert(versions.status(version, audience));
             let names_paths = audience != Audience::Public;
             rules.warnings.extend(versions.system_changes(version).warning(names_paths));
+            rules.warnings.extend(self.disk_margin.warning());
         }
         Ok(page(200, JSON, json!(report.shown_to(audience)).to_string()))
     }

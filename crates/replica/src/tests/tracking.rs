@@ -51,6 +51,19 @@ fn an_unreachable_instance_is_lost_only_if_it_has_executed_something() {
 }
 
 #[test]
+fn an_instance_whose_call_was_withheld_only_lags() {
+    let (log, calls) = (TwoWrites((&config()).into()), [Index(1), Index(2)].map(call));
+    let mut tracker = InstanceTracker::new(HarmlessReads::All);
+    let mut served = tracker.begin_slot(Slot(1), &calls);
+    tracker.mark_executed();
+    tracker.on_answer(&mut served, &calls[0], Response::new(204));
+    assert!(!tracker.on_no_answer(&mut served, &calls[1], CallFailure::Withheld));
+    tracker.end_slot(served);
+    assert_eq!(tracker.on_agreed(Slot(1), false, &log), None);
+    assert!(!tracker.is_lost() && tracker.lags_behind(log.end(), &log));
+}
+
+#[test]
 fn only_a_read_that_promises_to_change_nothing_may_go_unanswered() {
     let covers = |routes: &[String], path: &str| routes.iter().any(|route| route == path);
     let promised = HarmlessReads::Promised { routes: vec!["/poll".to_owned()], covers };

@@ -736,7 +736,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "disk-full":
         "The disk is full (ENOSPC). A running replica waits, so that it never answers a request \
          that it could not store, and continues once there is space. A starting replica exits. \
+         A program gets no requests either, once its disk lacks the margin that `disk-low` names. \
          Free some space; no answered request is lost.";
+    "disk-low":
+        "The program's disk has less than twice its margin free. The margin is four times \
+         `limits.body_bytes_max` and at least 16 MiB, but at most a tenth of the disk. Below it, \
+         the program gets no requests, not even those that would delete data. Make room now.";
     "descriptors-none":
         "The process or the system has reached its limit of open files. A running replica waits \
          until some are closed. It reserves enough for itself (see `descriptors-few`), so check \

@@ -92,12 +92,12 @@ impl FullCluster {
         fs::read_to_string(format!("/proc/{}/cwd/c/{path}", self.dev.child.id())).unwrap()
     }
 
-    /// Sends an upload, and makes room once one of these logs shows that it and a replay failed.
+    /// Sends an upload, and makes room once one of these logs shows that a call was withheld.
     /// Returns the number of uploads that the cluster then has.
     fn fail_and_recover(mut self, logs: &[&str]) -> String {
         assert_ne!(self.send("POST", "/2", "3").stdout, "failed");
-        wait_for("a failed replay", || {
-            logs.iter().any(|path| self.log(path).matches("disk-full").count() > 1)
+        wait_for("a withheld call", || {
+            logs.iter().any(|path| self.log(path).contains("disk-full"))
         });
         fs::remove_file(&self.filler).unwrap();
         let mut count = String::new();
