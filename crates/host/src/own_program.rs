@@ -164,7 +164,7 @@ impl OwnProgram {
         }
         self.end_outage().await;
         self.metrics.switch.begin(self.process.plan().switch_timeout());
-        self.schedule.stop_for_switch(&mut self.process).await?;
+        self.schedule.stop_for_switch(&mut self.process, &self.metrics.disk).await?;
         self.has_exited_unused = false;
         self.schedule.switch(self.was_called, layer2).await
     }

@@ -21,7 +21,8 @@
 //! | `folder` | keeps deletions, times, modes and hard links across a switch |
 //! | `stamps` | recognises unchanged files without reading them |
 //! | `linked` | copies what a version's files link to |
-//! | `saving` | gives a program time to save, and discards the files of a killed one |
+//! | `saving` | gives a program time to save, and discards the files of one that did not |
+//! | `stop` | decides by the exits of its processes whether it did |
 //! | `kept_layer` | stores what such a state holds of layer 2 |
 //! | [`states`] | offers a kept state as one packed state, which replicas compare and fetch |
 //! | `packed` | defines the format of a packed state |
@@ -70,6 +71,7 @@ mod saving;
 mod served;
 mod stamps;
 pub mod states;
+mod stop;
 mod supervisor;
 mod system;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
@@ -118,6 +120,7 @@ use std::{
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
+use stop::Stopped;
 use supervisor::{GuardMessage, TracedProgram};
 use tokio::{
     net::TcpStream,
@@ -302,15 +305,6 @@ impl ProgramPlan {
     }
 }
 
-/// How a program ended that was asked to save its state.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Stopped {
-    /// It exited in time.
-    Clean,
-    /// It had to be killed, so its files may lack writes that it has acknowledged.
-    Killed,
-}
-
 /// The handle of a program, which may or may not be running. Dropping it stops the program.
 #[derive(Debug)]
 pub struct Program {
@@ -456,13 +450,17 @@ impl Program {
 
     /// Stops the program and all its processes, first with `SIGTERM` and then with `SIGKILL`.
     pub async fn stop(&mut self) {
-        self.stop_within(STOP_TIMEOUT).await;
+        let Some(running) = &mut self.running else { return };
+        // If the guard hangs and is killed, the sandbox's init stops the program.
+        running.guard.stop_guard(STOP_TIMEOUT).await;
+        // The handle was kept until now, so a later stop completes a cancelled one.
+        self.running = None;
     }
 
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged, and the
-    /// files that it writes meanwhile get `time`.
-    async fn stop_after_saving(&mut self, time: UnixMillis, grace: Duration) -> Stopped {
-        let Some(running) = &mut self.running else { return Stopped::Clean };
+    /// files that it writes meanwhile get `time`. Returns how it ended, and its last output.
+    async fn stop_after_saving(&mut self, time: UnixMillis, grace: Duration) -> (Stopped, String) {
+        let Some(running) = &mut self.running else { return (Stopped::Clean, String::new()) };
         if let Some(guard) = running.guard.pid() {
             idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
         }
@@ -471,20 +469,16 @@ impl Program {
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         // The write fails only if the guard has exited already.
         let _ = running.guard.write_input(&GuardMessage::Save { grace_ms }.encode()).await;
-        self.stop_within(STOP_TIMEOUT + grace).await;
+        running.guard.stop_guard(STOP_TIMEOUT + grace).await;
         file_times.iter_mut().for_each(|it| it.begin_request(time));
-        match std::fs::read(files::lock(&self.plan.home)) {
-            Ok(note) if note == guard::CLEAN_STOP => Stopped::Clean,
+        let stopped = match std::fs::read(files::lock(&self.plan.home)).as_deref() {
+            Ok([number]) => Stopped::from_number((*number).into()),
             _ => Stopped::Killed,
-        }
-    }
-
-    /// The handle is kept until the guard has exited, so a later stop completes a cancelled one.
-    async fn stop_within(&mut self, limit: Duration) {
-        let Some(running) = &mut self.running else { return };
-        // If the guard hangs and is killed, the sandbox's init stops the program.
-        running.guard.stop_guard(limit).await;
+        };
+        let output =
+            if stopped == Stopped::Clean { String::new() } else { running.output.final_lines() };
         self.running = None;
+        (stopped, output)
     }
 
     fn guard_id(&self) -> Option<i32> {

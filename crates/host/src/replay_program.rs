@@ -1,7 +1,7 @@
 //! Runs a program with checkpoints for a tool, without a replica.
 
 use crate::{
-    InstanceProblem,
+    DiskMargin, InstanceProblem,
     program::{
         FilesError, Program, ProgramPlan, SaveAttempts,
         kept_layer::KeptLayer,
@@ -30,6 +30,16 @@ pub struct ReplayProgram {
 
 fn problem(error: FilesError) -> InstanceProblem {
     StateLoss::Program(error.into()).problem()
+}
+
+/// A tool does not try again, so the advice for replicas is left out.
+fn problem_of_tool(loss: StateLoss) -> InstanceProblem {
+    match &loss {
+        StateLoss::NotSaved { cause, output, .. } => {
+            InstanceProblem { reason: format!("{cause}{output}"), ..loss.problem() }
+        }
+        _ => loss.problem(),
+    }
 }
 
 impl ReplayProgram {
@@ -111,15 +121,9 @@ impl ReplayProgram {
         let (version, mut was_called) = (self.start.version, false);
         if let Some(mut process) = self.process.take() {
             let (mut saving, point) = (SaveAttempts::default(), format!("entry {next}"));
-            saving.stop(&mut process, version, time, &point).await.map_err(|loss| {
-                InstanceProblem {
-                    reason: format!(
-                        "the program did not exit within {:?} of SIGTERM",
-                        self.plan.saving.timeout
-                    ),
-                    ..loss.problem()
-                }
-            })?;
+            let disk = DiskMargin::new(&self.plan.home, 0);
+            let saved = saving.stop(&mut process, version, time, (&point, &disk)).await;
+            saved.map_err(problem_of_tool)?;
             was_called = process.was_called();
         }
         let version = self.deployed.take().unwrap_or(version);

@@ -425,7 +425,7 @@ impl SequencerInstance {
         };
         self.check_margin()?;
         self.saving
-            .stop(&mut self.process, start.version, time, &format!("position {next}"))
+            .stop(&mut self.process, start.version, time, (&format!("position {next}"), &self.disk))
             .await?;
         let (version, layer) = (version.unwrap_or(start.version), Some(KeptLayer::at(next)));
         let state = NextState { next: Index(next.0), time, version, layer };

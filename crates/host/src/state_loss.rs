@@ -64,9 +64,9 @@ pub(super) enum StateLoss {
     /// The disk lacks its margin, of this many MiB. The instance has got no call, and only lags.
     #[error("the program gets no requests until its disk has {0} MiB and some files free")]
     NoRoom(u64),
-    /// The program had to be killed while it saved its state.
-    #[error("{0}")]
-    NotSaved(String),
+    /// The program failed or had to be killed while it saved its state.
+    #[error("{cause}; {advice}{output}")]
+    NotSaved { cause: String, advice: String, output: String },
     /// The reset failed.
     #[error("the reset of the instance failed: {0}")]
     Reset(String),
@@ -114,7 +114,7 @@ impl StateLoss {
             Self::ExecutedAlone => "copies-silent",
             Self::Call { error, .. } => error.code(),
             Self::DiskFull | Self::NoRoom(_) => "disk-full",
-            Self::NotSaved(_) => "program-not-saved",
+            Self::NotSaved { .. } => "program-not-saved",
             Self::Reset(_) => "copy-reset-failed",
             Self::Load(_) => "copy-load-failed",
             Self::SnapshotDiffers(_) => "copy-snapshot-unusable",

@@ -14,7 +14,7 @@
 //! switches at the end of the slot in which the layer reaches a switch.
 
 use super::{
-    FIRST_INDEX,
+    DiskMargin, FIRST_INDEX,
     agreed::AgreedValues,
     history::CallHistory,
     layer2::Unbatcher,
@@ -265,10 +265,14 @@ impl VersionSchedule {
     }
 
     /// Stops the program for the switch that is due. After an error, it must replay up to there.
-    pub(super) async fn stop_for_switch(&mut self, program: &mut Program) -> Result<(), StateLoss> {
+    pub(super) async fn stop_for_switch(
+        &mut self,
+        program: &mut Program,
+        disk: &DiskMargin,
+    ) -> Result<(), StateLoss> {
         let Some((due, version)) = self.due.as_ref().zip(self.version()) else { return Ok(()) };
         let point = format!("entry {}", self.scanned);
-        self.saving.stop(program, version, due.time, &point).await
+        self.saving.stop(program, version, due.time, (&point, disk)).await
     }
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the

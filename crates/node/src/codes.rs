@@ -269,11 +269,13 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "An earlier program still runs in this replica's data folder. Stop it, or wait: the \
          replica tries again.";
     "program-not-saved":
-        "At a checkpoint or deployment, the program did not exit within `save_timeout_ms` of \
-         SIGTERM, and was killed. Its files are discarded: it replays from its last good state, \
-         and gets twice the time. If it never exits, `quorate status` shows the setting \
-         `keep_killed`, which keeps the files and loses what it had not saved. A version without \
-         folder preservation gets 5 s, and always loses that.";
+        "At a checkpoint or deployment, the program may not have saved its state. It had ended \
+         before, a process ended with an error after SIGTERM, or it did not exit within \
+         `save_timeout_ms` and was killed. Its files are discarded: it replays from its last good \
+         state and tries again, after a kill with twice the time. If that never helps, `quorate \
+         status` shows the setting `keep_killed`, which keeps the files and loses what it had not \
+         saved. Before edition 3, the files of a version that has never exited without an error \
+         are kept. A version without folder preservation gets 5 s, and its files are always kept.";
     "layer2-unconfirmed":
         "The replicas' instances confirmed none of this sequencer's last answers, so it is not \
          ready, and yields to its standby. Either its program or its files differ from theirs, or \

@@ -215,7 +215,7 @@ impl FreshInstance {
             Err(problem) if problem.code == "program-not-saved" => {
                 self.ended = Some((
                     entry.index,
-                    format!("needs a higher save_timeout_ms: {}", problem.reason),
+                    format!("needs a higher save_timeout_ms, or keep_killed: {}", problem.reason),
                 ))
             }
             kept => kept.map_err(failed)?,

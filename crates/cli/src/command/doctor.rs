@@ -160,7 +160,7 @@ impl Determinism {
         match (&last.checkpoints, first.report.failure_reason()) {
             (Some(Err(InstanceProblem { code, reason })), _) if has_checkpoints => {
                 Err(Failure::failed(*code, reason)
-                    .hint("it must keep all state in files, and exit on SIGTERM"))
+                    .hint("it must keep all state in files, and exit on SIGTERM without an error"))
             }
             (_, Some(reason)) if last.report.is_clean() => {
                 Err(Failure::failed("answers-differ", reason).hint(
@@ -261,6 +261,10 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
         console.note(format_args!("warning: {reason}; correct the requests, or use --record"));
     }
     match &last.checkpoints {
+        Some(Err(problem)) if problem.code == "program-not-saved" => {
+            let reason = format!("no checkpoint or deployment could finish: {}", problem.reason);
+            console.warning(problem.code, &reason)
+        }
         Some(Err(it)) => {
             console.note(format_args!("do not use --checkpoint-entries: {}", it.reason))
         }

@@ -83,7 +83,7 @@ pub enum ProgramError {
     },
 }
 
-fn quote_output(output: &str) -> String {
+pub(super) fn quote_output(output: &str) -> String {
     match output {
         "" => " (no output)".to_owned(),
         _ => format!("; its last output:\n{output}"),

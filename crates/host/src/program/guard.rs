@@ -14,6 +14,7 @@
 use super::{
     GUARD_COMMAND, THIS_BINARY, clock_file, descriptors,
     sandbox::{Probe, Sandbox},
+    stop::Stopped,
     supervisor::{self, Ended, StopRules, TracedProgram, supervise},
     tracer,
 };
@@ -35,9 +36,6 @@ use std::{
 
 /// How much longer the guard waits for init.
 const INIT_GRACE: Duration = Duration::from_millis(500);
-
-/// What the guard writes to its lock file if it did not have to kill the program.
-pub(super) const CLEAN_STOP: &[u8] = b"clean";
 
 /// The job of a helper process that runs this binary.
 #[derive(Debug, Deserialize, Serialize)]
@@ -117,8 +115,8 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
     if job.has_fixed_addresses {
         fix_addresses()?;
     }
-    let is_clean = match (sandbox, job.traced.clone()) {
-        (None, None) => run_shell(&job)? != Ended::Killed,
+    let stopped = match (sandbox, job.traced.clone()) {
+        (None, None) => run_shell(&job)?,
         (sandbox, traced) => {
             // Without the file, the program is slower but gets the same times.
             let clock =
@@ -127,19 +125,25 @@ fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
             sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
             let stop = StopRules { extra_grace: INIT_GRACE, ..StopRules::default() };
             let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;
-            // Unless a signal killed it, init has already printed the program's exit status.
-            if matches!(ended, Ended::ByItself(status) if status.code().is_none()) {
-                print_exit(ended);
-            }
-            matches!(ended, Ended::ByItself(it) | Ended::OnRequest(it) if it.success())
+            outcome_of_init(ended)
         }
     };
-    if is_clean {
-        // The guard kills itself, so it has no exit code. A failed write counts as a kill.
-        let _ = lock.write_all(CLEAN_STOP);
-    }
+    // The guard kills itself, so it has no exit code. A failed write counts as a kill.
+    let _ = lock.write_all(&[stopped as u8]);
     kill_current_process_group(Signal::KILL)?;
     Err(io::Error::other("the program's processes cannot be killed"))
+}
+
+fn outcome_of_init(ended: Ended) -> Stopped {
+    let (Ended::ByItself(status) | Ended::OnRequest(status)) = ended else {
+        return Stopped::Killed;
+    };
+    let Some(code) = status.code() else {
+        // Otherwise init has printed the program's exit status.
+        print(&format!("(ended with {status})"));
+        return Stopped::Lost;
+    };
+    Stopped::from_number(code)
 }
 
 /// Stops the kernel from randomising the addresses of the processes that this one starts.
@@ -156,28 +160,38 @@ fn init(job: &GuardedJob, sandbox: Option<&Sandbox>) -> io::Result<Infallible> {
     job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
     sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
     let _random_devices = job.traced.as_ref().map(|it| tracer::install(it.edition)).transpose()?;
-    exit(i32::from(run_shell(job)? == Ended::Killed))
+    exit(run_shell(job)? as i32)
 }
 
 fn sandbox_error(error: io::Error) -> io::Error {
     io::Error::other(format!("the program cannot be confined: {error}"))
 }
 
-fn run_shell(job: &GuardedJob) -> io::Result<Ended> {
+fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
     job.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
     let mut command = Command::new("sh");
     command.arg("-c").arg(&job.line).stdin(Stdio::null());
-    let stop = StopRules { signals_daemons: job.signals_daemons, ..StopRules::default() };
-    supervise(command, stop, None).inspect(|ended| print_exit(*ended))
+    let stop = StopRules {
+        signals_daemons: job.signals_daemons,
+        is_program: true,
+        is_traced: job.traced.is_some(),
+        ..StopRules::default()
+    };
+    Ok(match supervise(command, stop, None)? {
+        Ended::OnRequest(_) => Stopped::Clean,
+        Ended::Killed => Stopped::Killed,
+        Ended::ByItself(status) => {
+            print(&format!("(ended with {status})"));
+            Stopped::Earlier
+        }
+        Ended::Failed(status) => {
+            print(&format!("(after SIGTERM, a process ended with {status})"));
+            Stopped::Failed
+        }
+    })
 }
 
 /// Writes a line to the program's output, where an operator looks for it.
 fn print(text: &str) {
     let _ = writeln!(io::stdout().lock(), "{text}");
-}
-
-fn print_exit(ended: Ended) {
-    if let Ended::ByItself(status) = ended {
-        print(&format!("(ended with {status})"));
-    }
 }

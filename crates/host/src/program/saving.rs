@@ -1,11 +1,11 @@
 //! Stops a program for a checkpoint or a deployment.
 //!
-//! The files of a program that had to be killed may be half written, so they are discarded. The
-//! instance replays from its last good state, and gets more time. It cannot skip the checkpoint,
-//! because a restart changes the program's seed.
+//! The files of a program that failed or had to be killed may lack answered writes, so they are
+//! discarded. The instance replays from its last good state, and tries again. It cannot skip the
+//! checkpoint, because a restart changes the program's seed.
 
-use super::{Program, Stopped, versions::ProgramVersions};
-use crate::state_loss::StateLoss;
+use super::{Preamble, Program, Stopped, error::quote_output, versions::ProgramVersions};
+use crate::{DiskMargin, state_loss::StateLoss};
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 pub struct Saving {
     /// The time from `SIGTERM` to `SIGKILL` in the first attempt.
     pub timeout: Duration,
-    /// The version, in hex, whose files are kept even after a kill.
+    /// The version, in hex, whose files are kept even if it is killed or fails.
     pub keep_killed: Option<String>,
 }
 
@@ -44,36 +44,88 @@ impl SaveAttempts {
         program: &mut Program,
         version: Digest,
         time: UnixMillis,
-        point: &str,
+        (point, disk): (&str, &DiskMargin),
     ) -> Result<(), StateLoss> {
         if !program.was_called {
             program.stop().await;
             return Ok(());
         }
-        let (Saving { timeout, keep_killed }, rules) = (&program.plan.saving, program.plan.rules());
-        let keep_killed = keep_killed.clone();
-        let grace = if rules.folder { self.needed.max(*timeout) } else { OLD_TIMEOUT };
+        let (saving, rules) = (program.plan.saving.clone(), program.plan.rules());
+        let grace = if rules.folder { self.needed.max(saving.timeout) } else { OLD_TIMEOUT };
         let versions = ProgramVersions::beside(&program.plan.home);
-        if program.stop_after_saving(time, grace).await == Stopped::Clean {
-            versions.note_kill(None);
+        let (stopped, output) = program.stop_after_saving(time, grace).await;
+        disk.check_after()?;
+        let Some(cause) = cause_of(stopped, grace) else {
+            versions.note_clean_stop(&version);
+            return Ok(());
+        };
+        let failed = format!("at the checkpoint or deployment before {point}, the program {cause}");
+        let is_unusual = disk.check_before().is_err() || versions.has_stopped_cleanly(&version);
+        let is_named =
+            || saving.keep_killed.is_some_and(|name| versions.is_named_by(&version, &name));
+        if keeps_files(stopped, &rules, is_unusual) || stopped != Stopped::Lost && is_named() {
+            versions.note_not_saved(&format!("{failed}; whatever it had not saved is lost"));
             return Ok(());
         }
-        let killed = format!(
-            "the program was killed at the checkpoint or deployment before {point}, because it did \
-             not exit within {grace:?} of SIGTERM"
-        );
-        if !rules.folder || keep_killed.is_some_and(|named| versions.is_named_by(&version, &named))
-        {
-            versions.note_kill(Some(&format!("{killed}; whatever it had not saved is lost")));
-            return Ok(());
+        if stopped == Stopped::Killed {
+            self.needed = TIMEOUT_MAX.min(grace * 2);
         }
-        self.needed = TIMEOUT_MAX.min(grace * 2);
-        let reason = format!(
-            "{killed}; it replays from its last good state, and gets more time. If it never exits, \
-             accept the loss of what it has not saved: set keep_killed = \"{version}\" in [copy], \
-             and restart"
-        );
-        versions.note_kill(Some(&reason));
-        Err(StateLoss::NotSaved(reason))
+        let advice = format!("it replays from its last good state{}", advice(stopped, version));
+        versions.note_not_saved(&format!("{failed}; {advice}"));
+        Err(StateLoss::NotSaved { cause: failed, advice, output: quote_output(&output) })
+    }
+}
+
+/// Says what went wrong, unless the stop was clean.
+fn cause_of(stopped: Stopped, grace: Duration) -> Option<String> {
+    Some(match stopped {
+        Stopped::Clean => return None,
+        Stopped::Killed => {
+            format!("was killed, because it did not exit within {grace:?} of SIGTERM")
+        }
+        Stopped::Failed => "ended with an error after SIGTERM".to_owned(),
+        Stopped::Earlier => "had ended before it could save".to_owned(),
+        Stopped::Lost => "lost a process".to_owned(),
+    })
+}
+
+fn advice(stopped: Stopped, version: Digest) -> String {
+    let retry = match stopped {
+        Stopped::Clean | Stopped::Lost => return String::new(),
+        Stopped::Killed => "gets more time. If it never exits",
+        Stopped::Failed | Stopped::Earlier => "tries again. If it always ends so",
+    };
+    format!(
+        ", and {retry}, accept the loss of what it has not saved: set keep_killed = \"{version}\" \
+         in [copy], and restart"
+    )
+}
+
+/// Whether old logs need the files of a stop that was not clean. Before edition 3, a program may
+/// always exit with an error, so only an unusual one counts.
+fn keeps_files(stopped: Stopped, rules: &Preamble, is_unusual: bool) -> bool {
+    match stopped {
+        Stopped::Lost => false,
+        _ if !rules.folder => true,
+        Stopped::Failed => rules.edition < 3 && !is_unusual,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_older_edition_keeps_the_files_of_a_program_that_always_fails() {
+        let keeps = |stopped, edition, is_unusual| {
+            keeps_files(stopped, &Preamble { edition, ..Preamble::NEWEST }, is_unusual)
+        };
+        assert!(keeps(Stopped::Failed, 2, false));
+        assert!(!keeps(Stopped::Failed, 2, true) && !keeps(Stopped::Failed, 3, false));
+        for stopped in [Stopped::Killed, Stopped::Earlier, Stopped::Lost] {
+            assert!(!keeps(stopped, 2, false));
+            assert_eq!(keeps_files(stopped, &Preamble::default(), true), stopped != Stopped::Lost);
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It starts no thread, because a process cannot do that after it has created a PID namespace.
 
-use super::{descendants, tracer::Tracer};
+use super::{descendants, stop::ExitCheck, tracer::Tracer};
 use borsh::{BorshDeserialize, BorshSerialize};
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -46,6 +46,8 @@ pub(super) enum Ended {
     ByItself(ExitStatus),
     /// It and all its descendants exited within the grace period.
     OnRequest(ExitStatus),
+    /// Likewise, but one of them had this error.
+    Failed(ExitStatus),
     Killed,
 }
 
@@ -111,6 +113,10 @@ pub(super) struct StopRules {
     pub(super) extra_grace: Duration,
     /// Whether processes in other groups get `SIGTERM` too.
     pub(super) signals_daemons: bool,
+    /// Whether the command is the program itself, whose exits show whether it has saved.
+    pub(super) is_program: bool,
+    /// Whether that program has a tracer.
+    pub(super) is_traced: bool,
 }
 
 /// Runs a command, and then kills all its descendants. A traced one may have a clock file.
@@ -132,6 +138,7 @@ struct Supervisor {
     signals: SignalFd,
     grace_ms: u64,
     must_stop: bool,
+    exits: Option<ExitCheck>,
     /// Whether a message came since the last wait that timed out.
     is_busy: bool,
 }
@@ -161,6 +168,7 @@ impl Supervisor {
             signals,
             grace_ms: GRACE_MS,
             must_stop: false,
+            exits: None,
             is_busy: false,
         })
     }
@@ -177,8 +185,14 @@ impl Supervisor {
         }
         self.tell_child(GuardMessage::Save { grace_ms: self.grace_ms });
         self.child.stdin = None;
-        let _ = kill_current_process_group(Signal::TERM);
         let deadline = Instant::now() + Duration::from_millis(self.grace_ms) + stop.extra_grace;
+        if stop.is_program {
+            let exits = self.exits.insert(ExitCheck::begin(stop.is_traced));
+            if exits.is_earlier(self.child.id().cast_signed()) {
+                return self.child.wait().map(Ended::ByItself);
+            }
+        }
+        let _ = kill_current_process_group(Signal::TERM);
         let mut signalled = BTreeSet::new();
         while let Some(timeout) = self.serve_children() {
             if stop.signals_daemons {
@@ -189,7 +203,11 @@ impl Supervisor {
             };
             self.sleep(Some(timeout.min(left)))?;
         }
-        Ok(self.status.map_or(Ended::Killed, Ended::OnRequest))
+        let failure = self.exits.and_then(|exits| exits.failure);
+        Ok(failure
+            .map(Ended::Failed)
+            .or(self.status.map(Ended::OnRequest))
+            .unwrap_or(Ended::Killed))
     }
 
     /// Handles the descendants that have stopped or exited. Returns how long this process may
@@ -201,8 +219,8 @@ impl Supervisor {
                 Err(Errno::CHILD) => return None,
                 Ok(None) | Err(_) => return Some(Duration::MAX),
             };
-            if id == Pid::from_child(&self.child) && !status.stopped() {
-                self.status = Some(ExitStatus::from_raw(status.as_raw()));
+            if !status.stopped() {
+                self.on_exit(id, ExitStatus::from_raw(status.as_raw()));
             }
             // The replica announced the request before it sent it, so the message is here by now.
             self.read_messages();
@@ -211,6 +229,15 @@ impl Supervisor {
             }
         }
         Some(Duration::ZERO)
+    }
+
+    fn on_exit(&mut self, id: Pid, status: ExitStatus) {
+        if id == Pid::from_child(&self.child) {
+            self.status = Some(status);
+        }
+        if let Some(exits) = &mut self.exits {
+            exits.on_exit(id.as_raw_pid(), status);
+        }
     }
 
     fn sleep(&mut self, timeout: Option<Duration>) -> io::Result<()> {

@@ -6,6 +6,7 @@
 //! DATA/versions/VERSION/files.linked/   under the rule `contained`: what they link to
 //! DATA/versions/VERSION/ready    its readiness settings, if its deployment had any
 //! DATA/versions/VERSION/notices  what the tracer has noticed about it
+//! DATA/versions/VERSION/stopped-cleanly   it has saved here without an error
 //! DATA/versions/VERSION/system, system-changed   the machine's files that it uses
 //! DATA/versions/VERSION/files-hash   of the first version: the hash without the command line
 //! DATA/versions/first            the version that `quorate.toml` names

@@ -4,6 +4,7 @@ mod clock_file;
 mod reachable;
 mod replica;
 mod runtimes;
+mod saves;
 mod sequencer;
 mod site;
 mod tokens;
@@ -62,6 +63,9 @@ fn main() {
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
+        saves::a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails
+        saves::zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save
+        saves::a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment
         a_daemon_gets_its_signal_after_the_program_has_exited
         replicas_and_sequencers_start_a_program_equally_at_a_checkpoint
         the_layer_goes_on_until_a_missing_version_arrives

@@ -1,6 +1,7 @@
 """A service that prints all that it knows, and fails as its request or its control file says."""
 
 import os
+import signal
 import sys
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -12,6 +13,8 @@ while (mode := Path(control).read_text()) == "hold":
     time.sleep(0.05)
 if mode == "exit":
     sys.exit(1)
+if mode == "unsaved":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(secret))
 if mode == "deaf":
     time.sleep(600)
 

@@ -128,6 +128,19 @@ fn no_failure_shows_a_secret_on_a_public_page_or_in_a_refusal() {
     cluster.restart(3);
     cluster.wait_for_code(3, "replay-differs");
 
+    cluster.set_mode("unsaved");
+    cluster.restart(3);
+    cluster.wait_until_in_step();
+    let deploy = cluster.members.operate(0, "deploy --again --output json").exits(0).json();
+    let again = format!("deploy --again {}", deploy["version"].as_str().unwrap());
+    for folder in [1, 2] {
+        cluster.members.operate(folder, &again).exits(0);
+    }
+    wait_for("the failed save", || {
+        cluster.has_code(3, "");
+        cluster.members.status(3).to_string().contains("program-not-saved")
+    });
+
     cluster.set_mode("exit");
     cluster.members.kill(3);
     let options = Vec::from_iter(cluster.options.iter().map(String::as_str));

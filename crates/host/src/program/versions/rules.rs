@@ -11,6 +11,9 @@ use tracing::warn;
 const NOT_SAVED_FILE: &str = "not-saved";
 const NOT_SAVED: &str = "program-not-saved";
 
+/// The file that marks a version that has saved without an error.
+const CLEAN_STOP_FILE: &str = "stopped-cleanly";
+
 const OLD_RULES: &str = "program-old-folder-rules";
 const OLD_RULES_REASON: &str = "checkpoints and deployments revive deleted files and reset file \
     times; upgrade all members, and then run `quorate deploy --agree folder --run .. --files ..`";
@@ -117,18 +120,24 @@ impl ProgramVersions {
         }
     }
 
-    /// Records and logs why the program was killed at the last switch, or that it was not.
-    /// Gateways publish the reason, so it must not quote the program.
-    pub(crate) fn note_kill(&self, reason: Option<&str>) {
-        let path = self.0.join(NOT_SAVED_FILE);
+    /// Records and logs why the program has not saved at the last switch. Gateways publish the
+    /// reason, so it must not quote the program.
+    pub(crate) fn note_not_saved(&self, reason: &str) {
+        warn!(code = NOT_SAVED, "{reason}");
         // The file only feeds the status, so its errors must not fail the switch.
-        let _ = match reason {
-            None => fs::remove_file(path),
-            Some(reason) => {
-                warn!(code = NOT_SAVED, "{reason}");
-                fs::write(path, reason)
-            }
-        };
+        let _ = fs::write(self.0.join(NOT_SAVED_FILE), reason);
+    }
+
+    /// Records that a version has saved without an error.
+    pub(crate) fn note_clean_stop(&self, version: &Digest) {
+        // The next switch repeats both.
+        let _ = fs::remove_file(self.0.join(NOT_SAVED_FILE));
+        let _ = fs::File::create_new(self.folder(version).join(CLEAN_STOP_FILE));
+    }
+
+    /// Whether a version has ever done so here.
+    pub(crate) fn has_stopped_cleanly(&self, version: &Digest) -> bool {
+        self.folder(version).join(CLEAN_STOP_FILE).exists()
     }
 
     fn has_files(&self, version: &Digest) -> bool {
