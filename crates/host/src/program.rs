@@ -327,6 +327,8 @@ struct RunningProgram {
     clock_file: Option<ClockFile>,
     /// Whether the last announcement was that of unordered reads.
     is_reading: bool,
+    /// Whether the tracer was last told that the program replays nothing.
+    is_live: bool,
     response_rules: ResponseRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
@@ -416,6 +418,16 @@ impl Program {
         running.tell_tracer(message).await;
     }
 
+    /// Announces whether the program executes requests for the first time from now on. Before
+    /// edition 3, only then a process that its machine kills ends the whole program.
+    pub async fn set_live(&mut self, is_live: bool) {
+        if let Some(running) = &mut self.running
+            && std::mem::replace(&mut running.is_live, is_live) != is_live
+        {
+            running.tell_tracer(GuardMessage::Live(is_live)).await;
+        }
+    }
+
     /// Announces that the request of a [worker](Self::worker) has ended.
     pub async fn end_request(&mut self) {
         if let Some(running) = &mut self.running {
@@ -460,6 +472,7 @@ impl Program {
     /// Stops a program whose files are kept. It gets time to save what it has acknowledged, and the
     /// files that it writes meanwhile get `time`. Returns how it ended, and its last output.
     async fn stop_after_saving(&mut self, time: UnixMillis, grace: Duration) -> (Stopped, String) {
+        self.set_live(true).await;
         let Some(running) = &mut self.running else { return (Stopped::Clean, String::new()) };
         if let Some(guard) = running.guard.pid() {
             idle::wait_until_idle(guard, IDLE_TIMEOUT).await;
@@ -556,6 +569,7 @@ impl Program {
             is_traced,
             clock_file,
             is_reading: false,
+            is_live: false,
             response_rules,
             file_times,
         })

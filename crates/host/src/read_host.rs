@@ -258,6 +258,7 @@ impl<D: Disk> Follower<D> {
         let wait = locked(&self.first.first.lessons).wait;
         sleep(wait.saturating_sub(started.elapsed())).await;
         self.replay(&mut running, self.history.end().0).await?;
+        running.program.set_live(true).await;
         info!(next = running.next.0, "the read instance runs");
         loop {
             self.is_ready.fetch_or(self.jobs.is_empty(), Relaxed);

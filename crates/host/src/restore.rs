@@ -340,6 +340,7 @@ impl<D: Disk> Restorer<D> {
             let Some(program) = self.program.as_mut().filter(|it| it.schedule.is_switch_due())
             else {
                 if let Some(program) = &mut self.program {
+                    program.process.set_live(true).await;
                     program.confirm_files().await?;
                 }
                 self.review.caught_up();
@@ -448,6 +449,7 @@ impl<D: Disk> Restorer<D> {
                 return Ok(None);
             }
         }
+        self.set_live(false).await;
         let difference = match self.execute(call, REPLAY_TIMEOUT_FACTOR).await {
             Ok(answer) => match differing_answer(&self.history.rules, answer, logged) {
                 Some(answer) => {
@@ -688,6 +690,7 @@ impl<D: Disk> Restorer<D> {
     /// Executes a call for which a client waits, and reports it if it is slow.
     async fn execute_for_client(&mut self, call: &Call) -> Result<Response, StateLoss> {
         let factor = if self.tracker.waits_longer(&call.request) { SLOW_TIMEOUT_FACTOR } else { 1 };
+        self.set_live(true).await;
         let began = Instant::now();
         let answer = self.execute(call, factor).await?;
         let has_failed = if self.layer2.is_some() {
@@ -705,6 +708,12 @@ impl<D: Disk> Restorer<D> {
             warn!(entry, ms, code = "copy-slow", "a slow request has delayed all others");
         }
         Ok(answer)
+    }
+
+    async fn set_live(&mut self, is_live: bool) {
+        if let Some(program) = &mut self.program {
+            program.process.set_live(is_live).await;
+        }
     }
 
     /// Withholds a call or a save while the disk lacks its margin.

@@ -396,10 +396,12 @@ impl SequencerInstance {
         is_ahead: bool,
     ) -> Result<Response, StateLoss> {
         let room = self.check_margin()?;
+        self.process.set_live(is_ahead).await;
         client.announce(&mut self.process, call).await;
         let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
         let answer = client.call_for_layer2(call, timeout_factor).await;
         let answer = answer.map_err(|error| StateLoss::Call { index: call.index, error })?;
+        self.process.set_live(true).await;
         if is_server_error(&answer) {
             self.disk.check_failure(room)?;
         }

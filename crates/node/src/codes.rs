@@ -243,10 +243,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          replica answers no reads without ordering until it restarts. Find the route with \
          `quorate doctor determinism --read-route ..`, and remove it.";
     "program-ended":
-        "The service's program exited. The message has its last lines, and \
-         `data/program/output.log` in the replica's folder has more. The replica restarts it after \
-         pauses of up to 30 s, and replays the log's requests. The program must run in the \
-         foreground, and finds its files in a copy of the folder that `--files` names. If it \
+        "The service's program exited, or its machine killed one of its processes, as when memory \
+         runs out. The message has its last lines, and `data/program/output.log` in the replica's \
+         folder has more. The replica restarts it after pauses of up to 30 s, and replays the \
+         log's requests. The program must run in the foreground, and finds its files in a copy of \
+         the folder that `--files` names. If it \
          misses a file outside that folder, the sandbox hides it: add the path to `open` in \
          `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/reference/sandbox.md).";
     "program-not-listening":

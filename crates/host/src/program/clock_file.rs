@@ -71,7 +71,7 @@ impl ClockFile {
                 self.starts.end();
                 Default::default()
             }
-            GuardMessage::Save { .. } => return,
+            GuardMessage::Save { .. } | GuardMessage::Live(_) => return,
         };
     }
 

@@ -3,6 +3,7 @@
 //! This process is a subreaper: a descendant whose parent exits becomes its child. So it only has
 //! to kill its own children repeatedly. Only it reaps them, so their ids are not reused meanwhile.
 
+use quorate_system::ptrace::{Resume, resume};
 use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait},
@@ -28,7 +29,13 @@ pub(super) fn kill_all() {
     while Instant::now() < deadline {
         match wait(WaitOptions::NOHANG) {
             Err(Errno::CHILD) => return,
-            Ok(Some(_)) => continue,
+            Ok(Some((id, status))) => {
+                // Even a killed thread waits for its tracer before it exits.
+                if status.as_raw() >> 16 == libc::PTRACE_EVENT_EXIT {
+                    let _ = resume(id.as_raw_pid(), Resume::Continue, 0);
+                }
+                continue;
+            }
             Ok(None) | Err(_) => {}
         }
         let mut is_any_killed = false;
@@ -40,6 +47,15 @@ pub(super) fn kill_all() {
             return;
         }
         sleep(Duration::from_millis(1));
+    }
+}
+
+/// Kills a process and all its descendants, without waiting for them.
+#[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
+pub(super) fn kill_tree(root: i32) {
+    for process in process_tree(root).into_iter().filter_map(Pid::from_raw) {
+        // The process may have exited.
+        let _ = kill_process(process, Signal::KILL);
     }
 }
 

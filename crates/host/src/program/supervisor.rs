@@ -83,6 +83,8 @@ pub(super) enum GuardMessage {
     End,
     /// Once the pipe closes, the program gets this long to exit.
     Save { grace_ms: u64 },
+    /// Whether the following requests are executed for the first time. At first they are not.
+    Live(bool),
 }
 
 impl GuardMessage {

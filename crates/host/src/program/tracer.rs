@@ -13,12 +13,14 @@
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
 //! | `vdso` | gives each process the clock file |
 //! | `go` | edits Go's runtime |
+//! | `deaths` | notices that the machine has killed one of its processes |
 //! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports, and ties listeners to the loopback device |
 //! | `attributes`, `identities` | give files equal times, inode numbers and order |
 
 mod attributes;
 mod clock;
+mod deaths;
 mod devices;
 mod filter;
 mod go;
@@ -32,9 +34,13 @@ mod vdso;
 pub(super) use filter::install;
 pub(super) use go::is_go;
 
-use super::supervisor::{GuardMessage, TracedProgram};
+use super::{
+    descendants,
+    supervisor::{GuardMessage, TracedProgram},
+};
 use attributes::{Attributes, PendingStat};
 use clock::{Clock, PendingWait};
+use deaths::Deaths;
 use devices::Devices;
 use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
@@ -86,6 +92,8 @@ enum AfterCall {
     /// Makes the call that the tracer has replaced.
     Repeat(Box<PostponedCall>),
     Wait(PendingWait),
+    /// Ends a call that has sent `SIGKILL`.
+    Kill,
     Stat(PendingStat),
     /// Sorts the folder entries that are returned here.
     Listing(u64),
@@ -99,6 +107,7 @@ pub(super) struct Tracer {
     clock: Clock,
     streams: Streams,
     devices: Devices,
+    deaths: Deaths,
     network: Network,
     attributes: Attributes,
     go: Option<GoEditor>,
@@ -114,6 +123,7 @@ impl Tracer {
     ) -> io::Result<Self> {
         let options = Options::PTRACE_O_TRACESECCOMP
             | Options::PTRACE_O_TRACEEXEC
+            | Options::PTRACE_O_TRACEEXIT
             | Options::PTRACE_O_TRACECLONE
             | Options::PTRACE_O_TRACEFORK
             | Options::PTRACE_O_TRACEVFORK
@@ -131,6 +141,7 @@ impl Tracer {
                 program.edition,
                 program.opened.as_deref().and_then(OpenedFiles::open),
             ),
+            deaths: Deaths::new(init, program.edition),
             network: Network::new(&program),
             attributes: Attributes::new(program.folders, program.edition),
             go: program.edits_go.then(GoEditor::default),
@@ -156,6 +167,7 @@ impl Tracer {
                 self.clock.end();
                 self.streams.set_seed(None);
             }
+            GuardMessage::Live(is_live) => self.deaths.is_live = is_live,
             GuardMessage::Save { .. } => {}
         }
     }
@@ -164,6 +176,9 @@ impl Tracer {
     pub(super) fn on_change(&mut self, id: i32, status: i32) {
         let (thread, pending) = (Thread(Pid::from_raw(id)), self.pending.remove(&id));
         if !libc::WIFSTOPPED(status) {
+            // A thread that is killed during another stop may skip the one before its exit.
+            self.on_exit(thread, status);
+            self.deaths.forget(thread);
             self.streams.forget(thread);
             self.devices.forget(thread);
             return self.clock.forget(thread);
@@ -175,8 +190,11 @@ impl Tracer {
             }
             (0, CALL_END) => _ = pending.and_then(|it| self.finish_call(thread, it)),
             (0, signal) => delivered = signal,
+            (libc::PTRACE_EVENT_EXIT, _) => {
+                self.on_exit(thread, ptrace::getevent(thread.0).unwrap_or(0) as i32)
+            }
+            (libc::PTRACE_EVENT_SECCOMP, _) => _ = self.start_call(thread),
             _ if id == self.init => {}
-            (libc::PTRACE_EVENT_SECCOMP, _) if self.is_running => _ = self.start_call(thread),
             (libc::PTRACE_EVENT_STOP, _) => {
                 self.clock.rows.iter_mut().for_each(|it| it.on_new_thread(thread))
             }
@@ -186,6 +204,19 @@ impl Tracer {
         let how = if self.pending.contains_key(&id) { Resume::Syscall } else { Resume::Continue };
         // This fails only if the thread has been killed.
         let _ = resume(id, how, delivered);
+    }
+
+    /// Ends the whole program, if its machine has killed this thread.
+    fn on_exit(&mut self, thread: Thread, status: i32) {
+        let Some(signal) = self.deaths.on_exit(thread, status) else { return };
+        let process = thread.process().unwrap_or(thread);
+        let name = std::fs::read_to_string(process.entry("comm")).unwrap_or_default();
+        descendants::kill_tree(self.init);
+        let line = format!(
+            "\n(the machine ended the process {:?} with signal {signal}; check its memory and disk)\n",
+            name.trim_end()
+        );
+        let _ = rustix::io::write(io::stdout(), line.as_bytes());
     }
 
     /// Edits the auxiliary vector of a new process image. The kernel's vDSO has the real time.
@@ -234,10 +265,7 @@ impl Tracer {
         let libc::user_regs_struct { orig_rax, rdi, rsi, rdx, r10, r8, r9, .. } = registers;
         let (number, arguments) = (orig_rax.cast_signed(), [rdi, rsi, rdx, r10, r8, r9]);
         let call = SystemCall { thread, number, arguments };
-        let action = (self.clock.handle(&call))
-            .or_else(|| self.devices.handle(&call, &mut self.streams))
-            .or_else(|| self.network.handle(&call))
-            .or_else(|| self.attributes.handle(&call, self.clock.file_time()))?;
+        let action = self.deaths.handle(&call).or_else(|| self.answer(&call))?;
         match action {
             Action::Return(value) => {
                 (registers.orig_rax, registers.rax) = (u64::MAX, value);
@@ -252,6 +280,16 @@ impl Tracer {
         Some(())
     }
 
+    fn answer(&mut self, call: &SystemCall) -> Option<Action> {
+        if call.thread.0.as_raw() == self.init || !self.is_running {
+            return None;
+        }
+        (self.clock.handle(call))
+            .or_else(|| self.devices.handle(call, &mut self.streams))
+            .or_else(|| self.network.handle(call))
+            .or_else(|| self.attributes.handle(call, self.clock.file_time()))
+    }
+
     fn finish_call(&mut self, thread: Thread, after: AfterCall) -> Option<()> {
         let result = ptrace::getregs(thread.0).ok()?.rax.cast_signed();
         match (after, usize::try_from(result).ok()) {
@@ -259,6 +297,10 @@ impl Tracer {
             (AfterCall::Arguments(arguments), _) => thread.set_arguments(arguments),
             (AfterCall::Wait(wait), _) => self.clock.finish_wait(thread, &wait, result),
             (AfterCall::Repeat(call), _) => self.network.repeat(thread, &call),
+            (AfterCall::Kill, _) => {
+                self.deaths.finish(thread);
+                Some(())
+            }
             (_, None) => None,
             (AfterCall::Address(address), _) => {
                 self.network.finish(thread, address, result.cast_unsigned())

@@ -1,6 +1,7 @@
 //! Runs a real program at replicas and at sequencers of a chain with a layer 2.
 
 mod clock_file;
+mod deaths;
 mod reachable;
 mod replica;
 mod runtimes;
@@ -63,6 +64,7 @@ fn main() {
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints
         the_files_of_a_killed_program_are_kept_only_if_the_operator_names_its_version
+        deaths::a_process_that_the_machine_kills_ends_the_program_before_it_notices
         saves::a_failed_save_is_no_checkpoint_unless_an_older_program_always_fails
         saves::zombies_and_workers_that_their_parent_reaps_do_not_fail_a_save
         saves::a_sequencer_keeps_no_files_of_a_failed_save_at_a_deployment

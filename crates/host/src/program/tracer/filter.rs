@@ -2,6 +2,7 @@
 
 use super::{
     clock::WALL_CLOCKS,
+    deaths::SENDING_CALLS,
     devices::{self, RANDOM, UUID},
 };
 use seccompiler::{
@@ -11,6 +12,8 @@ use seccompiler::{
     SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
 };
 use std::{collections::BTreeMap, io, os::fd::OwnedFd};
+
+type Rules = BTreeMap<i64, Vec<SeccompRule>>;
 
 /// The request `FIOCLEX`, whose type differs between C libraries.
 const SET_CLOSE_ON_EXEC: i32 = 0x5451;
@@ -61,6 +64,10 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
         SeccompCondition::new(3, Qword, Ne, 0)?,
     ];
     rules.insert(libc::SYS_futex, vec![SeccompRule::new(has_deadline)?]);
+    for (call, position) in SENDING_CALLS {
+        stop_at(&mut rules, call, &[(position, libc::SIGKILL)])?;
+    }
+    stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_PDEATHSIG), (1, libc::SIGKILL)])?;
     if edition > 0 {
         add_edition_1(&mut rules)?;
     }
@@ -68,18 +75,21 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
 }
 
-fn add_edition_1(rules: &mut BTreeMap<i64, Vec<SeccompRule>>) -> Result<(), BackendError> {
+/// Stops at a call with these arguments, each of which is given by its position and its value.
+fn stop_at(rules: &mut Rules, call: i64, arguments: &[(u8, i32)]) -> Result<(), BackendError> {
+    let equal = |(position, value): &(u8, i32)| {
+        SeccompCondition::new(*position, Dword, Eq, value.cast_unsigned().into())
+    };
+    let rule = SeccompRule::new(arguments.iter().map(equal).collect::<Result<_, _>>()?)?;
+    rules.entry(call).or_default().push(rule);
+    Ok(())
+}
+
+fn add_edition_1(rules: &mut Rules) -> Result<(), BackendError> {
     rules.extend(
         [libc::SYS_accept, libc::SYS_accept4, libc::SYS_close_range].map(|it| (it, Vec::new())),
     );
-    // Each argument is given by its position and its value.
-    let mut stop_at = |call, arguments: &[(u8, i32)]| {
-        let equal =
-            |it: &(u8, i32)| SeccompCondition::new(it.0, Dword, Eq, it.1.cast_unsigned().into());
-        let rule = SeccompRule::new(arguments.iter().map(equal).collect::<Result<_, _>>()?)?;
-        rules.entry(call).or_default().push(rule);
-        Ok(())
-    };
+    let mut stop_at = |call, arguments: &[_]| stop_at(rules, call, arguments);
     for call in [libc::SYS_read, libc::SYS_readv] {
         stop_at(call, &[(0, libc::STDIN_FILENO)])?;
         stop_at(call, &[(0, UUID)])?;

@@ -33,14 +33,15 @@ impl Thread {
 
     /// Returns the last number after `label` in one of the thread's entries.
     pub(super) fn number_in(self, name: impl std::fmt::Display, label: &str) -> Option<i32> {
-        let text = std::fs::read(self.entry(name)).ok()?;
-        String::from_utf8_lossy(&text)
-            .lines()
-            .find_map(|it| it.strip_prefix(label))?
-            .split_whitespace()
-            .next_back()?
-            .parse()
-            .ok()
+        self.numbers_in(name, label).pop()
+    }
+
+    /// Returns all numbers after `label` in one of the thread's entries.
+    pub(super) fn numbers_in(self, name: impl std::fmt::Display, label: &str) -> Vec<i32> {
+        let text = std::fs::read(self.entry(name)).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let line = text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default();
+        line.split_whitespace().map(str::parse).collect::<Result<_, _>>().unwrap_or_default()
     }
 
     /// Returns the thread's id in its own PID namespace.

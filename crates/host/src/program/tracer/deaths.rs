@@ -1,0 +1,205 @@
+//! Tells the deaths that a program's machine causes from those that the program causes itself.
+//!
+//! Members run out of memory or disk together. If the kernel then killed a database at each, their
+//! servers would agree on errors, and the next checkpoint would keep an old file. So one such death
+//! ends the whole program, before any of its processes can notice: a dying thread stops for the
+//! tracer before its sockets close.
+//!
+//! | a death from | counts |
+//! |---|---|
+//! | `SIGKILL` | unless the program may have sent it |
+//! | `SIGBUS`, `SIGXFSZ` | from edition 3 on |
+//!
+//! Older logs may hold such deaths. So before edition 3, none counts during a replay.
+
+use super::{Action, AfterCall, SystemCall, Thread};
+use crate::program::descendants::{ids_in, parent_of, process_tree};
+use libc::{SIGBUS, SIGKILL, SIGXFSZ};
+use nix::unistd::Pid;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The calls that can send a signal, and the position of that argument.
+pub(super) const SENDING_CALLS: [(libc::c_long, u8); 6] = [
+    (libc::SYS_kill, 1),
+    (libc::SYS_tkill, 1),
+    (libc::SYS_tgkill, 2),
+    (libc::SYS_rt_sigqueueinfo, 1),
+    (libc::SYS_rt_tgsigqueueinfo, 2),
+    (libc::SYS_pidfd_send_signal, 1),
+];
+
+/// The processes that a call kills.
+#[derive(Clone, Copy)]
+enum Target {
+    /// Those with a thread that has this id, in the status line with this label. The line has one
+    /// id for each level of namespaces.
+    Id {
+        label: &'static str,
+        level: usize,
+        id: i32,
+    },
+    All,
+}
+
+impl Target {
+    fn of(call: &SystemCall) -> Option<Self> {
+        let (sender, first) = (call.thread, call.arguments[0] as i32);
+        let groups = sender.numbers_in("status", "NSpgid:");
+        let level = groups.len().checked_sub(1)?;
+        Some(match (call.number, first) {
+            // The flags can name the whole group.
+            (libc::SYS_pidfd_send_signal, _) if call.arguments[3] as u32 != 0 => Self::All,
+            (libc::SYS_pidfd_send_signal, _) => {
+                let id = sender.number_in(format_args!("fdinfo/{first}"), "Pid:")?;
+                Self::Id { label: "NSpid:", level: 0, id }
+            }
+            (_, -1) => Self::All,
+            (_, 0) => Self::Id { label: "NSpgid:", level, id: groups[level] },
+            (_, ..0) => Self::Id { label: "NSpgid:", level, id: first.wrapping_neg() },
+            (_, id) => Self::Id { label: "NSpid:", level, id },
+        })
+    }
+
+    fn includes(self, thread: Thread) -> bool {
+        let Self::Id { label, level, id } = self else { return true };
+        thread.numbers_in("status", label).get(level) == Some(&id)
+    }
+}
+
+pub(super) struct Deaths {
+    init: Thread,
+    edition: u8,
+    /// Whether the program executes requests for the first time.
+    pub(super) is_live: bool,
+    /// Whether the whole program is ending.
+    is_over: bool,
+    /// The threads that the program has killed.
+    killed: BTreeSet<Thread>,
+    /// The threads whose call to kill is in progress.
+    sending: BTreeMap<Thread, Target>,
+    /// The processes that have asked for `SIGKILL` when their parent ends, with that parent.
+    dependents: BTreeMap<Thread, i32>,
+}
+
+impl Deaths {
+    pub(super) fn new(init: i32, edition: u8) -> Self {
+        let (killed, sending, dependents) = Default::default();
+        let init = Thread(Pid::from_raw(init));
+        Self { init, edition, is_live: false, is_over: false, killed, sending, dependents }
+    }
+
+    /// The filter stops at these calls only for `SIGKILL`.
+    pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
+        if call.number == libc::SYS_prctl {
+            let process = call.thread.process()?;
+            self.dependents.insert(process, parent_of(process.0.as_raw())?);
+            return None;
+        }
+        SENDING_CALLS.iter().find(|(number, _)| *number == call.number)?;
+        let target = Target::of(call).unwrap_or(Target::All);
+        self.sending.insert(call.thread, target);
+        self.mark(target);
+        Some(Action::Finish(AfterCall::Kill))
+    }
+
+    /// Ends a thread's call to kill, which may also have reached threads that began meanwhile.
+    pub(super) fn finish(&mut self, sender: Thread) {
+        if let Some(target) = self.sending.remove(&sender) {
+            self.mark(target);
+        }
+    }
+
+    fn mark(&mut self, target: Target) {
+        for threads in process_tree(self.init.0.as_raw()).into_iter().map(threads_of) {
+            if threads.iter().any(|thread| target.includes(*thread)) {
+                self.killed.extend(threads);
+            }
+        }
+    }
+
+    /// Takes the status of a thread that is about to end, or has. Returns its signal if that loses
+    /// the instance, but only once.
+    pub(super) fn on_exit(&mut self, thread: Thread, status: i32) -> Option<i32> {
+        let signal = if libc::WIFSIGNALED(status) { libc::WTERMSIG(status) } else { 0 };
+        if signal == SIGKILL && (!self.sending.is_empty() || self.has_own_namespace(thread)) {
+            self.killed.insert(thread);
+        }
+        self.finish(thread);
+        self.mark_dependents(thread);
+        let is_loss = !self.is_over && thread != self.init && self.is_loss(thread, signal);
+        self.is_over |= is_loss || thread == self.init;
+        if is_loss { Some(signal) } else { None }
+    }
+
+    fn is_loss(&self, thread: Thread, signal: i32) -> bool {
+        match signal {
+            SIGKILL => !self.killed.contains(&thread) && (self.is_live || self.edition >= 3),
+            SIGBUS | SIGXFSZ => self.edition >= 3,
+            _ => false,
+        }
+    }
+
+    /// The kernel kills the processes of a namespace when its first one ends.
+    fn has_own_namespace(&self, thread: Thread) -> bool {
+        let [levels, usual] =
+            [thread, self.init].map(|one| one.numbers_in("status", "NSpid:").len());
+        levels > usual
+    }
+
+    fn mark_dependents(&mut self, ending: Thread) {
+        if self.dependents.is_empty() {
+            return;
+        }
+        let process = ending.process().unwrap_or(ending).0.as_raw();
+        for (dependent, parent) in &self.dependents {
+            if *parent == process {
+                self.killed.extend(threads_of(dependent.0.as_raw()));
+            }
+        }
+    }
+
+    /// Forgets a thread that has ended, because another may get its id.
+    pub(super) fn forget(&mut self, thread: Thread) {
+        self.killed.remove(&thread);
+        self.dependents.remove(&thread);
+    }
+}
+
+fn threads_of(process: i32) -> Vec<Thread> {
+    ids_in(&format!("/proc/{process}/task")).map(|id| Thread(Pid::from_raw(id))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// No process has such an id.
+    const THREAD: Thread = Thread(Pid::from_raw(i32::MAX));
+
+    fn loses(edition: u8, is_live: bool, status: i32) -> bool {
+        Deaths { is_live, ..Deaths::new(i32::MAX - 1, edition) }.on_exit(THREAD, status).is_some()
+    }
+
+    #[test]
+    fn an_older_edition_counts_only_a_kill_and_not_in_a_replay() {
+        let statuses = [SIGKILL, SIGBUS, SIGXFSZ, libc::SIGSEGV, 137 << 8];
+        assert_eq!(
+            statuses.map(|status| loses(3, false, status)),
+            [true, true, true, false, false]
+        );
+        assert_eq!(
+            statuses.map(|status| loses(2, true, status)),
+            [true, false, false, false, false]
+        );
+        assert_eq!(statuses.map(|status| loses(2, false, status)), [false; 5]);
+    }
+
+    #[test]
+    fn a_kill_by_the_program_excuses_a_thread_but_not_the_next_with_its_id() {
+        let mut deaths = Deaths::new(i32::MAX - 1, 3);
+        deaths.killed.insert(THREAD);
+        assert_eq!(deaths.on_exit(THREAD, SIGKILL), None);
+        deaths.forget(THREAD);
+        assert_eq!(deaths.on_exit(THREAD, SIGKILL), Some(SIGKILL));
+    }
+}
