@@ -13,6 +13,7 @@ pub(crate) use root::{check_apart, read_root};
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
+    is_public_development,
 };
 use quorate_host::program::{Preamble, Readiness};
 use quorate_protocol::EngineKind;
@@ -313,13 +314,22 @@ pub(crate) fn failure(error: &InitError) -> Failure {
     Failure { exit, ..Failure::failed(error.code(), error) }
 }
 
-/// Warns that other machines reach a development chain. `remedy` says what to do instead.
-pub(crate) fn warn_of_public_development(remedy: &str, console: &Console) {
-    let warning = format!(
-        "this is a development chain, and a gateway is not local: anybody can read every request \
-         and response there; {remedy}"
-    );
-    console.warning("development-public", &warning);
+/// The code of the warning that other machines reach a development chain, and its two parts.
+pub(crate) const DEVELOPMENT_PUBLIC: &str = "development-public";
+const PUBLISHES_REQUESTS: &str = "this is a development chain, and a gateway is not local: anybody \
+    can read every request and response there";
+pub(crate) const END_DEVELOPMENT: &str = "set `development = false` in every member's quorate.toml";
+
+/// Returns that warning, if a configuration needs it.
+pub(crate) fn development_warning(config: &Path, remedy: &str) -> Option<String> {
+    is_public_development(config).then(|| format!("{PUBLISHES_REQUESTS}; for production, {remedy}"))
+}
+
+/// Prints that warning for a late member, which does not inherit `development = false`.
+pub(crate) fn warn_of_public_development(config: &Path, console: &Console) {
+    if let Some(warning) = development_warning(config, END_DEVELOPMENT) {
+        console.warning(DEVELOPMENT_PUBLIC, &warning);
+    }
 }
 
 pub(crate) fn print_tls_advice(program: &Program, console: &Console) {

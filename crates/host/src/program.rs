@@ -387,8 +387,7 @@ impl Program {
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");
         if let Some(guard) = self.guard_id() {
-            let is_traced = self.plan.rules().has(Mechanism::Trace);
-            self.plan.notices.set_reachable(reachable::open_ports(guard, port, is_traced));
+            self.plan.notices.set_reachable(reachable::open_ports(guard, port, &self.plan.rules()));
         }
         Ok(endpoint)
     }

@@ -221,8 +221,9 @@ impl<D: Disk> Follower<D> {
                 return;
             };
             let home = start.plan.home.with_file_name("read-program");
+            let notices = start.plan.notices.shared();
             let mut program =
-                Program::new(ProgramPlan { home, system: None, ..start.plan.clone() });
+                Program::new(ProgramPlan { home, notices, system: None, ..start.plan.clone() });
             // A start that is cancelled would go on writing the folder.
             let launched = program.launch().await.map_err(|it| it.to_string());
             let following = async { self.follow(&start, &mut program, launched?).await };

@@ -36,9 +36,6 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
-/// How long a crashed process may take to exit after its connections broke.
-const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
-
 /// How often an idle instance that waits for room checks its disk.
 const ROOM_PERIOD: Duration = Duration::from_secs(1);
 
@@ -788,15 +785,8 @@ impl<D: Disk> Restorer<D> {
             }
             Err(error) => {
                 self.metrics.failures.inc();
-                let index = call.index;
-                // Connections break a moment before the process is gone.
-                if matches!(error, NoAnswer::Broken(_))
-                    && let Some(program) = &mut self.program
-                    && let Ok(exit) = timeout(EXIT_TIMEOUT, program.process.wait()).await
-                {
-                    return Err(StateLoss::Crashed { index, error: exit });
-                }
-                Err(StateLoss::Call { index, error })
+                let process = self.program.as_mut().map(|program| &mut program.process);
+                Err(StateLoss::of_call(call.index, error, process).await)
             }
         }
     }

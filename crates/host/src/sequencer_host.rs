@@ -93,6 +93,7 @@ impl SequencerHost {
         let mut instance = SequencerInstance {
             disk: disk.clone(),
             lacks_room: false,
+            problem: None,
             process: Program::new(plan.clone()),
             plan,
             rules,
@@ -275,17 +276,23 @@ struct SequencerInstance {
     disk: DiskMargin,
     /// Whether the disk lacked its margin at the last check.
     lacks_room: bool,
+    /// Why the last start failed. A repeated reason is not logged again.
+    problem: Option<InstanceProblem>,
 }
 
 impl SequencerInstance {
     async fn run(&mut self, job: InstanceJob) -> InstanceEvent {
         match job {
             InstanceJob::Restart => {
-                let problem = self
-                    .restart()
-                    .await
-                    .err()
+                let loss = self.restart().await.err();
+                let problem = loss
                     .map(|loss| InstanceProblem { code: loss.code(), reason: loss.to_string() });
+                if let Some(InstanceProblem { code, reason }) = &problem
+                    && problem != self.problem
+                {
+                    warn!(reason, code, "the service's program does not run");
+                }
+                self.problem.clone_from(&problem);
                 let version = self.start.as_ref().map(|start| start.version);
                 InstanceEvent::Restarted { next: self.versions.kept_position(), version, problem }
             }
@@ -399,8 +406,12 @@ impl SequencerInstance {
         self.process.set_live(is_ahead).await;
         client.announce(&mut self.process, call).await;
         let timeout_factor = if is_ahead { 1 } else { REPLAY_TIMEOUT_FACTOR };
-        let answer = client.call_for_layer2(call, timeout_factor).await;
-        let answer = answer.map_err(|error| StateLoss::Call { index: call.index, error })?;
+        let answer = match client.call_for_layer2(call, timeout_factor).await {
+            Ok(answer) => answer,
+            Err(error) => {
+                return Err(StateLoss::of_call(call.index, error, Some(&mut self.process)).await);
+            }
+        };
         self.process.set_live(true).await;
         if is_server_error(&answer) {
             self.disk.check_failure(room)?;

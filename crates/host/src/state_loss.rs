@@ -1,11 +1,19 @@
 //! The reasons why an instance's state is unknown. Such an instance is called *lost*.
 
 use super::{
-    agreed::AgreedError, instance::NoAnswer, metrics::InstanceProblem, program::ProgramError,
+    agreed::AgreedError,
+    instance::NoAnswer,
+    metrics::InstanceProblem,
+    program::{Program, ProgramError},
 };
 use quorate_replica::{difference::Difference, instance::Mismatch};
 use quorate_types::{Digest, Index};
+use std::time::Duration;
 use thiserror::Error;
+use tokio::time::timeout;
+
+/// How long a crashed process may take to exit after its connections broke.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The error code for a version of the program that this replica does not have.
 pub const DEPLOY_MISSING: &str = "deploy-missing";
@@ -101,6 +109,22 @@ impl From<Mismatch> for StateLoss {
 }
 
 impl StateLoss {
+    /// Returns why a call has failed. The program's exit explains more than a broken connection.
+    pub(super) async fn of_call(
+        index: Index,
+        error: NoAnswer,
+        program: Option<&mut Program>,
+    ) -> Self {
+        // Connections break a moment before the process is gone.
+        if matches!(error, NoAnswer::Broken(_))
+            && let Some(program) = program
+            && let Ok(exit) = timeout(EXIT_TIMEOUT, program.wait()).await
+        {
+            return Self::Crashed { index, error: exit };
+        }
+        Self::Call { index, error }
+    }
+
     /// A stable code that `quorate explain` knows.
     pub(super) fn code(&self) -> &'static str {
         match self {

@@ -8,9 +8,7 @@ use crate::{
         print_tls_advice, service_for,
     },
 };
-use quorate_config::{
-    ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan, is_public_development,
-};
+use quorate_config::{ClusterPlan, CreatedCluster, JoinedCluster, MemberRole, SitePlan};
 use quorate_types::ReplicaId;
 use serde_json::json;
 use std::path::PathBuf;
@@ -110,9 +108,11 @@ impl Init {
             print_joined(program, console, &joined);
             vec![joined.config]
         };
-        if configs.iter().any(|path| is_public_development(path)) {
-            let remedy = "for production, create it again with --name HOST, before its first start";
-            setup::warn_of_public_development(remedy, console);
+        let remedy = "create another one with --name HOST, in a new folder";
+        if let Some(warning) =
+            configs.iter().find_map(|path| setup::development_warning(path, remedy))
+        {
+            console.warning(setup::DEVELOPMENT_PUBLIC, &warning);
         }
         self.program.warn_without_files(console);
         self.program.warn_without_checkpoints(console);

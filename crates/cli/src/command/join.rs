@@ -74,6 +74,7 @@ impl Join {
                 print_tls_advice(program, console);
             }
         }
+        crate::setup::warn_of_public_development(&member.config_path(), console);
         Ok(Exit::Done)
     }
 

@@ -131,6 +131,7 @@ impl Recover {
         if config.is_exposed() && !console.is_json() {
             print_tls_advice(program, console);
         }
+        crate::setup::warn_of_public_development(&member.config_path(), console);
         Ok(exit)
     }
 

@@ -1,7 +1,7 @@
 //! `quorate start`: runs one replica or one sequencer. `quorate sequencer` runs only the latter.
 
 use crate::{Console, Exit, Failure, Program, files, log::LogArgument, setup};
-use quorate_config::{SequencerConfig, create_service, is_public_development};
+use quorate_config::{SequencerConfig, create_service};
 use quorate_node::{Ended, RunOptions, changed_settings};
 use quorate_types::Epoch;
 use std::path::PathBuf;
@@ -87,11 +87,10 @@ impl Start {
                  something else protects the connection",
             ));
         }
-        if is_public_development(&self.config) {
-            let remedy = "for production, set `development = false` in every member's quorate.toml";
-            setup::warn_of_public_development(remedy, console);
-        }
         let _log = self.log.start(console.is_json())?;
+        if let Some(warning) = setup::development_warning(&self.config, setup::END_DEVELOPMENT) {
+            tracing::warn!(code = setup::DEVELOPMENT_PUBLIC, "{warning}");
+        }
         let ended = run(&RunOptions { with_parent: self.with_parent });
         ended.inspect_err(|failure| self.log.record_failure(failure))
     }

@@ -83,10 +83,10 @@ impl Notice {
 }
 
 fn reachable(port: Option<u16>) -> String {
-    let port = port.map_or("its port".to_owned(), |number| format!("port {number}"));
+    let port = port.map_or("the port for requests".to_owned(), |number| format!("port {number}"));
     format!(
-        "other machines can read and change this instance directly, because it listens at {port} \
-         beyond the loopback; let it listen on 127.0.0.1, or close the port with a firewall"
+        "other machines can read and change this instance directly, because {port} is open \
+         beyond the loopback; let it listen on 127.0.0.1, or allow only Quorate's ports in a firewall"
     )
 }
 
@@ -139,6 +139,8 @@ pub struct NoticeBoard {
     reporter: Option<Arc<Reporter>>,
     /// The file that keeps the notices for status pages.
     record: Option<PathBuf>,
+    /// Whether another instance's ports are in that file too, and must stay there.
+    is_shared: bool,
 }
 
 impl NoticeBoard {
@@ -151,6 +153,11 @@ impl NoticeBoard {
         Self { record: Some(path), ..self.clone() }
     }
 
+    /// Returns the board for a second instance of the same version.
+    pub(crate) fn shared(&self) -> Self {
+        Self { is_shared: true, ..self.clone() }
+    }
+
     /// Returns the notices so far.
     #[must_use]
     pub fn all(&self) -> BTreeSet<Notice> {
@@ -159,7 +166,9 @@ impl NoticeBoard {
 
     /// Posts the ports that are reachable after a start. The status forgets those of earlier ones.
     pub(super) fn set_reachable(&self, ports: BTreeSet<Notice>) {
-        if let Some(path) = &self.record {
+        if let Some(path) = &self.record
+            && !self.is_shared
+        {
             let _writing = locked(&self.seen);
             let (closed, kept): (Vec<_>, Vec<_>) =
                 Notices::read(path).0.into_iter().partition(|notice| {
@@ -232,6 +241,7 @@ mod tests {
         board.set_reachable([main, other].into());
         assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main, other].into());
         board.set_reachable([main].into());
+        board.shared().set_reachable([].into());
         assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main].into());
         let audiences = [Audience::Public, Audience::Developers, Audience::Operators];
         assert_eq!(

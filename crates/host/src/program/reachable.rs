@@ -2,13 +2,16 @@
 //!
 //! The tracer closes them. Without it, only the operator can, who therefore gets a warning.
 
-use super::{Notice, NoticeBoard, descendants::process_tree, port_range};
+use super::{Mechanism, Notice, NoticeBoard, Preamble, descendants::process_tree, port_range};
 use crate::listener::{self, Listener, TCP, UDP};
 use quorate_client::Endpoint;
-use std::{cell::LazyCell, collections::BTreeSet, fs};
+use std::{cell::LazyCell, collections::BTreeSet, fs, time::Duration};
+
+const EXTERNAL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Returns a notice for each such port of the processes below a guard. `port` gets the requests.
-pub(super) fn open_ports(guard: i32, port: u16, is_traced: bool) -> BTreeSet<Notice> {
+pub(super) fn open_ports(guard: i32, port: u16, rules: &Preamble) -> BTreeSet<Notice> {
+    let is_traced = rules.has(Mechanism::Trace);
     let own = LazyCell::new(|| sockets_below(guard));
     let mut found = BTreeSet::new();
     for stream in listener::list(TCP, None).into_iter().filter(Listener::is_reachable) {
@@ -24,7 +27,9 @@ pub(super) fn open_ports(guard: i32, port: u16, is_traced: bool) -> BTreeSet<Not
     let ephemeral = port_range();
     for datagrams in listener::list(UDP, None).into_iter().filter(Listener::is_reachable) {
         let number = datagrams.address.port();
-        if !ephemeral.contains(&number) && own.contains(&datagrams.inode) {
+        let is_named = rules.own_ports.as_ref().is_some_and(|ports| ports.contains(&number));
+        let is_tied = is_named && datagrams.device.is_none();
+        if !is_tied && !ephemeral.contains(&number) && own.contains(&datagrams.inode) {
             found.insert(Notice::Reachable(Some(number)));
         }
     }
@@ -42,10 +47,12 @@ fn sockets_below(guard: i32) -> BTreeSet<u64> {
 }
 
 impl NoticeBoard {
-    /// Warns if other machines can reach an instance that its operator runs on this one.
-    pub fn check_external(&self, instance: &Endpoint) {
-        if listener::listeners_at(instance).iter().any(Listener::is_reachable) {
-            self.post(Notice::Reachable(None));
+    /// Warns once other machines can reach an instance that its operator runs on this one, and may
+    /// start later.
+    pub async fn watch_external(self, instance: Endpoint) {
+        while !listener::listeners_at(&instance).iter().any(Listener::is_reachable) {
+            tokio::time::sleep(EXTERNAL_PERIOD).await;
         }
+        self.post(Notice::Reachable(None));
     }
 }

@@ -388,8 +388,10 @@ impl Shared {
         }
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
         let reason = ballot.failure_reason() + &last_failure;
-        self.report_incident(None, &request, reason.clone());
-        problem(StatusCode::BAD_GATEWAY, "session-no-agreement", &reason)
+        self.report_incident(None, &request, reason);
+        // The reason quotes replies that no quorum vouches for, which may hold an instance's secrets.
+        let detail = "too few instances gave the same reply; the client side's output says why";
+        problem(StatusCode::BAD_GATEWAY, "session-no-agreement", detail)
     }
 
     /// Saves an exchange with the signatures of the instances that agreed.

@@ -100,7 +100,8 @@ async fn with_more_than_f_faulty_instances_the_client_gets_an_error_with_the_rea
     let silent = incidents.recv().await.unwrap();
     assert!(silent.replica == Some(2) && silent.reason.contains("no connection"), "{silent:?}");
     assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
-    assert!(answer.contains("session-no-agreement") && answer.contains("instead of"), "{answer}");
+    assert!(answer.contains("session-no-agreement") && !answer.contains("instead of"), "{answer}");
+    assert!(incidents.recv().await.unwrap().reason.contains("instead of"));
 }
 
 #[tokio::test]

@@ -135,9 +135,9 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "The saved exchange lacks valid signatures from f + 1 instances. Check that you passed \
          the right keys. If you did, the file was changed.";
     "session-no-agreement":
-        "Fewer than f + 1 instances gave the same response in time. The detail says what differs. \
-         Values that a program generates, such as times and ids, must use the agreed values, or \
-         come from the database.";
+        "Fewer than f + 1 instances gave the same response in time. The output of the client side \
+         says what differs. Values that a program generates, such as times and ids, must use the \
+         agreed values, or come from the database.";
     "session-upgrade":
         "The session tier cannot vote on WebSockets, so use ordinary requests. Other upgrade \
          offers are ignored.";

@@ -146,7 +146,7 @@ impl SealedArguments {
                 console.line(format_args!("database {url}"));
             }
             let program = parse_instance_url(self.sidecar.as_deref().unwrap_or_default())?.endpoint;
-            printing_board(console).check_external(&program);
+            runtime.spawn(printing_board(console).watch_external(program.clone()));
             let (_events, receiver) = mpsc::channel(1);
             let sidecar = serve_sidecar(listen, certificate, program, key, receiver, console);
             return runtime.block_on(sidecar);

@@ -3,7 +3,7 @@
 use super::*;
 
 fn warns(run: &Run, code: &str) -> bool {
-    run.stderr.contains(&format!("({code})"))
+    run.stderr.contains(code)
 }
 
 #[test]
