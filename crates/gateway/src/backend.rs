@@ -204,6 +204,9 @@ pub struct NewVersion {
     /// the copy must have, or empty for the first operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub again: Option<String>,
+    /// The shipped files and folders that may go, although the program seems to use them as data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub discard: Vec<String>,
     /// Whether the operator accepts the version. Otherwise the replica only stores it.
     pub accept: bool,
     /// A signature by the replica's vote key or the sequencer's seal key, so that other users of
@@ -224,4 +227,18 @@ pub struct StagedVersion {
     /// Whether accepting it takes back this operator's acceptance of another version.
     #[serde(default)]
     pub withdraws: bool,
+    /// What a switch to it would remove from the program's folder.
+    #[serde(default)]
+    pub removes: RemovedFiles,
+}
+
+/// The files of the running version that a new one lacks, and that the program has not changed.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RemovedFiles {
+    /// Their number.
+    pub count: u64,
+    /// Their size.
+    pub bytes: u64,
+    /// The paths of the first few.
+    pub first: Vec<String>,
 }

@@ -69,8 +69,8 @@ mod well_known;
 
 pub use admission::CLIENT_HOST;
 pub use backend::{
-    Backend, NewAcceptance, NewVersion, RecordedAcceptance, Resource, ResourceBody, StagedVersion,
-    TimedResponse, Timing,
+    Backend, NewAcceptance, NewVersion, RecordedAcceptance, RemovedFiles, Resource, ResourceBody,
+    StagedVersion, TimedResponse, Timing,
 };
 pub use codes::{Code, explain};
 pub use coding::decompress;

@@ -330,6 +330,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          that has changed stops the replay. Switch the call off, or refuse it by adding `offline` \
          to --agree. If the program starts that server itself, name its port with --own-port. The \
          warning stays until another version is deployed.";
+    "deploy-drops-data":
+        "A deployment removes or replaces each shipped file that the program has not changed. This \
+         one would do that to a file NAME beside which the program has written NAME-*, as SQLite \
+         does with its journal, or to a folder in which it has written. Ship those files unchanged \
+         in the new version, or give them up with --discard PATH. To avoid this, ship initial data \
+         in a folder `seed`, and let the start command copy it if its target is missing.";
     "program-no-files":
         "`dev`, `doctor` and a deployment to a local cluster take the program's files from the \
          current folder. `init` and `deploy --config` take them only from --files. Without it, the \

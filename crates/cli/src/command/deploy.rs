@@ -13,7 +13,9 @@ use crate::{
 };
 use quorate_client::{Authorities, Endpoint};
 use quorate_config::START_WAIT_MS_MAX;
-use quorate_gateway::{DeploymentStatus, NewVersion, SequencerStatus, StagedVersion, Status};
+use quorate_gateway::{
+    DeploymentStatus, NewVersion, RemovedFiles, SequencerStatus, StagedVersion, Status,
+};
 use quorate_host::program::{Preamble, states::parse_digest};
 use quorate_node::sign_version;
 use rollout::Rollout;
@@ -56,13 +58,17 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
-        "root", "volatile_field", "AgreementArguments",
+        "root", "volatile_field", "discard", "AgreementArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
     /// cluster, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
+    /// A file or folder of the running version that may go, although the program has added data to
+    /// it. It may be repeated, and is not part of the version
+    #[arg(long, value_name = "PATH")]
+    discard: Vec<String>,
     /// A tar file with the version's interpreter, libraries and system files, as `docker export`
     /// writes it. It includes --edition 2. `none` returns to the machine's files [default: the
     /// running version's]
@@ -261,6 +267,7 @@ impl Deploy {
             root: archive.map(|archive| archive.path),
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
+            discard: self.discard.clone(),
             accept: false,
             signature: None,
         })
@@ -338,6 +345,9 @@ async fn propose(
              environment or linked folder, change a file such as requirements.txt too",
         ));
     }
+    if staged.removes.count > 0 && !console.is_json() {
+        console.line(removal_text(&staged.removes));
+    }
     request.accept = true;
     // A replica that lacked the version may be past it by now, and would accept a rollback to it.
     for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
@@ -347,6 +357,15 @@ async fn propose(
         }
     }
     Ok((staged, reached))
+}
+
+fn removal_text(RemovedFiles { count, bytes, first }: &RemovedFiles) -> String {
+    let names = Vec::from_iter(first.iter().map(|name| name.escape_debug().to_string())).join(", ");
+    let (unit, more) = (
+        if *count == 1 { "file" } else { "files" },
+        if *count > first.len() as u64 { ", .." } else { "" },
+    );
+    format!("removes   {count} {unit} of {bytes} bytes: {names}{more}")
 }
 
 /// Returns whether this version is the newest one that a quorum has decided.

@@ -175,6 +175,11 @@ impl FolderIndex {
         }
     }
 
+    /// Whether this is a shipped file or link that the program has not changed.
+    pub(super) fn is_shipped(&self, path: &Path) -> bool {
+        self.entries.get(name_of(path)).is_some_and(|entry| matches!(entry.kind, Kind::Shipped(..)))
+    }
+
     /// Whether a packed state has to hold this file, link or folder.
     pub(super) fn needs(&self, path: &Path) -> bool {
         let entry = self.entries.get(name_of(path));

@@ -81,6 +81,11 @@ impl ServedFiles {
         Ok(())
     }
 
+    /// Returns the folder with the files that served before the replay in progress.
+    pub(super) fn previous(&self) -> Option<PathBuf> {
+        Some(self.home.join(PREVIOUS)).filter(|folder| folder.exists())
+    }
+
     /// Returns the folder with the last files that served.
     pub(crate) fn folder(&self) -> Option<String> {
         let previous = self.home.join(PREVIOUS);

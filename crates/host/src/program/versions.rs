@@ -36,11 +36,13 @@
 
 mod again;
 mod backup;
+mod dropped;
 mod first;
 mod retire;
 mod rules;
 
 pub use backup::CopiedVersions;
+pub use dropped::DroppedFiles;
 pub use first::VersionHashes;
 pub(super) use retire::FolderLock;
 

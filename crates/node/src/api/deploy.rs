@@ -2,13 +2,14 @@
 //! submits its acceptance for ordering ([`quorate_replica::deploy`]).
 
 mod again;
+mod dropped;
 mod own_acceptance;
 
 use crate::api::backend::{Node, blocking};
 use own_acceptance::OwnAcceptance;
 use quorate_config::{AnswerRules, START_WAIT_MS_MAX};
 use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
-use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, StagedVersion};
+use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
     program::{Preamble, ProgramError, ProgramPlan, versions::ProgramVersions},
@@ -128,6 +129,10 @@ fn statement(domain: &Domain, version: &NewVersion) -> Vec<u8> {
     let files = version.files.as_ref().map(|files| files.to_string_lossy().into_owned());
     let fields = (&version.run, files, version.accept);
     match (&version.ready_output, version.start_wait_ms) {
+        readiness if !version.discard.is_empty() => {
+            let later = (&version.again, &version.discard);
+            domain.statement("quorate-new-version/4", &(fields, readiness, later))
+        }
         readiness if version.again.is_some() => {
             domain.statement("quorate-new-version/3", &(fields, readiness, &version.again))
         }
@@ -165,7 +170,7 @@ impl Node {
         let missing = self.status.instance().and_then(|instance| {
             instance.problem().filter(|it| it.code == DEPLOY_MISSING).and(instance.version())
         });
-        let accepts = new.accept;
+        let (accepts, discard) = (new.accept, new.discard.clone());
         let current = self.status.instance().and_then(|it| it.version());
         let decided = current.into_iter().chain(self.deployments().version).collect();
         let (version, is_new) = store(ProgramVersions::beside(&plan.home), new, decided).await?;
@@ -185,13 +190,19 @@ impl Node {
         if proposes && self.config.joining().is_some() {
             return Err(learner_refusal(version, missing));
         }
+        // A member must always be able to add a decided version.
+        let removes = if proposes {
+            self.check_dropped(plan, version, &discard).await?
+        } else {
+            RemovedFiles::default()
+        };
         if accepts && (withdraws || proposes) {
             let serial = own.map_or(0, |it| it.serial.saturating_add(1)).max(wall_clock().0);
             self.order_version(if withdraws { withdrawal } else { version }, next, serial).await?;
         }
         // Only the root may have been missing.
         let is_new = is_new || missing == Some(version);
-        Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws })
+        Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws, removes })
     }
 
     /// Submits this replica's acceptance of a version, and waits until it is ordered.
@@ -292,6 +303,7 @@ mod tests {
         assert!(!is_signed_by(&new, &key.public(), "another chain"));
         assert!(!is_signed(&NewVersion { run: "b".to_owned(), ..new.clone() }));
         assert!(!is_signed(&NewVersion { start_wait_ms: Some(1), ..new.clone() }));
+        assert!(!is_signed(&NewVersion { discard: vec!["a".to_owned()], ..new.clone() }));
         let again = NewVersion { again: Some(String::new()), ..new.clone() };
         assert!(!is_signed(&again) && check_form(&again, false).is_err());
         for malformed in ["", "a", "a\u{e9}a", &"z".repeat(128)] {
@@ -310,6 +322,7 @@ mod tests {
             start_wait_ms: None,
             root: None,
             again: None,
+            discard: Vec::new(),
             accept: false,
             signature: None,
         };

@@ -181,7 +181,13 @@ impl SequencerOperations for Front {
         let (version, is_new) =
             deploy::store(versions, new, required.into_iter().collect()).await?;
         let is_running = required == Some(version);
-        Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws: false })
+        Ok(StagedVersion {
+            version: version.to_string(),
+            is_new,
+            is_running,
+            withdraws: false,
+            removes: Default::default(),
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Warnings of the defaults that harm a production chain.
+//! Warnings and refusals of the defaults that harm a production chain.
 
 use super::*;
 
@@ -50,4 +50,22 @@ fn init_and_deploy_warn_of_a_version_without_files() {
         let deploy = members.operate(0, &format!("deploy {options}")).exits(0);
         assert_eq!(warns(&deploy, "program-no-files"), lacks_files, "{deploy:?}");
     }
+}
+
+#[test]
+fn deploy_drops_initial_data_only_if_the_operator_discards_it() {
+    let (user, port) = (User::new(), free_ports());
+    init_program(&user, port, "--checkpoint-entries 0");
+    for folder in 0..4 {
+        user.write(&format!("cluster/r{folder}/program/shop.db"), "rows");
+    }
+    let members = Consortium::start(&user, port, &[0, 1, 2, 3]);
+    user.write("cluster/r0/data/program/work/shop.db-wal", "more rows");
+    let deploy = |options: &str| {
+        members.run_with(&format!("deploy --config {}{options}", config(0)), VERSION)
+    };
+    assert!(deploy("").fails(1, "deploy-drops-data").stderr.contains("--discard shop.db"));
+    assert!(members.status(0)["deployment"].is_null());
+    let printed = deploy(" --discard shop.db").exits(0).stdout;
+    assert!(printed.contains("removes   1 file of 4 bytes: shop.db\n"), "{printed}");
 }

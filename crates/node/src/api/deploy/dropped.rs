@@ -1,0 +1,69 @@
+//! Refuses to propose a version that would drop the program's initial data.
+
+use crate::api::backend::{Node, blocking};
+use quorate_gateway::RemovedFiles;
+use quorate_host::{
+    InstanceState,
+    program::{ProgramPlan, quote_for_shell, versions::ProgramVersions},
+};
+use quorate_types::{Digest, Refusal};
+use std::path::Path;
+
+/// How many paths a refusal names.
+const NAMED_MAX: usize = 10;
+
+impl Node {
+    /// Returns the files that a stored version would remove.
+    pub(super) async fn check_dropped(
+        &self,
+        plan: &ProgramPlan,
+        version: Digest,
+        discard: &[String],
+    ) -> Result<RemovedFiles, Refusal> {
+        let Some((running, state)) = self
+            .status
+            .instance()
+            .and_then(|instance| Some((instance.version()?, instance.state())))
+        else {
+            return Ok(RemovedFiles::default());
+        };
+        let (home, is_in_step) = (plan.home.clone(), matches!(state, InstanceState::InStep { .. }));
+        let dropped = blocking(move || {
+            ProgramVersions::beside(&home).dropped_by(&version, (&home, &running), is_in_step)
+        });
+        let dropped =
+            dropped.await?.map_err(|error| Refusal::new(500, error.code(), error.to_string()))?;
+        check_data(&dropped.data_outside(discard))?;
+        Ok(dropped.removed)
+    }
+}
+
+fn check_data(data: &[&Path]) -> Result<(), Refusal> {
+    if data.is_empty() {
+        return Ok(());
+    }
+    let named = Vec::from_iter(
+        data.iter().take(NAMED_MAX).map(|path| quote_for_shell(&path.to_string_lossy())),
+    );
+    let more = if data.len() > NAMED_MAX { ", .." } else { "" };
+    let detail = format!(
+        "this version would remove or replace data that the program has added to: {}{more}; ship \
+         those files unchanged, or give them up with --discard {}",
+        named.join(", "),
+        named.join(" --discard ")
+    );
+    Err(Refusal::new(409, "deploy-drops-data", detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_refusal_names_each_path_and_the_option_that_gives_it_up() {
+        assert!(check_data(&[]).is_ok());
+        let refusal = check_data(&["shop.db", "my photos"].map(Path::new)).unwrap_err();
+        assert_eq!(refusal.code, "deploy-drops-data");
+        assert!(refusal.detail.ends_with("--discard shop.db --discard 'my photos'"), "{refusal:?}");
+    }
+}
