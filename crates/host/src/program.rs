@@ -19,6 +19,9 @@
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
 //! | `preamble` | names the rules under which a version runs |
 //! | `folder` | keeps deletions, times, modes and hard links across a switch |
+//! | `local` | names the files that are no part of the state |
+//! | `copying` | copies a file, with or without its holes |
+//! | `long_path` | reaches files whose paths are too long for a system call |
 //! | `stamps` | recognises unchanged files without reading them |
 //! | `linked` | copies what a version's files link to |
 //! | `saving` | gives a program time to save, and discards the files of one that did not |
@@ -44,6 +47,7 @@
 //! | `sandbox` | limits what the program can reach |
 
 mod clock_file;
+mod copying;
 mod descendants;
 mod descriptors;
 mod diagnosis;
@@ -56,6 +60,8 @@ mod guard;
 mod idle;
 pub(crate) mod kept_layer;
 mod linked;
+mod local;
+mod long_path;
 mod mechanism;
 mod notices;
 mod output;
@@ -270,7 +276,7 @@ impl ProgramPlan {
     }
 
     fn watch_times(&self, start: Option<SystemTime>) -> Option<FileTimes> {
-        let times = FileTimes::watch(&self.home, start);
+        let times = FileTimes::watch(&self.home, start, self.rules().edition);
         let times =
             times.inspect_err(|error| info!(%error, "written files keep their real times")).ok()?;
         Some(if self.rules().folder { times.with_user_home(&self.home) } else { times })
@@ -296,7 +302,7 @@ impl ProgramPlan {
             _ => {
                 files::recreate(&self.home, self.files.as_deref(), time)?;
                 if self.rules().folder {
-                    folder::normalise(&self.home, None, time)
+                    folder::normalise(&self.home, None, time, self.rules().edition)
                         .map_err(FilesError::at(&self.home))?;
                 }
                 Ok(())

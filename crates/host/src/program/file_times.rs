@@ -3,8 +3,11 @@
 //! Servers derive `Last-Modified` and `ETag` from a file's time. That time differs slightly between
 //! instances, and by much more in a replay. So before each request, the files written since the
 //! previous one get the previous one's agreed time.
+//!
+//! A real time is practically never a whole millisecond. So from edition 3 on, such a time counts as
+//! one that the program has set, and stays.
 
-use super::files;
+use super::{FilesError, files, long_path::short};
 use rustix::{
     fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags},
     io::Errno,
@@ -14,7 +17,10 @@ use std::{
     ffi::OsStr,
     fs, io,
     mem::MaybeUninit,
-    os::{fd::OwnedFd, unix::ffi::OsStrExt as _},
+    os::{
+        fd::OwnedFd,
+        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    },
     path::{Path, PathBuf},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -25,6 +31,9 @@ const FOLDERS_MAX: usize = 8_192;
 /// The size of the buffer for inotify events.
 const EVENTS_BYTES: usize = 16 << 10;
 
+/// The fraction of a second that a file system must be able to store.
+const PROBE_NANOS: i64 = 123_456_789;
+
 /// An inotify watch of the program's working directory.
 #[derive(Debug)]
 pub(super) struct FileTimes {
@@ -32,13 +41,15 @@ pub(super) struct FileTimes {
     folders: HashMap<i32, PathBuf>,
     /// The time for the files that are written now.
     time: Option<SystemTime>,
+    keeps_set_times: bool,
 }
 
 impl FileTimes {
     /// Starts to watch the working directory. Files written before the first request get `time`.
-    pub(super) fn watch(home: &Path, time: Option<SystemTime>) -> io::Result<Self> {
+    pub(super) fn watch(home: &Path, time: Option<SystemTime>, edition: u8) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let mut file_times = Self { events, folders: HashMap::new(), time };
+        let mut file_times =
+            Self { events, folders: HashMap::new(), time, keeps_set_times: edition >= 3 };
         file_times.add(files::work(home), &mut BTreeSet::new());
         Ok(file_times)
     }
@@ -55,7 +66,9 @@ impl FileTimes {
         if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
             // A file may have been removed since.
             for path in paths.iter().filter(|path| !files::is_python(path)) {
-                let _ = files::set_time(path, time);
+                if !(self.keeps_set_times && has_set_time(path)) {
+                    let _ = files::set_time(path, time);
+                }
             }
         }
     }
@@ -83,7 +96,7 @@ impl FileTimes {
             if event.events().contains(ReadFlags::ISDIR) && event.events().intersects(creates) {
                 new.push(path.clone());
             }
-            if !event.events().difference(ReadFlags::MODIFY | ReadFlags::ISDIR).is_empty() {
+            if event.events().intersects(creates | ReadFlags::DELETE | ReadFlags::MOVED_FROM) {
                 paths.insert(folder.clone());
             }
             paths.insert(path);
@@ -96,28 +109,59 @@ impl FileTimes {
 
     /// Watches a folder and all folders below it, and adds their entries to `found`.
     fn add(&mut self, folder: PathBuf, found: &mut BTreeSet<PathBuf>) {
-        let flags = WatchFlags::CREATE
+        let mut flags = WatchFlags::CREATE
             | WatchFlags::DELETE
             | WatchFlags::MODIFY
             | WatchFlags::MOVE
             | WatchFlags::ONLYDIR
             | WatchFlags::DONT_FOLLOW;
+        // A write through `mmap` shows only when its file is closed.
+        flags.set(WatchFlags::CLOSE_WRITE, self.keeps_set_times);
         let mut folders = vec![folder];
         while let Some(folder) = folders.pop() {
             if self.folders.len() >= FOLDERS_MAX {
                 return;
             }
-            let Ok(watch) = inotify::add_watch(&self.events, &folder, flags) else { continue };
-            for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
-                found.insert(entry.path());
+            let Ok(path) = short(&folder) else { continue };
+            let Ok(watch) = inotify::add_watch(&self.events, &*path, flags) else { continue };
+            for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+                found.insert(folder.join(entry.file_name()));
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                    folders.push(entry.path());
+                    folders.push(folder.join(entry.file_name()));
                 }
             }
             found.insert(folder.clone());
             self.folders.insert(watch, folder);
         }
     }
+}
+
+fn has_set_time(path: &Path) -> bool {
+    let found = short(path).and_then(|path| path.symlink_metadata());
+    found.is_ok_and(|found| found.mtime_nsec() % 1_000_000 == 0)
+}
+
+/// Refuses a file system with coarse times, on which every real time would look like a set one.
+pub(super) fn check_precision(folder: &Path) -> Result<(), FilesError> {
+    let path = folder.join("time-probe");
+    let probe = || {
+        fs::write(&path, "").and_then(|()| files::set_exact_time(&path, (1, PROBE_NANOS)))?;
+        path.metadata().map(|file| file.mtime_nsec())
+    };
+    // The start reports a folder that takes no files.
+    let nanos = probe().unwrap_or(PROBE_NANOS);
+    let _ = fs::remove_file(&path);
+    check_probe(nanos).map_err(FilesError::at(folder))
+}
+
+fn check_probe(stored_nanos: i64) -> io::Result<()> {
+    if stored_nanos == PROBE_NANOS {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "from edition 3 on, a program needs a file system that stores times in nanoseconds, such \
+         as XFS, Btrfs, or ext4 with inodes of 256 bytes",
+    ))
 }
 
 #[cfg(test)]
@@ -133,7 +177,7 @@ mod tests {
         let time = |name: &str| work.join(name).metadata().unwrap().modified().unwrap();
         let of = |at: u64| UNIX_EPOCH + seconds(at);
 
-        let mut file_times = FileTimes::watch(home.path(), Some(of(1_000))).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), Some(of(1_000)), 2).unwrap();
         fs::write(work.join("at-start"), "").unwrap();
         file_times.begin_request(seconds(2_000));
         fs::write(work.join("old/first"), "").unwrap();
@@ -155,11 +199,17 @@ mod tests {
     }
 
     #[test]
+    fn a_file_system_with_coarse_times_is_refused() {
+        assert_eq!(check_precision(tempfile::tempdir().unwrap().path()), Ok(()));
+        assert!(check_probe(0).is_err() && check_probe(123_000_000).is_err());
+    }
+
+    #[test]
     fn removed_folders_no_longer_count_against_the_limit() {
         let home = tempfile::tempdir().unwrap();
         let short = files::work(home.path()).join("short");
         fs::create_dir_all(files::work(home.path())).unwrap();
-        let mut file_times = FileTimes::watch(home.path(), None).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), None, 3).unwrap();
         for second in 1..4 {
             fs::create_dir(&short).unwrap();
             file_times.begin_request(Duration::from_secs(second));

@@ -13,6 +13,7 @@
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
+use super::long_path::short;
 use quorate_system::files::ignore_not_found;
 use rustix::fs::{
     AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, ioctl_ficlone, utimensat,
@@ -231,6 +232,7 @@ pub(super) fn wait_for_previous(home: &Path) -> Result<(), FilesError> {
 
 /// Restores the owner's permissions. A program that removed them could never start again.
 pub(super) fn restore_permissions(path: &Path, required: u32) {
+    let Ok(path) = short(path) else { return };
     let metadata = path.symlink_metadata().ok().filter(|it| !it.is_symlink());
     let mode = metadata.map(|it| it.permissions().mode());
     if let Some(mode) = mode.filter(|mode| mode & required != required) {
@@ -244,9 +246,9 @@ fn restore_folder_permissions(folder: &Path) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         restore_permissions(&folder, 0o700);
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let entries = short(&folder).and_then(fs::read_dir).into_iter().flatten().flatten();
         let inner = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        folders.extend(inner.map(|entry| entry.path()));
+        folders.extend(inner.map(|entry| folder.join(entry.file_name())));
     }
 }
 
@@ -372,7 +374,7 @@ pub(super) fn set_exact_time(path: &Path, (tv_sec, tv_nsec): (i64, i64)) -> io::
     let time = Timespec { tv_sec, tv_nsec };
     // Both times are set, because inotify reports a change of one alone as a write.
     let times = Timestamps { last_access: time, last_modification: time };
-    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(utimensat(CWD, &*short(path)?, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 #[cfg(test)]

@@ -14,7 +14,9 @@ pub(super) use install::normalise;
 
 use super::{
     files,
-    packed::{ROOTS, is_below_roots, is_local},
+    local::{has_pid_name, is_local_name, is_pid_file},
+    long_path::short,
+    packed::{PATH_BYTES_MAX, ROOTS, is_below_roots},
     stamps::{ContentIds, HashCache},
     versions::is_same,
 };
@@ -26,9 +28,13 @@ use std::{
     ffi::OsStr,
     fs::{self, Metadata},
     io,
-    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{FileTypeExt as _, MetadataExt as _},
+    },
     path::{Path, PathBuf},
 };
+use tracing::warn;
 
 /// The files of a kept state that hold the index, and one time for each of its entries.
 pub(super) const INDEX_FILE: &str = "index";
@@ -51,6 +57,8 @@ enum Kind {
     HardLink(Name),
     /// A file or link that the version holds, with the hash and the mode that it has there.
     Shipped(Digest, u32),
+    /// A named pipe, from edition 3 on.
+    Fifo,
 }
 
 #[derive(BorshDeserialize, BorshSerialize, Debug, Eq, PartialEq)]
@@ -89,27 +97,46 @@ type Listing = BTreeMap<Name, (PathBuf, Metadata)>;
 
 /// Lists a folder under the name `root`, and opens the folders that a program has locked. It does
 /// not enter folders that are local to a replica.
-fn list(folder: &Path, root: &str) -> io::Result<Listing> {
+fn list(folder: &Path, root: &str, edition: u8) -> io::Result<Listing> {
     let mut found = Listing::new();
     let mut pending = vec![(folder.to_owned(), PathBuf::from(root), folder.symlink_metadata()?)];
     while let Some((path, name, metadata)) = pending.pop() {
-        if metadata.is_dir() && !is_local(&name) {
+        if name_of(&name).len() > PATH_BYTES_MAX {
+            let reason = format!("the program has made a path of more than {PATH_BYTES_MAX} bytes");
+            return Err(io::Error::other(reason));
+        }
+        if metadata.is_dir() && !is_local_name(&name, edition) {
             files::restore_permissions(&path, 0o700);
-            for entry in fs::read_dir(&path)? {
+            for entry in fs::read_dir(short(&path)?)? {
                 let entry = entry?;
-                pending.push((entry.path(), name.join(entry.file_name()), entry.metadata()?));
+                let last = entry.file_name();
+                pending.push((path.join(&last), name.join(last), entry.metadata()?));
             }
         }
-        if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() {
+        let is_kept_fifo = metadata.file_type().is_fifo() && edition >= 3;
+        if metadata.is_dir() || metadata.is_file() || metadata.is_symlink() || is_kept_fifo {
             found.insert(name_of(&name).to_vec(), (path, metadata));
         }
     }
     Ok(found)
 }
 
-fn list_roots(folder: &Path) -> io::Result<Listing> {
-    let [work, home] = ROOTS.map(|root| list(&folder.join(root), root));
+fn list_roots(folder: &Path, edition: u8) -> io::Result<Listing> {
+    let [work, home] = ROOTS.map(|root| list(&folder.join(root), root, edition));
     Ok(work?.into_iter().chain(home?).collect())
+}
+
+/// Lists the entries that belong to the state, and warns if an older edition leaves out data.
+fn list_state(kept: &Path, edition: u8) -> io::Result<Listing> {
+    let mut found = list_roots(kept, edition)?;
+    found.retain(|_, (path, metadata)| !is_pid_file(path, metadata));
+    let mut names = found.keys().map(|name| path_of(name));
+    if let Some(name) = names.find(|name| has_pid_name(name) && is_local_name(name, edition)) {
+        let reason = "backups and other replicas do not get this entry, because it is named *.pid";
+        warn!(?name, code = "program-old-edition", "{reason}");
+    }
+    found.retain(|name, _| !is_local_name(path_of(name), edition));
+    Ok(found)
 }
 
 impl FolderIndex {
@@ -120,13 +147,13 @@ impl FolderIndex {
         shipped: &Path,
         previous: Self,
         mut hashes: HashCache,
+        edition: u8,
     ) -> io::Result<()> {
         let ids = ContentIds::of(kept);
-        let (mut found, shipped) = (list_roots(kept)?, list(shipped, ROOTS[0])?);
-        found.retain(|name, _| !is_local(path_of(name)));
+        let (found, shipped) = (list_state(kept, edition)?, list(shipped, ROOTS[0], edition)?);
         let mut deleted = previous.deleted;
         deleted.extend(shipped.keys().cloned());
-        deleted.retain(|name| !found.contains_key(name) && !is_local(path_of(name)));
+        deleted.retain(|name| !found.contains_key(name) && !is_local_name(path_of(name), edition));
 
         let mut names = BTreeMap::<_, Vec<&Name>>::new();
         for (name, (_, metadata)) in &found {
@@ -143,6 +170,7 @@ impl FolderIndex {
                     Kind::Folder { is_shipped: it.is_some_and(|it| it.1.is_dir()) }
                 }
                 _ if names[0] != name => Kind::HardLink(names[0].clone()),
+                _ if metadata.file_type().is_fifo() => Kind::Fifo,
                 Some((original, of_original))
                     if names.len() == 1
                         && (ids.are_equal(of_original, metadata) || is_same(original, path)?) =>

@@ -25,9 +25,12 @@ pub(super) use layout::{Layout, StateBytes};
 
 use super::{
     FilesError,
+    copying::{Holes, write_sparsely},
     folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
     kept_layer,
-    versions::{Manifest, PYTHON_CACHE, hash_entry, is_same},
+    local::may_be_local,
+    long_path::short,
+    versions::{Manifest, hash_entry, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use layout::{Piece, copy_exactly};
@@ -53,11 +56,8 @@ const MAGIC: &[u8; 24] = b"quorate-instance-state/1";
 /// The file that marks a kept state of version 3. A replica may lack the program that wrote it.
 pub(super) const BY_FILE_MARK: &str = "hashed-by-file";
 
-/// The caches that tools keep in a home folder.
-const CACHES: [&str; 2] = [".cache", ".npm"];
-
-/// The maximum length of a path.
-const PATH_BYTES_MAX: usize = 4096;
+/// The maximum length of a path. Releases up to 0.6.0 could neither keep nor read more than 4,096.
+pub(super) const PATH_BYTES_MAX: usize = 64 << 10;
 
 /// The folders of a program that belong to its state.
 pub(super) const ROOTS: [&str; 2] = ["work", "home"];
@@ -98,7 +98,7 @@ pub(super) fn pack(
         if !piece.file.is_empty() && is_by_file {
             hash.write_all(&hash_file(&folder.join(path))?.0)?;
         } else if !piece.file.is_empty() {
-            copy_exactly(&File::open(folder.join(path))?, 0, piece.length, &mut hash)?;
+            copy_exactly(&File::open(short(&folder.join(path))?)?, 0, piece.length, &mut hash)?;
         }
         pieces.push(piece);
     }
@@ -111,9 +111,12 @@ fn piece_of(folder: &Path, path: &Path, kind: EntryKind) -> io::Result<Piece> {
     let (name, mut piece, mut target) = (path.as_os_str().as_bytes(), Piece::default(), Vec::new());
     match kind {
         EntryKind::Folder => {}
-        EntryKind::Link => target = fs::read_link(folder.join(path))?.into_os_string().into_vec(),
+        EntryKind::Link => {
+            target = fs::read_link(short(&folder.join(path))?)?.into_os_string().into_vec()
+        }
         EntryKind::File | EntryKind::Executable => {
-            (piece.file, piece.length) = (name.into(), folder.join(path).metadata()?.len());
+            (piece.file, piece.length) =
+                (name.into(), short(&folder.join(path))?.metadata()?.len());
         }
     }
     (name, kind, piece.length + target.len() as u64).serialize(&mut piece.bytes)?;
@@ -183,13 +186,13 @@ fn list(
     let (mut found, mut folders) = (Vec::new(), Vec::new());
     folders.extend(ROOTS.iter().map(PathBuf::from).filter(|root| folder.join(root).exists()));
     while let Some(parent) = folders.pop() {
-        for entry in fs::read_dir(folder.join(&parent))? {
+        for entry in fs::read_dir(short(&folder.join(&parent))?)? {
             let entry = entry?;
             let (path, kind) = (parent.join(entry.file_name()), entry.file_type()?);
             let is_omitted = match index {
                 Some(index) => !index.needs(&path),
                 None => {
-                    is_local(&path) || shipped.is_some_and(|it| is_unchanged(it, folder, &path))
+                    may_be_local(&path) || shipped.is_some_and(|it| is_unchanged(it, folder, &path))
                 }
             };
             if is_omitted {
@@ -215,25 +218,16 @@ fn list(
     Ok(found)
 }
 
-/// Returns whether an entry is local to a replica, and not part of the service's state.
-pub(super) fn is_local(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default();
-    let in_home = path.parent() == Some(Path::new(ROOTS[1]));
-    name == PYTHON_CACHE
-        || path.extension().is_some_and(|it| it == "pid")
-        || in_home && CACHES.iter().any(|cache| name == *cache)
-}
-
 fn is_unchanged(shipped: &Path, folder: &Path, path: &Path) -> bool {
     let in_work = path.strip_prefix(ROOTS[0]).ok();
     in_work.is_some_and(|it| is_same(&shipped.join(it), &folder.join(path)).unwrap_or(false))
 }
 
 /// Unpacks a file into a folder, and returns its manifest.
-pub(super) fn unpack(from: &Path, folder: &Path) -> Result<Manifest, FilesError> {
+pub(super) fn unpack(from: &Path, folder: &Path, holes: Holes) -> Result<Manifest, FilesError> {
     let to_error = FilesError::at(from);
     let mut from = BufReader::new(File::open(from).map_err(&to_error)?);
-    read_all(&mut from, folder).map_err(to_error)
+    read_all(&mut from, folder, holes).map_err(to_error)
 }
 
 fn malformed(reason: &str) -> io::Error {
@@ -252,7 +246,7 @@ pub(super) fn read_head(from: &mut impl Read) -> io::Result<(Manifest, [u8; MAGI
     Ok((Manifest::deserialize_reader(from)?, magic))
 }
 
-fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
+fn read_all(from: &mut impl Read, folder: &Path, holes: Holes) -> io::Result<Manifest> {
     let (manifest, magic) = read_head(from)?;
     let has_index = magic != *MAGIC;
     if magic == BY_FILE_MAGIC {
@@ -272,7 +266,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
         let (kind, length) = <(EntryKind, u64)>::deserialize_reader(from)?;
         let full_path = folder.join(&path);
         match kind {
-            EntryKind::Folder => fs::create_dir(&full_path)?,
+            EntryKind::Folder => fs::create_dir(short(&full_path)?)?,
             EntryKind::Link if length > PATH_BYTES_MAX as u64 => {
                 return Err(malformed("a link is too long"));
             }
@@ -282,8 +276,12 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
                 links.push((OsString::from_vec(target), full_path));
             }
             EntryKind::File | EntryKind::Executable => {
-                let mut file = File::create_new(&full_path)?;
-                if io::copy(&mut from.take(length), &mut file)? != length {
+                let mut file = File::create_new(short(&full_path)?)?;
+                let written = match holes {
+                    Holes::Keep => write_sparsely(from.take(length), &file)?,
+                    Holes::Fill => io::copy(&mut from.take(length), &mut file)?,
+                };
+                if written != length {
                     return Err(malformed("the file is truncated"));
                 }
                 let mode = if kind == EntryKind::Executable { 0o755 } else { 0o644 };
@@ -294,7 +292,7 @@ fn read_all(from: &mut impl Read, folder: &Path) -> io::Result<Manifest> {
     if has_index {
         io::copy(from, &mut File::create_new(folder.join(TIMES_FILE))?)?;
     }
-    links.into_iter().try_for_each(|(target, full_path)| symlink(target, full_path))?;
+    links.into_iter().try_for_each(|(target, full_path)| symlink(target, short(&full_path)?))?;
     Ok(manifest)
 }
 
@@ -410,7 +408,7 @@ mod tests {
         assert_eq!(digest, pack_folder(other.path()).1);
         assert_eq!(digest, quorate_proof::sha256(&fs::read(&file).unwrap()));
         let to = tempfile::tempdir().unwrap();
-        assert_eq!(unpack(&file, to.path()).unwrap(), manifest());
+        assert_eq!(unpack(&file, to.path(), Holes::Fill).unwrap(), manifest());
         let found: Vec<_> =
             list(to.path(), &manifest(), None, None).unwrap().into_iter().map(|it| it.0).collect();
         let expected =
@@ -443,7 +441,7 @@ mod tests {
         let bytes = fs::read(pack_folder(folder.path()).0).unwrap();
         for length in 0..bytes.len() {
             let to = tempfile::tempdir().unwrap();
-            assert!(read_all(&mut &bytes[..length], to.path()).is_err(), "{length}");
+            assert!(read_all(&mut &bytes[..length], to.path(), Holes::Keep).is_err(), "{length}");
         }
     }
 }

@@ -13,8 +13,9 @@ pub use backup::{OpenState, StateFile};
 
 use super::{
     FilesError,
+    copying::Holes,
     kept_layer::{self, KeptLayer},
-    packed::{Layout, StateBytes, hash_entries, hash_packed, unpack},
+    packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack},
     versions::{
         COMMITTING, KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder,
         read_manifest, remove, sync_all, write_manifest,
@@ -265,7 +266,19 @@ impl ProgramVersions {
         }
         remove(&folder)?;
         fs::create_dir_all(&folder).map_err(FilesError::at(&folder))?;
-        Ok(Some((unpack(&file, &folder)?, folder)))
+        Ok(Some((self.unpack_into(&file, &folder)?, folder)))
+    }
+
+    /// A packed state has no holes, so all of its length may be such.
+    fn unpack_into(&self, file: &Path, folder: &Path) -> Result<Manifest, FilesError> {
+        let read = || {
+            let mut opened = File::open(file)?;
+            Ok((opened.metadata()?.len(), read_head(&mut opened)?.0))
+        };
+        let (length, manifest) = read().map_err(FilesError::at(file))?;
+        // A new member lacks the version. If that proves to be older, its start fills the holes.
+        let edition = self.rules_of(&manifest.version).map_or(3, |rules| rules.edition);
+        unpack(file, folder, Holes::decide(edition, length, folder))
     }
 
     /// Turns an unpacked folder into a kept state.

@@ -16,7 +16,7 @@
 //! | `deaths` | notices that the machine has killed one of its processes |
 //! | `opened` | reports which files of the machine the program uses |
 //! | `network` | translates ports, and ties listeners to the loopback device |
-//! | `attributes`, `identities` | give files equal times, inode numbers and order |
+//! | `attributes`, `identities` | give files equal times, inode numbers and order, and hide holes |
 
 mod attributes;
 mod clock;
@@ -81,13 +81,15 @@ enum Action {
     Finish(AfterCall),
     /// The kernel runs it with these first two arguments.
     Rewrite([u64; 2]),
+    /// The kernel runs this `lseek` as one to an absolute offset.
+    SeekTo(u64),
 }
 
 enum AfterCall {
     /// Puts back an argument that the tracer changed.
     Restore(u64, Vec<u8>),
-    /// Puts back the first two arguments.
-    Arguments([u64; 2]),
+    /// Puts back the first three arguments.
+    Arguments([u64; 3]),
     Address(PendingAddress),
     /// Makes the call that the tracer has replaced.
     Repeat(Box<PostponedCall>),
@@ -272,11 +274,16 @@ impl Tracer {
                 ptrace::setregs(thread.0, registers).ok()?;
             }
             Action::Finish(after) => _ = self.pending.insert(thread.0.as_raw(), after),
-            Action::Rewrite(arguments) => {
-                thread.set_arguments(arguments)?;
-                self.pending.insert(thread.0.as_raw(), AfterCall::Arguments([rdi, rsi]));
-            }
+            Action::Rewrite([first, second]) => self.rewrite(&call, [first, second, rdx])?,
+            Action::SeekTo(offset) => self.rewrite(&call, [rdi, offset, libc::SEEK_SET as u64])?,
         }
+        Some(())
+    }
+
+    fn rewrite(&mut self, call: &SystemCall, arguments: [u64; 3]) -> Option<()> {
+        call.thread.set_arguments(arguments)?;
+        let original = AfterCall::Arguments(*call.arguments.first_chunk()?);
+        self.pending.insert(call.thread.0.as_raw(), original);
         Some(())
     }
 

@@ -1,6 +1,6 @@
 //! The user that every program with namespaces is, from edition 2 on. Operators' own users differ.
 
-use super::{FilesError, Mechanism, Preamble};
+use super::{FilesError, Mechanism, Preamble, file_times};
 use std::{io, os::unix::fs::MetadataExt as _, path::Path};
 
 /// Its user id and its group id.
@@ -17,9 +17,12 @@ pub(super) const USER_FILES: [(&str, &str); 2] = [
 ];
 
 impl Preamble {
-    /// Checks that the program could enter a folder. As the agreed user, a superuser loses its
-    /// rights over other users' folders.
+    /// Checks that the program could use a folder. As the agreed user, a superuser loses its rights
+    /// over other users' folders.
     pub fn check_folder(&self, folder: &Path) -> Result<(), FilesError> {
+        if self.edition >= 3 {
+            file_times::check_precision(folder)?;
+        }
         if self.edition < 2
             || !self.has(Mechanism::Namespaces)
             || !rustix::process::geteuid().is_root()

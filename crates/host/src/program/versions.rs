@@ -47,10 +47,13 @@ pub use first::VersionHashes;
 pub(super) use retire::FolderLock;
 
 use super::{
-    FilesError, Preamble, ProgramPlan, Readiness, SystemWatch, copy_files, files,
+    FilesError, Preamble, ProgramPlan, Readiness, SystemWatch, copy_files,
+    copying::{Holes, copy_file, hole_bytes},
+    files,
     folder::{FolderIndex, normalise},
     kept_layer::{self, KeptLayer},
     linked::{self, LinkedFiles},
+    long_path::short,
     packed::BY_FILE_MARK,
     stamps::HashCache,
 };
@@ -475,6 +478,7 @@ impl ProgramVersions {
             &version.join("files"),
             previous.flatten().unwrap_or_default(),
             HashCache::of_shipped(home),
+            rules.edition,
         )
     }
 
@@ -547,11 +551,13 @@ impl InheritedFiles {
         rules: Preamble,
     ) -> Result<(), FilesError> {
         if let Some(index) = FolderIndex::read(&self.kept).map_err(FilesError::at(&self.kept))? {
-            return index.install(&self.kept, new_files, home, time).map_err(FilesError::at(home));
+            return index
+                .install(&self.kept, (new_files, rules.edition), home, time)
+                .map_err(FilesError::at(home));
         }
         self.install_without_index(home, new_files, time)?;
         if rules.folder {
-            normalise(home, Some(new_files), time).map_err(FilesError::at(home))?;
+            normalise(home, Some(new_files), time, rules.edition).map_err(FilesError::at(home))?;
         }
         Ok(())
     }
@@ -656,6 +662,7 @@ fn hash_version(command: &str, listed: &HashedFiles) -> io::Result<Digest> {
 
 /// Returns the kind and the hash of one entry of a version.
 pub(super) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
+    let path = &short(path)?;
     let metadata = path.symlink_metadata()?;
     Ok(if metadata.is_symlink() {
         let target = fs::read_link(path)?;
@@ -687,7 +694,7 @@ pub(super) fn write_manifest(folder: &Path, manifest: &Manifest) -> Result<(), F
 pub(super) fn hash_file(path: &Path) -> io::Result<Digest> {
     // Without the processor's SHA instructions, this library is the faster one.
     let (mut hash, mut file) =
-        (Context::new(&SHA256), BufReader::with_capacity(64 << 10, File::open(path)?));
+        (Context::new(&SHA256), BufReader::with_capacity(64 << 10, File::open(short(path)?)?));
     while !file.fill_buf()?.is_empty() {
         hash.update(file.buffer());
         file.consume(file.buffer().len());
@@ -721,6 +728,7 @@ fn list_entries(folder: &Path, with_folders: bool) -> io::Result<Vec<PathBuf>> {
 
 /// Returns whether both paths are equal files, or links with the same target.
 pub(super) fn is_same(one: &Path, other: &Path) -> io::Result<bool> {
+    let (Ok(one), Ok(other)) = (&short(one), &short(other)) else { return Ok(false) };
     let (Ok(a), Ok(b)) = (one.symlink_metadata(), other.symlink_metadata()) else {
         return Ok(false);
     };
@@ -757,28 +765,38 @@ pub(super) fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     let mut folders = vec![(from.to_owned(), to.to_owned())];
     let mut created = Vec::new();
     while let Some((from, to)) = folders.pop() {
-        fs::create_dir_all(&to)?;
-        for entry in fs::read_dir(&from)? {
+        fs::create_dir_all(short(&to)?)?;
+        for entry in fs::read_dir(short(&from)?)? {
             let entry = entry?;
-            let (path, copied) = (entry.path(), to.join(entry.file_name()));
+            let (path, copied) = (from.join(entry.file_name()), to.join(entry.file_name()));
             match entry.file_type()?.is_dir() {
                 true => folders.push((path, copied)),
                 false => copy_entry(&path, &copied)?,
             }
         }
-        created.push((to, from.metadata()?.permissions()));
+        created.push((to, short(&from)?.metadata()?.permissions()));
     }
     // Permissions come last, because a program may have locked itself out of a folder.
-    created.into_iter().rev().try_for_each(|(to, permissions)| fs::set_permissions(to, permissions))
+    created
+        .into_iter()
+        .rev()
+        .try_for_each(|(to, permissions)| fs::set_permissions(short(&to)?, permissions))
 }
 
 /// Copies a file or a link. Anything else, such as a socket, is skipped.
 pub(super) fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    let bytes = hole_bytes(&short(from)?.symlink_metadata()?);
+    copy_entry_with(from, to, Holes::decide(0, bytes, to))
+}
+
+/// Like [`copy_entry`], which keeps holes only if their filling cannot fit.
+pub(super) fn copy_entry_with(from: &Path, to: &Path, holes: Holes) -> io::Result<()> {
+    let (from, to) = (&short(from)?, &short(to)?);
     let metadata = from.symlink_metadata()?;
     if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
     } else if metadata.is_file() {
-        fs::copy(from, to)?;
+        copy_file((from, &metadata), to, holes)?;
         files::set_time(to, metadata.modified()?)?;
     }
     Ok(())
@@ -790,9 +808,9 @@ fn set_all_times(folder: &Path, time: SystemTime) -> io::Result<()> {
     let mut folders = vec![folder.to_owned()];
     let mut visited = Vec::new();
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder)? {
+        for entry in fs::read_dir(short(&folder)?)? {
             let entry = entry?;
-            let (path, kind) = (entry.path(), entry.file_type()?);
+            let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
             if kind.is_dir() {
                 folders.push(path);
             } else if kind.is_file() && !files::is_python(&path) {

@@ -60,6 +60,7 @@ fn main() {
         clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
         traced::syncs_have_no_effect_from_edition_1_on
         traced::every_instance_may_open_equally_many_files_from_edition_3_on
+        traced::holes_are_hidden_and_attributes_refused_from_edition_3_on
         traced::every_instance_is_the_same_user_from_edition_2_on
         tokens::any_node_server_sees_the_requests_time_whatever_its_idle_timers_do
         tokens::no_token_repeats_across_requests_threads_processes_and_checkpoints

@@ -126,6 +126,22 @@ pub(crate) fn every_instance_may_open_equally_many_files_from_edition_3_on() {
     }
 }
 
+pub(crate) fn holes_are_hidden_and_attributes_refused_from_edition_3_on() {
+    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
+    let script = "import ctypes, os; file = os.open('map', os.O_CREAT | os.O_RDWR); \
+        os.pwrite(file, b'x', 2**20); os.ftruncate(file, 2**22); \
+        print(os.stat('map').st_blocks, os.lseek(file, 5, os.SEEK_DATA), \
+        os.lseek(file, 5, os.SEEK_HOLE), os.lseek(file, 0, os.SEEK_CUR)); \
+        libc = ctypes.CDLL(None, use_errno=True); libc.fsetxattr(file, b'user.a', b'b', 1, 0); \
+        print(ctypes.get_errno())";
+    let in_edition = |edition| {
+        let rules = Preamble { edition, ..rules.clone() };
+        run(&Site::with_common_secret(), &rules, &format!("python3 -c \"{script}\""))
+    };
+    assert_eq!(in_edition(3), ["8192 5 4194304 4194304", &libc::EOPNOTSUPP.to_string()]);
+    assert!(in_edition(2)[0].ends_with(" 1048576 5 5"));
+}
+
 pub(crate) fn every_instance_is_the_same_user_from_edition_2_on() {
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
     let line = "echo $(id -u) $(touch new; stat -c %U:%G new) $GLIBC_TUNABLES";

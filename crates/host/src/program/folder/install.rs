@@ -5,18 +5,23 @@ use super::{
     shipped_mode, spare::Spare,
 };
 use crate::program::{
+    Preamble,
+    copying::{Holes, hole_bytes},
     files,
-    packed::{ROOTS, is_local},
+    local::{is_local_name, may_be_local},
+    long_path::short,
+    packed::ROOTS,
     stamps::{ContentIds, HashCache, Stamp},
     versions::{copy_all, copy_entry},
 };
 use quorate_replica::checkpoints::FileTime;
+use rustix::fs::{CWD, Mode, mkfifoat};
 use std::{
     collections::BTreeMap,
     fs::{self, Metadata, Permissions},
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
-    path::Path,
+    path::{Path, PathBuf},
     time::SystemTime,
 };
 
@@ -32,6 +37,7 @@ struct Attributes {
 impl Attributes {
     /// Changes an entry, unless it has these attributes. Returns what it has afterwards.
     fn apply(&self, path: &Path, switch_time: Option<SystemTime>) -> io::Result<Metadata> {
+        let path = &short(path)?;
         let found = path.symlink_metadata()?;
         let times = [(found.mtime(), found.mtime_nsec()), (found.atime(), found.atime_nsec())];
         let has_mode = found.is_symlink() || found.mode() & 0o7777 == self.mode;
@@ -69,6 +75,9 @@ struct Sources {
 /// The folders that are being filled.
 struct Installation<'a> {
     home: &'a Path,
+    /// The edition of the version that starts.
+    edition: u8,
+    holes: Holes,
     spare: Spare,
     created: BTreeMap<Name, Attributes>,
 }
@@ -81,7 +90,8 @@ impl Installation<'_> {
         time: FileTime,
         Sources { kept, shipped, ids, hashes }: &mut Sources,
     ) -> io::Result<()> {
-        let to = self.home.join(path_of(name));
+        let long = self.home.join(path_of(name));
+        let to = short(&long)?;
         let is_folder = matches!(entry.kind, Kind::Folder { .. });
         let mut attributes =
             Attributes { is_folder, mode: entry.mode, time: Some(time), content: None };
@@ -93,12 +103,15 @@ impl Installation<'_> {
                 };
                 let file = kept.get(name).ok_or_else(missing)?;
                 attributes.content = ids.id(&file.1);
-                self.spare.copy(name, file, attributes.content, &to)?;
+                self.spare.copy(name, file, attributes.content, (&to, self.holes))?;
             }
-            (Kind::HardLink(first), _) => fs::hard_link(self.home.join(path_of(first)), to)?,
+            (Kind::HardLink(first), _) => {
+                fs::hard_link(short(&self.home.join(path_of(first)))?, to)?
+            }
+            (Kind::Fifo, _) => mkfifoat(CWD, &*to, Mode::RWXU)?,
             (Kind::Shipped(hash, mode), Some(file @ (from, metadata))) => {
                 attributes.content = ids.id(metadata);
-                self.spare.copy(name, file, attributes.content, &to)?;
+                self.spare.copy(name, file, attributes.content, (&to, self.holes))?;
                 if entry.mode == *mode {
                     attributes.mode = shipped_mode(metadata);
                 }
@@ -123,15 +136,26 @@ impl Installation<'_> {
         self.parent(name).into_iter().for_each(|parent| parent.time = None);
     }
 
-    /// Adds an entry, unless its name is taken, or its folder is gone or has become a link.
-    fn add(&mut self, name: &Name, from: &Path, metadata: &Metadata) -> io::Result<()> {
+    /// Returns the path for a new entry, unless it is taken, or its folder is gone or has become a
+    /// link.
+    fn vacancy(&mut self, name: &[u8]) -> Option<PathBuf> {
         let to = self.home.join(path_of(name));
-        if self.parent(name).is_none() || to.symlink_metadata().is_ok() {
-            return Ok(());
+        self.parent(name)?;
+        short(&to).and_then(|to| to.symlink_metadata()).is_err().then_some(to)
+    }
+
+    /// Adds an entry that is local to this replica, if there is a vacancy for it.
+    fn add_local(&mut self, name: &Name, from: &Path, metadata: &Metadata) -> io::Result<()> {
+        let Some(to) = self.vacancy(name) else { return Ok(()) };
+        if metadata.is_dir() { copy_all(from, &to) } else { copy_entry(from, &to) }
+    }
+
+    /// Adds an entry of the version, if there is a vacancy for it.
+    fn add(&mut self, name: &Name, from: &Path, metadata: &Metadata) -> io::Result<()> {
+        if is_local_name(path_of(name), self.edition) {
+            return self.add_local(name, from, metadata);
         }
-        if is_local(path_of(name)) {
-            return if metadata.is_dir() { copy_all(from, &to) } else { copy_entry(from, &to) };
-        }
+        let Some(to) = self.vacancy(name) else { return Ok(()) };
         self.touch_parent(name);
         self.created.insert(name.clone(), Attributes::of_shipped(metadata));
         if metadata.is_dir() { fs::create_dir(to) } else { copy_entry(from, &to) }
@@ -157,18 +181,23 @@ impl FolderIndex {
     pub(in crate::program) fn install(
         &self,
         kept: &Path,
-        new_files: &Path,
+        (new_files, edition): (&Path, u8),
         home: &Path,
         time: Option<SystemTime>,
     ) -> io::Result<()> {
-        let (times, shipped) = (fs::read(kept.join(TIMES_FILE))?, list(new_files, ROOTS[0])?);
+        let (times, shipped) =
+            (fs::read(kept.join(TIMES_FILE))?, list(new_files, ROOTS[0], edition)?);
         if times.len() != self.entries.len() * FileTime::BYTES {
             return Err(io::Error::other("the times of the kept files do not match their index"));
         }
+        // The index decides which of these belong to the state, by the rules of its writer.
+        let listed = list_roots(kept, Preamble::NEWEST.edition)?;
+        let sparse = listed.values().map(|(_, file)| hole_bytes(file)).fold(0, u64::saturating_add);
+        let (holes, spare) = (Holes::decide(edition, sparse, home), Spare::of(home)?);
         let mut installation =
-            Installation { home, spare: Spare::of(home)?, created: BTreeMap::new() };
+            Installation { home, edition, holes, spare, created: BTreeMap::new() };
         let mut sources = Sources {
-            kept: list_roots(kept)?,
+            kept: listed,
             shipped,
             ids: ContentIds::of(kept),
             hashes: HashCache::of_shipped(home),
@@ -187,9 +216,14 @@ impl FolderIndex {
                 installation.touch_parent(name);
             }
         }
-        let local = kept.into_iter().filter(|(name, _)| is_local(path_of(name)));
-        let new = shipped.into_iter().filter(|it| !self.deleted.contains(&it.0));
-        for (name, (from, metadata)) in local.chain(new) {
+        for (name, (from, metadata)) in kept {
+            if may_be_local(path_of(&name)) && !self.entries.contains_key(&name) {
+                installation.add_local(&name, &from, &metadata)?;
+            }
+        }
+        for (name, (from, metadata)) in
+            shipped.into_iter().filter(|(name, _)| !self.deleted.contains(name))
+        {
             installation.add(&name, &from, &metadata)?;
         }
         installation.finish(time)
@@ -202,11 +236,14 @@ pub(in crate::program) fn normalise(
     home: &Path,
     new_files: Option<&Path>,
     time: Option<SystemTime>,
+    edition: u8,
 ) -> io::Result<()> {
-    let found = list_roots(home)?.into_iter();
+    let found = list_roots(home, edition)?.into_iter();
     let created = found.map(|(name, it)| (name, Attributes::of_shipped(&it.1))).collect();
-    let mut installation = Installation { home, spare: Spare::default(), created };
-    let shipped = new_files.map(|it| list(it, ROOTS[0])).transpose()?.unwrap_or_default();
+    let mut installation =
+        Installation { home, edition, holes: Holes::Fill, spare: Spare::default(), created };
+    let shipped =
+        new_files.map(|files| list(files, ROOTS[0], edition)).transpose()?.unwrap_or_default();
     for (name, (from, metadata)) in shipped {
         installation.add(&name, &from, &metadata)?;
     }

@@ -6,20 +6,20 @@
 
 use super::{Listing, Name, list_roots};
 use crate::program::{
+    Preamble,
+    copying::{Holes, mirror},
     files,
+    long_path::short,
     stamps::{ContentIds, Stamp},
-    versions::copy_entry,
+    versions::copy_entry_with,
 };
-use rustix::fs::{SeekFrom, flistxattr, ioctl_ficlone, seek};
+use rustix::fs::{SeekFrom, flistxattr, seek};
 use std::{
     fs::{self, File, Metadata},
     io,
-    os::unix::fs::{FileExt as _, MetadataExt as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
-
-const BLOCK_BYTES: usize = 4 << 10;
-const CHUNK_BYTES: u64 = 256 << 10;
 
 /// The files of the spare folder. A program wrote it, so it was listed without following links.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl Spare {
     pub(super) fn of(home: &Path) -> io::Result<Self> {
         let work = files::work(home).metadata()?;
         Ok(Self {
-            entries: list_roots(&files::spare(home)).unwrap_or_default(),
+            entries: list_roots(&files::spare(home), Preamble::NEWEST.edition).unwrap_or_default(),
             ids: Some(ContentIds::of(&files::spare(home))),
             owner: (work.uid(), work.gid()),
         })
@@ -48,18 +48,20 @@ impl Spare {
         name: &Name,
         (from, original): &(PathBuf, Metadata),
         id: Option<Stamp>,
-        to: &Path,
+        (to, holes): (&Path, Holes),
     ) -> io::Result<()> {
+        let holes = holes.for_file(original);
         let found = if original.is_file() { self.entries.get(name) } else { None };
         let (Some((path, metadata)), Some(ids)) = (found, &self.ids) else {
-            return copy_entry(from, to);
+            return copy_entry_with(from, to, holes);
         };
+        let (path, to) = (&short(path)?, &short(to)?);
         if id.is_none() || ids.id_of_copy(metadata) != id || metadata.nlink() != 1 {
-            let Some(file) = self.open_if_plain(path, metadata) else {
-                return copy_entry(from, to);
+            let Some(file) = self.open_if_plain(path, metadata, holes) else {
+                return copy_entry_with(from, to, holes);
             };
             if id.is_none() || ids.id(metadata) != id {
-                mirror(&File::open(from)?, &file)?;
+                mirror(&File::open(short(from)?)?, &file, holes)?;
             } else {
                 // This frees blocks that the program has reserved beyond the end.
                 file.set_len(metadata.len())?;
@@ -72,7 +74,7 @@ impl Spare {
     }
 
     /// Opens a file, unless the program could tell it from a new copy by more than its bytes.
-    fn open_if_plain(&self, path: &Path, metadata: &Metadata) -> Option<File> {
+    fn open_if_plain(&self, path: &Path, metadata: &Metadata, holes: Holes) -> Option<File> {
         if !metadata.is_file()
             || metadata.nlink() != 1
             || (metadata.uid(), metadata.gid()) != self.owner
@@ -84,71 +86,16 @@ impl Spare {
             (File::options().read(true).write(true).open(path).ok()?, [0_u8; 32]);
         let length = flistxattr(&file, &mut names[..]).ok()?;
         let has_attributes = !matches!(&names[..length], b"" | b"security.selinux\0");
-        let has_holes = seek(&file, SeekFrom::Hole(0)).ok()? < metadata.len();
+        let has_holes =
+            holes == Holes::Fill && seek(&file, SeekFrom::Hole(0)).ok()? < metadata.len();
         (!has_attributes && !has_holes).then_some(file)
     }
-}
-
-/// Gives `to` the bytes of `from`: by a clone, or else by writing the blocks that differ. Returns
-/// the number of bytes that it wrote.
-fn mirror(from: &File, to: &File) -> io::Result<usize> {
-    let length = from.metadata()?.len();
-    // New blocks are written even if they are zero, because holes would show in `st_blocks`.
-    let common = length.min(to.metadata()?.len());
-    to.set_len(common)?;
-    if ioctl_ficlone(to, from).is_ok() {
-        return Ok(0);
-    }
-    let chunk = |end: u64, at| CHUNK_BYTES.min(end.saturating_sub(at)) as usize;
-    let (mut new, mut old, mut written) = (vec![0; chunk(length, 0)], vec![0; chunk(common, 0)], 0);
-    for at in (0..length).step_by(CHUNK_BYTES as usize) {
-        let (new, old) = (&mut new[..chunk(length, at)], &mut old[..chunk(common, at)]);
-        from.read_exact_at(new, at)?;
-        to.read_exact_at(old, at)?;
-        let (mut old_blocks, mut start) = (old.chunks(BLOCK_BYTES), 0);
-        let differ: Vec<_> =
-            new.chunks(BLOCK_BYTES).map(|block| old_blocks.next() != Some(block)).collect();
-        for run in differ.chunk_by(bool::eq) {
-            let end = new.len().min(start + run.len() * BLOCK_BYTES);
-            if run[0] {
-                to.write_all_at(&new[start..end], at + start as u64)?;
-                written += end - start;
-            }
-            start = end;
-        }
-    }
-    Ok(written)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
     use std::os::unix::fs::symlink;
-
-    proptest! {
-        #![proptest_config(ProptestConfig {
-            cases: 64,
-            rng_seed: RngSeed::Fixed(7),
-            ..Default::default()
-        })]
-
-        #[test]
-        fn a_mirror_is_equal_and_costs_only_the_blocks_that_changed(
-            old in 0..700_000_usize,
-            new in 1..700_000_usize,
-            changes in vec(any::<usize>(), 0..5),
-        ) {
-            let mut bytes = vec![0; new];
-            changes.iter().for_each(|at| bytes[at % new] = 1);
-            let [from, to] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
-            fs::write(&from, &bytes).and(fs::write(&to, vec![0; old])).unwrap();
-            let written = mirror(from.as_file(), to.as_file()).unwrap();
-            prop_assert!(fs::read(&to).unwrap() == bytes);
-            prop_assert!(written <= new.saturating_sub(old) + (changes.len() + 1) * BLOCK_BYTES);
-            prop_assert_eq!(seek(&to, SeekFrom::Hole(0)), Ok(new as u64));
-        }
-    }
 
     #[test]
     fn only_a_plain_file_is_reused_and_no_link_is_followed() {
@@ -170,7 +117,7 @@ mod tests {
                     &name.into(),
                     &(path("new"), path("new").metadata().unwrap()),
                     None,
-                    &path(name),
+                    (&path(name), Holes::Fill),
                 )
                 .unwrap();
             assert_eq!(fs::read_to_string(path(name)).unwrap(), "new");

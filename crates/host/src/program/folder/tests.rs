@@ -1,4 +1,5 @@
 mod growth;
+mod unusual;
 
 use super::*;
 use crate::program::{
@@ -98,8 +99,10 @@ impl Instance {
             }
         };
         self.times.begin_request(Duration::from_secs(now_s));
-        let seen =
-            list_roots(&self.fixture.plan.home).unwrap().into_iter().map(|(name, (path, it))| {
+        let seen = list_roots(&self.fixture.plan.home, Preamble::NEWEST.edition)
+            .unwrap()
+            .into_iter()
+            .map(|(name, (path, it))| {
                 let stat = (it.mode(), it.nlink(), it.mtime(), it.mtime_nsec());
                 format!(
                     "{:?}",

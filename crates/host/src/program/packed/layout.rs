@@ -8,7 +8,7 @@
 //! is found without reading the whole layout.
 
 use super::malformed;
-use crate::program::versions::FolderLock;
+use crate::program::{long_path::short, versions::FolderLock};
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
     ffi::OsStr,
@@ -114,7 +114,7 @@ impl Layout {
             let file_offset = offset.saturating_add(bytes.len() as u64);
             offset = file_offset.saturating_add(length);
             if from < end.min(offset) {
-                let file = File::open(join_inside(&self.folder, &file)?)?;
+                let file = File::open(short(&join_inside(&self.folder, &file)?)?)?;
                 copy_exactly(&file, from - file_offset, end.min(offset) - from, out)?;
                 from = end.min(offset);
             }

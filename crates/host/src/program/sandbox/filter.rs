@@ -40,6 +40,7 @@ const FIOSETOWN: i32 = 0x8901;
 const SIOCSPGRP: i32 = 0x8902;
 const FS_IOC_SETFLAGS: i32 = 0x4008_6602;
 const FS_IOC_FSSETXATTR: i32 = 0x401c_5820;
+const FS_IOC_FIEMAP: i32 = 0xc020_660b_u32.cast_signed();
 const TIOCSTI: i32 = 0x5412;
 const TIOCLINUX: i32 = 0x541c;
 
@@ -93,6 +94,11 @@ pub(super) fn compile(fallbacks: Fallbacks, edition: u8) -> io::Result<Vec<BpfPr
         denials.deny_all(NO_EFFECT, &SYNCS);
         // A write to the clock file that waits for a page would block the replica's next one.
         denials.deny_all(ENOSYS, &[libc::SYS_userfaultfd]);
+    }
+    if edition >= 3 {
+        // A checkpoint keeps no attributes, and holes differ between instances.
+        denials.deny_attributes();
+        denials.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, FS_IOC_FIEMAP)]);
     }
     if fallbacks.truncation {
         denials.deny_truncation();
@@ -163,6 +169,10 @@ impl Denials {
         let owners = [libc::SYS_fchown, libc::SYS_fchownat];
         self.deny_all(NO_EFFECT, &[legacy::MODES, &modes, &owners].concat());
         // Extended attributes hold access control lists, which act like modes.
+        self.deny_attributes();
+    }
+
+    fn deny_attributes(&mut self) {
         let set = [libc::SYS_setxattr, libc::SYS_lsetxattr, libc::SYS_fsetxattr, SYS_SETXATTRAT];
         let remove = [libc::SYS_removexattr, libc::SYS_lremovexattr, libc::SYS_fremovexattr];
         let newer = [SYS_REMOVEXATTRAT, SYS_FILE_SETATTR];

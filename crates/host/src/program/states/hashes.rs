@@ -2,6 +2,7 @@
 
 use crate::program::{
     files,
+    long_path::short,
     packed::pack,
     stamps::{ContentIds, HashCache},
     versions::{Manifest, ProgramVersions, hash_file},
@@ -29,7 +30,7 @@ impl ProgramVersions {
         let (ids, mut cache) =
             (ContentIds::of(folder), HashCache::read(self.path().join(HASHES_FILE)));
         let packed = pack(folder, manifest, shipped.as_deref(), |file| {
-            let hash = cache.kept(file, ids.id(&file.metadata()?))?;
+            let hash = cache.kept(file, ids.id(&short(file)?.metadata()?))?;
             if hash.is_none() {
                 self.distrust(folder, file)?;
             }
@@ -44,7 +45,7 @@ impl ProgramVersions {
     /// hash, which the peers then contradict.
     fn distrust(&self, folder: &Path, file: &Path) -> io::Result<()> {
         // The file gets a new stamp, because its good copies have the old one as their id.
-        fs::set_permissions(file, file.metadata()?.permissions())?;
+        fs::set_permissions(short(file)?, short(file)?.metadata()?.permissions())?;
         let homes = ["program", "read-program"].map(|name| self.path().with_file_name(name));
         let folders = self.all_kept().chain(homes).chain([files::spare(self.path())]);
         let tables = folders.map(|other| files::stamps(&other));

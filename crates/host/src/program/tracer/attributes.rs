@@ -2,6 +2,8 @@
 //!
 //! The replica dates written files only before the next request. Until then a file has the real
 //! time, which is no whole millisecond, and the tracer reports the agreed one instead.
+//!
+//! From edition 3 on, no file appears to have holes, because a copy may have them elsewhere.
 
 pub(super) mod lookup;
 
@@ -10,7 +12,7 @@ use super::{
     clock::timespec,
     identities::{Identities, short_hash},
 };
-use crate::program::files::is_python;
+use crate::program::{files::is_python, long_path::short};
 use lookup::{outside, plain_metadata, resolve};
 use rustix::fs::{Mode, OFlags};
 use std::{
@@ -26,6 +28,9 @@ const PATHS_MAX: usize = 100_000;
 
 /// File systems differ in the size that they report for a folder.
 const FOLDER_BYTES: u64 = 4_096;
+
+/// `st_blocks` counts these units, and a file appears to take whole blocks of eight.
+const UNIT_BYTES: u64 = 512;
 
 /// The minor number of the device that all these files appear to be on.
 const DEVICE: u64 = 0xff;
@@ -46,7 +51,7 @@ impl PendingStat {
             Some(descriptor) => (thread.descriptor(descriptor), OFlags::PATH),
             None => (outside(thread, &self.path), OFlags::PATH | OFlags::NOFOLLOW),
         };
-        let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
+        let file = File::from(rustix::fs::open(&*short(&path).ok()?, flags, Mode::empty()).ok()?);
         (file.metadata().ok()?.ino() == inode).then_some(file)
     }
 }
@@ -57,11 +62,17 @@ pub(super) struct Attributes {
     paths: HashMap<u64, PathBuf>,
     /// From edition 1 on, these replace `paths`.
     identities: Option<Identities>,
+    edition: u8,
 }
 
 impl Attributes {
     pub(super) fn new(folders: Vec<(PathBuf, String)>, edition: u8) -> Self {
-        Self { folders, paths: HashMap::new(), identities: (edition > 0).then(Identities::default) }
+        Self {
+            folders,
+            paths: HashMap::new(),
+            identities: (edition > 0).then(Identities::default),
+            edition,
+        }
     }
 
     pub(super) fn handle(&mut self, call: &SystemCall, now: Option<Duration>) -> Option<Action> {
@@ -78,6 +89,7 @@ impl Attributes {
             (libc::SYS_getdents64, [_, address, ..]) => {
                 return Some(Action::Finish(AfterCall::Listing(address)));
             }
+            (libc::SYS_lseek, _) => return seek_without_holes(call),
             _ => return None,
         };
         let path = if path == 0 { PathBuf::new() } else { thread.read_path(path)? };
@@ -159,6 +171,10 @@ impl Attributes {
         if is_folder {
             words[size] = FOLDER_BYTES;
         }
+        if self.edition >= 3 {
+            let blocks = if stat.is_statx { 6 } else { 8 };
+            words[blocks] = words[size].div_ceil(UNIT_BYTES).next_multiple_of(8);
+        }
         match stat.is_statx {
             true => words[17] = DEVICE << 32,
             false => words[0] = DEVICE,
@@ -179,6 +195,19 @@ impl Attributes {
         self.paths.insert(real, path);
         Some(inode)
     }
+}
+
+/// Answers `SEEK_DATA` or `SEEK_HOLE` as for a file whose only hole is at its end.
+fn seek_without_holes(call: &SystemCall) -> Option<Action> {
+    let [file, offset, whence, ..] = call.arguments;
+    let length = call.thread.descriptor(file).metadata().ok().filter(Metadata::is_file)?.len();
+    Some(if offset >= length {
+        Action::Return(i64::from(-libc::ENXIO).cast_unsigned())
+    } else if whence as i32 == libc::SEEK_DATA {
+        Action::SeekTo(offset)
+    } else {
+        Action::SeekTo(length)
+    })
 }
 
 /// Returns a `struct stat`.

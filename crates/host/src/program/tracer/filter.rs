@@ -71,6 +71,11 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     if edition > 0 {
         add_edition_1(&mut rules)?;
     }
+    if edition >= 3 {
+        for whence in [libc::SEEK_DATA, libc::SEEK_HOLE] {
+            stop_at(&mut rules, libc::SYS_lseek, &[(2, whence)])?;
+        }
+    }
     let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
 }

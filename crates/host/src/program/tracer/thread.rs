@@ -74,10 +74,10 @@ impl Thread {
         })
     }
 
-    /// Sets the registers that hold a call's first two arguments.
-    pub(super) fn set_arguments(self, [rdi, rsi]: [u64; 2]) -> Option<()> {
+    /// Sets the registers that hold a call's first three arguments.
+    pub(super) fn set_arguments(self, [rdi, rsi, rdx]: [u64; 3]) -> Option<()> {
         let registers = ptrace::getregs(self.0).ok()?;
-        ptrace::setregs(self.0, libc::user_regs_struct { rdi, rsi, ..registers }).ok()
+        ptrace::setregs(self.0, libc::user_regs_struct { rdi, rsi, rdx, ..registers }).ok()
     }
 
     pub(super) fn read_words<const N: usize>(self, address: u64) -> Option<[u64; N]> {

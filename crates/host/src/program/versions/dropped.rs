@@ -5,7 +5,7 @@
 //! may have got new files beside the initial ones.
 
 use super::{ProgramVersions, is_same, list_files};
-use crate::program::{FilesError, ServedFiles, files, folder::FolderIndex, packed::is_local};
+use crate::program::{FilesError, ServedFiles, files, folder::FolderIndex, local::may_be_local};
 use quorate_gateway::RemovedFiles;
 use quorate_types::Digest;
 use std::{
@@ -72,7 +72,7 @@ impl WorkingFolder {
         let present = list_present(&self.work);
         let mut shipped = list_files(&self.shipped)?;
         shipped.sort();
-        for name in shipped.iter().filter(|name| !is_local(&in_state(name))) {
+        for name in shipped.iter().filter(|name| !may_be_local(&in_state(name))) {
             let original = self.shipped.join(name);
             if is_same(&original, &new.join(name))? || !self.is_unchanged(name) {
                 continue;
@@ -116,7 +116,7 @@ fn list_present(work: &Path) -> BTreeSet<Vec<u8>> {
         for entry in std::fs::read_dir(work.join(&parent)).into_iter().flatten().flatten() {
             let name = parent.join(entry.file_name());
             match entry.file_type() {
-                _ if is_local(&in_state(&name)) => {}
+                _ if may_be_local(&in_state(&name)) => {}
                 Ok(kind) if kind.is_dir() => folders.push(name),
                 Ok(kind) if kind.is_file() || kind.is_symlink() => {
                     _ = found.insert(with_suffix(&name, b""))
