@@ -65,6 +65,7 @@ mod epochs;
 #[cfg(test)]
 mod fake;
 mod fetch_wait;
+mod file_checks;
 mod findings;
 mod full_disk;
 mod git;

@@ -137,6 +137,7 @@ impl OwnProgram {
                 if let Some(start) = self.schedule.start_point() {
                     self.metrics.first.publish_start(&plan, start.next);
                 }
+                self.schedule.checks.on_start();
                 self.process = Program::new(plan);
                 self.process.restart().await.map_err(StateLoss::Program)
             }
@@ -253,6 +254,7 @@ impl OwnProgram {
             Err(missing) => return self.fail(missing, None, RETRY_PERIOD),
         };
         outage.plan = Some(plan.clone());
+        self.schedule.checks.on_start();
         let mut program = Program::new(plan.clone());
         // The task could be aborted while it writes the program's folder, so it only waits.
         match program.launch().await {

@@ -123,7 +123,7 @@ impl<D: Disk> Restorer<D> {
         if self.review.is_stopped() {
             self.review.tick().await;
             // An operator may have fixed the instance and restarted it.
-            if self.review.is_superseded() || self.is_replaced() {
+            if self.review.is_superseded() || self.is_start_discarded() || self.is_replaced() {
                 self.review.try_again();
                 self.publish();
             }
@@ -137,6 +137,10 @@ impl<D: Disk> Restorer<D> {
             Err(_elapsed) => _ = self.check_margin(),
         }
         self.publish();
+    }
+
+    fn is_start_discarded(&self) -> bool {
+        self.program.as_ref().is_some_and(|program| program.schedule.is_start_discarded())
     }
 
     /// Tries again to start a program without which layer 2 is running, if that is due.
@@ -558,6 +562,7 @@ impl<D: Disk> Restorer<D> {
             _ => {}
         }
         let loss = StateLoss::ReplayDiffers(Box::new(first.clone()));
+        self.program.iter_mut().for_each(|program| program.schedule.checks.on_difference());
         let lists_all = self.review.lists_all() && first.parts != Parts::NO_ANSWER;
         self.review.record_first(first, logged, lists_all);
         if lists_all {
@@ -597,7 +602,14 @@ impl<D: Disk> Restorer<D> {
         };
         let mut next = FIRST_INDEX;
         if let Some(program) = &mut self.program {
-            program.start(&self.history, self.layer2.as_mut(), &mut self.instance).await?;
+            let was_discarded = program.schedule.is_start_discarded();
+            let started =
+                program.start(&self.history, self.layer2.as_mut(), &mut self.instance).await;
+            if program.schedule.checks.take_damage() || was_discarded {
+                // The old files explain any difference, so nobody should accept one.
+                self.review.try_again();
+            }
+            started?;
             self.metrics.disk.check_after()?;
             next = program.schedule.scanned();
             self.tracker.set_harmless(program.harmless_reads());

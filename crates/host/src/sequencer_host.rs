@@ -5,6 +5,7 @@
 //! states are numbered by position, because a sequencer executes a record before it has an entry.
 
 use super::{
+    file_checks::FileChecks,
     full_disk::{DiskMargin, Room, is_server_error},
     instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
@@ -104,6 +105,7 @@ impl SequencerHost {
             files: Files::Unknown,
             next_start: Instant::now(),
             saving: SaveAttempts::default(),
+            checks: FileChecks::new(versions.clone()),
         };
         thread::Builder::new().name("instance".into()).spawn(move || {
             runtime.block_on(async {
@@ -273,6 +275,7 @@ struct SequencerInstance {
     files: Files,
     next_start: Instant,
     saving: SaveAttempts,
+    checks: FileChecks,
     disk: DiskMargin,
     /// Whether the disk lacked its margin at the last check.
     lacks_room: bool,
@@ -360,14 +363,15 @@ impl SequencerInstance {
         let (versions, source) = (self.versions.clone(), self.source.clone());
         let (plan, previous) = (self.plan.clone(), self.start.take());
         let is_first = previous.is_none();
-        let find = move || find_start(&versions, source.as_ref(), &plan, previous);
-        let start = self.start.insert(run_blocking(find).await?);
+        let find = move |previous| find_start(&versions, source.as_ref(), &plan, previous);
+        let start = self.start.insert(self.checks.find_start(previous, find).await?);
         if is_first {
             self.versions.warn_of_old_rules(&start.version);
         }
         self.files = Files::Unused;
         let plan = self.versions.plan(start, &self.plan);
         self.process = Program::new(plan.ok_or(StateLoss::MissingVersion(start.version))?);
+        self.checks.on_start();
         let endpoint = self.process.restart().await?;
         self.check_margin()?;
         self.client = Some(ServiceInstance::new(endpoint, self.rules.clone()));
@@ -444,6 +448,7 @@ impl SequencerInstance {
         let state = NextState { next: Index(next.0), time, version, layer };
         let (versions, home) = (self.versions.clone(), self.plan.home.clone());
         run_blocking(move || versions.switch(&home, &start, files == Files::Used, &state)).await?;
+        self.checks.on_switch();
         // The limit is for a program that fails. It would slow down a sequencer that catches up.
         self.next_start = Instant::now();
         Ok(())

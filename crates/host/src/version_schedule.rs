@@ -16,6 +16,7 @@
 use super::{
     DiskMargin, FIRST_INDEX,
     agreed::AgreedValues,
+    file_checks::FileChecks,
     history::CallHistory,
     layer2::Unbatcher,
     program::{
@@ -55,6 +56,7 @@ pub(super) struct VersionSchedule {
     /// Whether an epoch was known to restart the program at `start`, when that was chosen.
     is_restarted: bool,
     saving: SaveAttempts,
+    pub(super) checks: FileChecks,
 }
 
 #[derive(Debug)]
@@ -72,6 +74,7 @@ impl VersionSchedule {
         versions.remove_unfinished();
         Self {
             plan,
+            checks: FileChecks::new(versions.clone()),
             versions,
             start: None,
             interval: None,
@@ -95,7 +98,7 @@ impl VersionSchedule {
         self.start.as_ref()
     }
 
-    /// Whether the state at that point was found damaged.
+    /// Whether the state at that point was found damaged, or a quorum has contradicted it.
     pub(super) fn is_start_discarded(&self) -> bool {
         self.start.as_ref().is_some_and(|start| self.versions.has_discarded(start))
     }
@@ -221,13 +224,13 @@ impl VersionSchedule {
         let (versions, plan) = (self.versions.clone(), self.plan.clone());
         let previous = self.start.clone();
         let first = versions.stored_first();
-        let start = run_blocking(move || {
+        let find = move |previous| {
             let start = versions.refresh_start_point(previous, &plan);
             // The note only feeds the status.
             let _ = versions.note_first_hashes();
             start
-        })
-        .await?;
+        };
+        let start = self.checks.find_start(previous, find).await?;
         if let Some((before, now)) = first.zip(self.versions.stored_first())
             && before != now
             && history.end() > FIRST_INDEX
@@ -255,6 +258,11 @@ impl VersionSchedule {
         self.scan_ahead(history)?;
         while self.is_switch_due() {
             self.switch(false, None).await?;
+            if let Some(version) = self.version()
+                && self.checks.is_damaged(version).await?
+            {
+                return Err(StateLoss::Superseded);
+            }
             self.scan_ahead(history)?;
         }
         // If the version has arrived meanwhile, the scan may have passed one of its checkpoints.
@@ -291,7 +299,11 @@ impl VersionSchedule {
         let start = self.start.insert(run_blocking(move || versions.start_point(&plan)).await?);
         self.is_restarted = self.plan.restarts_at(start.next);
         self.interval = self.versions.interval_of(&start.version, self.plan.checkpoint_entries);
-        if start.next == self.scanned { Ok(()) } else { Err(StateLoss::Superseded) }
+        if start.next != self.scanned {
+            return Err(StateLoss::Superseded);
+        }
+        self.checks.on_switch();
+        Ok(())
     }
 }
 

@@ -503,9 +503,19 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          after a lost disk. The replica fetches a checkpoint that f + 1 other replicas hold. This \
          takes a few seconds once they are reachable.";
     "state-damaged":
-        "A file of a checkpoint has changed although nothing wrote to it, so check the disk. If \
-         f + 1 replicas hold an earlier checkpoint of this replica, its instance replays from that \
-         one at the next checkpoint or restart. Otherwise, see `checkpoints-differ`.";
+        "A file of a checkpoint has changed although nothing wrote to it, so check the disk. The \
+         instance replays from an earlier checkpoint, or fetches one from other replicas. The \
+         damaged files may remain in data/versions/damaged-*; delete them once the instance is in \
+         step. If no replica has an intact checkpoint, recover from a backup.";
+    "version-damaged":
+        "The stored files of a version no longer have its hash, so check the disk. They were moved \
+         to data/versions/damaged-*; delete them once the instance is in step. The first version \
+         is copied again if its original is unchanged. For any other, see `deploy-missing`.";
+    "state-replaced":
+        "A quorum of other replicas had equal files at a checkpoint, and this replica had others. \
+         It has taken theirs, and moved its own to data/program/previous-ENTRY. Compare the two, \
+         and then delete that folder: while it exists, the replica replaces no further checkpoint. \
+         `checkpoints-differ` lists the usual causes.";
     "state-forged":
         "A replica sent a different checkpoint than it announced. This replica discards it, and \
          asks another one.";

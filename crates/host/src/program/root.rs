@@ -50,7 +50,7 @@ impl RootArchive {
     }
 }
 
-fn check_hash(archive: &Path, root: &Digest) -> io::Result<()> {
+pub(super) fn check_hash(archive: &Path, root: &Digest) -> io::Result<()> {
     if hash_file(archive)? == *root {
         return Ok(());
     }

@@ -5,6 +5,7 @@
 //! HOME/unchecked        `work` and `home` belong to a replay that has not matched yet
 //! HOME/previous/        the `work` and `home` that served last
 //! HOME/previous-ENTRY/  the same, from before an accepted difference; only operators delete it
+//!                       if it has a `note`, it is a kept state that a quorum has contradicted
 //! HOME/accepted         the newest entry that was a reason to keep such a folder
 //! ```
 //!
@@ -96,6 +97,20 @@ impl ServedFiles {
         let all = fs::read_dir(&self.home).ok()?.flatten();
         let newest = all.filter_map(|folder| entry_of(folder.file_name().to_str()?)).max()?;
         Some(format!("{PREVIOUS}-{newest}"))
+    }
+
+    /// Takes over the folder of a kept state that a quorum has contradicted.
+    pub(super) fn keep_contradicted(&self, folder: &Path, entry: Index) -> io::Result<()> {
+        let mut names = (entry.0..).map(|number| self.home.join(format!("{PREVIOUS}-{number}")));
+        make_folder(&self.home)?;
+        names.find(|path| !path.exists()).map_or(Ok(()), |kept| rename(folder, &kept))
+    }
+
+    /// Returns the name of such a folder.
+    pub(super) fn contradicted(&self) -> Option<String> {
+        let all = fs::read_dir(&self.home).ok()?.flatten();
+        let mut names = all.filter_map(|folder| folder.file_name().into_string().ok());
+        names.find(|name| name.starts_with(PREVIOUS) && self.home.join(name).join("note").exists())
     }
 
     /// Keeps the older files for good, once for each `reason`. That is the entry of the newest

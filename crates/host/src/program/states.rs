@@ -7,7 +7,9 @@
 //! A sequencer fetches such states too. It only unpacks them, because nobody trusts its states.
 
 mod backup;
+mod damage;
 mod hashes;
+mod repair;
 
 pub use backup::{OpenState, StateFile};
 
@@ -209,10 +211,20 @@ impl ProgramVersions {
 
     /// Makes the fetched file the instance's start point. Returns `false` if its hash is wrong.
     pub fn adopt_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
+        self.adopt_after(state, || Ok(()))
+    }
+
+    /// Like [`Self::adopt_fetched`], and runs `prepare` once the new state is ready.
+    fn adopt_after(
+        &self,
+        state: &PackedState,
+        prepare: impl FnOnce() -> Result<(), FilesError>,
+    ) -> Result<bool, FilesError> {
         let Some((manifest, folder)) = self.unpack_fetched(state)? else { return Ok(false) };
         let file = self.0.join(FETCH_FILE);
         File::open(&file).and_then(|file| file.sync_all()).map_err(FilesError::at(&file))?;
         let _committing = locked(&COMMITTING);
+        prepare()?;
         // The instance may have recovered during the fetch, and be starting from its own state.
         if self.has_reached(manifest.next) {
             remove(&folder)?;
@@ -336,9 +348,53 @@ pub fn parse_digest(text: &str) -> Option<Digest> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::program::{
+        Preamble, files,
+        versions::{NextState, tests::Fixture},
+    };
+    use quorate_types::UnixMillis;
 
-    fn with_checkpoint(replica: &tempfile::TempDir, next: u64, text: &str) -> ProgramVersions {
+    pub(super) fn with_checkpoint(
+        replica: &tempfile::TempDir,
+        next: u64,
+        text: &str,
+    ) -> ProgramVersions {
         ProgramVersions::kept_for_test(&replica.path().join("program"), next, text)
+    }
+
+    /// Writes a peer's newest state into the file that is being fetched.
+    pub(super) fn fetch(source: &ProgramVersions, target: &ProgramVersions) -> PackedState {
+        let state = source.states().pop().unwrap();
+        target.write_fetched_part(0, &source.read_part(&state, 0, state.bytes).unwrap()).unwrap();
+        state
+    }
+
+    /// Returns the entry and the data of the newest kept state.
+    pub(super) fn kept(versions: &ProgramVersions) -> (u64, String) {
+        let (manifest, folder) = versions.newest().unwrap();
+        (manifest.next.0, fs::read_to_string(folder.join("work/shop.db")).unwrap())
+    }
+
+    /// A replica with a program of some edition.
+    pub(super) fn replica(edition: u8) -> Fixture {
+        let mut fixture = Fixture::new(&[("app", "1")]);
+        fixture.plan.command = Preamble { edition, ..Preamble::NEWEST }.join("run");
+        fixture
+    }
+
+    /// Lets its program write some data, and keeps and hashes that.
+    pub(super) fn checkpoint(Fixture { versions, plan, .. }: &Fixture, next: u64, text: &str) {
+        let start = versions.start_point(plan).unwrap();
+        versions.plan(&start, plan).unwrap().create_folder(None).unwrap();
+        fs::write(files::work(&plan.home).join("shop.db"), text).unwrap();
+        let state = NextState {
+            next: Index(next),
+            time: UnixMillis(next),
+            version: start.version,
+            layer: None,
+        };
+        versions.switch(&plan.home, &start, true, &state).unwrap();
+        versions.pack_newest().unwrap();
     }
 
     #[test]
@@ -370,13 +426,7 @@ mod tests {
         let source = with_checkpoint(&peer, 9, "tea");
         let state = source.states()[0];
         let adopt = |target: &ProgramVersions| {
-            let bytes = source.read_part(&state, 0, state.bytes).unwrap();
-            target.write_fetched_part(0, &bytes).unwrap();
-            assert!(target.adopt_fetched(&state).unwrap());
-        };
-        let kept = |versions: &ProgramVersions| {
-            let (manifest, folder) = versions.newest().unwrap();
-            (manifest.next.0, fs::read_to_string(folder.join("work/shop.db")).unwrap())
+            assert!(target.adopt_fetched(&fetch(&source, target)).unwrap())
         };
         for switch_at in [7, 9] {
             let replica = tempfile::tempdir().unwrap();

@@ -21,6 +21,7 @@
 //! DATA/versions/spare/           an outdated folder, whose files the next start reuses
 //! DATA/versions/signed-ENTRY-HASH   the signatures of f + 1 members on a packed state
 //! DATA/versions/file-hashes      the hashes of the newest state's files
+//! DATA/versions/damaged-NAME     a version, a root or a state that no longer has its hash
 //! DATA/versions/vouched          the newest state that f + 1 members held
 //! ```
 //!
@@ -36,12 +37,14 @@
 
 mod again;
 mod backup;
+mod damage;
 mod dropped;
 mod first;
 mod retire;
 mod rules;
 
 pub use backup::CopiedVersions;
+pub(super) use damage::{STATE_DAMAGED, shows_damage};
 pub use dropped::DroppedFiles;
 pub use first::VersionHashes;
 pub(super) use retire::FolderLock;
@@ -73,7 +76,7 @@ use std::{
     io::{self, BufRead as _, BufReader, Read as _},
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{PermissionsExt as _, symlink},
+        fs::{MetadataExt as _, PermissionsExt as _, symlink},
     },
     path::{Path, PathBuf},
     sync::{
@@ -162,6 +165,8 @@ pub(crate) struct NextState {
 #[derive(Clone, Debug, Eq, PartialEq)]
 struct KeptState {
     folder: PathBuf,
+    /// Tells the folder from one that replaces it.
+    inode: Option<u64>,
     shipped: Option<Digest>,
     /// The position of the next record, on a chain with a layer 2.
     position: Option<Position>,
@@ -230,7 +235,7 @@ impl ProgramVersions {
     }
 
     /// Returns an unused path, which the next start of the replica removes.
-    fn unfinished_folder(&self) -> io::Result<PathBuf> {
+    pub(super) fn unfinished_folder(&self) -> io::Result<PathBuf> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let folder = self.0.join(format!("{UNFINISHED_PREFIX}{}", NUMBER.fetch_add(1, Relaxed)));
         files::remove_written(&folder).and(Ok(folder))
@@ -335,7 +340,7 @@ impl ProgramVersions {
             self.derive(&version)?;
         }
         let position = kept_layer::read_position(&folder, next).map_err(FilesError::at(&folder))?;
-        let kept = Some(KeptState { folder, shipped, position });
+        let kept = Some(KeptState { inode: inode_of(&folder), folder, shipped, position });
         Ok(StartPoint { next, version, time: Some(time), kept })
     }
 
@@ -354,12 +359,17 @@ impl ProgramVersions {
     pub(crate) fn is_newest(&self, start: &StartPoint) -> bool {
         let newest = self.newest().map(|(manifest, folder)| (manifest.next, folder));
         newest == start.kept.as_ref().map(|kept| (start.next, kept.folder.clone()))
+            && !self.has_discarded(start)
     }
 
-    /// Returns whether the state of this point was discarded, because it was damaged.
+    /// Returns whether the state of this point was discarded, because it was damaged or a quorum
+    /// contradicted it.
     pub(crate) fn has_discarded(&self, start: &StartPoint) -> bool {
-        let is_gone = |kept: &KeptState| matches!(kept.folder.join("note").try_exists(), Ok(false));
-        start.kept.as_ref().is_some_and(is_gone) && !self.has_reached(start.next)
+        let Some(kept) = &start.kept else { return false };
+        let is_gone = matches!(kept.folder.join("note").try_exists(), Ok(false));
+        let is_replaced =
+            inode_of(&kept.folder).zip(kept.inode).is_some_and(|(now, then)| now != then);
+        is_replaced || is_gone && !self.has_reached(start.next)
     }
 
     /// Returns whether the kept state replaces every entry before `next`.
@@ -429,6 +439,10 @@ impl ProgramVersions {
         // This state or a later one was fetched while the instance was catching up.
         if self.has_reached(next) {
             return self.remove_older_states();
+        }
+        // The instance's files come from a wrong state, so it must replay.
+        if self.has_discarded(start) {
+            return Ok(());
         }
         let lock = start.kept.as_ref().map(|kept| lock_folder(&kept.folder)).transpose()?;
         let folder = match &start.kept {
@@ -674,6 +688,10 @@ pub(super) fn hash_entry(path: &Path) -> io::Result<(char, Digest)> {
         let is_executable = metadata.permissions().mode() & 0o100 != 0;
         (if is_executable { 'x' } else { 'f' }, hash_file(path)?)
     })
+}
+
+fn inode_of(folder: &Path) -> Option<u64> {
+    folder.metadata().ok().map(|metadata| metadata.ino())
 }
 
 pub(super) fn lock_folder(folder: &Path) -> Result<FolderLock, FilesError> {

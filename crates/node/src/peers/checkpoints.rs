@@ -141,6 +141,7 @@ impl Checkpoints {
             interval: self.interval().filter(|entries| *entries > 0 && !self.has_layer2),
             missing,
             blocked_at: instance.blocked_at(),
+            follows_quorum: self.versions.follows_quorum(),
         })
     }
 
@@ -331,7 +332,12 @@ impl SyncDriver {
     }
 
     async fn adopt(&mut self, state: PackedState, sender: Option<ReplicaId>) -> bool {
-        let is_adopted = self.in_background(move |versions| versions.adopt_fetched(&state)).await;
+        let adopt = if self.sync.overrules(&state) {
+            ProgramVersions::replace_with_fetched
+        } else {
+            ProgramVersions::adopt_fetched
+        };
+        let is_adopted = self.in_background(move |versions| adopt(versions, &state)).await;
         match is_adopted {
             Some(true) => {
                 info!(next = state.next.0, "fetched the instance's state");

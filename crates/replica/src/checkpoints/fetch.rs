@@ -30,6 +30,13 @@ pub enum FetchInput {
         /// The replicas whose links are up.
         up: Vec<ReplicaId>,
     },
+    /// This state is needed, and no other. Repeat this as time passes.
+    NeedExactly {
+        /// The state.
+        state: PackedState,
+        /// The replicas whose links are up.
+        up: Vec<ReplicaId>,
+    },
     /// No state is needed any more.
     Cancel,
     /// A replica sent a part.
@@ -153,7 +160,10 @@ impl Fetcher {
                 self.announced.insert(replica, states);
             }
             FetchInput::Announced(..) => {}
-            FetchInput::Need { needed, up } => self.on_need(now, needed, &up, out),
+            FetchInput::Need { needed, up } => {
+                self.on_need(now, &Vec::from_iter(self.vouched(needed)), &up, out)
+            }
+            FetchInput::NeedExactly { state, up } => self.on_need(now, &[state], &up, out),
             FetchInput::Cancel => {
                 self.fetch.take_if(|fetch| !fetch.is_adopting);
                 self.failures = 0;
@@ -233,7 +243,13 @@ impl Fetcher {
         self.part_timeout_ms << DOUBLINGS_MAX.min(self.failures / self.committee.one_correct())
     }
 
-    fn on_need(&mut self, now: u64, needed: Index, up: &[ReplicaId], out: &mut Vec<FetchEffect>) {
+    fn on_need(
+        &mut self,
+        now: u64,
+        useful: &[PackedState],
+        up: &[ReplicaId],
+        out: &mut Vec<FetchEffect>,
+    ) {
         let is_running =
             |it: &Fetch| it.is_adopting || now < it.deadline && up.contains(&it.source);
         if self.fetch.as_ref().is_some_and(is_running) {
@@ -247,12 +263,10 @@ impl Fetcher {
         self.failures += usize::from(previous.is_some());
         // The last holders may never agree on the times, so a fetch must be able to move on.
         let is_worth_keeping = |fetch: &&Fetch| {
-            fetch.received > 0
-                && fetch.stalls < self.committee.n()
-                && self.vouched(needed).any(|state| state == fetch.state)
+            fetch.received > 0 && fetch.stalls < self.committee.n() && useful.contains(&fetch.state)
         };
         let begun = previous.as_ref().filter(is_worth_keeping).map(|fetch| fetch.state);
-        let Some(state) = begun.or_else(|| self.newest_vouched(needed)) else { return };
+        let Some(state) = begun.or_else(|| useful.iter().copied().max()) else { return };
         let sources = up.iter().copied().filter(|peer| self.holds(*peer, &state));
         let Some(source) = sources.min_by_key(|it| (*it < self.next_source, *it)) else { return };
         let previous = previous.filter(|it| it.state == state);

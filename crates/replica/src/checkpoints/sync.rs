@@ -4,7 +4,8 @@
 //! then announce the hashes of those states. If f + 1 of them announce a state, a correct replica
 //! holds it, so the requests before it may be pruned. A replica fetches a state from one of its
 //! holders if its instance cannot reach that state from the log: it lacks the requests after a lost
-//! disk or a long absence, or its replay differs. It also does so to skip a long replay.
+//! disk or a long absence, or its replay differs. It also does so to skip a long replay, and to
+//! replace a state that a quorum of other members contradicts.
 //!
 //! These messages have their own kind of frame, which the replicas' protocol never sees. Up to
 //! 0.5.0, a replica without checkpoints closes its link at such a frame.
@@ -155,6 +156,7 @@ pub struct CheckpointSync {
     fetcher: Fetcher,
     vouched: Vouched,
     dissent: Option<Dissent>,
+    overruling: Option<PackedState>,
     leases: Leases,
     shortcut: Shortcut,
 }
@@ -170,6 +172,7 @@ impl CheckpointSync {
             fetcher,
             vouched: Vouched::default(),
             dissent: None,
+            overruling: None,
             leases: Leases::new(committee),
             shortcut: Shortcut::default(),
         }
@@ -185,6 +188,12 @@ impl CheckpointSync {
     #[must_use]
     pub fn dissent(&self) -> Option<&Dissent> {
         self.dissent.as_ref()
+    }
+
+    /// Whether this fetched state must replace the replica's own, from its entry on.
+    #[must_use]
+    pub fn overrules(&self, state: &PackedState) -> bool {
+        self.overruling == Some(*state)
     }
 
     /// Whether the instance's replay should wait for a state that is on its way.
@@ -204,10 +213,16 @@ impl CheckpointSync {
                     .max(instance.blocked_at.map(Index::next))
                     .unwrap_or_default()
                     .max(own.pruned_below);
-                if kept.unwrap_or(Index(1)) >= needed {
+                self.overruling =
+                    dissent::overruling(self.overruling, &own, &self.fetcher, self.committee)
+                        .filter(|_| instance.follows_quorum);
+                if let Some(state) = self.overruling {
+                    FetchInput::NeedExactly { state, up }
+                } else if kept.unwrap_or(Index(1)) < needed {
+                    FetchInput::Need { needed, up }
+                } else {
                     return;
                 }
-                FetchInput::Need { needed, up }
             }
             SyncInput::SequencerAsked(sequencer, state) => {
                 return self.leases.renew(now, Requester::Sequencer(sequencer), state);
@@ -236,6 +251,10 @@ impl CheckpointSync {
             SyncInput::Finished { is_adopted } => {
                 if is_adopted {
                     self.shortcut.on_adopted();
+                    // The next comparison shows whether any files still differ.
+                    if self.overruling.take().is_some() {
+                        self.dissent = None;
+                    }
                 }
                 FetchInput::Finished { is_adopted }
             }

@@ -5,7 +5,7 @@ use crate::program::{
     long_path::short,
     packed::pack,
     stamps::{ContentIds, HashCache},
-    versions::{Manifest, ProgramVersions, hash_file},
+    versions::{Manifest, ProgramVersions, STATE_DAMAGED, hash_file},
 };
 use quorate_system::files::{ignore_not_found, sync_parent};
 use quorate_types::Digest;
@@ -40,18 +40,23 @@ impl ProgramVersions {
         Ok(packed)
     }
 
+    /// Forgets which files are copies of each other, and their hashes.
+    pub(in crate::program) fn forget_stamps(&self) -> io::Result<()> {
+        let homes = ["program", "read-program"].map(|name| self.path().with_file_name(name));
+        let folders = self.all_kept().chain(homes).chain([files::spare(self.path())]);
+        let tables = folders.map(|other| files::stamps(&other));
+        tables
+            .chain([self.path().join(HASHES_FILE)])
+            .try_for_each(|table| ignore_not_found(fs::remove_file(table)))
+    }
+
     /// Forgets what is known about unchanged files, because one has changed after all. If the
     /// instance can replay from a vouched state, this one is discarded. Otherwise it gets its true
     /// hash, which the peers then contradict.
     fn distrust(&self, folder: &Path, file: &Path) -> io::Result<()> {
         // The file gets a new stamp, because its good copies have the old one as their id.
         fs::set_permissions(short(file)?, short(file)?.metadata()?.permissions())?;
-        let homes = ["program", "read-program"].map(|name| self.path().with_file_name(name));
-        let folders = self.all_kept().chain(homes).chain([files::spare(self.path())]);
-        let tables = folders.map(|other| files::stamps(&other));
-        for table in tables.chain([self.path().join(HASHES_FILE)]) {
-            ignore_not_found(fs::remove_file(table))?;
-        }
+        self.forget_stamps()?;
         let vouched = self.vouched().filter(|state| self.states().contains(state));
         let others = self.all_kept().filter(|other| other != folder);
         let is_discarded = others
@@ -62,7 +67,7 @@ impl ProgramVersions {
             fs::remove_file(&note).and_then(|()| sync_parent(&note))?;
         }
         let file = file.display();
-        warn!(%file, is_discarded, code = "state-damaged", "a kept file changed without a write");
+        warn!(%file, is_discarded, code = STATE_DAMAGED, "a kept file changed without a write");
         Ok(())
     }
 }

@@ -50,6 +50,10 @@ impl ProgramVersions {
         let path = self.0.join(FIRST_FILE);
         let (version, _) =
             self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
+        // After damage, the original may have been edited since it executed the log.
+        if let Some(known) = known.filter(|_| self.has_damaged_files()) {
+            return Ok(known);
+        }
         // A kept state needs its version's files, to tell them from those that the program wrote.
         let is_fixed = known.is_some() && self.newest().is_some();
         if known != Some(version) && !is_fixed {

@@ -155,6 +155,7 @@ impl ProgramVersions {
         let mut warnings: Vec<_> = rules.iter().flat_map(outdated).chain(not_saved).collect();
         warnings.extend(notices.filter_map(|notice| notice.warning(audience)));
         warnings.dedup();
+        warnings.extend(self.damage_warnings().chain(self.repair_warning()));
         let rules = rules.unwrap_or_default();
         let dropped =
             rules.volatile.iter().flatten().map(|name| format!("--volatile-field {name}"));

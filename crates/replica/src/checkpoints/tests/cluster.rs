@@ -83,7 +83,7 @@ impl Cluster {
         let mut effects = Vec::new();
         self.members[id.position()].sync.handle(self.now, input, &mut effects);
         for effect in effects {
-            let Member { disk, is_silent, .. } = &mut self.members[id.position()];
+            let Member { sync, disk, is_silent, .. } = &mut self.members[id.position()];
             match effect {
                 SyncEffect::Send(to, message) if !*is_silent => {
                     self.handle(to, SyncInput::Message(id, message))
@@ -104,6 +104,7 @@ impl Cluster {
                 }
                 SyncEffect::Fetch(FetchEffect::Began(_)) => self.fetches += 1,
                 SyncEffect::Fetch(FetchEffect::Adopt { state, .. }) => {
+                    disk.all.retain(|own| !sync.overrules(&state) || own.next < state.next);
                     disk.all.push(state);
                     self.handle(id, SyncInput::Finished { is_adopted: true });
                 }
@@ -149,6 +150,43 @@ fn a_replica_warns_while_a_correct_peer_has_other_files() {
         assert_eq!(cluster.warned(), warned, "the others may still differ");
         cluster.checkpoint(3, b"aaaa");
         assert!(cluster.warned().is_empty());
+    }
+}
+
+#[test]
+fn only_a_quorum_of_others_replaces_a_state_and_only_where_the_edition_allows_it() {
+    for (files, follows_quorum, expected) in [
+        (b"aaab", true, b'a'),
+        (b"aaab", false, b'b'),
+        (b"aacb", true, b'b'),
+        (b"aabb", true, b'b'),
+    ] {
+        let mut cluster = Cluster::new();
+        for member in &mut cluster.members {
+            member.behind = Some(InstanceProgress { follows_quorum, ..at(1_000) });
+        }
+        cluster.checkpoint(10, files);
+        (0..15).for_each(|_| cluster.period());
+        assert_eq!(cluster.members[3].disk.all, [state(10, expected)]);
+        assert_eq!(
+            (cluster.fetches, cluster.warned().is_empty()),
+            (usize::from(expected == b'a'), expected == b'a')
+        );
+    }
+}
+
+#[test]
+fn a_replacement_outlasts_checkpoints_but_not_one_at_which_the_files_agree_again() {
+    for (later, newest) in [(b"aaab", 10), (b"aaaa", 40)] {
+        let mut cluster = Cluster::new();
+        cluster.members[3].behind = Some(InstanceProgress { follows_quorum: true, ..at(1_000) });
+        cluster.checkpoint(10, b"aaab");
+        [20, 30, 40].into_iter().for_each(|next| cluster.checkpoint(next, later));
+        (0..4).for_each(|_| cluster.period());
+        assert_eq!(
+            (cluster.fetches, cluster.members[3].disk.all.iter().max()),
+            (1, Some(&state(newest, b'a')))
+        );
     }
 }
 

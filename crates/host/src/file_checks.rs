@@ -1,0 +1,135 @@
+//! Decides when the stored files of a program are compared with their hashes.
+//!
+//! That precedes every start, except the one after a switch, which must stay short and uses files
+//! that were just written. An instance that waits for something does not repeat the checks.
+
+use crate::{
+    program::{
+        FilesError,
+        versions::{ProgramVersions, StartPoint},
+    },
+    state_loss::StateLoss,
+    version_schedule::run_blocking,
+};
+use quorate_types::Digest;
+use std::mem::take;
+
+/// What is known about the files in a store.
+#[derive(Debug)]
+pub(super) struct FileChecks {
+    versions: ProgramVersions,
+    is_due: bool,
+    intact_version: Option<Digest>,
+    has_differed: bool,
+    /// The version whose root was unpacked again. Once is enough, however often its replay differs.
+    unpacked_version: Option<Digest>,
+    has_found_damage: bool,
+}
+
+impl FileChecks {
+    pub(super) fn new(versions: ProgramVersions) -> Self {
+        Self {
+            versions,
+            is_due: true,
+            intact_version: None,
+            has_differed: false,
+            unpacked_version: None,
+            has_found_damage: false,
+        }
+    }
+
+    /// Records that the program starts, after which any time may pass.
+    pub(super) fn on_start(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Records that a state was just kept.
+    pub(super) fn on_switch(&mut self) {
+        self.is_due = false;
+    }
+
+    /// Records that a replay has differed from the log.
+    pub(super) fn on_difference(&mut self) {
+        self.has_differed = true;
+    }
+
+    /// Returns whether damaged files were set aside since the last call.
+    pub(super) fn take_damage(&mut self) -> bool {
+        take(&mut self.has_found_damage)
+    }
+
+    /// Returns the start point that `find` gives once no damaged files are in use. `find` gets the
+    /// `previous` one if it may reuse that.
+    pub(super) async fn find_start(
+        &mut self,
+        mut previous: Option<StartPoint>,
+        find: impl Fn(Option<StartPoint>) -> Result<StartPoint, FilesError> + Clone + Send + 'static,
+    ) -> Result<StartPoint, StateLoss> {
+        let version = previous.as_ref().map(|start| start.version);
+        if take(&mut self.has_differed) && version != self.unpacked_version {
+            self.unpacked_version = version;
+            let versions = self.versions.clone();
+            run_blocking(move || version.map_or(Ok(()), |version| versions.drop_copies(&version)))
+                .await?;
+        }
+        if self.is_due {
+            let versions = self.versions.clone();
+            self.has_found_damage |=
+                run_blocking(move || versions.set_damaged_states_aside()).await?;
+            (self.is_due, self.intact_version, previous) = (false, None, None);
+        }
+        let find_again = find.clone();
+        let start = run_blocking(move || find(previous)).await?;
+        if self.is_damaged(start.version).await? {
+            run_blocking(move || find_again(None)).await
+        } else {
+            Ok(start)
+        }
+    }
+
+    /// Checks a version that is about to start, and sets it aside if it is damaged.
+    pub(super) async fn is_damaged(&mut self, version: Digest) -> Result<bool, StateLoss> {
+        if self.intact_version == Some(version) || !self.versions.contains(&version) {
+            return Ok(false);
+        }
+        let versions = self.versions.clone();
+        let is_damaged = run_blocking(move || versions.set_damaged_version_aside(&version)).await?;
+        if is_damaged {
+            (self.has_found_damage, self.is_due) = (true, true);
+        } else {
+            self.intact_version = Some(version);
+        }
+        Ok(is_damaged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::versions::tests::Fixture;
+    use std::fs;
+
+    #[tokio::test]
+    async fn a_damaged_first_version_is_copied_again_only_if_its_original_is_unchanged() {
+        let fixture = Fixture::new(&[("app", "100")]);
+        let (versions, plan) = (fixture.versions.clone(), fixture.plan.clone());
+        let find = move |previous| versions.refresh_start_point(previous, &plan);
+        let mut checks = FileChecks::new(fixture.versions.clone());
+        let start = checks.find_start(None, find.clone()).await.unwrap();
+        let stored = fixture.versions.folder(&start.version).join("files/app");
+        let mut after_damage = async |is_switch: bool| {
+            fs::write(&stored, "900").unwrap();
+            checks.on_start();
+            if is_switch {
+                checks.on_switch();
+            }
+            assert_eq!(checks.find_start(Some(start.clone()), find.clone()).await.unwrap(), start);
+            (checks.take_damage(), fs::read_to_string(&stored).unwrap_or_default())
+        };
+        assert_eq!(after_damage(true).await, (false, "900".into()), "a checkpoint hashes nothing");
+        assert_eq!(after_damage(false).await, (true, "100".into()));
+        fixture.write(&[("app", "200")]);
+        assert_eq!(after_damage(false).await, (true, String::new()));
+        assert_eq!(fixture.versions.stored_first(), Some(start.version));
+    }
+}

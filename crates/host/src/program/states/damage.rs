@@ -1,0 +1,143 @@
+//! Compares the kept state with its stored hash. Bit rot keeps a file's stamp, so every file is read.
+
+use super::{PackedState, has_hash};
+use crate::program::{
+    FilesError,
+    folder::INDEX_FILE,
+    packed::pack,
+    versions::{COMMITTING, Manifest, ProgramVersions, STATE_DAMAGED, hash_file, shows_damage},
+};
+use quorate_system::locked;
+use std::{fs, io, path::Path};
+
+impl ProgramVersions {
+    /// Goes back to the newest state that is not known to be damaged. Returns whether any was.
+    pub(crate) fn set_damaged_states_aside(&self) -> Result<bool, FilesError> {
+        let (_committing, mut was_damaged) = (locked(&COMMITTING), false);
+        while let Some((manifest, folder)) = self.newest()
+            && shows_damage(self.has_stored_hash(&manifest, &folder))
+        {
+            was_damaged = true;
+            // Its layouts stay until then, because a crash must not leave it without a hash.
+            self.set_aside(&folder, STATE_DAMAGED)?;
+            self.forget_states_in(&folder)
+                .and_then(|()| self.forget_stamps())
+                .map_err(FilesError::at(&folder))?;
+            if let Some(state) = self.packed_file_of(&manifest)
+                && self.unpack_again(&state)?
+            {
+                break;
+            }
+        }
+        Ok(was_damaged)
+    }
+
+    fn packed_file_of(&self, manifest: &Manifest) -> Option<PackedState> {
+        let is_packed = |state: &PackedState| self.state_path(state.next, &state.digest).exists();
+        self.states().into_iter().find(|state| state.next == manifest.next && is_packed(state))
+    }
+
+    /// A state without a stored hash passes.
+    fn has_stored_hash(&self, manifest: &Manifest, folder: &Path) -> io::Result<bool> {
+        let own = self.states_in(folder)?.into_iter().max();
+        // Without an index, the hash of a new packing would depend on which versions are here.
+        let can_pack =
+            |state: &PackedState| state.next >= manifest.next && folder.join(INDEX_FILE).exists();
+        match (own.or_else(|| self.packed_file_of(manifest)).filter(can_pack), own) {
+            (Some(state), _) => Ok(pack(folder, manifest, None, hash_file)?.0 == state.digest),
+            (None, Some(state)) => {
+                has_hash(&self.layout_path(state.next, &state.digest), &state.digest)
+            }
+            (None, None) => Ok(true),
+        }
+    }
+
+    /// Makes a packed file the kept state. Returns `false` if it is damaged too.
+    fn unpack_again(&self, state: &PackedState) -> Result<bool, FilesError> {
+        let file = self.state_path(state.next, &state.digest);
+        if shows_damage(has_hash(&file, &state.digest)) {
+            return self.set_aside(&file, STATE_DAMAGED).and(Ok(false));
+        }
+        let folder = self.unfinished_folder().map_err(FilesError::at(self.path()))?;
+        fs::create_dir(&folder).map_err(FilesError::at(&folder))?;
+        let unpacked = self
+            .unpack_into(&file, &folder)
+            .and_then(|manifest| self.commit_folder(&folder, &manifest));
+        if unpacked.is_err() {
+            // A replica that has the file would never fetch the state again.
+            let _ = (
+                crate::program::files::remove_written(&folder),
+                self.set_aside(&file, STATE_DAMAGED),
+            );
+        }
+        unpacked.and(Ok(true))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::tests::{checkpoint, fetch, kept, replica, with_checkpoint},
+        *,
+    };
+
+    fn flip_last_bit(path: &Path) {
+        let mut bytes = fs::read(path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(path, bytes).unwrap();
+    }
+
+    #[test]
+    fn a_replica_goes_back_to_its_newest_intact_state_and_deletes_nothing() {
+        for (edition, name) in [(0, "work/shop.db"), (3, "work/shop.db"), (3, "index"), (3, "note")]
+        {
+            let replica = replica(edition);
+            let versions = &replica.versions;
+            checkpoint(&replica, 5, "milk");
+            checkpoint(&replica, 9, "tea");
+            assert_eq!(versions.set_damaged_states_aside(), Ok(false));
+            flip_last_bit(&versions.path().join("kept-9").join(name));
+            assert_eq!(versions.set_damaged_states_aside(), Ok(true), "{name}");
+            assert_eq!((kept(versions), versions.states().len()), ((5, "milk".into()), 1));
+            assert!(versions.path().join("damaged-kept-9/work/shop.db").exists());
+            fs::remove_file(versions.path().join("kept-5/work/shop.db")).unwrap();
+            assert_eq!(versions.set_damaged_states_aside(), Ok(true));
+            assert_eq!((versions.newest(), versions.states()), (None, Vec::new()));
+        }
+    }
+
+    #[test]
+    fn a_state_without_an_index_is_checked_through_its_layout() {
+        let folder = tempfile::tempdir().unwrap();
+        let versions = with_checkpoint(&folder, 9, "tea");
+        assert_eq!(versions.set_damaged_states_aside(), Ok(false));
+        flip_last_bit(&versions.path().join("kept-9/work/shop.db"));
+        assert_eq!((versions.set_damaged_states_aside(), versions.newest()), (Ok(true), None));
+    }
+
+    #[test]
+    fn a_fetched_state_is_unpacked_again_unless_its_file_is_damaged_too() {
+        let (source, target) = (replica(3), replica(3));
+        checkpoint(&source, 9, "tea");
+        let versions = &target.versions;
+        versions.start_point(&target.plan).unwrap();
+        let state = fetch(&source.versions, versions);
+        assert_eq!(
+            (versions.adopt_fetched(&state), versions.set_damaged_states_aside()),
+            (Ok(true), Ok(false))
+        );
+        let (data, file) = (
+            versions.path().join("kept-9/work/shop.db"),
+            versions.state_path(state.next, &state.digest),
+        );
+        flip_last_bit(&data);
+        assert_eq!(
+            (versions.set_damaged_states_aside(), kept(versions)),
+            (Ok(true), (9, "tea".into()))
+        );
+        flip_last_bit(&data);
+        fs::write(file, "damaged").unwrap();
+        assert_eq!(versions.set_damaged_states_aside(), Ok(true));
+        assert_eq!((versions.newest(), versions.states()), (None, Vec::new()));
+    }
+}

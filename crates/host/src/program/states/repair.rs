@@ -1,0 +1,130 @@
+//! Replaces a state that a quorum of other members contradicts.
+//!
+//! The contradicted files stay beside the program's folder. While they do, nothing else is replaced,
+//! because members with different releases of a library such as SQLite may always differ.
+
+use super::PackedState;
+use crate::program::{
+    FilesError, ServedFiles, files,
+    versions::{ProgramVersions, read_manifest},
+};
+use quorate_gateway::ProgramWarning;
+use quorate_system::files::rename;
+use quorate_types::Index;
+use std::{fs, io};
+use tracing::warn;
+
+impl ProgramVersions {
+    fn served(&self) -> ServedFiles {
+        ServedFiles::of(&self.path().with_file_name("program"))
+    }
+
+    /// Whether a quorum may replace the newest state. Before edition 3, it may hold a failed save.
+    pub fn follows_quorum(&self) -> bool {
+        let writer = self
+            .newest()
+            .and_then(|(manifest, _)| self.rules_of(&manifest.shipped.unwrap_or(manifest.version)));
+        writer.is_some_and(|rules| rules.edition >= 3) && self.served().contradicted().is_none()
+    }
+
+    /// Like [`Self::adopt_fetched`], in place of this replica's states from that entry on.
+    pub fn replace_with_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
+        let give_up = || self.give_up_states(state.next).map_err(FilesError::at(self.path()));
+        let is_adopted = self.adopt_after(state, give_up)?;
+        if let Some(ProgramWarning { code, reason }) = self.repair_warning().filter(|_| is_adopted)
+        {
+            warn!(code, "{reason}");
+        }
+        Ok(is_adopted)
+    }
+
+    /// The newest state goes first, so that a crash leaves a start point from which a replay works.
+    fn give_up_states(&self, from: Index) -> io::Result<()> {
+        let mut wrong = Vec::from_iter(
+            self.all_kept().filter_map(|folder| Some((read_manifest(&folder)?.next, folder))),
+        );
+        wrong.retain(|(next, _)| *next >= from);
+        wrong.sort();
+        while let Some((_, folder)) = wrong.pop() {
+            if wrong.is_empty() {
+                self.served().keep_contradicted(&folder, from)?;
+            } else {
+                let unfinished = self.unfinished_folder()?;
+                rename(&folder, &unfinished).and_then(|()| files::remove_written(&unfinished))?;
+            }
+            self.forget_states_in(&folder)?;
+        }
+        let later = self.states().into_iter().filter(|state| state.next >= from);
+        let mut files = later.map(|state| self.state_path(state.next, &state.digest));
+        files.try_for_each(fs::remove_file).and_then(|()| self.forget_stamps())
+    }
+
+    /// Returns a warning while contradicted files are kept.
+    pub(in crate::program) fn repair_warning(&self) -> Option<ProgramWarning> {
+        let reason = format!(
+            "a quorum had other files, so this replica took theirs; its own are in program/{} in \
+             the data folder, and it replaces no more until you delete that",
+            self.served().contradicted()?
+        );
+        Some(ProgramWarning { code: "state-replaced".to_owned(), reason })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::tests::{checkpoint, fetch, kept, replica},
+        *,
+    };
+    use crate::program::versions::NextState;
+    use quorate_types::UnixMillis;
+
+    #[test]
+    fn the_state_of_a_quorum_replaces_all_from_its_entry_on_and_the_instance_must_restart() {
+        for has_later in [false, true] {
+            let (source, target) = (replica(3), replica(3));
+            checkpoint(&source, 9, "tea");
+            checkpoint(&target, 5, "milk");
+            checkpoint(&target, 9, "tee");
+            if has_later {
+                checkpoint(&target, 12, "tee and milk");
+            }
+            let (versions, home) = (&target.versions, &target.plan.home);
+            let start = versions.start_point(&target.plan).unwrap();
+            versions.plan(&start, &target.plan).unwrap().create_folder(None).unwrap();
+            assert!(versions.follows_quorum() && !versions.has_discarded(&start));
+            let state = fetch(&source.versions, versions);
+            assert_eq!(versions.replace_with_fetched(&state), Ok(true));
+            assert!(versions.has_discarded(&start) && !versions.is_newest(&start));
+            let next = NextState {
+                next: Index(20),
+                time: UnixMillis(20),
+                version: start.version,
+                layer: None,
+            };
+            versions.switch(home, &start, true, &next).unwrap();
+            assert_eq!(
+                (kept(versions), &versions.states()[1..]),
+                ((9, "tea".into()), &[state][..])
+            );
+            assert_eq!(fs::read_to_string(home.join("previous-9/work/shop.db")).unwrap(), "tee");
+            assert!(!versions.follows_quorum() && versions.repair_warning().is_some());
+            fs::remove_dir_all(home.join("previous-9")).unwrap();
+            assert!(versions.follows_quorum());
+        }
+    }
+
+    #[test]
+    fn no_earlier_edition_follows_a_quorum_and_a_forged_file_replaces_nothing() {
+        let (source, target) = (replica(2), replica(2));
+        checkpoint(&source, 9, "tea");
+        checkpoint(&target, 9, "tee");
+        assert!(!target.versions.follows_quorum());
+        let state = PackedState {
+            digest: quorate_types::Digest::ZERO,
+            ..fetch(&source.versions, &target.versions)
+        };
+        assert_eq!(target.versions.replace_with_fetched(&state), Ok(false));
+        assert_eq!(kept(&target.versions), (9, "tee".into()));
+    }
+}
