@@ -458,7 +458,20 @@ stage_life() {
     "${life[@]}" --with checkpoints,reads
     "${life[@]}" --with layer2
     "${life[@]}" --with outbox --engine dqpbft
-    executed 3 "clusters lost no write in their whole life"
+    # The exit code 3 says that mounting is not permitted.
+    local count=4
+    "${life[@]}" --with files,checkpoints || { [ $? -eq 3 ]; count=3; }
+    executed "$count" "clusters lost no write in their whole life"
+}
+
+# Lets all members' machines fail in each way.
+stage_failures() {
+    local life=(.ci/life/life.py --binary "$BINARY" --port 9000 --with "files,checkpoints") code=0
+    local steps=kill-process,fail-save,fill-disk,flip-bit,sparse-file,disaster
+    "${life[@]}" --worst --steps "$steps" --seed 1 || code=$?
+    [ "$code" -ne 3 ] || skipped "mounting is not permitted"
+    [ "$code" -eq 0 ]
+    executed 1 "cluster lost no write while its machines failed"
 }
 
 # Checks that the same seeds give the same runs, with --all in two builds, and that more seeds pass.

@@ -64,7 +64,7 @@ pub struct InstanceTable {
     /// How long the program may take to save and exit at a checkpoint or deployment: 100 ms to 10
     /// minutes; 60,000 if not set. After a kill it replays, and gets twice the time.
     pub save_timeout_ms: Option<u64>,
-    /// The version whose files are kept although it had to be killed. Its unsaved writes are lost.
+    /// The version whose files are kept although it failed to save. Its unsaved writes are lost.
     pub keep_killed: Option<String>,
     /// Text that the program prints when it is ready. Requests wait for it.
     pub ready_output: Option<String>,
