@@ -7,6 +7,8 @@ The receiver answers the call `settled` until it has a result, the call `observe
 the call `waiting` never. Then the cluster stops, and FOLDER gets `cluster.tar.xz`.
 """
 
+from __future__ import annotations
+
 import json
 import shutil
 import subprocess
