@@ -24,6 +24,8 @@ pub(super) struct FileChecks {
     /// The version whose root was unpacked again. Once is enough, however often its replay differs.
     unpacked_version: Option<Digest>,
     has_found_damage: bool,
+    /// How often files were replaced under their old paths.
+    replacements: u64,
 }
 
 impl FileChecks {
@@ -35,6 +37,7 @@ impl FileChecks {
             has_differed: false,
             unpacked_version: None,
             has_found_damage: false,
+            replacements: 0,
         }
     }
 
@@ -53,7 +56,17 @@ impl FileChecks {
         self.has_differed = true;
     }
 
-    /// Returns whether damaged files were set aside since the last call.
+    /// Tells a start from an earlier one with the same paths, but other files.
+    pub(super) fn replacements(&self) -> u64 {
+        self.replacements
+    }
+
+    fn note_damage(&mut self) {
+        self.has_found_damage = true;
+        self.replacements += 1;
+    }
+
+    /// Returns whether wrong files were given up since the last call.
     pub(super) fn take_damage(&mut self) -> bool {
         take(&mut self.has_found_damage)
     }
@@ -68,14 +81,20 @@ impl FileChecks {
         let version = previous.as_ref().map(|start| start.version);
         if take(&mut self.has_differed) && version != self.unpacked_version {
             self.unpacked_version = version;
+            let rules = version.and_then(|version| self.versions.rules_of(&version));
+            self.replacements += u64::from(rules.is_some_and(|rules| rules.root.is_some()));
             let versions = self.versions.clone();
             run_blocking(move || version.map_or(Ok(()), |version| versions.drop_copies(&version)))
                 .await?;
         }
+        if previous.as_ref().is_some_and(|start| self.versions.has_discarded(start)) {
+            self.note_damage();
+        }
         if self.is_due {
             let versions = self.versions.clone();
-            self.has_found_damage |=
-                run_blocking(move || versions.set_damaged_states_aside()).await?;
+            if run_blocking(move || versions.set_damaged_states_aside()).await? {
+                self.note_damage();
+            }
             (self.is_due, self.intact_version, previous) = (false, None, None);
         }
         let find_again = find.clone();
@@ -95,7 +114,8 @@ impl FileChecks {
         let versions = self.versions.clone();
         let is_damaged = run_blocking(move || versions.set_damaged_version_aside(&version)).await?;
         if is_damaged {
-            (self.has_found_damage, self.is_due) = (true, true);
+            self.note_damage();
+            self.is_due = true;
         } else {
             self.intact_version = Some(version);
         }
@@ -130,6 +150,7 @@ mod tests {
         assert_eq!(after_damage(false).await, (true, "100".into()));
         fixture.write(&[("app", "200")]);
         assert_eq!(after_damage(false).await, (true, String::new()));
+        assert_eq!(checks.replacements(), 2, "the read instance restarts too");
         assert_eq!(fixture.versions.stored_first(), Some(start.version));
     }
 }

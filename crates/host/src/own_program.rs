@@ -135,7 +135,11 @@ impl OwnProgram {
         let started = match plan.clone() {
             Ok(plan) => {
                 if let Some(start) = self.schedule.start_point() {
-                    self.metrics.first.publish_start(&plan, start.next);
+                    self.metrics.first.publish_start(
+                        &plan,
+                        start.next,
+                        self.schedule.checks.replacements(),
+                    );
                 }
                 self.schedule.checks.on_start();
                 self.process = Program::new(plan);

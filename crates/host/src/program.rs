@@ -21,7 +21,6 @@
 //! | `folder` | keeps deletions, times, modes and hard links across a switch |
 //! | `local` | names the files that are no part of the state |
 //! | `copying` | copies a file, with or without its holes |
-//! | `long_path` | reaches files whose paths are too long for a system call |
 //! | `stamps` | recognises unchanged files without reading them |
 //! | `linked` | copies what a version's files link to |
 //! | `saving` | gives a program time to save, and discards the files of one that did not |
@@ -61,7 +60,6 @@ mod idle;
 pub(crate) mod kept_layer;
 mod linked;
 mod local;
-mod long_path;
 mod mechanism;
 mod notices;
 mod output;

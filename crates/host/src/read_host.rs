@@ -56,6 +56,8 @@ const RESTART_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 struct Start {
     plan: ProgramPlan,
     next: Index,
+    /// How often the files that a plan names had been replaced by then.
+    replacements: u64,
 }
 
 /// What the first instance publishes: its start, and the size of the log up to which that holds.
@@ -102,8 +104,8 @@ impl ReplayLessons {
 }
 
 impl FirstInstance {
-    pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index) {
-        let start = Some(Arc::new(Start { plan: plan.clone(), next }));
+    pub(crate) fn publish_start(&self, plan: &ProgramPlan, next: Index, replacements: u64) {
+        let start = Some(Arc::new(Start { plan: plan.clone(), next, replacements }));
         if self.state.borrow().0 != start {
             *locked(&self.lessons) = ReplayLessons::default();
             self.state.send_replace((start, next.0));

@@ -602,10 +602,9 @@ impl<D: Disk> Restorer<D> {
         };
         let mut next = FIRST_INDEX;
         if let Some(program) = &mut self.program {
-            let was_discarded = program.schedule.is_start_discarded();
             let started =
                 program.start(&self.history, self.layer2.as_mut(), &mut self.instance).await;
-            if program.schedule.checks.take_damage() || was_discarded {
+            if program.schedule.checks.take_damage() {
                 // The old files explain any difference, so nobody should accept one.
                 self.review.try_again();
             }

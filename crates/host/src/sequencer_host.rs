@@ -374,6 +374,7 @@ impl SequencerInstance {
         self.checks.on_start();
         let endpoint = self.process.restart().await?;
         self.check_margin()?;
+        self.process.set_live(true).await;
         self.client = Some(ServiceInstance::new(endpoint, self.rules.clone()));
         Ok(())
     }

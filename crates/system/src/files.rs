@@ -8,9 +8,11 @@
 //!
 //! So a command that fails half-way leaves nothing that blocks its next run.
 
+mod long_path;
 mod owner;
 mod staging;
 
+pub use long_path::{ShortPath, short};
 pub use owner::give_to_owner;
 pub use staging::Staging;
 

@@ -11,6 +11,7 @@ use quorate_config::SequencerConfig;
 use quorate_crypto::{Domain, SecretKey};
 use quorate_node::sequencer_backup::Copied;
 use quorate_proof::{SignatureCheck as _, Strict};
+use quorate_system::files::short;
 use quorate_types::Signature;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -116,8 +117,9 @@ impl SequencerManifest {
 pub(super) fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failure> {
     let (mut hash, mut bytes, mut waiting) = (Sha256::new(), 0, vec![PathBuf::new()]);
     while let Some(name) = waiting.pop() {
-        let location = root.join(&name);
-        let failed = |error: io::Error| Failure::file(&location, &error);
+        let full_path = root.join(&name);
+        let failed = |error: io::Error| Failure::file(&full_path, &error);
+        let location = short(&full_path).map_err(failed)?;
         let metadata = location.symlink_metadata().map_err(failed)?;
         let (kind, value) = if metadata.is_dir() {
             let entries = fs::read_dir(&location).map_err(failed)?;
@@ -129,7 +131,7 @@ pub(super) fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failu
         } else if metadata.is_symlink() {
             (b'l', fs::read_link(&location).map_err(failed)?.as_os_str().as_bytes().to_vec())
         } else if metadata.is_file() {
-            let file = super::hash_file(location.clone(), String::new())?;
+            let file = super::hash_file(location.to_path_buf(), String::new())?;
             bytes += file.bytes;
             let is_executable = metadata.permissions().mode() & 0o100 != 0;
             (if is_executable { b'x' } else { b'f' }, file.sha256.into_bytes())

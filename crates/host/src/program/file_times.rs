@@ -7,7 +7,8 @@
 //! A real time is practically never a whole millisecond. So from edition 3 on, such a time counts as
 //! one that the program has set, and stays.
 
-use super::{FilesError, files, long_path::short};
+use super::{FilesError, files};
+use quorate_system::files::short;
 use rustix::{
     fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags},
     io::Errno,

@@ -13,8 +13,7 @@
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
-use super::long_path::short;
-use quorate_system::files::ignore_not_found;
+use quorate_system::files::{ignore_not_found, short};
 use rustix::fs::{
     AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, ioctl_ficlone, utimensat,
 };

@@ -15,13 +15,13 @@ pub(super) use install::normalise;
 use super::{
     files,
     local::{has_pid_name, is_local_name, is_pid_file},
-    long_path::short,
     packed::{PATH_BYTES_MAX, ROOTS, is_below_roots},
     stamps::{ContentIds, HashCache},
     versions::is_same,
 };
 use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_replica::checkpoints::FileTime;
+use quorate_system::files::short;
 use quorate_types::Digest;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -3,7 +3,8 @@
 //! Caches and PID files differ between replicas. Before edition 3, every entry named `*.pid` counts
 //! as a PID file, even a client's upload. From then on, only a file that holds one number does.
 
-use super::{long_path::short, packed::ROOTS, versions::PYTHON_CACHE};
+use super::{packed::ROOTS, versions::PYTHON_CACHE};
+use quorate_system::files::short;
 use std::{
     fs::{self, Metadata},
     path::Path,

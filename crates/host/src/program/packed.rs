@@ -29,7 +29,6 @@ use super::{
     folder::{FolderIndex, INDEX_FILE, TIMES_FILE},
     kept_layer,
     local::may_be_local,
-    long_path::short,
     versions::{Manifest, hash_entry, is_same},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -37,6 +36,7 @@ use layout::{Piece, copy_exactly};
 use quorate_replica::checkpoints::{
     BY_FILE_MAGIC, FileTime, HEAD_BYTES, TIMED_MAGIC, times_offset,
 };
+use quorate_system::files::short;
 use quorate_types::Digest;
 use ring::digest::{Context, SHA256};
 use std::{

@@ -56,7 +56,6 @@ use super::{
     folder::{FolderIndex, normalise},
     kept_layer::{self, KeptLayer},
     linked::{self, LinkedFiles},
-    long_path::short,
     packed::BY_FILE_MARK,
     stamps::HashCache,
 };
@@ -65,7 +64,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use quorate_proof::sha256;
 use quorate_rollup::units::Position;
 use quorate_system::{
-    files::{make_folder, rename, write},
+    files::{make_folder, rename, short, write},
     locked,
 };
 use quorate_types::{Digest, Index, UnixMillis, Wire};

@@ -3,6 +3,7 @@
 import ctypes
 import mmap
 import os
+import resource
 import signal
 import socket
 import sys
@@ -42,6 +43,18 @@ def kill_own_group():
     os.kill(0, signal.SIGKILL)
 
 
+def exceed_own_time():
+    resource.setrlimit(resource.RLIMIT_CPU, (1, 1))
+    while True:
+        pass
+
+
+def exceed_own_size():
+    signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (1, 1))
+    os.pwrite(os.open("large", os.O_CREAT | os.O_WRONLY), b"x", 1)
+
+
 def touch_missing_page():
     with open("map", "w+b") as file:
         file.truncate(4096)
@@ -62,6 +75,9 @@ for work, kill in [
     wait(child)
     # The pipe closes once the grandchild has ended too.
     assert os.read(pipe, 1) == b""
+
+for work in [exceed_own_time, exceed_own_size]:
+    assert os.WIFSIGNALED(os.waitpid(start(work)[0], 0)[1])
 
 child, pipe = start(lambda: ctypes.CDLL(None).prctl(PR_SET_NAME, b"victim"))
 server = socket.create_server(("127.0.0.1", int(sys.argv[1])))

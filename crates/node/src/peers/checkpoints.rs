@@ -141,7 +141,7 @@ impl Checkpoints {
             interval: self.interval().filter(|entries| *entries > 0 && !self.has_layer2),
             missing,
             blocked_at: instance.blocked_at(),
-            follows_quorum: self.versions.follows_quorum(),
+            follows_quorum_from: self.versions.follows_quorum_from(),
         })
     }
 

@@ -41,8 +41,8 @@ pub struct InstanceProgress {
     pub missing: Option<MissingVersion>,
     /// The entry that its replay cannot get past.
     pub blocked_at: Option<Index>,
-    /// Whether it gives up a state that a quorum of other members contradicts.
-    pub follows_quorum: bool,
+    /// From this entry on, it gives up a state that a quorum of other members contradicts.
+    pub follows_quorum_from: Option<Index>,
 }
 
 #[derive(Debug, Default)]

@@ -213,9 +213,7 @@ impl CheckpointSync {
                     .max(instance.blocked_at.map(Index::next))
                     .unwrap_or_default()
                     .max(own.pruned_below);
-                self.overruling =
-                    dissent::overruling(self.overruling, &own, &self.fetcher, self.committee)
-                        .filter(|_| instance.follows_quorum);
+                self.choose_overruling(now, &own, instance.follows_quorum_from);
                 if let Some(state) = self.overruling {
                     FetchInput::NeedExactly { state, up }
                 } else if kept.unwrap_or(Index(1)) < needed {
@@ -262,6 +260,16 @@ impl CheckpointSync {
         let mut effects = Vec::new();
         self.fetcher.handle(now, input, &mut effects);
         out.extend(effects.into_iter().map(SyncEffect::Fetch));
+    }
+
+    fn choose_overruling(&mut self, now: u64, own: &StoredStates, from: Option<Index>) {
+        let before = self.overruling;
+        self.overruling = dissent::overruling(before, own, &self.fetcher, self.committee)
+            .filter(|state| from.is_some_and(|from| state.next >= from));
+        if before.is_some() && before != self.overruling {
+            // The replica would announce that state, and keep running on its own.
+            self.fetcher.handle(now, FetchInput::Cancel, &mut Vec::new());
+        }
     }
 
     /// Finds the newest of this replica's states that f + 1 replicas hold, and announces those that

@@ -9,7 +9,7 @@
 //! After an error, dropping the value removes all of it. After a kill, the next run discards `new`
 //! or finishes moving `ready`. Nothing outside the hidden folder is ever removed or overwritten.
 
-use super::{make_folder, sync_parent};
+use super::{make_folder, short, sync_parent};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::{
     ffi::OsString,
@@ -178,16 +178,16 @@ fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 fn sync_tree(root: &Path) -> io::Result<()> {
     let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder)? {
+        for entry in fs::read_dir(short(&folder)?)? {
             let entry = entry?;
-            let kind = entry.file_type()?;
+            let (path, kind) = (folder.join(entry.file_name()), entry.file_type()?);
             if kind.is_dir() {
-                folders.push(entry.path());
+                folders.push(path);
             } else if kind.is_file() {
-                File::open(entry.path())?.sync_all()?;
+                File::open(short(&path)?)?.sync_all()?;
             }
         }
-        File::open(&folder)?.sync_all()?;
+        File::open(short(&folder)?)?.sync_all()?;
     }
     Ok(())
 }
@@ -195,6 +195,20 @@ fn sync_tree(root: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_that_is_too_long_for_a_system_call_is_published() {
+        let dir = tempfile::tempdir().unwrap();
+        let (staging, mut deep) = (Staging::begin(dir.path(), "data").unwrap(), PathBuf::new());
+        for _ in 0..30 {
+            deep.push("d".repeat(200));
+            fs::create_dir(short(&staging.path().join(&deep)).unwrap()).unwrap();
+        }
+        deep.push("file");
+        fs::write(short(&staging.path().join(&deep)).unwrap(), "deep").unwrap();
+        staging.commit_to_owner().unwrap();
+        assert_eq!(fs::read(short(&dir.path().join(deep)).unwrap()).unwrap(), b"deep");
+    }
 
     fn names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());

@@ -9,12 +9,12 @@ use crate::program::{
     copying::{Holes, hole_bytes},
     files,
     local::{is_local_name, may_be_local},
-    long_path::short,
     packed::ROOTS,
     stamps::{ContentIds, HashCache, Stamp},
     versions::{copy_all, copy_entry},
 };
 use quorate_replica::checkpoints::FileTime;
+use quorate_system::files::short;
 use rustix::fs::{CWD, Mode, mkfifoat};
 use std::{
     collections::BTreeMap,

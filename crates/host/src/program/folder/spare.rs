@@ -9,10 +9,10 @@ use crate::program::{
     Preamble,
     copying::{Holes, mirror},
     files,
-    long_path::short,
     stamps::{ContentIds, Stamp},
     versions::copy_entry_with,
 };
+use quorate_system::files::short;
 use rustix::fs::{SeekFrom, flistxattr, seek};
 use std::{
     fs::{self, File, Metadata},

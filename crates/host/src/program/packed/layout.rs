@@ -8,8 +8,9 @@
 //! is found without reading the whole layout.
 
 use super::malformed;
-use crate::program::{long_path::short, versions::FolderLock};
+use crate::program::versions::FolderLock;
 use borsh::{BorshDeserialize, BorshSerialize};
+use quorate_system::files::short;
 use std::{
     ffi::OsStr,
     fs::File,

@@ -5,17 +5,28 @@ use crate::program::{
     FilesError,
     folder::INDEX_FILE,
     packed::pack,
-    versions::{COMMITTING, Manifest, ProgramVersions, STATE_DAMAGED, hash_file, shows_damage},
+    versions::{
+        COMMITTING, Manifest, ProgramVersions, STATE_DAMAGED, hash_file, read_manifest, remove,
+        shows_damage,
+    },
 };
 use quorate_system::locked;
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 impl ProgramVersions {
     /// Goes back to the newest state that is not known to be damaged. Returns whether any was.
     pub(crate) fn set_damaged_states_aside(&self) -> Result<bool, FilesError> {
-        let (_committing, mut was_damaged) = (locked(&COMMITTING), false);
-        while let Some((manifest, folder)) = self.newest()
-            && shows_damage(self.has_stored_hash(&manifest, &folder))
+        let _committing = locked(&COMMITTING);
+        let is_unreadable = |folder: &PathBuf| {
+            let matches = fs::read(folder.join("note")).map(|_| read_manifest(folder).is_some());
+            folder.join("note").exists() && shows_damage(matches)
+        };
+        let mut was_damaged = false;
+        while let Some(folder) =
+            self.all_kept().find(is_unreadable).or_else(|| self.newest_if_damaged())
         {
             was_damaged = true;
             // Its layouts stay until then, because a crash must not leave it without a hash.
@@ -23,13 +34,18 @@ impl ProgramVersions {
             self.forget_states_in(&folder)
                 .and_then(|()| self.forget_stamps())
                 .map_err(FilesError::at(&folder))?;
-            if let Some(state) = self.packed_file_of(&manifest)
-                && self.unpack_again(&state)?
-            {
-                break;
-            }
+        }
+        // A replica never fetches a state whose file it has, so it must use that file.
+        for state in self.states().iter().rev().filter(|state| !self.has_reached(state.next)) {
+            was_damaged = true;
+            self.unpack_again(state)?;
         }
         Ok(was_damaged)
+    }
+
+    fn newest_if_damaged(&self) -> Option<PathBuf> {
+        let (manifest, folder) = self.newest()?;
+        if shows_damage(self.has_stored_hash(&manifest, &folder)) { Some(folder) } else { None }
     }
 
     fn packed_file_of(&self, manifest: &Manifest) -> Option<PackedState> {
@@ -52,25 +68,19 @@ impl ProgramVersions {
         }
     }
 
-    /// Makes a packed file the kept state. Returns `false` if it is damaged too.
-    fn unpack_again(&self, state: &PackedState) -> Result<bool, FilesError> {
+    /// Makes a packed file the kept state, unless it is damaged too.
+    fn unpack_again(&self, state: &PackedState) -> Result<(), FilesError> {
         let file = self.state_path(state.next, &state.digest);
         if shows_damage(has_hash(&file, &state.digest)) {
-            return self.set_aside(&file, STATE_DAMAGED).and(Ok(false));
+            return self.set_aside(&file, STATE_DAMAGED);
         }
         let folder = self.unfinished_folder().map_err(FilesError::at(self.path()))?;
         fs::create_dir(&folder).map_err(FilesError::at(&folder))?;
         let unpacked = self
             .unpack_into(&file, &folder)
             .and_then(|manifest| self.commit_folder(&folder, &manifest));
-        if unpacked.is_err() {
-            // A replica that has the file would never fetch the state again.
-            let _ = (
-                crate::program::files::remove_written(&folder),
-                self.set_aside(&file, STATE_DAMAGED),
-            );
-        }
-        unpacked.and(Ok(true))
+        // A part of a copy must not keep a full disk full.
+        unpacked.and(remove(&folder))
     }
 }
 
@@ -135,7 +145,13 @@ mod tests {
             (versions.set_damaged_states_aside(), kept(versions)),
             (Ok(true), (9, "tea".into()))
         );
-        flip_last_bit(&data);
+        // A crash may come between setting the folder aside and unpacking the file.
+        fs::remove_dir_all(versions.path().join("kept-9")).unwrap();
+        assert_eq!(
+            (versions.set_damaged_states_aside(), kept(versions)),
+            (Ok(true), (9, "tea".into()))
+        );
+        fs::write(versions.path().join("kept-9/note"), "damaged").unwrap();
         fs::write(file, "damaged").unwrap();
         assert_eq!(versions.set_damaged_states_aside(), Ok(true));
         assert_eq!((versions.newest(), versions.states()), (None, Vec::new()));

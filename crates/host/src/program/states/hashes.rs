@@ -2,12 +2,11 @@
 
 use crate::program::{
     files,
-    long_path::short,
     packed::pack,
     stamps::{ContentIds, HashCache},
     versions::{Manifest, ProgramVersions, STATE_DAMAGED, hash_file},
 };
-use quorate_system::files::{ignore_not_found, sync_parent};
+use quorate_system::files::{ignore_not_found, short, sync_parent};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
 use tracing::warn;

@@ -6,7 +6,7 @@
 use super::PackedState;
 use crate::program::{
     FilesError, ServedFiles, files,
-    versions::{ProgramVersions, read_manifest},
+    versions::{Manifest, ProgramVersions, read_manifest},
 };
 use quorate_gateway::ProgramWarning;
 use quorate_system::files::rename;
@@ -19,12 +19,18 @@ impl ProgramVersions {
         ServedFiles::of(&self.path().with_file_name("program"))
     }
 
-    /// Whether a quorum may replace the newest state. Before edition 3, it may hold a failed save.
-    pub fn follows_quorum(&self) -> bool {
-        let writer = self
-            .newest()
-            .and_then(|(manifest, _)| self.rules_of(&manifest.shipped.unwrap_or(manifest.version)));
-        writer.is_some_and(|rules| rules.edition >= 3) && self.served().contradicted().is_none()
+    /// Returns the lowest `next` of a state that a quorum may replace, if it may replace any. Before
+    /// edition 3, its state may hold a failed save.
+    pub fn follows_quorum_from(&self) -> Option<Index> {
+        if self.served().contradicted().is_some() {
+            return None;
+        }
+        let is_older = |manifest: &Manifest| {
+            let writer = self.rules_of(&manifest.shipped.unwrap_or(manifest.version));
+            writer.is_none_or(|rules| rules.edition < 3)
+        };
+        let older = self.all_kept().filter_map(|folder| read_manifest(&folder)).filter(is_older);
+        Some(older.map(|manifest| manifest.next.next()).max().unwrap_or_default())
     }
 
     /// Like [`Self::adopt_fetched`], in place of this replica's states from that entry on.
@@ -92,7 +98,7 @@ mod tests {
             let (versions, home) = (&target.versions, &target.plan.home);
             let start = versions.start_point(&target.plan).unwrap();
             versions.plan(&start, &target.plan).unwrap().create_folder(None).unwrap();
-            assert!(versions.follows_quorum() && !versions.has_discarded(&start));
+            assert!(!versions.has_discarded(&start));
             let state = fetch(&source.versions, versions);
             assert_eq!(versions.replace_with_fetched(&state), Ok(true));
             assert!(versions.has_discarded(&start) && !versions.is_newest(&start));
@@ -108,9 +114,11 @@ mod tests {
                 ((9, "tea".into()), &[state][..])
             );
             assert_eq!(fs::read_to_string(home.join("previous-9/work/shop.db")).unwrap(), "tee");
-            assert!(!versions.follows_quorum() && versions.repair_warning().is_some());
+            assert!(
+                versions.follows_quorum_from().is_none() && versions.repair_warning().is_some()
+            );
             fs::remove_dir_all(home.join("previous-9")).unwrap();
-            assert!(versions.follows_quorum());
+            assert_eq!(versions.follows_quorum_from(), Some(Index(0)));
         }
     }
 
@@ -119,7 +127,7 @@ mod tests {
         let (source, target) = (replica(2), replica(2));
         checkpoint(&source, 9, "tea");
         checkpoint(&target, 9, "tee");
-        assert!(!target.versions.follows_quorum());
+        assert_eq!(target.versions.follows_quorum_from(), Some(Index(10)));
         let state = PackedState {
             digest: quorate_types::Digest::ZERO,
             ..fetch(&source.versions, &target.versions)

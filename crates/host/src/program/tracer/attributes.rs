@@ -12,8 +12,9 @@ use super::{
     clock::timespec,
     identities::{Identities, short_hash},
 };
-use crate::program::{files::is_python, long_path::short};
+use crate::program::files::is_python;
 use lookup::{outside, plain_metadata, resolve};
+use quorate_system::files::short;
 use rustix::fs::{Mode, OFlags};
 use std::{
     collections::HashMap,

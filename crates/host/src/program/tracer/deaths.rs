@@ -10,13 +10,19 @@
 //! | `SIGKILL` | unless the program may have sent it |
 //! | `SIGBUS`, `SIGXFSZ` | from edition 3 on |
 //!
+//! The kernel also sends `SIGKILL` or `SIGXFSZ` at a limit of processor time or file size. If the
+//! program has set that limit, it counts as the sender.
+//!
 //! Older logs may hold such deaths. So before edition 3, none counts during a replay.
 
 use super::{Action, AfterCall, SystemCall, Thread};
 use crate::program::descendants::{ids_in, parent_of, process_tree};
 use libc::{SIGBUS, SIGKILL, SIGXFSZ};
 use nix::unistd::Pid;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
 
 /// The calls that can send a signal, and the position of that argument.
 pub(super) const SENDING_CALLS: [(libc::c_long, u8); 6] = [
@@ -124,6 +130,9 @@ impl Deaths {
         if signal == SIGKILL && (!self.sending.is_empty() || self.has_own_namespace(thread)) {
             self.killed.insert(thread);
         }
+        if self.has_own_limit(thread, signal) {
+            self.killed.extend(threads_of(thread.0.as_raw()));
+        }
         self.finish(thread);
         self.mark_dependents(thread);
         let is_loss = !self.is_over && thread != self.init && self.is_loss(thread, signal);
@@ -134,9 +143,24 @@ impl Deaths {
     fn is_loss(&self, thread: Thread, signal: i32) -> bool {
         match signal {
             SIGKILL => !self.killed.contains(&thread) && (self.is_live || self.edition >= 3),
-            SIGBUS | SIGXFSZ => self.edition >= 3,
+            SIGXFSZ => !self.killed.contains(&thread) && self.edition >= 3,
+            SIGBUS => self.edition >= 3,
             _ => false,
         }
+    }
+
+    /// Whether the limit that causes this signal differs from the one that the program inherited.
+    fn has_own_limit(&self, thread: Thread, signal: i32) -> bool {
+        let label = match signal {
+            SIGKILL => "Max cpu time",
+            SIGXFSZ => "Max file size",
+            _ => return false,
+        };
+        let [own, inherited] = [thread, self.init].map(|one| {
+            let limits = fs::read_to_string(one.entry("limits")).ok()?;
+            limits.lines().find(|line| line.starts_with(label)).map(str::to_owned)
+        });
+        own.zip(inherited).is_some_and(|(own, inherited)| own != inherited)
     }
 
     /// The kernel kills the processes of a namespace when its first one ends.

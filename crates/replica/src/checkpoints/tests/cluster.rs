@@ -16,6 +16,7 @@ struct Cluster {
     /// The parts on their way. One arrives in each period.
     parts: Vec<(ReplicaId, SyncInput)>,
     fetches: usize,
+    adopted: usize,
 }
 
 fn started(id: u16) -> CheckpointSync {
@@ -54,7 +55,13 @@ impl Cluster {
             is_silent: false,
             behind: None,
         };
-        Self { members: (0..4).map(member).collect(), now: 0, parts: Vec::new(), fetches: 0 }
+        Self {
+            members: (0..4).map(member).collect(),
+            now: 0,
+            parts: Vec::new(),
+            fetches: 0,
+            adopted: 0,
+        }
     }
 
     /// Equal bytes in `files` stand for equal states.
@@ -106,6 +113,7 @@ impl Cluster {
                 SyncEffect::Fetch(FetchEffect::Adopt { state, .. }) => {
                     disk.all.retain(|own| !sync.overrules(&state) || own.next < state.next);
                     disk.all.push(state);
+                    self.adopted += 1;
                     self.handle(id, SyncInput::Finished { is_adopted: true });
                 }
                 _ => {}
@@ -155,15 +163,13 @@ fn a_replica_warns_while_a_correct_peer_has_other_files() {
 
 #[test]
 fn only_a_quorum_of_others_replaces_a_state_and_only_where_the_edition_allows_it() {
-    for (files, follows_quorum, expected) in [
-        (b"aaab", true, b'a'),
-        (b"aaab", false, b'b'),
-        (b"aacb", true, b'b'),
-        (b"aabb", true, b'b'),
-    ] {
+    for (files, from, expected) in
+        [(b"aaab", 10, b'a'), (b"aaab", 11, b'b'), (b"aacb", 10, b'b'), (b"aabb", 10, b'b')]
+    {
         let mut cluster = Cluster::new();
         for member in &mut cluster.members {
-            member.behind = Some(InstanceProgress { follows_quorum, ..at(1_000) });
+            member.behind =
+                Some(InstanceProgress { follows_quorum_from: Some(Index(from)), ..at(1_000) });
         }
         cluster.checkpoint(10, files);
         (0..15).for_each(|_| cluster.period());
@@ -179,10 +185,12 @@ fn only_a_quorum_of_others_replaces_a_state_and_only_where_the_edition_allows_it
 fn a_replacement_outlasts_checkpoints_but_not_one_at_which_the_files_agree_again() {
     for (later, newest) in [(b"aaab", 10), (b"aaaa", 40)] {
         let mut cluster = Cluster::new();
-        cluster.members[3].behind = Some(InstanceProgress { follows_quorum: true, ..at(1_000) });
+        cluster.members[3].behind =
+            Some(InstanceProgress { follows_quorum_from: Some(Index(0)), ..at(1_000) });
         cluster.checkpoint(10, b"aaab");
         [20, 30, 40].into_iter().for_each(|next| cluster.checkpoint(next, later));
         (0..4).for_each(|_| cluster.period());
+        assert_eq!(cluster.adopted, usize::from(newest == 10));
         assert_eq!(
             (cluster.fetches, cluster.members[3].disk.all.iter().max()),
             (1, Some(&state(newest, b'a')))

@@ -1,6 +1,6 @@
 //! Reaches files whose paths are too long for a system call.
 //!
-//! A replica's path of a file is longer than the program's, and a program can nest folders without
+//! A replica's path of a file is longer than its program's, and a program can nest folders without
 //! any limit. So a long path is opened in steps, and continues from a folder's descriptor.
 
 use rustix::fs::{CWD, Mode, OFlags, openat};
@@ -19,20 +19,27 @@ use std::{
 /// The longest path that is used as it is. It leaves room for a descriptor's entry in `/proc`.
 const STEP_BYTES_MAX: usize = libc::PATH_MAX as usize - 64;
 
+/// Opens a folder that need not be readable, where the system can.
+#[cfg(target_os = "linux")]
+const SEARCH: OFlags = OFlags::PATH;
+#[cfg(not(target_os = "linux"))]
+const SEARCH: OFlags = OFlags::DIRECTORY;
+
 /// A path that system calls accept, as long as this value lives.
-pub(super) struct ShortPath<'a> {
+#[derive(Debug)]
+pub struct ShortPath<'a> {
     path: Cow<'a, Path>,
     _folder: Option<OwnedFd>,
 }
 
 /// Returns a path to the same file that is not too long. The file itself need not exist.
-pub(super) fn short(path: &Path) -> io::Result<ShortPath<'_>> {
+pub fn short(path: &Path) -> io::Result<ShortPath<'_>> {
     let (mut rest, mut folder) = (path.as_os_str().as_bytes(), None::<OwnedFd>);
     while let Some(step) = rest.get(..STEP_BYTES_MAX) {
         let end =
             step.iter().rposition(|byte| *byte == b'/').ok_or(io::ErrorKind::InvalidFilename)?;
         let (start, flags) =
-            (folder.as_ref().map_or(CWD, OwnedFd::as_fd), OFlags::PATH | OFlags::CLOEXEC);
+            (folder.as_ref().map_or(CWD, OwnedFd::as_fd), SEARCH | OFlags::CLOEXEC);
         folder = Some(openat(start, &step[..=end], flags, Mode::empty())?);
         rest = &rest[end + 1..];
     }
