@@ -298,7 +298,9 @@ impl ProgramRules {
     /// has warnings. Without both, the member has no version yet.
     #[must_use]
     pub fn lacks_trace(&self) -> bool {
-        let is_known = !self.agree.is_empty() || !self.warnings.is_empty();
+        // A version without any rules has this warning, and a missing one does not.
+        let is_old = self.warnings.iter().any(|warning| warning.code == "program-old-folder-rules");
+        let is_known = !self.agree.is_empty() || is_old;
         is_known && !self.is_traced()
     }
 }

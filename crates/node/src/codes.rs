@@ -247,9 +247,9 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          runs out. The message has its last lines, and `data/program/output.log` in the replica's \
          folder has more. The replica restarts it after pauses of up to 30 s, and replays the \
          log's requests. The program must run in the foreground, and finds its files in a copy of \
-         the folder that `--files` names. If it \
-         misses a file outside that folder, the sandbox hides it: add the path to `open` in \
-         `[copy]`, or to the variable QUORATE_PROGRAM_OPEN (docs/reference/sandbox.md).";
+         the folder that `--files` names. If it misses a file outside that folder, the sandbox \
+         hides it: add the path to `open` in `[copy]`, or to the variable QUORATE_PROGRAM_OPEN \
+         (docs/reference/sandbox.md).";
     "program-not-listening":
         "The service's program runs, but did not listen on its port within \
          `copy.start_timeout_ms`. Write `{port}` where its command line takes the port, or have it \
@@ -334,7 +334,8 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "A deployment removes or replaces each shipped file that the program has not changed. This \
          one would do that to a file NAME beside which the program has written NAME-*, as SQLite \
          does with its journal, or to a folder in which it has written. Ship those files unchanged \
-         in the new version, or give them up with --discard PATH. To avoid this, ship initial data \
+         in the new version, or give them up with --discard PATH. What the program has written \
+         stays even then, so give a new database another name. To avoid this, ship initial data \
          in a folder `seed`, and let the start command copy it if its target is missing.";
     "program-no-files":
         "`dev`, `doctor` and a deployment to a local cluster take the program's files from the \

@@ -348,6 +348,9 @@ async fn propose(
     if staged.removes.count > 0 && !console.is_json() {
         console.line(removal_text(&staged.removes));
     }
+    if !request.discard.is_empty() && !console.is_json() {
+        console.note(WRITTEN_FILES_STAY);
+    }
     request.accept = true;
     // A replica that lacked the version may be past it by now, and would accept a rollback to it.
     for endpoint in reached.iter().filter(|endpoint| !supplied.contains(endpoint)) {
@@ -358,6 +361,9 @@ async fn propose(
     }
     Ok((staged, reached))
 }
+
+const WRITTEN_FILES_STAY: &str = "warning: --discard leaves the files that the program has written; \
+    SQLite would apply an old NAME-wal to a new database with the same name";
 
 fn removal_text(RemovedFiles { count, bytes, first }: &RemovedFiles) -> String {
     let names = Vec::from_iter(first.iter().map(|name| name.escape_debug().to_string())).join(", ");

@@ -160,7 +160,9 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
     let base = free_ports().to_string();
     let program =
         ["--run", &line, "--files", "app", "--checkpoint-entries", "10", crate::machine::agree()];
-    user.run(&[&["init", "--dir", "cluster", "--port", &base], &program[..]].concat()).exits(0);
+    // A later edition would take the files of the quorum before its replay differs.
+    let init = ["init", "--dir", "cluster", "--port", &base, "--edition", "2"];
+    user.run(&[&init[..], &program[..]].concat()).exits(0);
     // The last attempt of this replica outlasts the test.
     let text = fs::read_to_string(user.path("cluster/r3/quorate.toml")).unwrap();
     let text = text.replace("start_timeout_ms = 30000", "start_timeout_ms = 600000");
@@ -180,7 +182,14 @@ fn a_replica_with_wrong_files_fetches_its_peers_files_before_its_last_attempt() 
         fixture.wait_for_count(count);
         kept_count()
     });
+    // Without their stored hash, the wrong files count as the program's own and not as damaged.
+    let stored_hash = || {
+        let mut files = fs::read_dir(fixture.data(3).join("versions")).unwrap().flatten();
+        files.find(|file| file.file_name().to_string_lossy().ends_with(".index"))
+    };
+    wait_for("a hashed state", || stored_hash().is_some());
     fs::write(path.unwrap(), "9000").unwrap();
+    fs::remove_file(stored_hash().unwrap().path()).unwrap();
     fixture.kill(3);
     fixture.count(0).exits(0);
     wait_for("a difference", || !instance()["difference"].is_null());
@@ -209,7 +218,11 @@ fn a_state_that_differs_is_kept_neither_at_a_checkpoint_nor_for_a_new_version() 
         fixture.user.run(&["accept-difference", "--entry", entry, "--differs", "body", &url])
     };
     accept("1").fails(1, "difference-none");
-    fixture.user.write("app/form", "count {}");
+    // No hash covers the target of a link, so its change below does not count as damage.
+    fixture.user.write("linked-form", "count {}");
+    fs::remove_file(fixture.user.path("app/form")).unwrap();
+    std::os::unix::fs::symlink(fixture.user.path("linked-form"), fixture.user.path("app/form"))
+        .unwrap();
     fixture.deploy(&fixture.line).exits(0);
     assert_eq!(fixture.count(0).exits(0).stdout, "count 1");
 

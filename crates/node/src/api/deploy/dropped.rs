@@ -48,7 +48,7 @@ fn check_data(data: &[&Path]) -> Result<(), Refusal> {
     let more = if data.len() > NAMED_MAX { ", .." } else { "" };
     let detail = format!(
         "this version would remove or replace data that the program has added to: {}{more}; ship \
-         those files unchanged, or give them up with --discard {}",
+         those files unchanged, or give new data another name and pass --discard {}",
         named.join(", "),
         named.join(" --discard ")
     );
