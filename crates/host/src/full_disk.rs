@@ -124,6 +124,10 @@ fn warning(free: Room, margin: Room) -> Option<ProgramWarning> {
     if !free.is_below(margin.map(|amount| amount.saturating_mul(2))) {
         return None;
     }
+    // If the log has no room either, no call comes that would show this.
+    if let Err(loss) = check_margin(free, margin) {
+        return Some(ProgramWarning { code: loss.code().to_owned(), reason: loss.to_string() });
+    }
     let reason = format!(
         "the program's disk is nearly full; below {} MiB or {} free files, it gets no requests",
         margin.bytes >> 20,
@@ -161,7 +165,8 @@ mod tests {
                 [ample, low, full].map(effects),
                 [(false, false), (true, false), (true, true)]
             );
-            assert_eq!(check_margin(full, MARGIN_MIN).unwrap_err().code(), "disk-full");
+            let codes = [low, full].map(|free| warning(free, MARGIN_MIN).unwrap().code);
+            assert_eq!(codes, ["disk-low", "disk-full"]);
             assert_eq!(DiskMargin::default().check_failure(full).unwrap_err().code(), "disk-full");
         }
         assert_eq!(effects(Room::UNKNOWN), (false, false));
