@@ -43,8 +43,8 @@ stage_tools() {
         PATH=$LOGS/venv/bin:$PATH
     fi
     has_second_opinions
-    # Without it, the test between two network namespaces is skipped.
-    command -v ss > /dev/null || install_package iproute2 || true
+    # The test between two network namespaces needs it.
+    command -v ss > /dev/null || install_package iproute2
     executed 2 "Python packages imported"
 }
 

@@ -37,8 +37,7 @@ impl ProgramVersions {
     pub fn replace_with_fetched(&self, state: &PackedState) -> Result<bool, FilesError> {
         let give_up = || self.give_up_states(state.next).map_err(FilesError::at(self.path()));
         let is_adopted = self.adopt_after(state, give_up)?;
-        if let Some(ProgramWarning { code, reason }) = self.repair_warning().filter(|_| is_adopted)
-        {
+        if is_adopted && let Some(ProgramWarning { code, reason }) = self.repair_warning() {
             warn!(code, "{reason}");
         }
         Ok(is_adopted)

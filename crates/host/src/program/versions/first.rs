@@ -51,7 +51,9 @@ impl ProgramVersions {
         let (version, _) =
             self.add_as(plan.files.as_deref(), Unhashed::Refresh, |_| Ok(plan.command.clone()))?;
         // After damage, the original may have been edited since it executed the log.
-        if let Some(known) = known.filter(|_| self.has_damaged_files()) {
+        if let Some(known) = known
+            && self.has_damaged_files()
+        {
             return Ok(known);
         }
         // A kept state needs its version's files, to tell them from those that the program wrote.
