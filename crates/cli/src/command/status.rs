@@ -187,8 +187,10 @@ fn write_instance(instance: &InstanceStatus, mut line: impl FnMut(&str, String))
     let InstanceStatus { url, state, next, seconds_left, code, reason, rules, .. } = instance;
     let next = next.map_or(String::new(), |next| format!(", before entry {next}"));
     let left = seconds_left.map_or(String::new(), |it| format!(", about {it} s left"));
-    let code = code.as_ref().map_or(String::new(), |code| format!(" ({code})"));
-    line("instance", format!("{url}, {state}{next}{left}{code}"));
+    line("instance", format!("{url}, {state}{next}{left}"));
+    if let Some(code) = code {
+        line("", format!("code: {code}"));
+    }
     if let Some(rules) = rules.as_ref().filter(|it| !it.agree.is_empty()) {
         line("", format!("rules: {}", [&rules.agree[..], &rules.replace].concat().join(", ")));
     }
