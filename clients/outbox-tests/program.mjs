@@ -7,7 +7,7 @@ import { syncBuiltinESMExports } from "node:module";
 import { createInterface } from "node:readline";
 import { buffer } from "node:stream/consumers";
 import { Outbox } from "quorate-client/outbox";
-import { charge, signWebhook } from "./recipes.mjs";
+import { charge, sendWebhook, signWebhook } from "./recipes.mjs";
 import { Outbox as Released } from "./released.mjs";
 
 let outbox, now, seed, scripts, command;
@@ -49,6 +49,7 @@ const program = {
     outbox.call(destination, line, isHex ? Buffer.from(body, "hex") : body, context, options),
   at: (due, context) => outbox.at(due, context),
   charge: (...values) => charge(outbox, ...values),
+  webhook: (...values) => sendWebhook(outbox, ...values),
   fail() {
     throw new Error("the story fails this handler");
   },

@@ -73,6 +73,9 @@ class Program:
     def charge(self, *arguments):
         return recipes.charge(self.outbox, *arguments)
 
+    def webhook(self, *arguments):
+        return recipes.send_webhook(self.outbox, *arguments)
+
     def fail(self):
         raise RuntimeError("the story fails this handler")
 

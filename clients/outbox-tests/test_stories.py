@@ -290,7 +290,7 @@ def test_two_thousand_stuck_calls_do_not_block_a_good_one(shop):
         listing = shop.poll(listing["wake"] - shop.now)
         listed = listing["calls"]["bank"]
         assert listed[:64] == ids[:64] and len(set(listed)) == len(listed) == 128
-        assert shop.poll(MINUTE - 1) == listing
+        assert shop.poll(3 * MINUTE - 1) == listing
         seen.update(listed)
     assert seen == set(ids)
     [new] = shop.act(call())
@@ -403,6 +403,14 @@ def test_standardwebhooks_accepts_a_webhook_and_its_late_retry(shop):
     for call_id in [old, *shop.act(call(event, to="hooks"))]:
         _, headers, body = shop.outgoing(call_id, "hooks")
         assert receiver.verify(body, headers) == event and headers["webhook-id"] == call_id
+
+
+def test_a_webhook_is_retried_for_three_days_unless_it_arrives_or_its_receiver_is_gone(shop):
+    [call_id] = shop.act(["webhook", "bank", "/shop", {"type": "paid"}, "hook"])
+    _, headers, body = shop.fetch(call_id)
+    assert headers["call"] == "POST /shop" and json.loads(body) == {"type": "paid"}
+    assert set(map(int, headers["call-retry"].split(","))) == set(range(300, 500)) - {410}
+    assert_deadline(shop, call_id, shop.now + 72 * HOUR)
 
 
 class Stripe(BaseHTTPRequestHandler):

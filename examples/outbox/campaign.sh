@@ -112,8 +112,8 @@ start 2
 heading "an audit executes the log again"
 "$quorate" audit --policy cluster/policy.txt --config cluster/r1/quorate.toml cluster/r1/data ||
     fail "the audit failed"
-# The last of four replicas would have its turn after 45 s.
-sleep 50
+# The last of four replicas would have its turn after 180 s.
+sleep 185
 [ "$(count received)" = "$received" ] || fail "a settled call was sent again"
 [ "$(ask "$(gateway 2)/orders")" = "$states" ] || fail "the shop's counts have changed"
 heading "passed: $(count charges) charges, and no settled call was sent again"

@@ -29,3 +29,17 @@ export function signWebhook(secret, id, body) {
   const signature = createHmac("sha256", key).update(`${id}.${now}.`).update(body).digest("base64");
   return { "webhook-id": id, "webhook-timestamp": now, "webhook-signature": `v1,${signature}` };
 }
+
+/** Retries every status but 2xx and 410, for three days.
+ * @param {Outbox} outbox
+ * @param {string} destination
+ * @param {string} path
+ * @param {unknown} body
+ * @param {unknown} context */
+export function sendWebhook(outbox, destination, path, body, context) {
+  const retry = Array.from({ length: 200 }, (_, offset) => 300 + offset);
+  return outbox.call(destination, `POST ${path}`, body, context, {
+    retry: retry.filter((status) => status !== 410),
+    deadlineMs: 3 * 86_400_000,
+  });
+}

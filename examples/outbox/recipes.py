@@ -26,3 +26,10 @@ def sign_webhook(secret: str, call_id: str, body: bytes) -> dict[str, str]:
         "webhook-id": call_id, "webhook-timestamp": now,
         "webhook-signature": f"v1,{signature.decode()}",
     }
+
+
+def send_webhook(outbox: Outbox, destination: str, path: str, body: object, context: object) -> str:
+    retried = [status for status in range(300, 500) if status != 410]
+    return outbox.call(
+        destination, f"POST {path}", body, context, retry=retried, deadline_s=3 * 86400,
+    )

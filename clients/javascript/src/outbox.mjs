@@ -46,7 +46,8 @@ import { json } from "node:stream/consumers";
 
 // Receivers may forget a key after 24 hours. The grace period is for results that are under way.
 const [DEADLINE_MS, GRACE_MS, EXPIRED_MAX] = [23 * 3_600_000, 60_000, 256];
-const [OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS] = [64, 64, 15_000, 60_000];
+// A call stays listed while four replicas have their turns of 45 s.
+const [OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS] = [64, 64, 15_000, 180_000];
 const [TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX] = [16, 10_000, 3_600_000];
 const WINDOW_MS_MAX = 60_000;
 // Replicas refuse a call with one of these headers.

@@ -291,6 +291,8 @@ ParentOutlivesSplit = "parent-outlives-split",
     OldFetchSent = "old-fetch-sent",
     /// Another replica's fetch postpones this replica's turn.
     FetchExtendsTurn = "fetch-extends-turn",
+    /// A turn is shorter than an attempt may take.
+    TurnTooShort = "turn-too-short",
     /// One observation confirms a result.
     OneObservationConfirms = "one-observation-confirms",
     /// An observation's signature does not name its call.

@@ -26,7 +26,8 @@ __all__ = ["KeyUsed", "Outbox"]
 
 # Receivers may forget a key after 24 hours. The grace period is for results that are under way.
 DEADLINE_S, GRACE_MS, EXPIRED_MAX = 23 * 3600, 60_000, 256
-OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS = 64, 64, 15_000, 60_000
+# A call stays listed while four replicas have their turns of 45 s.
+OLDEST_MAX, OTHERS_MAX, STUCK_MS, TURN_MS = 64, 64, 15_000, 180_000
 TAKEN_MAX, PAUSE_MS_MIN, PAUSE_MS_MAX = 16, 10_000, 3_600_000
 WINDOW_MS_MAX = 60_000
 # Replicas refuse a call with one of these headers.

@@ -11,7 +11,20 @@ use quorate_types::{
 };
 use std::time::Duration;
 
-const TURN: Duration = Duration::from_secs(15);
+/// The longest time from a fetch to its call.
+pub const ATTEMPT_TIME: Duration = Duration::from_secs(10);
+
+/// How long a receiver may take. Standard Webhooks recommends 15 to 30 s.
+pub(super) const RECEIVER_TIME: Duration = Duration::from_secs(30);
+
+/// How much later than the others a replica may see a call, or begin its turn.
+const SLACK: Duration = Duration::from_secs(5);
+
+/// An attempt ends within its turn. A receiver may refuse an attempt that overlaps another one, and
+/// that refusal would become the result.
+pub(super) const TURN: Duration = ATTEMPT_TIME.saturating_add(RECEIVER_TIME).saturating_add(SLACK);
+
+/// The longest pause between a replica's turns, unless one round of all turns is longer.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
@@ -22,8 +35,9 @@ pub(super) struct ListedCall {
     first: ReplicaId,
     /// This replica's next turn.
     due: Time,
-    /// The pause after its last turn, if it has had one.
-    pause: Option<Duration>,
+    stage: Stage,
+    /// Until when the receiver has asked this replica not to repeat the call.
+    deferred_until: Time,
     /// At most one for each replica, in their order.
     observations: Vec<CallObservation>,
     result: Option<CallResult>,
@@ -32,15 +46,27 @@ pub(super) struct ListedCall {
     refusals: [Option<u16>; 2],
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    /// The first turn is not planned yet. The first replica has its own at `due`.
+    Listed,
+    /// It waits for its first turn. `answered` is the last replica ahead that has an observation.
+    Waiting { answered: Option<ReplicaId> },
+    /// Its turns are whole rounds apart. The last pause had `rounds`, or 0 if it has had no turn.
+    Repeating { rounds: u32 },
+}
+
 impl ListedCall {
-    pub(super) fn new(now: Time, name: &CallName, committee: Committee) -> Self {
+    /// The first replica's turn begins at `begin`.
+    pub(super) fn new(now: Time, begin: Time, name: &CallName, committee: Committee) -> Self {
         let [a, b, c, d, ..] = sha256(name.id().as_bytes()).0;
         let first = committee.primary(View(u32::from_be_bytes([a, b, c, d]).into()));
         Self {
             since: now,
             first,
-            due: Time(u64::MAX),
-            pause: None,
+            due: begin,
+            stage: Stage::Listed,
+            deferred_until: now,
             observations: Vec::new(),
             result: None,
             refusals: [None; 2],
@@ -51,23 +77,63 @@ impl ListedCall {
         self.since
     }
 
-    /// Whether a turn of `me` begins (rule `turns-never-extend`).
-    pub(super) fn take_turn(&mut self, now: Time, me: ReplicaId, connected: &Tally) -> bool {
-        let turns = |count: usize| TURN * u32::try_from(count).unwrap_or(u32::MAX);
-        if self.pause.is_none() {
-            let rank = |it: ReplicaId| (it < self.first, it);
-            let ahead = connected
-                .members()
-                .filter(|it| rank(*it) < rank(me) && self.observation_of(*it).is_none());
-            self.due = self.due.min(self.since.plus(turns(ahead.count())));
-        }
+    /// Whether a turn of `me` begins (rule `turns-never-extend`). `paused_until` is the end of its
+    /// destination's pause.
+    pub(super) fn take_turn(
+        &mut self,
+        now: Time,
+        me: ReplicaId,
+        connected: &Tally,
+        paused_until: Time,
+    ) -> bool {
+        self.plan_first_turn(now, me, connected);
         if now < self.due {
             return false;
         }
-        let pause = self.pause.map_or(turns(connected.committee().n()), |it| it * 2).min(PAUSE_MAX);
-        (self.due, self.pause) = (now.plus(pause), Some(pause));
+        let round = turns(connected.committee().n());
+        let rounds = match self.stage {
+            Stage::Repeating { rounds } => rounds,
+            Stage::Listed | Stage::Waiting { .. } => 0,
+        };
+        let has_response = self.result.is_some() || self.observation_of(me).is_some();
+        if now < paused_until.max(self.deferred_until) && !has_response {
+            // All replicas' pauses may end together, so a missed turn is not made up for.
+            if now.since(self.due) >= SLACK {
+                (self.due, self.stage) = (self.due.plus(round), Stage::Repeating { rounds });
+            }
+            return false;
+        }
+        let rounds = (2 * rounds).min(whole_times(PAUSE_MAX, round)).max(1);
+        // Whole rounds keep each replica in its own part of a round, also after a late turn.
+        let missed = whole_times(now.since(self.due) + round - SLACK, round);
+        self.due = self.due.plus(round.saturating_mul(rounds.saturating_add(missed)));
+        self.stage = Stage::Repeating { rounds };
         self.refusals = [self.refusals[1], None];
         true
+    }
+
+    /// An observation ends its replica's turn early, and the next turn begins then. A lost link
+    /// does not, because the receiver may still be executing that replica's attempt.
+    fn plan_first_turn(&mut self, now: Time, me: ReplicaId, connected: &Tally) {
+        let rank = |replica: ReplicaId| (replica < self.first, replica);
+        let observers = self.observations.iter().map(|observation| ReplicaId(observation.replica));
+        let answered =
+            observers.filter(|other| rank(*other) < rank(me)).max_by_key(|other| rank(*other));
+        let is_between =
+            |other: &ReplicaId| answered.map(rank) < Some(rank(*other)) && rank(*other) < rank(me);
+        let wait = || turns(connected.members().filter(is_between).count());
+        self.due = match self.stage {
+            Stage::Listed => self.due.plus(wait()),
+            Stage::Waiting { answered: known } if known != answered => {
+                self.due.min(now.plus(wait()))
+            }
+            Stage::Waiting { .. } | Stage::Repeating { .. } => return,
+        };
+        self.stage = Stage::Waiting { answered };
+    }
+
+    pub(super) fn defer(&mut self, until: Time) {
+        self.deferred_until = until;
     }
 
     /// Notes a refusal of this operator. Returns whether it has lasted through the others' turns.
@@ -78,7 +144,7 @@ impl ListedCall {
 
     pub(super) fn on_logged_fetch(&mut self, now: Time) {
         if seeded(Bug::FetchExtendsTurn) {
-            (self.due, self.pause) = (now.plus(TURN), Some(TURN));
+            (self.due, self.stage) = (now.plus(TURN), Stage::Repeating { rounds: 1 });
         }
     }
 
@@ -116,4 +182,14 @@ impl ListedCall {
     fn position_of(&self, replica: u16) -> Result<usize, usize> {
         self.observations.binary_search_by_key(&replica, |it| it.replica)
     }
+}
+
+fn turns(count: usize) -> Duration {
+    let turn = if seeded(Bug::TurnTooShort) { RECEIVER_TIME / 2 } else { TURN };
+    turn.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+}
+
+/// How often `part` fits into `whole`.
+fn whole_times(whole: Duration, part: Duration) -> u32 {
+    u32::try_from(whole.as_nanos() / part.as_nanos()).unwrap_or(u32::MAX)
 }

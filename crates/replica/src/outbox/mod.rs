@@ -8,8 +8,8 @@
 //!   the time that the last poll named. Replicas with lower ids go first, and one poll serves all.
 //! - **Each attempt has its own fetch** (rule `fetch-before-call`). So a replay, an audit or a
 //!   lagging replica sends nothing.
-//! - **Replicas take turns** (rule `turns-never-extend`). The ID's hash picks the first. Each waits
-//!   15 s for every connected replica before it that has no observation in the log.
+//! - **Replicas take turns** (rule `turns-never-extend`). The ID's hash picks the first. A turn
+//!   is longer than an attempt, so that attempts do not overlap. An observation ends it early.
 //! - **An observation** is a receiver's response, signed by the replica that got it. A replica
 //!   orders it in a poll, until enough of them form a result (rule `signed-results`).
 //! - **A refusal of one operator is no result,** unless it lasts until that replica's next turn.
@@ -23,7 +23,8 @@ mod request;
 mod rules;
 mod sender;
 
+pub use call::ATTEMPT_TIME;
 pub use options::CallOptions;
 pub use request::{CallObservation, CallResult, OutboxRequest, Vouched, is_outbox_path};
 pub use rules::{Destination, OutboxRules};
-pub use sender::{ATTEMPT_TIME, Backlog, CallProblem, CallSender, Delivery, ReceiverReply};
+pub use sender::{Backlog, CallProblem, CallSender, Delivery, ReceiverReply};

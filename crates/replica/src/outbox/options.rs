@@ -1,5 +1,6 @@
 //! A call's options, which are headers of its fetch's response. Verifiers ignore them.
 
+use super::sender::ReceiverReply;
 use quorate_types::Response;
 
 /// What the service asks for one call.
@@ -31,10 +32,15 @@ impl CallOptions {
         if self.quotes_key { format!("\"{id}\"") } else { id.to_owned() }
     }
 
-    /// Whether a response with this status may be an observation. Otherwise, the call is sent
-    /// again.
-    pub(super) fn is_final(&self, status: u16) -> bool {
-        let is_usual = (200..500).contains(&status) && !matches!(status, 408 | 409 | 425 | 429);
+    /// Whether a response may be an observation. Otherwise, the call is sent again.
+    pub(super) fn is_final(&self, reply: &ReceiverReply) -> bool {
+        let status = reply.status;
+        let is_usual = match status {
+            408 | 409 | 425 | 429 => false,
+            200..400 => true,
+            400..500 => reply.retry_after.is_none(),
+            _ => false,
+        };
         (is_usual || self.also_final.contains(&status)) && !self.retried.contains(&status)
     }
 }

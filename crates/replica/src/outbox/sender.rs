@@ -1,7 +1,7 @@
 //! Follows the log, and decides what a replica submits to the outbox and sends to destinations.
 
 use super::{
-    call::ListedCall,
+    call::{ATTEMPT_TIME, ListedCall, RECEIVER_TIME, TURN},
     listing::{LISTED_MAX, Listing},
     options::CallOptions,
     polls::Polls,
@@ -21,12 +21,6 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
-
-/// The longest time from a fetch to its call.
-pub const ATTEMPT_TIME: Duration = Duration::from_secs(10);
-
-/// How long a receiver may take. Standard Webhooks recommends 15 to 30 s.
-const RECEIVER_TIME: Duration = Duration::from_secs(30);
 
 /// The longest pause that a receiver can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
@@ -105,6 +99,9 @@ pub struct CallSender {
     cosigner: Cosigner,
     /// The index after the last entry that it has seen.
     next: Index,
+    /// An earlier process or epoch may have sent the calls of the first listing, so they wait until
+    /// its attempts have ended.
+    inherited_until: Option<Time>,
     polls: Polls,
     calls: BTreeMap<CallName, ListedCall>,
     problems: BTreeMap<CallName, (Time, CallProblem)>,
@@ -128,6 +125,7 @@ impl CallSender {
             me,
             cosigner,
             next: Index(0),
+            inherited_until: Some(now.plus(TURN)),
             polls,
             calls: BTreeMap::new(),
             problems: BTreeMap::new(),
@@ -140,6 +138,9 @@ impl CallSender {
 
     /// Takes entries that the replica has appended. The driver may skip some.
     pub fn on_entries(&mut self, now: Time, from: Index, items: &[LogItem]) {
+        if from == Index(0) {
+            self.inherited_until = None;
+        }
         if mem::replace(&mut self.next, Index(from.0 + items.len() as u64)) != from {
             self.polls.want(now);
         }
@@ -163,13 +164,8 @@ impl CallSender {
         let (mut requests, to_report) = (Vec::new(), mem::take(&mut self.to_report));
         self.paused_until.retain(|_, until| now < *until);
         for (name, call) in &mut self.calls {
-            // Its turn stays due, so all calls go out together after the pause.
-            if self.paused_until.contains_key(name.destination())
-                && call.report(name, self.me).is_none()
-            {
-                continue;
-            }
-            if call.take_turn(now, self.me, connected) || to_report.contains(name) {
+            let paused_until = self.paused_until.get(name.destination()).map_or(now, |end| *end);
+            if call.take_turn(now, self.me, connected, paused_until) || to_report.contains(name) {
                 let fetch = || {
                     Some(OutboxRequest::Fetch(
                         name.clone(),
@@ -219,13 +215,18 @@ impl CallSender {
         options: &CallOptions,
         reply: &ReceiverReply,
     ) {
-        let (status, is_final) = (reply.status, options.is_final(reply.status));
+        let (status, is_final) = (reply.status, options.is_final(reply));
         let is_ordinary =
             self.rules.destination(name).is_some_and(|to| to.vouched != Vouched::Proven);
         let is_refusal = is_ordinary && matches!(status, 401 | 403 | 407);
-        if let (429 | 503, Some(pause)) = (status, reply.retry_after) {
-            let until = self.paused_until.entry(name.destination().to_owned()).or_default();
-            *until = now.plus(pause.min(RETRY_AFTER_MAX)).max(*until);
+        if let (400.., Some(pause)) = (status, reply.retry_after) {
+            let end = now.plus(pause.min(RETRY_AFTER_MAX));
+            if matches!(status, 429 | 503) {
+                let until = self.paused_until.entry(name.destination().to_owned()).or_default();
+                *until = end.max(*until);
+            } else if let Some(call) = self.calls.get_mut(name) {
+                call.defer(end);
+            }
         }
         if is_refusal || !is_final {
             self.on_failure(
@@ -341,6 +342,7 @@ impl CallSender {
             }
         };
         self.polls.on_listed(now, listing.wake, listing.again);
+        let begin = self.inherited_until.take().map_or(now, |until| until.max(now));
         let (mut known, mut problem) = (mem::take(&mut self.calls), None);
         for (destination, id) in listing.calls() {
             if !self.rules.destinations.contains_key(destination) {
@@ -349,7 +351,7 @@ impl CallSender {
             } else if let Some(name) = CallName::new(destination, id) {
                 let call = known
                     .remove(&name)
-                    .unwrap_or_else(|| ListedCall::new(now, &name, self.rules.committee));
+                    .unwrap_or_else(|| ListedCall::new(now, begin, &name, self.rules.committee));
                 self.calls.entry(name).or_insert(call);
             } else {
                 problem = Some(format!(

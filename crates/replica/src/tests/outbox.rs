@@ -117,21 +117,57 @@ proptest! {
 
 fn sender_after(me: u16, status: u16, listing: &Value) -> CallSender {
     let mut sender = CallSender::new(Time(0), rules_of(committee()), ReplicaId(me), cosigner(me));
+    sender.on_entries(Time(0), Index(0), &[poll(None, status, listing)]);
+    sender
+}
+
+fn poll(observed: Option<CallObservation>, status: u16, listing: &Value) -> LogItem {
+    let request = OutboxRequest::Poll(observed.map(|observation| (name(0), observation)));
     let exchange = Exchange {
-        request: OutboxRequest::Poll(None).into_request(SALT).into(),
+        request: request.into_request(SALT).into(),
         response: Response::new(status).with_body("application/json", listing.to_string()),
     };
-    sender.on_entries(
-        Time(0),
-        Index(0),
-        &[LogItem { entry: String::new(), exchange: Some(exchange), opening: None }],
-    );
-    sender
+    LogItem { entry: String::new(), exchange: Some(exchange), opening: None }
+}
+
+fn one_call() -> Value {
+    json!({ "calls": { "bank": [name(0).id()] } })
+}
+
+fn at_second(second: u64) -> Time {
+    Time(0).plus(Duration::from_secs(second))
+}
+
+/// Returns the seconds in which each replica fetches the call, ordered by their first fetches.
+/// `happens` can give a sender an event in each second, and returns the connected replicas.
+fn turns_if(seconds: u64, happens: impl Fn(u64, &mut CallSender) -> Tally) -> [Vec<u64>; 4] {
+    let mut turns = [0, 1, 2, 3].map(|me| {
+        let mut sender = sender_after(me, 200, &one_call());
+        let fetches = |second: &u64| {
+            let connected = happens(*second, &mut sender);
+            let requests = sender.step(at_second(*second), UnixMillis(0), &connected);
+            requests.iter().any(|request| matches!(request, OutboxRequest::Fetch(..)))
+        };
+        Vec::from_iter((0..seconds).filter(fetches))
+    });
+    turns.sort();
+    turns
+}
+
+fn everyone() -> Tally {
+    Tally::of(committee(), committee().replicas())
+}
+
+/// The replica that has the call's turn with this number.
+fn in_turn(number: u64) -> u16 {
+    let is_its_turn =
+        |me: &u16| submissions(sender_after(*me, 200, &one_call()), 140)[0] == number * 450;
+    (0..4).find(is_its_turn).unwrap()
 }
 
 /// The times at which a sender submits something, in tenths of a second.
 fn submissions(mut sender: CallSender, seconds: u64) -> Vec<u64> {
-    let all = Tally::of(committee(), committee().replicas());
+    let all = everyone();
     let submits = |tenths: &u64| {
         !sender.step(Time(tenths * 100_000_000), UnixMillis(tenths * 100), &all).is_empty()
     };
@@ -166,11 +202,47 @@ fn only_an_entry_that_may_have_changed_the_service_makes_a_poll_due() {
 
 #[test]
 fn replicas_take_turns_with_growing_pauses() {
-    let listing = json!({ "calls": { "bank": [name(0).id()] } });
-    let mut turns = [0, 1, 2, 3].map(|me| submissions(sender_after(me, 200, &listing), 1_600));
-    turns.sort();
-    assert_eq!(turns[0], [0, 600, 1_800, 4_200, 9_000, 15_000]);
-    assert_eq!(turns.map(|it| it[0]), [0, 150, 300, 450]);
+    let turns = turns_if(1_800, |_, _| everyone());
+    assert_eq!(turns[0], [0, 180, 540, 1_080, 1_620]);
+    assert_eq!(turns.map(|seconds| seconds[0]), [0, 45, 90, 135]);
+}
+
+#[test]
+fn an_observation_ends_a_turn_and_the_next_one_has_its_full_length() {
+    for (turn, second, expected) in [(0, 25, [0, 25, 70, 115]), (1, 50, [0, 45, 50, 95])] {
+        let observed = [poll(Some(observe(in_turn(turn), b"a")), 200, &one_call())];
+        let turns = turns_if(140, |now, sender| {
+            if now == second {
+                sender.on_entries(at_second(now), Index(1), &observed);
+            }
+            everyone()
+        });
+        assert_eq!(turns.map(|seconds| seconds[0]), expected);
+    }
+}
+
+#[test]
+fn a_replica_loses_its_turn_only_if_it_is_gone_before_the_call_is_listed() {
+    let first = ReplicaId(in_turn(0));
+    let others = Tally::of(committee(), committee().replicas().filter(|other| *other != first));
+    for (gone, expected) in [(0, [0, 0, 45, 90]), (5, [0, 45, 90, 135])] {
+        let turns = turns_if(140, |now, _| if now < gone { everyone() } else { others.clone() });
+        assert_eq!(turns.map(|seconds| seconds[0]), expected);
+    }
+}
+
+#[test]
+fn calls_from_before_a_restart_wait_until_its_attempts_have_ended() {
+    let me = in_turn(0);
+    let started_with = |first: &Value| {
+        let mut sender =
+            CallSender::new(Time(0), rules_of(committee()), ReplicaId(me), cosigner(me));
+        let polls = [poll(None, 200, first), poll(None, 200, &one_call())];
+        sender.on_entries(Time(0), Index(7), &polls);
+        submissions(sender, 60)
+    };
+    assert_eq!(started_with(&one_call()), [450]);
+    assert_eq!(started_with(&json!({})), [0]);
 }
 
 #[test]
@@ -183,17 +255,25 @@ fn a_sender_keeps_128_calls_of_a_backlog_and_names_invalid_ones() {
 
 /// Gives a replica's attempts these statuses. Returns after how many it reports an observation.
 fn attempts(option: (&str, &str), statuses: &[u16]) -> (Option<usize>, CallSender) {
-    let mut sender = sender_after(0, 200, &json!({ "calls": { "bank": [name(0).id()] } }));
+    attempts_with(option, statuses, None)
+}
+
+fn attempts_with(
+    option: (&str, &str),
+    statuses: &[u16],
+    retry_after: Option<Duration>,
+) -> (Option<usize>, CallSender) {
+    let mut sender = sender_after(0, 200, &one_call());
     let options = CallOptions::of(&Response::new(200).with_field(option.0, option.1)).unwrap();
     let (alone, mut now) = (Tally::new(committee()), Time(0));
     for (count, status) in (1..).zip(statuses) {
-        now = now.plus(Duration::from_secs(600));
+        now = now.plus(Duration::from_secs(900));
         assert!(matches!(sender.step(now, UnixMillis(0), &alone)[..], [OutboxRequest::Fetch(..)]));
         sender.on_reply(
             now,
             &name(0),
             &options,
-            &ReceiverReply { status: *status, ..Default::default() },
+            &ReceiverReply { status: *status, body: None, retry_after },
         );
         if !sender.step(now, UnixMillis(0), &alone).is_empty() {
             return (Some(count), sender);
@@ -233,6 +313,14 @@ fn a_call_can_make_further_statuses_final() {
 }
 
 #[test]
+fn an_error_with_retry_after_is_final_only_if_the_call_names_its_status() {
+    let deferred = |option, statuses| attempts_with(option, statuses, Some(Duration::ZERO)).0;
+    assert_eq!(deferred(NO_OPTION, &[400, 403, 403, 404, 413, 422, 500]), None);
+    assert_eq!(deferred(("call-final", "404"), &[413, 404]), Some(2));
+    assert_eq!([deferred(NO_OPTION, &[202]), deferred(NO_OPTION, &[301])], [Some(1); 2]);
+}
+
+#[test]
 fn every_form_of_nothing_is_an_empty_list() {
     for nothing in [json!(null), json!([]), json!({})] {
         for calls in [json!({ "bank": nothing }), nothing] {
@@ -266,16 +354,30 @@ proptest! {
     }
 }
 
+/// The turns of one call, after every replica has got this reply to the call `replied_to`.
+fn turns_after(replied_to: u32, status: u16, seconds: u64) -> [u64; 4] {
+    let retry_after = Some(Duration::from_secs(seconds));
+    let reply = ReceiverReply { status, body: None, retry_after };
+    let turns = turns_if(4_000, |now, sender| {
+        if now == 0 {
+            sender.on_reply(Time(0), &name(replied_to), &CallOptions::default(), &reply);
+        }
+        everyone()
+    });
+    turns.map(|seconds| seconds[0])
+}
+
 #[test]
-fn a_receiver_pauses_all_its_calls_for_at_most_an_hour() {
-    for (status, seconds, first) in [(429, 120, 1_200), (503, u64::MAX, 36_000)] {
-        let mut sender =
-            sender_after(0, 200, &json!({ "calls": { "bank": [name(0).id(), name(1).id()] } }));
-        let reply =
-            ReceiverReply { status, body: None, retry_after: Some(Duration::from_secs(seconds)) };
-        sender.on_reply(Time(0), &name(0), &CallOptions::default(), &reply);
-        assert_eq!(submissions(sender, first / 10 + 50), [first]);
-    }
+fn a_receiver_pauses_all_its_calls_for_at_most_an_hour_and_the_turns_stay_apart() {
+    assert_eq!(turns_after(1, 429, 2), [2, 45, 90, 135]);
+    assert_eq!(turns_after(1, 429, 120), [135, 180, 225, 270]);
+    assert_eq!(turns_after(1, 503, u64::MAX), [3_600, 3_645, 3_690, 3_735]);
+}
+
+#[test]
+fn other_errors_with_retry_after_pause_only_their_own_call() {
+    assert_eq!(turns_after(0, 404, 120), [135, 180, 225, 270]);
+    assert_eq!(turns_after(1, 404, 120), [0, 45, 90, 135]);
 }
 
 #[test]

@@ -128,9 +128,13 @@ impl Mix {
             Self::Instances => Plan::draw_instances(seed, size),
             Self::Counters => Plan::draw_counters(seed, size),
             Self::Leaders => Plan::draw_leaders(seed, size),
-            Self::Outbox => match seed % 5 {
-                0 => Plan::twins(seed, size),
-                1 => Plan::draw_disks(seed, size),
+            Self::Outbox => match seed % 10 {
+                0 | 5 => Plan::twins(seed, size),
+                1 | 6 => Plan::draw_disks(seed, size),
+                // Attempts must not overlap if nothing fails.
+                9 => {
+                    Plan { faults: Vec::new(), roles: Default::default(), ..Plan::draw(seed, size) }
+                }
                 _ => Plan::draw(seed, size),
             },
             Self::Members | Self::Splits => {

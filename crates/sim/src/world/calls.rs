@@ -39,6 +39,8 @@ struct Sender {
     fetches: BTreeMap<Ticket, Fetch>,
     /// The replies to fetches, and when the driver reads them.
     replies: Vec<(Time, Fetch, Proven)>,
+    /// The responses of receivers, and when they arrive.
+    responses: Vec<(Time, Delivery, ReceiverReply)>,
 }
 
 struct Fetch {
@@ -82,9 +84,8 @@ impl World {
         let (cluster, me) = (self.cluster_of(id), self.id_of(id));
         if let Some(rules) = cluster.outbox_rules().filter(|_| cluster.committee.contains(me)) {
             let sender = CallSender::new(self.now, rules, me, cluster.keys.cosigner(me).clone());
-            self.calls
-                .senders
-                .insert(id, Sender { sender, fetches: BTreeMap::new(), replies: Vec::new() });
+            let (fetches, replies, responses) = Default::default();
+            self.calls.senders.insert(id, Sender { sender, fetches, replies, responses });
         }
     }
 
@@ -135,7 +136,13 @@ impl World {
         );
         let is_byzantine = self.is_byzantine(self.replica_of(id)) && self.is_adversary_active();
         let clock = Cluster::clock(now, self.machines[id.position()].skew_ms);
-        let Some(Sender { sender, replies, .. }) = self.calls.senders.get_mut(&id) else { return };
+        let Some(Sender { sender, replies, responses, .. }) = self.calls.senders.get_mut(&id)
+        else {
+            return;
+        };
+        for (_, delivery, reply) in responses.extract_if(.., |(at, ..)| *at <= now) {
+            sender.on_reply(now, &delivery.name, &delivery.options, &reply);
+        }
         let due = replies.extract_if(.., |(at, ..)| *at <= now);
         let deliveries = Vec::from_iter(due.filter_map(|(_, fetch, proven)| {
             sender.on_fetched(&fetch.name, proven, now.since(fetch.began))
@@ -195,10 +202,22 @@ impl World {
         }
     }
 
+    /// Lets the receiver take any part of its time, and often none or all of it.
     fn reply_to_call(&mut self, id: MachineId, delivery: &Delivery, status: u16, body: String) {
-        if let Some(Sender { sender, .. }) = self.calls.senders.get_mut(&id) {
+        let taken = match self.rng.below(8) {
+            0 => delivery.timeout,
+            1 => Duration::from_millis(self.rng.below(delivery.timeout.as_millis() as u64)),
+            _ => Duration::ZERO,
+        };
+        let end = self.now.plus(taken);
+        let is_alone = self.calls.history.check_alone(&delivery.name, self.now, end);
+        if self.plan.faults.is_empty() && self.plan.all_can_report() {
+            self.outcome.count_checked("calls-alone");
+            self.report(id, is_alone.map_err(|reason| Check::Calls.broken(reason)));
+        }
+        if let Some(Sender { responses, .. }) = self.calls.senders.get_mut(&id) {
             let reply = ReceiverReply { status, body: Some(body.into()), retry_after: None };
-            sender.on_reply(self.now, &delivery.name, &delivery.options, &reply);
+            responses.push((end, delivery.clone(), reply));
         }
     }
 

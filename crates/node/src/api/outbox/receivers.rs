@@ -153,7 +153,9 @@ fn reply_of(response: ReceivedResponse) -> ReceiverReply {
     let retry_after = header.and_then(|(_, value)| match value.parse() {
         Ok(seconds) => Some(Duration::from_secs(seconds)),
         Err(_) => {
-            httpdate::parse_http_date(value).ok()?.duration_since(UNIX_EPOCH + since_epoch()).ok()
+            // A date that has passed still asks for a retry.
+            let date = httpdate::parse_http_date(value).ok()?;
+            Some(date.duration_since(UNIX_EPOCH + since_epoch()).unwrap_or_default())
         }
     });
     ReceiverReply { status: response.status, body: Some(response.body), retry_after }
@@ -206,7 +208,8 @@ mod tests {
         let pause = |value| reply(429, &[("retry-after", value)], "").retry_after;
         assert_eq!(pause("120"), Some(Duration::from_secs(120)));
         assert!(pause("Fri, 01 Jan 2100 00:00:00 GMT") > pause("120"));
-        assert_eq!(["Sun, 06 Nov 1994 08:49:37 GMT", "soon", "-1"].map(pause), [None; 3]);
+        assert_eq!(pause("Sun, 06 Nov 1994 08:49:37 GMT"), Some(Duration::ZERO));
+        assert_eq!(["soon", "-1"].map(pause), [None; 2]);
     }
 
     #[test]
