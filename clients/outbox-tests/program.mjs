@@ -30,9 +30,15 @@ async function handle(context, result) {
   perform(scripts[context] ?? []);
 }
 
+async function mark(context, result) {
+  await handle({ ...context }, result);
+  context.state = "paid";
+  program.fail();
+}
+
 const program = {
   start(saved, isReleased, secret, windowMs) {
-    const handlers = { bank: handle, stripe: handle, hooks: handle };
+    const handlers = { bank: handle, stripe: handle, hooks: handle, marks: mark };
     const options = { windowMs, onFetch: { hooks: (id, body) => signWebhook(secret, id, body) } };
     const state = saved ? JSON.parse(saved.text) : undefined;
     outbox = new (isReleased ? Released : Outbox)(handlers, handle, state, options);
@@ -50,6 +56,13 @@ const program = {
   at: (due, context) => outbox.at(due, context),
   charge: (...values) => charge(outbox, ...values),
   webhook: (...values) => sendWebhook(outbox, ...values),
+  queue_and_change(due) {
+    const order = { state: "charging" };
+    const id = outbox.call("marks", "POST /charges", 0, order);
+    outbox.at(due, [order]);
+    order.state = "changed";
+    return id;
+  },
   fail() {
     throw new Error("the story fails this handler");
   },

@@ -20,14 +20,18 @@ class Program:
     def __init__(self):
         self.events, self.scripts, self.backups = [], {}, []
 
-    def start(self, saved, is_released, secret, window_ms):
-        self.db = sqlite3.connect(":memory:")
+    def start(self, saved, is_released, secret, window_ms, connection):
+        has_dicts = connection.pop("has_dicts", False)
+        self.db = sqlite3.connect(":memory:", **connection)
+        if has_dicts:
+            self.db.row_factory = lambda cursor, row: dict(zip(cursor.description, row))
         if saved and "number" not in saved:
             self.db.executescript(saved["text"])
         elif saved:
             self.backups[saved["number"]].backup(self.db)
             self.db.execute("VACUUM")
         handlers = dict.fromkeys(["bank", "stripe", "hooks"], self.handle)
+        handlers["marks"] = self.mark
         if is_released:
             self.outbox = released.Outbox(self.db, handlers, self.handle)
         else:
@@ -75,6 +79,21 @@ class Program:
 
     def webhook(self, *arguments):
         return recipes.send_webhook(self.outbox, *arguments)
+
+    def commit(self):
+        self.db.execute("COMMIT")
+
+    def queue_and_change(self, due):
+        order = {"state": "charging"}
+        call_id = self.outbox.call("marks", "POST /charges", 0, order)
+        self.at(due, [order])
+        order["state"] = "changed"
+        return call_id
+
+    def mark(self, context, result=None):
+        self.handle(dict(context), result)
+        context["state"] = "paid"
+        self.fail()
 
     def fail(self):
         raise RuntimeError("the story fails this handler")

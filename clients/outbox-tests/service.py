@@ -34,8 +34,8 @@ class Service:
         self.events += events
         return value
 
-    def start(self, saved=None, is_released=False, window_ms=None):
-        self.send("start", saved, is_released, SECRET, window_ms)
+    def start(self, saved=None, is_released=False, window_ms=None, **connection):
+        self.send("start", saved, is_released, SECRET, window_ms, connection)
 
     def save(self):
         return self.send("save")

@@ -20,6 +20,12 @@ from service import HOUR, MINUTE, SECOND, SECRET, Service, at, call
 CHECKOUT = Path(os.environ["QUORATE_CHECKOUT"])
 PROGRAM = Path(__file__).with_name(os.environ["OUTBOX_PROGRAM"])
 EXPIRED = {"vouched": "expired", "responses": [{"status": 0, "body": None}]}
+# The settings of the Python program's database.
+CONNECTIONS = [{}]
+if PROGRAM.suffix == ".py":
+    CONNECTIONS += [{"isolation_level": None}, {"has_dicts": True}]
+    if sys.version_info >= (3, 12):
+        CONNECTIONS += [{"autocommit": True}, {"autocommit": False}]
 
 
 @pytest.fixture(scope="module")
@@ -119,6 +125,35 @@ def test_a_handler_that_fails_leaves_no_call_job_or_key(shop, context):
     shop.scripts[context].pop()
     shop.settle(first)
     assert len(shop.drain(MINUTE)) == 2 and shop.handled().count("child") == 1
+
+
+@pytest.mark.parametrize("connection", CONNECTIONS)
+def test_a_failed_handler_is_undone_under_every_setting_of_the_database(shop, connection):
+    shop.start(**connection)
+    first, _ = shop.act(call(), at(shop.now))
+    shop.scripts = {"call": [call(), ["fail"]], "job": [call(), ["fail"]]}
+    assert shop.settle(first) == 500 and shop.drain() == [first]
+    shop.scripts, shop.events = {}, []
+    assert shop.settle(first) == 204 and shop.drain(MINUTE) == shop.drain(HOUR) == []
+    assert shop.handled() == ["call", "job"]
+
+
+def test_a_handler_that_commits_and_then_fails_runs_again(shop):
+    first, _ = shop.act(call(), at(shop.now))
+    steps = [["commit"], ["fail"]] if PROGRAM.suffix == ".py" else [["fail"]]
+    shop.scripts = {"call": steps, "job": steps}
+    assert shop.settle(first) == 500 and shop.drain() == [first]
+    shop.scripts, shop.events = {}, []
+    assert shop.settle(first) == 204 and shop.drain(MINUTE) == []
+    assert shop.handled() == ["call", "job"]
+
+
+def test_neither_the_program_nor_a_handler_changes_a_stored_context(shop):
+    [call_id] = shop.act(["queue_and_change", shop.now])
+    assert [shop.settle(call_id, "marks") for _ in range(2)] == [500, 500]
+    shop.drain()
+    order = {"state": "charging"}
+    assert shop.handled() == [order, order, [order]]
 
 
 def test_ids_are_derived_as_in_earlier_versions(shop):

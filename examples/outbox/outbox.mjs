@@ -3,6 +3,7 @@
 // Import it as `quorate-client/outbox`, or copy this file. It must be part of the program's
 // version. Save the outbox as JSON with the rest of your state. A handler that throws runs again
 // later. Its calls and jobs are removed, but it must throw before it changes your own state.
+// A context is stored as JSON, so each handler gets a copy.
 
 import { isUtf8 } from "node:buffer";
 import { createHmac, randomBytes } from "node:crypto";
@@ -150,6 +151,7 @@ export class Outbox {
       throw new RangeError("a retried status needs a deadline, and cannot be final");
     }
     const message = encodeMessage(line, body, options);
+    context = copy(context);
     const seed = key
       ? derive(this.#state.secret, destination, key)
       : this.#nextSeed("call", destination, message);
@@ -174,6 +176,7 @@ export class Outbox {
   /** Runs `onTimer(context)` at that time in Unix milliseconds, or later. */
   at(/** @type {number} */ due, /** @type {unknown} */ context) {
     if (!Number.isFinite(Number(due))) throw new RangeError("a job's time must be a finite number");
+    context = copy(context);
     const [seed, start] = [this.#nextSeed("job", context), Math.max(due, Date.now())];
     const job = { due: Number(due), context, number: this.#state.jobCount++, seed, start };
     this.#insert(job);
@@ -192,8 +195,9 @@ export class Outbox {
       const isDone = await succeeds(() => this.#fetch(destination, id, call, response));
       if (!isDone) response.writeHead(500).end();
     } else if (request.method === "PUT" && call) {
+      const context = copy(call.context);
       const isDone = await this.#handle({ seed: call.seed }, async () =>
-        this.onResult[destination](call.context, /** @type {Result} */ (await json(request))));
+        this.onResult[destination](context, /** @type {Result} */ (await json(request))));
       if (isDone) this.calls.get(destination)?.delete(id);
       response.writeHead(isDone ? 204 : 500).end();
     } else {
@@ -226,7 +230,8 @@ export class Outbox {
     const retried = ["401", "407"].filter((status) => !headers["call-final"]?.includes(status));
     if (further) retried.push(further);
     if (call.deadline && retried.length > 0) headers["call-retry"] = retried.join(", ");
-    Object.assign(headers, callHeaders(await this.onFetch[destination]?.(id, body, call.context)));
+    const computed = await this.onFetch[destination]?.(id, body, copy(call.context));
+    Object.assign(headers, callHeaders(computed));
     response.writeHead(200, headers).end(body);
   }
 
@@ -345,7 +350,7 @@ export class Outbox {
   async #run(/** @type {number} */ number) {
     const job = this.jobs.find((other) => other.number === number);
     if (!job) return;
-    const { destination, context } = job;
+    const [destination, context] = [job.destination, copy(job.context)];
     const result = { vouched: "expired", responses: [{ status: 0, body: null }] };
     this.#remove(job);
     const isDone = await this.#handle(job, () =>
@@ -402,6 +407,11 @@ function leastListed(calls, listed, count) {
 
 function compareJobs(/** @type {Job} */ a, /** @type {Job} */ b) {
   return a.due - b.due || a.number - b.number;
+}
+
+/** Returns a context as it would be after the state was saved and loaded. */
+function copy(/** @type {unknown} */ context) {
+  return JSON.parse(JSON.stringify({ context })).context;
 }
 
 function drawSeed() {

@@ -1,7 +1,8 @@
 """An outbox and timers for Flask and SQLite. See docs/guide/outside-calls.md.
 
 Import it as `quorate_client.outbox`, or copy this file. It must be part of the program's version.
-Use `call` and `at` inside your own transaction. Each handler runs in one too, and must not commit.
+Use `call` and `at` inside your own transaction. If the connection commits by itself, `with db` is
+none: execute BEGIN. Each handler runs in a transaction too, and must not begin or end one.
 Exempt `Outbox.routes` from login and CSRF checks: the replicas guard them.
 """
 
@@ -15,7 +16,7 @@ import secrets
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Any, Callable
@@ -45,7 +46,7 @@ RESERVED = re.compile(
 # destination reports an expired call, and is hidden from that release.
 # Any other one matches a row of `jobs` by `job_due` and `context`, because a dump changes rowids.
 SCHEMA = """
-    BEGIN;
+    SAVEPOINT outbox;
     CREATE TABLE IF NOT EXISTS calls (id TEXT PRIMARY KEY, destination, headers, body, context);
     CREATE INDEX IF NOT EXISTS calls_in_order ON calls (destination);
     CREATE TABLE IF NOT EXISTS jobs (due, context);
@@ -87,7 +88,7 @@ SCHEMA = """
     END;
     INSERT INTO outbox_jobs (job_due, due, context) SELECT due, due * 1000, context FROM jobs
         WHERE NOT EXISTS (SELECT 1 FROM outbox_jobs) ORDER BY rowid;
-    COMMIT;
+    RELEASE outbox;
 """
 
 
@@ -136,9 +137,9 @@ class Outbox:
         on_fetch: Mapping[str, Callable[[str, bytes, Any], Mapping[str, str]]] | None = None,
     ) -> None:
         db.executescript(SCHEMA)
-        with db:
-            db.execute("INSERT OR IGNORE INTO outbox_state VALUES (0, ?, '{}')", (draw_seed(),))
         self.db, self.on_result, self.on_timer = db, on_result, on_timer
+        with self._transaction():
+            db.execute("INSERT OR IGNORE INTO outbox_state VALUES (0, ?, '{}')", (draw_seed(),))
         self.on_fetch = on_fetch or {}
         self._window_ms_min = window_s * 1000
         self._scope: Scope | None = None
@@ -204,7 +205,7 @@ class Outbox:
 
     def poll(self) -> dict[str, object]:
         now = now_ms()
-        with self.db:
+        with self._transaction():
             self._migrate(now)
             self._expire(now)
         again = self._advance_jobs(now)
@@ -213,7 +214,7 @@ class Outbox:
             self._value("SELECT min(deadline) + ? FROM outbox_calls", GRACE_MS),
         ]
         calls = {}
-        with self.db:
+        with self._transaction():
             for destination in self.on_result:
                 calls[destination], changes_at = self._list(destination, now)
                 times.append(changes_at)
@@ -244,17 +245,39 @@ class Outbox:
         seed = self._value("SELECT seed FROM outbox_calls WHERE id = ?", call_id)
         # If the handler raises, the call stays, and the replicas submit the result again.
         with self._handling(Scope(seed or draw_seed(), start=None)):
-            self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
             self.on_result[destination](json.loads(context), request.get_json())
+            # This comes last, so that the call also stays if a handler commits and then raises.
+            self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
         return "", 204
 
     def find(self, destination: str, call_id: str) -> tuple[str, str | bytes, str]:
         # By its ID alone, a result of a less trusted destination could settle the call.
         query = "SELECT headers, body, context FROM calls WHERE destination = ? AND id = ?"
-        return tuple(self.db.execute(query, (destination, call_id)).fetchone() or abort(404))
+        return tuple(self._select(query, (destination, call_id)).fetchone() or abort(404))
+
+    def _select(self, query: str, values: Sequence[Any] | Mapping[str, Any]) -> sqlite3.Cursor:
+        """Returns rows as tuples, whatever form the program has chosen for its own."""
+        cursor = self.db.cursor()
+        cursor.row_factory = None
+        return cursor.execute(query, values)
 
     def _value(self, query: str, *values: object) -> Any:
-        return self.db.execute(query, values).fetchone()[0]
+        return self._select(query, values).fetchone()[0]
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        # `with db` begins none under `isolation_level=None`, and ends none under `autocommit=True`.
+        is_manual = getattr(self.db, "autocommit", None) is True
+        if not self.db.in_transaction:
+            self.db.execute("BEGIN")
+        try:
+            with self.db:
+                yield
+            if is_manual and self.db.in_transaction:
+                self.db.execute("COMMIT")
+        finally:
+            if is_manual and self.db.in_transaction:
+                self.db.execute("ROLLBACK")
 
     def _next_seed(self, *parts: object) -> str:
         return self._scope.next_seed(*parts) if self._scope else draw_seed()
@@ -263,7 +286,7 @@ class Outbox:
     def _handling(self, scope: Scope) -> Iterator[None]:
         self._scope = scope
         try:
-            with self.db:
+            with self._transaction():
                 yield
         finally:
             self._scope = None
@@ -279,7 +302,7 @@ class Outbox:
         late = """SELECT id, calls.destination, context, seed FROM outbox_calls
             JOIN calls USING (id) WHERE deadline <= ? ORDER BY deadline, number LIMIT ?"""
         insert = "INSERT INTO outbox_jobs (due, destination, context, seed) VALUES (?, ?, ?, ?)"
-        for call_id, *job in self.db.execute(late, (now - GRACE_MS, EXPIRED_MAX)).fetchall():
+        for call_id, *job in self._select(late, (now - GRACE_MS, EXPIRED_MAX)).fetchall():
             self.db.execute(insert, (now, *job))
             self.db.execute("DELETE FROM calls WHERE id = ?", (call_id,))
 
@@ -303,7 +326,7 @@ class Outbox:
             schedule.has_missed = False
             for number in schedule.taken:
                 self._run(number)
-        with self.db:
+        with self._transaction():
             schedule.taken = [] if is_missed else self._take(schedule, now)
             again = is_missed or bool(schedule.taken)
             # An idle poll writes nothing.
@@ -316,8 +339,8 @@ class Outbox:
         """Takes new jobs, or in turn a single one that has had a try and may fail again."""
         due = """SELECT number, tries FROM outbox_jobs WHERE (tries > 0) = ? AND due <= ?
             ORDER BY due, number LIMIT ?"""
-        new = self.db.execute(due, (False, now, TAKEN_MAX)).fetchall()
-        tried = self.db.execute(due, (True, now, 1)).fetchall()
+        new = self._select(due, (False, now, TAKEN_MAX)).fetchall()
+        tried = self._select(due, (True, now, 1)).fetchall()
         schedule.was_retry = bool(tried) and not (new and schedule.was_retry)
         taken = tried if schedule.was_retry else new
         postpone = "UPDATE outbox_jobs SET tries = tries + 1, due = ? WHERE number = ?"
@@ -328,22 +351,22 @@ class Outbox:
     def _run(self, number: int) -> None:
         query = """SELECT job_due, context, destination, seed, start FROM outbox_jobs
             WHERE number = ?"""
-        row = self.db.execute(query, (number,)).fetchone()
+        row = self._select(query, (number,)).fetchone()
         if row is None:
             return
         job_due, context, destination, seed, start = row
         try:
             with self._handling(Scope(seed, start)):
                 if destination is None:
+                    self.on_timer(json.loads(context))
                     # Among equal jobs, the trigger deletes the one with the lowest number.
                     self.db.execute("UPDATE outbox_jobs SET number = 0 WHERE number = ?", (number,))
                     self.db.execute("""DELETE FROM jobs WHERE rowid = (SELECT rowid FROM jobs
                         WHERE due = ? AND context = ? ORDER BY rowid)""", (job_due, context))
-                    self.on_timer(json.loads(context))
                 else:
-                    self.db.execute("DELETE FROM outbox_jobs WHERE number = ?", (number,))
                     result = {"vouched": "expired", "responses": [{"status": 0, "body": None}]}
                     self.on_result[destination](json.loads(context), result)
+                    self.db.execute("DELETE FROM outbox_jobs WHERE number = ?", (number,))
         except Exception:
             # The job is already postponed, and must not stop the others.
             current_app.logger.exception("a job failed")
@@ -352,7 +375,7 @@ class Outbox:
         """Returns the IDs to deliver, and when that list changes without a request."""
         first = """SELECT id, number, created FROM outbox_calls WHERE destination = ?
             ORDER BY number LIMIT ?"""
-        rows = self.db.execute(first, (destination, OLDEST_MAX + 1)).fetchall()
+        rows = self._select(first, (destination, OLDEST_MAX + 1)).fetchall()
         oldest = [call_id for call_id, _, _ in rows[:OLDEST_MAX]]
         if len(rows) <= OLDEST_MAX:
             return oldest, None
@@ -371,7 +394,7 @@ class Outbox:
                     LIMIT {OTHERS_MAX} - (SELECT count(*) FROM outbox_calls WHERE {in_turn})
                 )""", values)
         query = f"SELECT id, turn_end FROM outbox_calls WHERE {in_turn} ORDER BY turn_end, number"
-        others = dict(self.db.execute(query, values).fetchall())
+        others = dict(self._select(query, values).fetchall())
         times = [stuck_at, *others.values()]
         return [*oldest, *others], min(it for it in times if it > now)
 
