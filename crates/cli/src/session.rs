@@ -6,7 +6,7 @@ pub(crate) mod workers;
 use crate::{Console, Failure};
 use quorate_client::{Authorities, Endpoint};
 use quorate_session::{
-    Incident, Tls,
+    Incident, RefusedRetries, Tls,
     auth::{ClientKey, InstanceKey, KeysError, PublicKey},
     client_side::{ClientSideError, ClientSideOptions},
     gate::{Database, GateError, Relay},
@@ -69,7 +69,8 @@ pub(crate) struct SessionLimits {
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) at_once: Option<u16>,
-    /// How many seconds the instances have to answer a request [default: 30]
+    /// How many seconds the instances have to answer a request. Give the client side and the
+    /// sidecars the same value [default: 30]
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub(crate) max_time: Option<u64>,
@@ -103,11 +104,18 @@ impl SessionLimits {
     }
 }
 
-/// Opens a relay to the gate with this URL, at `listen` or at a free address that programs reach.
+/// What all relays of one instance have in common.
+pub(crate) struct RelayPlan<'a> {
+    /// The URL that the gate printed.
+    pub(crate) gate: &'a str,
+    pub(crate) key: Option<&'a InstanceKey>,
+    pub(crate) refused_retries: RefusedRetries,
+}
+
+/// Opens a relay to the gate, at `listen` or at a free address that programs reach.
 pub(crate) async fn open_relay(
-    url: &str,
+    RelayPlan { gate: url, key, refused_retries }: &RelayPlan<'_>,
     listen: Option<SocketAddr>,
-    key: Option<&InstanceKey>,
 ) -> Result<(String, Relay), Failure> {
     let invalid = |reason: String| {
         Failure::usage("session-database", reason).hint("postgres://r0:PASSWORD@HOST:PORT/NAME")
@@ -119,7 +127,7 @@ pub(crate) async fn open_relay(
     let free = DATABASE_PORTS.map(|port| SocketAddr::from((DATABASE_HOST, port)));
     for listen in listen.map_or_else(|| free.collect(), |it| vec![it]) {
         let opened = Relay::open(listen, gate.clone(), key.cloned()).await;
-        match opened.and_then(|relay| Ok((relay.url()?, relay))) {
+        match opened.and_then(|relay| Ok((relay.url()?, relay.noting(refused_retries.clone())))) {
             Ok(opened) => return Ok(opened),
             Err(error) if error.kind() == std::io::ErrorKind::Other => {
                 return Err(invalid(error.to_string()));

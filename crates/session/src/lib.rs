@@ -23,6 +23,7 @@
 //! | `chain` | the hash chain over a session's requests |
 //! | `exchange` | one HTTP exchange with a program or a sidecar, and its headers |
 //! | `retry` | one response per `Idempotency-Key` |
+//! | `silence` | a program that has stopped answering |
 //! | `listener`, `tls` | the accept loop, the HTTP server and TLS for the listeners |
 //! | `incident` | reports about instances that disagree |
 
@@ -38,10 +39,12 @@ pub mod program;
 mod retry;
 pub mod saved;
 pub mod sidecar;
+mod silence;
 mod tls;
 pub mod workers;
 
 pub use incident::Incident;
+pub use retry::RefusedRetries;
 pub use tls::Tls;
 
 use sha2::{Digest as _, Sha256};

@@ -2,6 +2,7 @@
 //!
 //! The client side and each sidecar cache the response to a request with a key, and return it for a
 //! retry. If all of them have lost it, the program runs again and the gate refuses its changes.
+//! The sidecar then replaces the program's error, so that the client learns what happened.
 
 use crate::{auth::hex, client_side::sessions::COOKIE, exchange::target, hash_part};
 use bytes::Bytes;
@@ -20,6 +21,9 @@ pub(crate) const REPEATED: &str = "quorate-repeated";
 /// How many bytes of responses are cached, and the cost of an entry in addition to its body.
 const BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 1 << 10;
+
+/// How many refused retries are remembered. A sidecar serves no more requests at once.
+const REFUSED_MAX: usize = 1_000;
 
 /// Two clients may choose the same key if it is shorter than this, so cookies tell them apart.
 const UNIQUE_KEY_BYTES: usize = 22;
@@ -46,6 +50,30 @@ pub(crate) fn retry_id(head: &Parts, body: &[u8]) -> Option<String> {
     let credentials = credentials.map(|it| it.1.as_bytes()).chain(all(header::AUTHORIZATION));
     let id = hash([key, scope].into_iter().chain(credentials));
     (!key.is_empty()).then(|| format!("{id} {}", hash(request)))
+}
+
+/// The running requests that the gate has refused, because their key has already had an effect.
+/// An instance's relays note them for its sidecar.
+#[derive(Clone, Debug, Default)]
+pub struct RefusedRetries(Arc<Mutex<VecDeque<String>>>);
+
+impl RefusedRetries {
+    pub(crate) fn note(&self, request: String) {
+        let mut requests = locked(&self.0);
+        if !requests.contains(&request) {
+            requests.push_back(request);
+        }
+        if requests.len() > REFUSED_MAX {
+            requests.pop_front();
+        }
+    }
+
+    /// Forgets a request, and returns whether it was noted.
+    pub(crate) fn take(&self, request: &str) -> bool {
+        let mut requests = locked(&self.0);
+        let position = requests.iter().position(|noted| noted == request);
+        position.and_then(|position| requests.remove(position)).is_some()
+    }
 }
 
 /// The key was used for another request.

@@ -7,8 +7,9 @@ use crate::{
     chain::{ChainHeads, ChainLink, RETRY},
     client_side::Reply,
     exchange::{HttpClient, PROGRAM_IDLE_TIMEOUT, set_header},
-    listener::{serve_connections, serve_http},
-    retry::ResponseCache,
+    listener::{OpenWork, serve_http_as, serve_until},
+    retry::{RefusedRetries, ResponseCache},
+    silence::Silence,
 };
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Uri, header};
@@ -41,6 +42,12 @@ const SEEN_MAX: usize = 1 << 20;
 const TOO_LARGE: &str = "the content is too long\n";
 const FORBIDDEN: &str = "this middle tier takes new requests of its client side alone\n";
 const KEY_REUSED: &str = "the Idempotency-Key was used for another request\n";
+const KEY_HAD_EFFECT: &str = concat!(
+    r#"{"title":"idempotency-key-had-effect","status":409,"#,
+    r#""detail":"an earlier request with this Idempotency-Key has made all or some of its changes, "#,
+    r#"and its response is lost; do not repeat it, but read the data","#,
+    r#""code":"idempotency-key-had-effect"}"#,
+);
 
 /// The sidecar in front of one instance.
 pub struct Sidecar {
@@ -57,6 +64,8 @@ struct Shared {
     body_bytes_max: usize,
     heads: Mutex<ChainHeads>,
     responses: ResponseCache,
+    refused_retries: RefusedRetries,
+    silence: Silence,
     seen: Mutex<(HashSet<String>, VecDeque<String>)>,
 }
 
@@ -67,6 +76,7 @@ impl Sidecar {
         program: Endpoint,
         key: InstanceKey,
         body_bytes_max: usize,
+        refused_retries: RefusedRetries,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(listen).await?;
         let address = listener.local_addr()?;
@@ -74,8 +84,18 @@ impl Sidecar {
         connector.set_nodelay(true);
         let client = HttpClient::new(connector, PROGRAM_IDLE_TIMEOUT, body_bytes_max);
         let program = Mutex::new(program);
-        let (heads, responses, seen) = Default::default();
-        let shared = Shared { program, key, client, body_bytes_max, heads, responses, seen };
+        let (heads, responses, silence, seen) = Default::default();
+        let shared = Shared {
+            program,
+            key,
+            client,
+            body_bytes_max,
+            heads,
+            responses,
+            refused_retries,
+            silence,
+            seen,
+        };
         Ok(Self { shared: Arc::new(shared), listener, address, tls: None })
     }
 
@@ -97,20 +117,45 @@ impl Sidecar {
         move |endpoint| *locked(&shared.program) = endpoint
     }
 
+    /// Returns a function that waits until several requests in a row have had no response within
+    /// `limit`.
+    pub fn silence_watcher(&self, limit: Duration) -> impl Fn() -> BoxFuture<'static, ()> + use<> {
+        let shared = Arc::clone(&self.shared);
+        move || {
+            let shared = Arc::clone(&shared);
+            Box::pin(async move { shared.silence.lasts(limit).await })
+        }
+    }
+
     /// Serves the client side until the future is dropped.
     pub fn run(self) -> BoxFuture<'static, ()> {
+        self.run_until(Box::pin(std::future::pending()), Duration::ZERO)
+    }
+
+    /// Serves the client side until `stop`. Then gives the open requests `limit` to end.
+    pub fn run_until(
+        self,
+        stop: BoxFuture<'static, ()>,
+        limit: Duration,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let serve = |socket| {
+            let serve = |socket, work: OpenWork| {
                 let (shared, tls) = (Arc::clone(&self.shared), self.tls.clone());
                 async move {
                     let Ok(socket) = crate::tls::accept(tls.as_ref(), socket).await else { return };
-                    let handle = |request| Arc::clone(&shared).handle(request);
-                    serve_http(socket, HEADER_TIMEOUT, true, handle).await;
+                    let handle = |request| Arc::clone(&shared).handle(request, work.clone());
+                    serve_http_as(work.clone(), socket, HEADER_TIMEOUT, handle).await;
                 }
             };
-            serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+            serve_until(self.listener, CONNECTIONS_MAX, serve, stop, limit).await;
         })
     }
+}
+
+fn key_had_effect() -> Response<Bytes> {
+    let mut response = refusal(StatusCode::CONFLICT, KEY_HAD_EFFECT);
+    set_header(response.headers_mut(), "content-type", "application/problem+json");
+    response
 }
 
 fn refusal(status: StatusCode, reason: impl Into<Bytes>) -> Response<Bytes> {
@@ -143,7 +188,11 @@ impl Shared {
         true
     }
 
-    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
+    async fn handle(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        work: OpenWork,
+    ) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         let Ok(body) = Limited::new(body, self.body_bytes_max).collect().await else {
             return refusal(StatusCode::PAYLOAD_TOO_LARGE, TOO_LARGE);
@@ -168,13 +217,19 @@ impl Shared {
         let (shared, request) = (Arc::clone(&self), Request::from_parts(head, Full::new(body)));
         let is_keyed = retry.is_some();
         let respond = async move {
-            let forward = shared.forward(request, &target);
+            let (forward, _work) = (shared.forward(request, &target), work);
             let response = shared.responses.respond_once(retry.as_deref(), forward).await;
             response.unwrap_or_else(|_| refusal(StatusCode::UNPROCESSABLE_ENTITY, KEY_REUSED))
         };
+        let awaited = self.silence.begin();
         // In its own task, the response is cached for a retry even if the client side gives up.
         let response = if is_keyed { tokio::spawn(respond).await } else { Ok(respond.await) };
-        let response = response.unwrap_or_else(|_| bad_gateway("the sidecar is stopping\n"));
+        awaited.answered();
+        let mut response = response.unwrap_or_else(|_| bad_gateway("the sidecar is stopping\n"));
+        // A 5xx would only tell the client to try again.
+        if self.refused_retries.take(&name) && response.status().is_server_error() {
+            response = key_had_effect();
+        }
         if response.extensions().get::<Unauthenticated>().is_some() {
             return response;
         }

@@ -2,6 +2,7 @@
 import { createServer } from "node:http";
 import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
+import { setTimeout } from "node:timers/promises";
 import postgres from "postgres";
 
 const sql = postgres(process.env.DATABASE_URL);
@@ -15,6 +16,11 @@ const routes = {
   "/copy": async () => {
     await pipeline(Readable.from(["1000\n"]), await sql`COPY bookings (amount) FROM STDIN`.writable());
     return total(sql);
+  },
+  "/slow": () => book(sql, 1_000_000).then((rows) => setTimeout(3000, rows)),
+  "/hang": () => {
+    for (const path of Object.keys(routes)) routes[path] = () => new Promise(() => {});
+    return routes["/hang"]();
   },
 };
 

@@ -101,8 +101,7 @@ impl Gate {
             serve_metrics(self.metrics, move || counters.text()).await?;
             let incidents = gate.incidents();
             tokio::select! {
-                () = gate.run() => Ok(Exit::Done),
-                () = stop => Ok(Exit::Done),
+                () = gate.run_until(Box::pin(stop)) => Ok(Exit::Done),
                 never = print_incidents(console, incidents) => never,
             }
         })

@@ -1,6 +1,7 @@
 //! `quorate session`: the client side of the session tier.
 
 mod sealed;
+mod sidecar;
 
 use crate::{
     Console, Exit, Failure,
@@ -115,8 +116,7 @@ impl Session {
             serve_metrics(self.metrics, move || counters.text()).await?;
             let incidents = client_side.incidents();
             tokio::select! {
-                () = client_side.run() => Ok(Exit::Done),
-                () = stop => Ok(Exit::Done),
+                () = client_side.run_until(Box::pin(stop)) => Ok(Exit::Done),
                 never = print_incidents(console, incidents) => never,
             }
         })

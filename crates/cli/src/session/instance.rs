@@ -15,10 +15,11 @@ use quorate_system::Restart;
 use serde_json::json;
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     time::sleep,
 };
 
@@ -27,6 +28,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The restart policy for a program that has exited.
 pub(crate) const RESTART: Restart = Restart::after(Duration::from_secs(1));
+
+/// Why a program that still runs has to restart.
+pub(crate) const SILENT: &str = "the program answered none of its last requests within --max-time";
 
 /// An event in the life of an instance.
 pub(crate) enum InstanceEvent {
@@ -42,8 +46,13 @@ pub(crate) struct ExitReason {
 
 /// An instance that is about to be started.
 pub(crate) enum TierInstance {
-    /// One process, whose modules name its requests. The text loads them, before the command line.
-    Single(Box<ProgramPlan>, String),
+    /// One process, whose modules name its requests.
+    Single {
+        plan: Box<ProgramPlan>,
+        /// The text before the command line, which loads those modules.
+        loader_prefix: String,
+        is_silent: Arc<Notify>,
+    },
     Workers(Workers),
 }
 
@@ -77,13 +86,24 @@ impl TierInstance {
         let loader_prefix = line.strip_suffix(&plan.command).unwrap_or_default().to_owned();
         let command =
             Preamble { edition: spec.edition.unwrap_or(1), ..Preamble::default() }.join(&line);
-        Ok(Self::Single(Box::new(ProgramPlan { command, ..plan }), loader_prefix))
+        let plan = Box::new(ProgramPlan { command, ..plan });
+        Ok(Self::Single { plan, loader_prefix, is_silent: Arc::default() })
+    }
+
+    /// Returns a function that restarts the program, because it has stopped answering. Workers
+    /// restart by themselves.
+    pub(crate) fn restarter(&self) -> impl Fn() + use<> {
+        let is_silent = match self {
+            Self::Single { is_silent, .. } => Arc::clone(is_silent),
+            Self::Workers(_) => Arc::default(),
+        };
+        move || is_silent.notify_waiters()
     }
 
     /// Sends the notices about the program to a board.
     pub(crate) fn reporting_to(mut self, notices: &NoticeBoard) -> Self {
         match &mut self {
-            Self::Single(plan, _) => plan.notices = notices.clone(),
+            Self::Single { plan, .. } => plan.notices = notices.clone(),
             Self::Workers(workers) => workers.report_to(notices),
         }
         self
@@ -96,8 +116,10 @@ impl TierInstance {
         events: mpsc::Sender<InstanceEvent>,
         mut shutdown: watch::Receiver<bool>,
     ) {
-        let (id, plan, loader_prefix) = match self {
-            Self::Single(plan, loader_prefix) => (plan.number, *plan, loader_prefix),
+        let (id, plan, loader_prefix, is_silent) = match self {
+            Self::Single { plan, loader_prefix, is_silent } => {
+                (plan.number, *plan, loader_prefix, is_silent)
+            }
             Self::Workers(workers) => return workers.supervise(restart, events, shutdown).await,
         };
         // The command line is shown as it was typed.
@@ -108,14 +130,20 @@ impl TierInstance {
         let mut program = Program::new(plan);
         loop {
             let attempt = async {
-                let error = match program.restart().await {
+                let reason = match program.restart().await {
                     Ok(endpoint) => {
                         let _ = events.send(InstanceEvent::Started(id, endpoint)).await;
-                        program.wait().await
+                        tokio::select! {
+                            error = program.wait() => ended(&error),
+                            () = is_silent.notified() => {
+                                ExitReason { code: "program-ended", reason: SILENT.to_owned() }
+                            }
+                        }
                     }
-                    Err(error) => error,
+                    Err(error) => ended(&error),
                 };
-                let _ = events.send(InstanceEvent::Ended(id, ended(&error))).await;
+                let _ = events.send(InstanceEvent::Ended(id, reason)).await;
+                program.stop().await;
                 sleep(restart.next_pause()?).await;
                 Some(())
             };

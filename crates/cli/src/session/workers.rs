@@ -1,7 +1,7 @@
 //! Runs an instance of the session tier as several traced processes, each with its own relay.
 
 use super::{
-    BODY_BYTES_MAX, SessionLimits,
+    BODY_BYTES_MAX, RelayPlan, SessionLimits,
     instance::{Blocked, ExitReason, InstanceEvent, plan},
     open_relay,
 };
@@ -12,10 +12,7 @@ use quorate_host::{
     agreed::AgreedValues,
     program::{Mechanism, NoticeBoard, Program, ProgramError, ProgramPlan},
 };
-use quorate_session::{
-    auth::InstanceKey,
-    workers::{Worker, WorkerPool},
-};
+use quorate_session::workers::{Worker, WorkerPool};
 use quorate_system::Restart;
 use quorate_types::{Digest, UnixMillis};
 use std::{path::Path, time::Duration};
@@ -36,11 +33,11 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Opens the relays to the gate with this URL, and plans the workers in folders below `home`.
+    /// Opens the relays to the gate, and plans the workers in folders below `home`.
     pub(crate) async fn open(
         spec: &ProgramSpec,
         limits: &SessionLimits,
-        (gate, key): (&str, Option<&InstanceKey>),
+        relays: &RelayPlan<'_>,
         home: &Path,
         agreed: AgreedValues,
         blocked: Blocked,
@@ -54,7 +51,7 @@ impl Workers {
         let mut plans = Vec::new();
         for number in 0..limits.workers.unwrap_or(1) {
             let ((url, relay), (name, named)) =
-                (open_relay(gate, None, key).await?, watch::channel(String::new()));
+                (open_relay(relays, None).await?, watch::channel(String::new()));
             tokio::spawn(relay.naming(named).run());
             let plan =
                 plan(spec, &url, home.join(format!("w{number}")), agreed.clone(), blocked.clone())?;

@@ -14,7 +14,7 @@ use crate::{
     BoxFuture, Incident, Tls,
     auth::ClientKey,
     exchange::set_header,
-    listener::{serve_connections, serve_http},
+    listener::{OpenWork, serve_http_as, serve_until},
     metrics::{PerReplica, write_counter},
     retry::{KeyReused, ResponseCache, retry_id},
     saved::SavedExchange,
@@ -29,11 +29,11 @@ use quorate_client::{Authorities, Endpoint};
 use quorate_system::locked;
 use quorate_types::{Committee, CommitteeError, FaultModel, ReplicaId, Tally};
 use reply::{BallotState, ReplyBallot};
-use request::OutgoingRequest;
+use request::{OutgoingRequest, forward};
 use sessions::{COOKIE, RequestQueue, Sessions, random_name, session_cookie};
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{
         Arc,
@@ -219,16 +219,24 @@ impl ClientSide {
 
     /// Serves clients until the future is dropped.
     pub fn run(self) -> BoxFuture<'static, ()> {
+        self.run_until(Box::pin(std::future::pending()))
+    }
+
+    /// Serves clients until `stop`, and then finishes the open requests.
+    pub fn run_until(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let serve = |socket| serve(Arc::clone(&self.shared), socket);
-            serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
+            let serve = |socket, work| serve(Arc::clone(&self.shared), socket, work);
+            let limit = self.shared.options.timeout;
+            serve_until(self.listener, CONNECTIONS_MAX, serve, stop, limit).await;
         })
     }
 }
 
-async fn serve(shared: Arc<Shared>, socket: TcpStream) {
+async fn serve(shared: Arc<Shared>, socket: TcpStream, work: OpenWork) {
+    let Ok(peer) = socket.peer_addr() else { return };
     let Ok(socket) = crate::tls::accept(shared.options.tls.as_ref(), socket).await else { return };
-    serve_http(socket, HEADER_TIMEOUT, true, |request| shared.handle(request)).await;
+    let handle = |request| shared.handle(request, peer.ip(), work.clone());
+    serve_http_as(work.clone(), socket, HEADER_TIMEOUT, handle).await;
 }
 
 /// Whether a request is a WebSocket's handshake. Other offers to upgrade, such as h2c and TLS, come
@@ -255,7 +263,12 @@ fn stopping() -> Response<Bytes> {
 }
 
 impl Shared {
-    async fn handle(self: &Arc<Self>, request: Request<Incoming>) -> Response<Bytes> {
+    async fn handle(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        peer: IpAddr,
+        work: OpenWork,
+    ) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
         if opens_websocket(&head.headers) {
             let detail = "WebSockets cannot be voted on";
@@ -266,14 +279,12 @@ impl Shared {
             let detail = format!("the request body is larger than {bytes_max} bytes");
             return problem(StatusCode::PAYLOAD_TOO_LARGE, "session-too-large", &detail);
         };
-        if self.options.tls.is_some() {
-            set_header(&mut head.headers, "x-forwarded-proto", "https");
-        }
         let (retry, shared) = (retry_id(&head, &body), Arc::clone(self));
+        head.headers = forward(&head.headers, peer, self.options.tls.is_some());
         // If the client disconnects, its request still counts against `concurrency` while instances
         // work on it, and its response is cached for a retry.
         let task = tokio::spawn(async move {
-            let retry = retry.as_deref();
+            let (retry, _work) = (retry.as_deref(), work);
             shared.responses.respond_once(retry, shared.send(&head, body, retry)).await
         });
         match task.await {

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::{
+    RefusedRetries,
     auth::{CLIENT_KEYS, ClientKey, InstanceKey, generate_keys},
+    listener::{serve_connections, serve_http},
     saved::SavedExchange,
     sidecar::Sidecar,
 };
@@ -114,15 +116,12 @@ async fn a_slow_instance_gets_a_sessions_requests_in_order_and_delays_nobody() {
     tokio::spawn(client_side.run());
     let first = get(address, "/0", "").await;
     let cookie = first.split("set-cookie: ").nth(1).unwrap().split(';').next().unwrap().to_owned();
-    let start = Instant::now();
     for path in ["/1", "/2", "/3"] {
         assert!(get(address, path, &cookie).await.ends_with(path));
     }
     assert!(received.lock().unwrap().len() <= 1);
     permits.add_permits(4);
-    while received.lock().unwrap().len() < 4 && start.elapsed().as_secs() < 120 {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    wait_until(async || received.lock().unwrap().len() == 4).await;
     assert_eq!(*received.lock().unwrap(), ["0/0", "1/1", "2/2", "3/3"]);
 }
 
@@ -137,7 +136,8 @@ async fn an_exchange_through_sidecars_is_saved_with_valid_signatures() {
         let key = InstanceKey::read(&keys.join(format!("r{id}.key"))).unwrap();
         let program = mock_instance(text, None).await.0;
         let listen = "127.0.0.1:0".parse().unwrap();
-        let sidecar = Sidecar::open(listen, program, key, 1000).await.unwrap();
+        let sidecar =
+            Sidecar::open(listen, program, key, 1000, RefusedRetries::default()).await.unwrap();
         sidecars.push(Endpoint::parse(&sidecar.address().to_string()).unwrap());
         tokio::spawn(sidecar.run());
     }
@@ -167,7 +167,15 @@ async fn a_sidecar_detects_a_client_side_that_sends_different_requests() {
     generate_keys(folder.path(), 1).unwrap();
     let key = InstanceKey::read(&folder.path().join("r0.key")).unwrap();
     let (program, received) = mock_instance("a", None).await;
-    let sidecar = Sidecar::open("127.0.0.1:0".parse().unwrap(), program, key, 1000).await.unwrap();
+    let sidecar = Sidecar::open(
+        "127.0.0.1:0".parse().unwrap(),
+        program,
+        key,
+        1000,
+        RefusedRetries::default(),
+    )
+    .await
+    .unwrap();
     let endpoint = Endpoint::parse(&sidecar.address().to_string()).unwrap();
     tokio::spawn(sidecar.run());
     let key = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap().pop();
@@ -222,4 +230,98 @@ async fn a_retry_with_the_same_idempotency_key_gets_the_first_response_and_does_
     assert_eq!(received.lock().unwrap().len() + also_received.lock().unwrap().len(), 2);
     let other = get(address, "/y", "a=1\r\nIdempotency-Key: k").await;
     assert!(other.starts_with("HTTP/1.1 422"), "{other}");
+}
+
+/// Starts a server that stops when the returned sender is dropped.
+fn stoppable(
+    run: impl FnOnce(BoxFuture<'static, ()>) -> BoxFuture<'static, ()>,
+) -> (tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<()>) {
+    let (stop, stopped) = tokio::sync::oneshot::channel();
+    (stop, tokio::spawn(run(Box::pin(async move { drop(stopped.await) }))))
+}
+
+async fn wait_until(mut condition: impl AsyncFnMut() -> bool) {
+    let start = Instant::now();
+    while !condition().await {
+        assert!(start.elapsed().as_secs() < 120, "the condition never held");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Opens a sidecar for each program, and a client side in front of them.
+async fn sealed(programs: Vec<Endpoint>, refused: &[RefusedRetries]) -> (ClientSide, Vec<Sidecar>) {
+    let folder = tempfile::tempdir().unwrap();
+    generate_keys(folder.path(), 3).unwrap();
+    let mut sidecars = Vec::new();
+    for (id, (program, refused)) in programs.into_iter().zip(refused).enumerate() {
+        let key = InstanceKey::read(&folder.path().join(format!("r{id}.key"))).unwrap();
+        let listen = "127.0.0.1:0".parse().unwrap();
+        sidecars.push(Sidecar::open(listen, program, key, 1000, refused.clone()).await.unwrap());
+    }
+    let endpoint = |sidecar: &Sidecar| Endpoint::parse(&sidecar.address().to_string()).unwrap();
+    let keys = ClientKey::read(&folder.path().join(CLIENT_KEYS)).unwrap();
+    let options = ClientSideOptions { keys, ..options(sidecars.iter().map(endpoint).collect()) };
+    (ClientSide::open(options).await.unwrap(), sidecars)
+}
+
+#[tokio::test]
+async fn a_stopping_client_side_and_its_sidecars_finish_the_open_request_and_accept_no_other() {
+    let permits = Arc::new(Semaphore::new(0));
+    let (program, received) = mock_instance("a", Some(Arc::clone(&permits))).await;
+    let (client_side, sidecars) = sealed(vec![program; 3], &<[_; 3]>::default()).await;
+    let address = client_side.address();
+    let mut addresses = Vec::from_iter(sidecars.iter().map(Sidecar::address));
+    addresses.push(address);
+    let mut servers = vec![stoppable(|stop| client_side.run_until(stop))];
+    for sidecar in sidecars {
+        servers.push(stoppable(|stop| sidecar.run_until(stop, Duration::from_secs(120))));
+    }
+    let mut idle = TcpStream::connect(address).await.unwrap();
+    let answer = tokio::spawn(get(address, "/open", ""));
+    wait_until(async || received.lock().unwrap().len() == 3).await;
+    let running = Vec::from_iter(servers.into_iter().map(|(_stop, running)| running));
+    for address in addresses {
+        wait_until(async || TcpStream::connect(address).await.is_err()).await;
+    }
+    assert_eq!(idle.read(&mut [0]).await.unwrap(), 0);
+    assert!(!running.iter().any(|server| server.is_finished()));
+    permits.add_permits(3);
+    assert!(answer.await.unwrap().ends_with("a/open"));
+    for server in running {
+        server.await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_retry_that_the_gate_refused_gets_a_fixed_409_instead_of_the_programs_5xx() {
+    let (mut programs, refused) = (Vec::new(), <[RefusedRetries; 3]>::default());
+    for noted in refused.clone() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        programs.push(Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap());
+        let handle = move |request: Request<Incoming>| {
+            if request.uri().query() == Some("refused") {
+                noted.note(request.headers()["quorate-request"].to_str().unwrap().to_owned());
+            }
+            let response = Response::builder().status(&request.uri().path()[1..]);
+            std::future::ready(response.body(Bytes::from("own")).unwrap())
+        };
+        let serve = move |socket| serve_http(socket, HEADER_TIMEOUT, true, handle.clone());
+        tokio::spawn(serve_connections(listener, 9, serve));
+    }
+    let (client_side, sidecars) = sealed(programs, &refused).await;
+    let address = client_side.address();
+    for server in sidecars.into_iter().map(Sidecar::run).chain([client_side.run()]) {
+        tokio::spawn(server);
+    }
+    // The instances vote on these bytes, and their sidecars may run different releases.
+    let fixed = "{\"title\":\"idempotency-key-had-effect\",\"status\":409,\"detail\":\"an earlier \
+        request with this Idempotency-Key has made all or some of its changes, and its response is \
+        lost; do not repeat it, but read the data\",\"code\":\"idempotency-key-had-effect\"}";
+    for (path, status, body) in
+        [("/500?refused", 409, fixed), ("/400?refused", 400, "own"), ("/500", 500, "own")]
+    {
+        let answer = get(address, path, "").await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
+        assert!(answer.ends_with(body), "{answer}");
+    }
 }

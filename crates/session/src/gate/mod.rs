@@ -245,7 +245,7 @@ impl Gate {
                 "do": what, "session": session, "transaction": transaction, "xid": xid,
             }));
             if what != "aborted" {
-                let _ = core.idempotency_keys.claim(session);
+                core.idempotency_keys.note_effect(session);
             }
         }
         Ok(Self { core: Arc::new(core), listener, passwords, address })
@@ -288,6 +288,24 @@ impl Gate {
                 run::maintenance::terminate_blockers(&self.core.private_pools),
                 run::maintenance::terminate_blockers(&self.core.reader_pools),
             );
+        })
+    }
+
+    /// Serves instances until `stop`. Then refuses new requests, and gives the open ones the vote
+    /// timeout to end. Those may still need new connections.
+    pub fn run_until(self, stop: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        let core = Arc::clone(&self.core);
+        let finish = async move {
+            stop.await;
+            if timeout(core.vote_timeout, core.requests.finish()).await.is_err() {
+                tracing::warn!("some requests did not end in time; their transactions roll back");
+            }
+        };
+        Box::pin(async move {
+            tokio::select! {
+                () = self.run() => {}
+                () = finish => {}
+            }
         })
     }
 

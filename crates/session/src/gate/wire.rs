@@ -21,6 +21,9 @@ pub(crate) const SIGNATURE: u8 = b'~';
 pub(crate) const REQUEST: u8 = b'^';
 pub(crate) const NAMING: &str = "quorate.naming";
 
+/// The setting with which the gate names a request whose `Idempotency-Key` has had an effect.
+pub(crate) const REFUSED_RETRY: &str = "quorate.refused_retry";
+
 /// The size limit for a message before an instance has authenticated.
 const STARTUP_BYTES_MAX: usize = 10_000;
 
@@ -345,6 +348,14 @@ pub(crate) fn put_text(out: &mut BytesMut, text: &str) {
 pub(crate) fn put_value(out: &mut BytesMut, value: Option<&[u8]>) {
     out.put_i32(value.and_then(|it| it.len().try_into().ok()).unwrap_or(-1));
     out.put_slice(value.unwrap_or_default());
+}
+
+/// Appends ParameterStatus.
+pub(crate) fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
+    put(out, b'S', |out| {
+        put_text(out, name);
+        put_text(out, value);
+    });
 }
 
 /// Appends ReadyForQuery.

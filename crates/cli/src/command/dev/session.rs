@@ -7,7 +7,7 @@ use crate::{
     notices::notice_board,
     runtime::stop_signal,
     session::{
-        self, SessionLimits,
+        self, RelayPlan, SessionLimits,
         instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
         print_incidents,
         workers::Workers,
@@ -247,7 +247,14 @@ impl Sidecars {
         let key = InstanceKey::read(&keys.join(format!("r{id}.key")));
         let key = key.map_err(|error| Failure::failed(error.code(), error))?;
         let listen = SocketAddr::from(([127, 0, 0, 1], 0));
-        let sidecar = Sidecar::open(listen, instance.clone(), key, session::BODY_BYTES_MAX).await;
+        let sidecar = Sidecar::open(
+            listen,
+            instance.clone(),
+            key,
+            session::BODY_BYTES_MAX,
+            Default::default(),
+        )
+        .await;
         let sidecar = sidecar.map_err(|error| Failure::failed("session-listen", error))?;
         let endpoint = Endpoint::parse(&sidecar.address().to_string());
         let old = self.running.insert(id, tokio::spawn(sidecar.run()).abort_handle());
@@ -310,7 +317,15 @@ async fn plan_instances(
         instances.push(match limits.workers {
             None => TierInstance::new(spec, &url, home(id), &modules, agreed, blocked)?,
             Some(_) => TierInstance::Workers(
-                Workers::open(spec, limits, (&url, None), &home(id), agreed, blocked).await?,
+                Workers::open(
+                    spec,
+                    limits,
+                    &RelayPlan { gate: &url, key: None, refused_retries: Default::default() },
+                    &home(id),
+                    agreed,
+                    blocked,
+                )
+                .await?,
             ),
         });
     }

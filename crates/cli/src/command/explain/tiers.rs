@@ -112,6 +112,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "An earlier request with the same `Idempotency-Key` changed the database, and its \
          response was lost. The gate refuses a second change. Read the data to see what the first \
          request did.";
+    "idempotency-key-had-effect":
+        "In the session tier, an earlier request with this `Idempotency-Key` changed the \
+         database, and its response was lost. If it had several transactions, only some may have \
+         committed. A retry changes nothing, and a new key would repeat the effect. Read the data.";
     "dev-session":
         "The option applies only to a cluster that orders requests. With `--session`, nothing is \
          ordered, and instances share state only through the database. Omit the option.";

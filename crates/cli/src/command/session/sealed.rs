@@ -1,26 +1,25 @@
 //! The sealed session tier: creates keys, runs an instance's sidecar, and checks saved exchanges.
 
+use super::sidecar::SidecarPlan;
 use crate::{
     Console, Exit, Failure,
     arguments::parse_instance_url,
     files::{self, create_temp_folder, remove_folder},
     notices::{notice_board, printing_board},
-    runtime::{end_signal, multi_threaded},
+    runtime::multi_threaded,
     session::{
-        BODY_BYTES_MAX, SessionLimits, TlsArguments,
-        instance::{Blocked, ExitReason, InstanceEvent, RESTART, TierInstance, print_event},
+        RelayPlan, SessionLimits, TlsArguments,
+        instance::{Blocked, ExitReason, InstanceEvent, RESTART, SILENT, TierInstance},
         keys_failure, open_relay, read_client_keys,
         workers::Workers,
     },
 };
-use quorate_client::Endpoint;
 use quorate_config::init::ProgramSpec;
 use quorate_crypto::{CommonSecret, SecretShare};
 use quorate_host::{agreed::AgreedValues, program::Mechanism};
 use quorate_session::{
     auth::{CLIENT_KEYS, ClientKey, GATE_KEYS, InstanceKey, KeysError, generate_keys},
     saved::SavedExchange,
-    sidecar::Sidecar,
 };
 use quorate_system::clock::wall_clock;
 use serde_json::json;
@@ -57,6 +56,10 @@ pub(super) struct SealedArguments {
     /// The folder with the program's files. The program gets a copy [default: the current folder]
     #[arg(long, value_name = "DIR", requires = "run")]
     files: Option<PathBuf>,
+    /// How long to wait for the program to start listening [default: 60]
+    #[arg(long, value_name = "SECONDS", requires = "run")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    start_time: Option<u64>,
     /// With --workers: the mechanisms, as for `quorate dev` [default: trace,namespaces]
     #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', ignore_case = true)]
     #[arg(requires_all = ["run", "workers"])]
@@ -140,29 +143,39 @@ impl SealedArguments {
         let keys = self.key.as_deref().unwrap_or(Path::new(""));
         let key = InstanceKey::read(&keys.join(TIER_KEY)).map_err(|error| keys_failure(&error))?;
         let runtime = multi_threaded()?;
+        let gate = self.database.as_deref().unwrap_or_default();
+        let relays = RelayPlan { gate, key: Some(&key), refused_retries: Default::default() };
+        let sidecar = SidecarPlan {
+            listen,
+            certificate,
+            key: key.clone(),
+            refused_retries: relays.refused_retries.clone(),
+            timeout: limits.timeout(),
+        };
         let Some(run) = &self.run else {
-            let url = runtime.block_on(self.start_relay(&key))?;
+            let url = runtime.block_on(self.start_relay(&relays))?;
             if let Some(url) = url.filter(|_| !console.is_json()) {
                 console.line(format_args!("database {url}"));
             }
             let program = parse_instance_url(self.sidecar.as_deref().unwrap_or_default())?.endpoint;
             runtime.spawn(printing_board(console).watch_external(program.clone()));
             let (_events, receiver) = mpsc::channel(1);
-            let sidecar = serve_sidecar(listen, certificate, program, key, receiver, console);
-            return runtime.block_on(sidecar);
+            let warn = || tracing::warn!("{SILENT}; restart it");
+            return runtime.block_on(sidecar.serve(program, receiver, warn, console));
         };
         let home = create_temp_folder("quorate-session")?;
         let exit = runtime.block_on(async {
             let instance = self
-                .instance(run, limits, &key, keys, &home)
+                .instance(run, limits, &relays, keys, &home)
                 .await?
                 .reporting_to(&notice_board(limits.workers.is_some(), console));
             let (events, mut receiver) = mpsc::channel(16);
             let (shutdown, shutdown_receiver) = watch::channel(false);
+            let restart = instance.restarter();
             let running = tokio::spawn(instance.supervise(RESTART, events, shutdown_receiver));
             let result = match receiver.recv().await {
                 Some(InstanceEvent::Started(_, endpoint)) => {
-                    serve_sidecar(listen, certificate, endpoint, key, receiver, console).await
+                    sidecar.serve(endpoint, receiver, restart, console).await
                 }
                 Some(InstanceEvent::Ended(_, ExitReason { code, reason })) => {
                     Err(Failure::failed(code, reason))
@@ -178,9 +191,11 @@ impl SealedArguments {
     }
 
     /// Starts the relay from the program to the gate, and returns its URL.
-    async fn start_relay(&self, key: &InstanceKey) -> Result<Option<String>, Failure> {
-        let Some(url) = &self.database else { return Ok(None) };
-        let (url, relay) = open_relay(url, self.database_listen, Some(key)).await?;
+    async fn start_relay(&self, relays: &RelayPlan<'_>) -> Result<Option<String>, Failure> {
+        if self.database.is_none() {
+            return Ok(None);
+        }
+        let (url, relay) = open_relay(relays, self.database_listen).await?;
         tokio::spawn(relay.run());
         Ok(Some(url))
     }
@@ -190,7 +205,7 @@ impl SealedArguments {
         &self,
         run: &str,
         limits: &SessionLimits,
-        key: &InstanceKey,
+        relays: &RelayPlan<'_>,
         keys: &Path,
         home: &Path,
     ) -> Result<TierInstance, Failure> {
@@ -209,18 +224,18 @@ impl SealedArguments {
             files: Some(files),
             mechanisms,
             own_ports: self.own_port.iter().copied().collect(),
+            start_timeout_ms: self.start_time.map(|seconds| seconds * 1_000),
             ..ProgramSpec::default()
         };
         spec.rules().check().map_err(|reason| Failure::usage("program-options", reason))?;
         let agreed = AgreedValues::at_genesis(keys.clone(), start_ms);
         let blocked = Blocked { keys: vec![keys], ..Blocked::default() };
         if limits.workers.is_some() {
-            let gate = (self.database.as_deref().unwrap_or_default(), Some(key));
-            return Workers::open(&spec, limits, gate, home, agreed, blocked)
+            return Workers::open(&spec, limits, relays, home, agreed, blocked)
                 .await
                 .map(TierInstance::Workers);
         }
-        let url = self.start_relay(key).await?.unwrap_or_default();
+        let url = self.start_relay(relays).await?.unwrap_or_default();
         TierInstance::new(&spec, &url, home.join("program"), &home.join("modules"), agreed, blocked)
     }
 }
@@ -241,41 +256,6 @@ fn create_key_folders(folder: &Path, replicas: u16) -> Result<(), Failure> {
         secret.create(&tier_folder).map_err(|error| Failure::failed(error.code(), error))?;
     }
     Ok(())
-}
-
-/// Runs the sidecar in front of a program until a signal stops it.
-async fn serve_sidecar(
-    listen: SocketAddr,
-    certificate: &TlsArguments,
-    program: Endpoint,
-    key: InstanceKey,
-    mut receiver: mpsc::Receiver<InstanceEvent>,
-    console: &Console,
-) -> Result<Exit, Failure> {
-    let stop = end_signal()?;
-    let tls = certificate.load()?;
-    let scheme = if tls.is_some() { "https" } else { "http" };
-    let opened = Sidecar::open(listen, program.clone(), key, BODY_BYTES_MAX).await;
-    let sidecar = opened.map(|sidecar| sidecar.with_tls(tls)).map_err(|error| {
-        Failure::failed("session-listen", format!("{listen}: {error}"))
-            .hint("choose another --listen")
-    })?;
-    let text = format!("ready: {scheme}://{} in front of {program}", sidecar.address());
-    console.result(&json!({ "event": "ready", "listen": sidecar.address() }), text);
-    let set_endpoint = sidecar.endpoint_setter();
-    let (mut serving, mut stop) = (std::pin::pin!(sidecar.run()), std::pin::pin!(stop));
-    loop {
-        tokio::select! {
-            () = &mut serving => return Ok(Exit::Done),
-            () = &mut stop => return Ok(Exit::Done),
-            Some(event) = receiver.recv() => {
-                print_event(console, &event);
-                if let InstanceEvent::Started(_, endpoint) = event {
-                    set_endpoint(endpoint);
-                }
-            }
-        }
-    }
 }
 
 fn check_saved(path: &Path, keys: &[ClientKey], console: &Console) -> Result<Exit, Failure> {

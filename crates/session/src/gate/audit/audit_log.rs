@@ -152,7 +152,7 @@ impl AuditSummary {
             }
             "committed" | "forgotten" | "finished" | "unknown" => {
                 self.committed += u64::from(text("do") == "committed");
-                let _ = self.keys.claim(&session);
+                self.keys.note_effect(&session);
                 self.unsettled.remove(&position);
             }
             "aborted" => drop(self.unsettled.remove(&position)),

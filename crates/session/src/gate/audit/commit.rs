@@ -251,6 +251,8 @@ impl Core {
         let has_claimed = std::mem::take(&mut audit.has_claimed);
         if event == "aborted" && has_claimed {
             self.idempotency_keys.release(&audit.request);
+        } else if has_claimed {
+            self.idempotency_keys.note_effect(&audit.request);
         }
         if let Some(xid) = audit.pending_xid.take() {
             self.audit_log.write(audit.line(event, json!({ "xid": xid.number })));

@@ -20,6 +20,8 @@ struct Owner {
     request: u128,
     /// How many of its transactions have committed, or are about to.
     claims: u32,
+    /// Whether one of them has committed, or may have for all that anybody will learn.
+    has_effect: bool,
 }
 
 /// The owner of each key, and the keys from oldest to newest.
@@ -37,6 +39,22 @@ impl IdempotencyKeys {
             .is_some_and(|(key, id)| locked(&self.0).0.get(&key).is_some_and(|it| it.request != id))
     }
 
+    /// Whether another request has had an effect under this request's key. A commit that is still
+    /// running does not count, because it may fail.
+    pub(crate) fn had_effect_before(&self, request: &str) -> bool {
+        let Some((key, id)) = parse_name(request) else { return false };
+        locked(&self.0).0.get(&key).is_some_and(|owner| owner.request != id && owner.has_effect)
+    }
+
+    /// Notes that a request has had an effect. Its key then stays taken.
+    pub(crate) fn note_effect(&self, request: &str) {
+        if let (Some((key, _)), Ok(())) = (parse_name(request), self.claim(request))
+            && let Some(owner) = locked(&self.0).0.get_mut(&key)
+        {
+            owner.has_effect = true;
+        }
+    }
+
     /// Claims a request's key for one more transaction.
     pub(crate) fn claim(&self, request: &str) -> Result<(), OperationError> {
         let Some((key, id)) = parse_name(request) else { return Ok(()) };
@@ -46,7 +64,7 @@ impl IdempotencyKeys {
             owner.claims = owner.claims.saturating_add(1);
             return Ok(());
         }
-        owners.insert(key, Owner { request: id, claims: 1 });
+        owners.insert(key, Owner { request: id, claims: 1, has_effect: false });
         order.push_back(key);
         if order.len() > KEYS_MAX {
             order.pop_front().map(|oldest| owners.remove(&oldest));

@@ -5,6 +5,7 @@
 //! every driver, and the program never has the instance's key.
 //!
 //! A worker serves one request at a time, so its relay also tells the gate which one that is.
+//! Every relay tells its sidecar which retries the gate has refused.
 
 use super::signed::{CopyChunks, SIGNED, vote_digest};
 use crate::gate::{
@@ -13,12 +14,12 @@ use crate::gate::{
     sql::{Effect, Script, truncate_name},
     vote::operation::{LoggedStatement, display_values, logged_chunk},
     wire::{
-        BodyReader, Frame, FrameReader, NAMING, PgMessage, REQUEST, RESULT_BYTES_MAX, SIGNATURE,
-        Value, error, put, put_text,
+        BodyReader, Frame, FrameReader, NAMING, PgMessage, REFUSED_RETRY, REQUEST,
+        RESULT_BYTES_MAX, SIGNATURE, Value, error, put, put_text,
     },
 };
 use crate::{
-    BoxFuture,
+    BoxFuture, RefusedRetries,
     auth::{InstanceKey, hex},
     listener::serve_connections,
 };
@@ -52,6 +53,7 @@ pub struct Relay {
     listener: TcpListener,
     shared: Arc<(Database, Option<InstanceKey>)>,
     request: Option<watch::Receiver<String>>,
+    refused_retries: RefusedRetries,
 }
 
 impl Relay {
@@ -66,6 +68,7 @@ impl Relay {
             listener: TcpListener::bind(listen).await?,
             shared: Arc::new((gate, key)),
             request: None,
+            refused_retries: RefusedRetries::default(),
         })
     }
 
@@ -73,6 +76,12 @@ impl Relay {
     #[must_use]
     pub fn naming(self, request: watch::Receiver<String>) -> Self {
         Self { request: Some(request), ..self }
+    }
+
+    /// Notes the refused retries in the list of a sidecar.
+    #[must_use]
+    pub fn noting(self, refused_retries: RefusedRetries) -> Self {
+        Self { refused_retries, ..self }
     }
 
     /// Returns the database URL for the program.
@@ -86,7 +95,8 @@ impl Relay {
         Box::pin(async move {
             let serve = |socket| {
                 let (shared, request) = (Arc::clone(&self.shared), self.request.clone());
-                async move { relay(socket, &shared.0, shared.1.as_ref(), request).await }
+                let refused = self.refused_retries.clone();
+                async move { relay(socket, &shared.0, shared.1.as_ref(), request, refused).await }
             };
             serve_connections(self.listener, CONNECTIONS_MAX, serve).await;
         })
@@ -98,6 +108,7 @@ async fn relay(
     gate: &Database,
     key: Option<&InstanceKey>,
     naming: Option<watch::Receiver<String>>,
+    refused_retries: RefusedRetries,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let (read, mut program) = socket.into_split();
@@ -145,8 +156,17 @@ async fn relay(
             if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
                 must_sign.store(true, Ordering::Relaxed);
             }
+            if let Some(request) = refused_retry(frame) {
+                refused_retries.note(request);
+            }
         }) => received,
     }
+}
+
+/// Returns the request that this message of the gate names as a refused retry.
+fn refused_retry(frame: &Frame) -> Option<String> {
+    let mut body = BodyReader(frame.body());
+    if frame.tag() == b'S' && body.text().ok()? == REFUSED_RETRY { body.text().ok() } else { None }
 }
 
 /// Forwards messages. `before` may write something ahead of each.

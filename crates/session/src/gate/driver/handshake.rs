@@ -12,7 +12,7 @@ use crate::gate::{
     vote::OperationError,
     wire::{
         BodyReader, FrameReader, MESSAGE_BYTES_MAX, Malformed, NAMING, Reader, Writer, error, put,
-        put_ready, put_text, split,
+        put_parameter, put_ready, put_text, split,
     },
 };
 use crate::tls::accept;
@@ -338,12 +338,6 @@ impl Handshake<'_> {
 }
 
 /// Writes a ParameterStatus message.
-fn put_parameter(out: &mut BytesMut, name: &str, value: &str) {
-    put(out, b'S', |out| {
-        put_text(out, name);
-        put_text(out, value);
-    });
-}
 
 #[cfg(test)]
 mod tests {

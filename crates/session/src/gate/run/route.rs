@@ -27,7 +27,7 @@ use crate::gate::{
         operation::{Action, Batch, Operation, Outcome, Phase},
         requests::Request,
     },
-    wire::{BodyReader, error, frames},
+    wire::{BodyReader, REFUSED_RETRY, error, frames, put_parameter},
 };
 use bytes::Bytes;
 use std::sync::Arc;
@@ -350,6 +350,9 @@ impl Connection {
                 let sql = batch.first_statement();
                 self.core.report_disagreement(self.replica, &request.name, sql, &failure);
                 let error = self.fail(batch, &failure).await;
+                if self.core.idempotency_keys.had_effect_before(&request.name) {
+                    put_parameter(&mut self.out, REFUSED_RETRY, &request.name);
+                }
                 let is_fatal = matches!(failure, OperationError::Deviation(_));
                 if is_fatal { Err(Disconnect::Fatal(error)) } else { Ok(Err(error)) }
             }

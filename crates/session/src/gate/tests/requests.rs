@@ -52,15 +52,25 @@ async fn a_lock_of_one_instance_does_not_hold_up_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_request_with_one_idempotency_key_changes_nothing() {
+async fn a_second_request_with_one_idempotency_key_changes_nothing_and_each_relay_notes_it() {
     let Some(fixture) = Fixture::new().await else { return };
+    let (mut drivers, refused) = (Vec::new(), [(); 3].map(|()| crate::RefusedRetries::default()));
+    for (url, refused) in fixture.urls.iter().zip(&refused) {
+        let relay =
+            Relay::open("127.0.0.1:0".parse().unwrap(), Database::parse(url).unwrap(), None);
+        let relay = relay.await.unwrap().noting(refused.clone());
+        let database = Database::parse(&relay.url().unwrap()).unwrap();
+        tokio::spawn(relay.run());
+        drivers.push(Upstream::connect(&database).await.unwrap());
+    }
     for attempt in 0..2_u8 {
         let (hash, key) = (quorate_types::Digest([attempt; 32]), Some("00000000000000ab"));
         let name = crate::chain::derived_headers(wall_clock().0, &hash, key)[0].1.clone();
-        let sql = format!("INSERT INTO accounts VALUES ({attempt})");
-        for answer in run_on_all(&mut fixture.replicas(&name).await, &sql).await {
+        let sql = format!("/*quorate.session='{name}'*/ INSERT INTO accounts VALUES ({attempt})");
+        for answer in run_on_all(&mut drivers, &sql).await {
             assert_eq!(answer.is_err_and(|it| it.contains("Idempotency-Key")), attempt == 1);
         }
+        assert_eq!(refused.each_ref().map(|noted| noted.take(&name)), [attempt == 1; 3]);
     }
     assert!(fixture.log().keys.is_taken("80000000000000000000000000ab0000"));
 }
@@ -209,6 +219,10 @@ fn a_key_stays_taken_if_one_of_two_commits_of_its_request_fails() {
     assert_eq!(keys.claim(&name(1)), Err(vote::OperationError::Repeated));
     keys.release(&name(0));
     assert_eq!(keys.claim(&name(1)), Ok(()));
+    assert!(keys.is_taken(&name(0)) && !keys.had_effect_before(&name(0)));
+    keys.note_effect(&name(1));
+    keys.release(&name(1));
+    assert!(keys.had_effect_before(&name(0)) && !keys.had_effect_before(&name(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

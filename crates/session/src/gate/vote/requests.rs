@@ -35,6 +35,10 @@ const UNEXECUTED_TTL: Duration = Duration::from_secs(15);
 const ADDED_BYTES_MAX: usize = 32 << 20;
 const REQUEST_BYTES: usize = 16 << 10;
 
+/// How long a stopping gate waits for a request's next transaction, and how often it checks.
+const NEXT_TRANSACTION_WAIT: Duration = Duration::from_secs(1);
+const FINISH_PERIOD: Duration = Duration::from_millis(50);
+
 /// The length limit for a request's name.
 const NAME_BYTES_MAX: usize = 200;
 
@@ -78,6 +82,7 @@ struct Inner {
     order: VecDeque<Arc<str>>,
     ended: HashSet<u128>,
     ended_order: VecDeque<(Instant, u128)>,
+    is_stopping: bool,
 }
 
 impl Requests {
@@ -121,6 +126,9 @@ impl Requests {
             let reason = "the request has ended; see the audit log, and start a new one";
             return Err(OperationError::Aborted(reason.to_owned()));
         }
+        if inner.is_stopping {
+            return Err(OperationError::Aborted("it is stopping; retry the request".to_owned()));
+        }
         if name.len() > NAME_BYTES_MAX {
             return Err(OperationError::Limit("the request's name is longer than 200 bytes"));
         }
@@ -135,6 +143,19 @@ impl Requests {
         inner.live.insert(Arc::clone(&name), Arc::clone(&request));
         inner.order.push_back(name);
         Ok(request)
+    }
+
+    /// Refuses new requests, and waits until the others have ended.
+    pub(crate) async fn finish(&self) {
+        locked(&self.inner).is_stopping = true;
+        // The map holds one reference. Any other belongs to a vote or an open transaction.
+        let is_open = |request: &Arc<Request>| {
+            Arc::strong_count(request) > 1
+                || locked(&request.last_used).elapsed() < NEXT_TRANSACTION_WAIT
+        };
+        while locked(&self.inner).live.values().any(is_open) {
+            tokio::time::sleep(FINISH_PERIOD).await;
+        }
     }
 
     /// Drops expired requests, and the oldest ones while the size limit is exceeded.
@@ -248,6 +269,19 @@ mod tests {
         assert!(
             requests(9).find_or_create(&name(wall_clock().0 - 2 * NAME_AGE_MS_MAX), R0).is_err()
         );
+    }
+
+    #[tokio::test]
+    async fn a_stopping_gate_refuses_new_requests_and_waits_for_the_open_ones() {
+        let requests = requests(1 << 30);
+        let open = requests.find_or_create("open", R0).unwrap();
+        let mut finished = std::pin::pin!(requests.finish());
+        let waited = NEXT_TRANSACTION_WAIT + 2 * FINISH_PERIOD;
+        assert!(tokio::time::timeout(waited, &mut finished).await.is_err());
+        assert!(requests.find_or_create("new", R0).is_err());
+        assert!(requests.find_or_create("open", ReplicaId(1)).is_ok());
+        drop(open);
+        finished.await;
     }
 
     #[tokio::test]
