@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_session::{
     auth::PublicKey,
-    gate::{AUDIT_LOG, AuditSummary, Gate as Server, GateError, GateOptions},
+    gate::{AUDIT_LOG, AuditSummary, Continuation, Gate as Server, GateError, GateOptions},
 };
 use serde_json::json;
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
@@ -20,7 +20,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 #[command(after_help = "Examples:\n  \
     quorate gate --upstream postgres://shop@127.0.0.1:5432/shop\n  \
     quorate gate --listen 10.0.0.5:6432 --upstream postgres://shop@db/shop --replicas 5\n  \
-    quorate gate --check-log gate/audit.log\n\n\
+    quorate gate --check-log gate/audit.log.1 gate/audit.log\n\n\
     Each instance gets its own database URL, which the gate prints. docs/guide/session.md\n\
     explains what is voted on, and how programs identify their requests.")]
 pub(crate) struct Gate {
@@ -63,9 +63,10 @@ pub(crate) struct Gate {
     /// Serve Prometheus metrics at this address
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
-    /// Instead of serving, check that no line of an audit log was changed or removed
-    #[arg(long, value_name = "FILE")]
-    check_log: Option<PathBuf>,
+    /// Instead of serving, check that no line of an audit log was changed or removed. Name its
+    /// files oldest first
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    check_log: Vec<PathBuf>,
     #[command(flatten)]
     log: LogArgument,
 }
@@ -75,8 +76,8 @@ impl Gate {
     pub(crate) fn run(self, console: &Console) -> Result<Exit, Failure> {
         let files = self.earlier_keys.iter().chain(&self.keys);
         let mut keys = files.map(|it| read_public_keys(it)).collect::<Result<Vec<_>, _>>()?;
-        if let Some(path) = &self.check_log {
-            return check_log(path, &keys, console);
+        if !self.check_log.is_empty() {
+            return check_log(&self.check_log, &keys, console);
         }
         let mut options = GateOptions {
             listen: self.listen,
@@ -127,32 +128,42 @@ impl Gate {
 }
 
 fn check_log(
-    path: &std::path::Path,
+    paths: &[PathBuf],
     keys: &[Vec<PublicKey>],
     console: &Console,
 ) -> Result<Exit, Failure> {
-    let summary = AuditSummary::check(path, keys).map_err(|error| {
+    let summary = AuditSummary::check(paths, keys).map_err(|error| {
         let error = GateError::Journal(error);
         match error.code() {
             code @ ("gate-log-changed" | "gate-log-unsigned") => Failure::not_verified(code, error),
             code => Failure::usage(code, error),
         }
     })?;
-    let AuditSummary { lines, operations, committed, deviations, head, signed, .. } = &summary;
+    let AuditSummary { lines, operations, committed, deviations, head, signed, continues, .. } =
+        &summary;
     if !keys.is_empty() && *operations > 0 && *signed == 0 {
-        let message = format!("{}: no operation is signed", path.display());
+        let names = Vec::from_iter(paths.iter().map(|path| path.display().to_string()));
+        let message = format!("{}: no operation is signed", names.join(", "));
         return Err(Failure::not_verified("gate-log-unsigned", message));
     }
     if console.is_json() {
         console.json(&json!({
             "lines": lines, "operations": operations, "committed": committed,
             "deviations": deviations, "head": head, "signed": signed,
+            "first_file": continues.as_ref().map_or(1, |start| start.file),
+            "previous": continues.as_ref().map(|start| &start.previous),
         }));
     } else {
         console.line(format_args!(
             "intact: {lines} lines, {operations} operations, {committed} commits, \
              {deviations} deviations\nhead   {head}"
         ));
+        if let Some(Continuation { file, previous }) = continues {
+            console.line(format_args!(
+                "from   file {file}; the earlier ones were NOT checked, and must have the head \
+                 {previous}"
+            ));
+        }
         if !keys.is_empty() {
             console.line(format_args!("signed the last {signed} of {operations} operations"));
         }

@@ -38,3 +38,16 @@ fn an_audit_log_that_was_changed_does_not_verify() {
     fs::write(user.path("audit.log"), "{\"do\":\"operation\",\"previous\":\"a\"}\n").unwrap();
     user.run(&["gate", "--check-log", "audit.log"]).fails(3, "gate-log-changed");
 }
+
+#[test]
+fn the_check_of_a_later_file_says_that_earlier_ones_were_not_checked() {
+    let user = User::new();
+    user.write("audit.log.1", "{\"do\":\"operation\",\"previous\":\"\"}\n");
+    let head = user.line("gate --output json --check-log audit.log.1").json()["head"].take();
+    user.write("audit.log", format!("{{\"do\":\"continued\",\"file\":2,\"previous\":{head}}}\n"));
+    let both = user.line("gate --check-log audit.log.1 audit.log").exits(0).stdout;
+    assert!(both.starts_with("intact: 2 lines") && !both.contains("NOT"), "{both}");
+    let later = user.line("gate --check-log audit.log").exits(0).stdout;
+    assert!(later.contains("file 2; the earlier ones were NOT checked"), "{later}");
+    user.line("gate --check-log audit.log audit.log.1").fails(3, "gate-log-changed");
+}

@@ -43,6 +43,7 @@ use std::{
 };
 use thiserror::Error;
 use tokio::{
+    io::AsyncWriteExt as _,
     net::{TcpListener, TcpStream},
     sync::{Mutex, Semaphore, broadcast, mpsc},
     time::{Instant, timeout_at},
@@ -420,7 +421,15 @@ impl Shared {
         saved.signatures = signatures.map(|(it, signature)| (it.0, signature.clone())).collect();
         let path = dir.join(format!("{}.json", request.name));
         let text = serde_json::to_vec(&saved).unwrap_or_default();
-        if let Err(error) = tokio::fs::write(&path, text).await {
+        let write = async {
+            // An exchange holds passwords and cookies, so only the owner may read it.
+            let mut options = tokio::fs::File::options();
+            let mut file =
+                options.write(true).create(true).truncate(true).mode(0o600).open(&path).await?;
+            file.write_all(&text).await?;
+            file.flush().await
+        };
+        if let Err(error) = write.await {
             tracing::warn!(path = %path.display(), %error, "could not save an exchange");
         }
     }

@@ -8,8 +8,8 @@ use crate::{
     saved::SavedExchange,
     sidecar::Sidecar,
 };
-use std::sync::Mutex;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use std::{os::unix::fs::MetadataExt as _, sync::Mutex};
+use tokio::io::AsyncReadExt as _;
 
 /// The requests that an instance received: the number in the session, and the path.
 type Received = Arc<Mutex<Vec<String>>>;
@@ -154,6 +154,7 @@ async fn an_exchange_through_sidecars_is_saved_with_valid_signatures() {
         "a request without a MAC passed"
     );
     let path = std::fs::read_dir(&saved).unwrap().next().unwrap().unwrap().path();
+    assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o600);
     let text = std::fs::read_to_string(path).unwrap();
     let exchange: SavedExchange = serde_json::from_str(&text).unwrap();
     assert_eq!(exchange.check(&keys), Some(vec![0, 1]));

@@ -92,7 +92,8 @@ impl GateCounters {
 pub(crate) struct Core {
     pub(crate) committee: Committee,
     pub(crate) audit_log: AuditLog,
-    pub(crate) idempotency_keys: IdempotencyKeys,
+    /// The audit log notes their effects.
+    pub(crate) idempotency_keys: Arc<IdempotencyKeys>,
     pub(crate) requests: Requests,
     pub(crate) owned: OwnedConnections,
     pub(crate) pool: Pool,

@@ -40,8 +40,9 @@ mod vote;
 mod wire;
 
 pub use self::core::GateCounters;
-pub use audit::audit_log::{AUDIT_LOG, AuditLogError, AuditSummary};
+pub use audit::log_folder::AUDIT_LOG;
 pub use audit::relay::Relay;
+pub use audit::summary::{AuditLogError, AuditSummary, Continuation};
 pub use database::{Database, DatabaseUrlError};
 
 use self::core::Core;
@@ -164,7 +165,9 @@ impl GateError {
             Self::Listen(..) => "gate-listen",
             Self::File(..) => "file",
             Self::Journal(AuditLogError::File(..)) => "gate-log",
-            Self::Journal(AuditLogError::Changed(..)) => "gate-log-changed",
+            Self::Journal(AuditLogError::Changed(..) | AuditLogError::NotContinued(..)) => {
+                "gate-log-changed"
+            }
         }
     }
 }
@@ -197,17 +200,17 @@ impl Gate {
         }
         let (modes, reader_settings) =
             check_database(&options.upstream, options.reader.as_ref()).await?;
-        let (audit_log, summary) = AuditLog::open(&options.dir.join(AUDIT_LOG))?;
+        let (audit_log, memory) = AuditLog::open(&options.dir)?;
         let listen = |reason| GateError::Listen(options.listen, reason);
         let listener = TcpListener::bind(options.listen).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
 
-        let (database, ended) = (&options.upstream, summary.sessions.iter().map(String::as_str));
+        let (database, ended) = (&options.upstream, memory.recent.keys().map(String::as_str));
         let pools = |database, max| (0..committee.n()).map(|_| Pool::new(database, max)).collect();
         let core = Core {
             committee,
             audit_log,
-            idempotency_keys: summary.keys,
+            idempotency_keys: memory.keys,
             requests: Requests::new(committee, REPLIES_BYTES_MAX, ended),
             owned: OwnedConnections::new(committee),
             pool: Pool::new(database, options.connections_max),
@@ -238,15 +241,12 @@ impl Gate {
         };
         let failed = |reason| GateError::Database(database.to_string(), reason);
         core.load_catalog().await.map_err(failed)?;
-        for ((session, transaction), xid) in &summary.unsettled {
+        for ((session, transaction), xid) in &memory.unsettled {
             let (what, xid) = (core.settle(xid).await.map_err(failed)?, &xid.number);
             tracing::info!(session, transaction, xid, what, "settled a commit after a crash");
             core.audit_log.write(json!({
                 "do": what, "session": session, "transaction": transaction, "xid": xid,
             }));
-            if what != "aborted" {
-                core.idempotency_keys.note_effect(session);
-            }
         }
         Ok(Self { core: Arc::new(core), listener, passwords, address })
     }

@@ -80,10 +80,12 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          machine. Choose another `--listen`.";
     "gate-log":
         "The gate's audit log cannot be read or written. The gate commits nothing without it. \
-         Check the disk, and the permissions of `--dir`.";
+         Check the disk, and the permissions of `--dir`. If `audit.log` was moved, put it back, \
+         because it holds the keys of retries. Only files with a number can be archived.";
     "gate-log-changed":
         "A line of the gate's audit log does not follow from the previous one. A line was \
-         changed, added or removed. Keep the file, and find out who can write to it.";
+         changed, added or removed. If the log has several files, check that you passed each once, \
+         oldest first. Otherwise keep the files, and find out who can write to them.";
     "gate-log-unsigned":
         "An operation in the gate's audit log lacks valid signatures from f + 1 instances. Check \
          that the gate ran with `--keys`, and that you passed the same keys. If so, the line was \

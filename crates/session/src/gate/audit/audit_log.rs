@@ -7,23 +7,24 @@
 //!
 //! If the disk is full, lines wait in memory, and nothing runs until they are written. So the gate
 //! continues by itself once there is space.
+//!
+//! A full file gets a number, and the hash chain continues in a new one.
 
-use super::{idempotency_keys::IdempotencyKeys, signed::check_line};
-use crate::auth::PublicKey;
-use quorate_system::{clock::wall_clock, files::sync_parent, locked};
-use quorate_types::Digest;
-use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
+use super::{
+    log_folder::{AUDIT_LOG, LogFolder},
+    memory::LogMemory,
+    summary::{AuditLogError, AuditSummary, hash},
+};
+use quorate_system::{clock::wall_clock, locked};
+use serde_json::{Map, Value};
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    fs::{File, OpenOptions, TryLockError},
-    io::{self, BufRead as _, BufReader, Write},
+    fs::File,
+    io::{self, Write},
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    path::Path,
+    sync::{Arc, Mutex, Once},
     thread,
 };
-use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
 
 /// How many operations may wait for the disk.
@@ -32,213 +33,163 @@ const WAITING_MAX: usize = 10_000;
 /// How many bytes may wait in memory while the disk is full. Beyond that, the log stops.
 const UNWRITTEN_BYTES_MAX: usize = 256 << 20;
 
-/// After a restart, the gate refuses the requests that ran an operation within this time.
-const REMEMBERED_MS: u64 = 600_000;
+/// A file is full once its lines have this many bytes. A later file's first line does not count.
+const FILE_BYTES: u64 = 64 << 20;
 
-/// How many nonces a check remembers, to detect a signature that is used twice.
-const NONCES_MAX: usize = 1 << 20;
+/// If no new file can be created, the gate tries again after this fraction of a full file.
+const RETRY_DIVISOR: u64 = 16;
 
-/// The file's name in the gate's folder.
-pub const AUDIT_LOG: &str = "audit.log";
-
-/// An error that makes an audit log unusable.
-#[derive(Debug, Error)]
-pub enum AuditLogError {
-    /// The file cannot be read or written.
-    #[error("{path}: {1}", path = .0.display())]
-    File(PathBuf, io::Error),
-    /// The hash chain is broken at this line. The first line has the number 1.
-    #[error("{path}: the hash chain is broken at line {1}", path = .0.display())]
-    Changed(PathBuf, u64),
-    /// The operation in this line lacks the signatures of f + 1 instances.
-    #[error("{path}: f + 1 instances did not sign the operation in line {1}", path = .0.display())]
-    Unsigned(PathBuf, u64),
-}
-
-/// The summary of an audit log.
-#[derive(Debug, Default)]
-pub struct AuditSummary {
-    /// The number of lines.
-    pub lines: u64,
-    /// How many operations were executed.
-    pub operations: u64,
-    /// How many transactions were committed.
-    pub committed: u64,
-    /// How often an instance asked for a different operation than the others.
-    pub deviations: u64,
-    /// The hash of the last line. With it, an auditor can later prove that no earlier line changed.
-    pub head: String,
-    /// How many operations have signatures that were checked.
-    pub signed: u64,
-    /// The requests that committed a change under an `Idempotency-Key`.
-    pub(crate) keys: IdempotencyKeys,
-    /// The transactions whose commit has no logged outcome, by request and transaction number.
-    pub(crate) unsettled: BTreeMap<(String, u64), TransactionId>,
-    /// The requests that executed something recently.
-    pub(crate) sessions: BTreeSet<String>,
-    /// The offset at which the last complete line ends.
-    end: u64,
-}
-
-/// The data with which the database can determine whether a transaction committed.
-#[derive(Clone, Debug)]
-pub(crate) struct TransactionId {
-    pub(crate) number: String,
-    /// The server's start time.
-    pub(crate) server: String,
-    /// How many bytes of the server's write-ahead log were on disk when the gate queried the id.
-    pub(crate) wal: Option<u64>,
-}
-
-impl AuditSummary {
-    /// Reads a whole log and checks its hash chain. Ignores a last line that a crash cut off.
-    pub fn read(path: &Path) -> Result<Self, AuditLogError> {
-        Self::check(path, &[])
-    }
-
-    /// Like [`Self::read`], but also checks the signatures of all operations from the first signed
-    /// one on; earlier ones ran before the gate had keys. `keys` lists the gate's key sets, oldest
-    /// first. After a line that a newer set signed, the older sets are no longer accepted.
-    pub fn check(path: &Path, mut keys: &[Vec<PublicKey>]) -> Result<Self, AuditLogError> {
-        let mut nonces = HashSet::new();
-        let file_error = |reason| AuditLogError::File(path.to_owned(), reason);
-        let mut reader = BufReader::new(File::open(path).map_err(file_error)?);
-        let (mut summary, mut line) = (Self::default(), Vec::new());
-        loop {
-            line.clear();
-            // A crash may cut a line within a character.
-            let length = reader.read_until(b'\n', &mut line).map_err(file_error)?;
-            let Some(text) = line.strip_suffix(b"\n") else { return Ok(summary) };
-            summary.lines += 1;
-            let value: Map<String, Value> = serde_json::from_slice(text).unwrap_or_default();
-            if value.get("previous") != Some(&json!(summary.head)) {
-                return Err(AuditLogError::Changed(path.to_owned(), summary.lines));
-            }
-            let is_operation = value.get("do") == Some(&json!("operation")) && !keys.is_empty();
-            if is_operation && (summary.signed > 0 || value.contains_key("signatures")) {
-                if nonces.len() > NONCES_MAX {
-                    nonces.clear();
-                }
-                let check = |(index, set): (_, &Vec<_>)| Some((index, check_line(&value, set)?));
-                let (index, used) = keys.iter().enumerate().find_map(check).unzip();
-                keys = &keys[index.unwrap_or(0)..];
-                if !used.is_some_and(|used| used.into_iter().all(|it| nonces.insert(it))) {
-                    return Err(AuditLogError::Unsigned(path.to_owned(), summary.lines));
-                }
-                summary.signed += 1;
-            }
-            summary.head = hash(text);
-            summary.end += length as u64;
-            summary.add(&value);
-        }
-    }
-
-    fn add(&mut self, line: &Map<String, Value>) {
-        let text = |name: &str| line.get(name).and_then(Value::as_str).unwrap_or_default();
-        let number = |name: &str| line.get(name).and_then(Value::as_u64).unwrap_or(0);
-        let session = text("session").to_owned();
-        let position = (session.clone(), number("transaction"));
-        match text("do") {
-            "operation" => {
-                self.operations += 1;
-                if number("at") >= wall_clock().0.saturating_sub(REMEMBERED_MS) {
-                    self.sessions.insert(session);
-                }
-            }
-            "changes" => {
-                let (number, server) = (text("xid").to_owned(), text("server").to_owned());
-                let wal = line.get("wal").and_then(Value::as_u64);
-                self.unsettled.insert(position, TransactionId { number, server, wal });
-            }
-            "committed" | "forgotten" | "finished" | "unknown" => {
-                self.committed += u64::from(text("do") == "committed");
-                self.keys.note_effect(&session);
-                self.unsettled.remove(&position);
-            }
-            "aborted" => drop(self.unsettled.remove(&position)),
-            "deviation" => self.deviations += 1,
-            _ => {}
-        }
-    }
-}
+type SyncRequest = oneshot::Sender<Result<(), String>>;
 
 /// Writes the log. A separate thread waits for the disk.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
+    folder: LogFolder,
+    file_bytes: u64,
+    pub(crate) writer: Arc<Mutex<Writer>>,
+    syncs: mpsc::Sender<SyncRequest>,
+    is_used: Once,
+}
+
+/// The end of the log.
+#[derive(Debug)]
+pub(crate) struct Writer {
     file: Arc<File>,
+    /// The file's number, and how many more bytes it takes.
+    number: u64,
+    room: u64,
     /// The hash of the last line, or the error that stopped the log.
-    pub(crate) head: Mutex<Result<String, String>>,
-    /// The bytes that are not written yet. Lock this after `head`.
-    unwritten: Mutex<Vec<u8>>,
-    syncs: mpsc::Sender<oneshot::Sender<Result<(), String>>>,
+    pub(crate) head: Result<String, String>,
+    /// The bytes that are not written yet.
+    unwritten: Vec<u8>,
+    memory: LogMemory,
 }
 
 impl AuditLog {
-    /// Opens or creates a log.
-    pub(crate) fn open(path: &Path) -> Result<(Self, AuditSummary), AuditLogError> {
-        let file_error = |reason| AuditLogError::File(path.to_owned(), reason);
-        let file = OpenOptions::new().append(true).create(true).open(path).map_err(file_error)?;
-        if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(file_error(io::Error::other("another gate uses it: use another --dir")));
-        }
-        let summary = AuditSummary::read(path)?;
-        if summary.lines == 0 {
-            let path = path.display();
-            tracing::info!(%path, "the audit log is new: no earlier Idempotency-Key is known");
-        }
+    /// Opens or creates the log in a folder.
+    pub(crate) fn open(folder: &Path) -> Result<(Self, LogMemory), AuditLogError> {
+        Self::with_file_bytes(folder, FILE_BYTES)
+    }
+
+    fn with_file_bytes(folder: &Path, file_bytes: u64) -> Result<(Self, LogMemory), AuditLogError> {
+        let path = folder.join(AUDIT_LOG);
+        let file_error = |reason| AuditLogError::File(path.clone(), reason);
+        let folder = LogFolder::lock(folder).map_err(file_error)?;
+        let file = folder.open_newest().map_err(file_error)?;
+        let AuditSummary { lines, head, continues, memory, start, end, .. } =
+            AuditSummary::read(&path)?;
         // Remove a line that a crash cut off.
-        file.set_len(summary.end).map_err(file_error)?;
-        sync_parent(path).map_err(file_error)?;
-        let (syncs, waiting) = mpsc::channel(WAITING_MAX);
-        let file = Arc::new(file);
-        let synced = Arc::clone(&file);
+        file.set_len(end).map_err(file_error)?;
+        let writer = Arc::new(Mutex::new(Writer {
+            file: Arc::new(file),
+            number: continues.map_or(1, |continuation| continuation.file),
+            room: file_bytes.saturating_sub(end - start),
+            head: Ok(head),
+            unwritten: Vec::new(),
+            memory: memory.clone(),
+        }));
+        let ((syncs, waiting), synced) = (mpsc::channel(WAITING_MAX), Arc::clone(&writer));
         let builder = thread::Builder::new().name("audit-log".into());
         builder.spawn(move || run_syncs(&synced, waiting)).map_err(file_error)?;
-        let head = Mutex::new(Ok(summary.head.clone()));
-        Ok((Self { file, head, unwritten: Mutex::default(), syncs }, summary))
+        let log = Self { folder, file_bytes, writer, syncs, is_used: Once::new() };
+        if lines == 0 {
+            let path = path.display();
+            tracing::info!(%path, "the audit log is new: no earlier Idempotency-Key is known");
+        } else {
+            log.is_used.call_once(|| log.folder.mark_used());
+        }
+        log.continue_if_full(&mut locked(&log.writer));
+        Ok((log, memory))
     }
 
     /// Appends a line, which then survives a crash of this process. [`Self::check`] reports errors.
     pub(crate) fn write(&self, line: Value) {
-        let mut head = locked(&self.head);
-        let (Value::Object(mut line), Ok(previous)) = (line, &*head) else { return };
-        line.insert("at".to_owned(), wall_clock().0.into());
-        line.insert("previous".to_owned(), previous.as_str().into());
-        let mut text = Value::Object(line).to_string().into_bytes();
-        let next = hash(&text);
-        text.push(b'\n');
-        let mut unwritten = locked(&self.unwritten);
-        unwritten.append(&mut text);
-        *head = match drain_into(&*self.file, &mut unwritten) {
-            Err(error) if unwritten.len() > UNWRITTEN_BYTES_MAX => Err(error.to_string()),
+        let writer = &mut *locked(&self.writer);
+        let (Value::Object(mut line), Ok(previous)) = (line, &writer.head) else { return };
+        let (mut text, next) = encode(&mut line, previous);
+        writer.memory.add(&line);
+        writer.room = writer.room.saturating_sub(text.len() as u64);
+        writer.unwritten.append(&mut text);
+        writer.head = match drain_into(&*writer.file, &mut writer.unwritten) {
+            Err(error) if writer.unwritten.len() > UNWRITTEN_BYTES_MAX => Err(error.to_string()),
             _ => Ok(next),
         };
+        self.continue_if_full(writer);
+    }
+
+    fn continue_if_full(&self, writer: &mut Writer) {
+        let (0, [], Ok(previous)) = (writer.room, &writer.unwritten[..], &writer.head) else {
+            return;
+        };
+        // A deleted file stops all commits, until the operator has dealt with the lost evidence.
+        if is_deleted(&writer.file) {
+            return;
+        }
+        let number = self.folder.free_number(writer.number);
+        let (text, head) = encode(&mut writer.memory.first_line(number + 1), previous);
+        // The next file must never be on the disk without the lines that it follows.
+        if let Err(error) = writer.file.sync_data() {
+            writer.head = Err(error.to_string());
+            return;
+        }
+        let next = match self.folder.prepare_next(&text) {
+            Ok(next) => next,
+            Err(error) => {
+                tracing::warn!(%error, "the audit log's file grows, because no new one can begin");
+                writer.room = self.file_bytes / RETRY_DIVISOR;
+                return;
+            }
+        };
+        if let Err(error) = self.folder.switch(&writer.file, number) {
+            writer.head = Err(format!("its next file cannot begin: {error}; restart the gate"));
+            return;
+        }
+        tracing::info!("{AUDIT_LOG}.{number} is complete, and can be archived");
+        (writer.file, writer.head) = (Arc::new(next), Ok(head));
+        (writer.number, writer.room) = (number + 1, self.file_bytes);
     }
 
     /// Retries the unwritten lines, and fails unless all lines are now in the file.
     pub(crate) fn check(&self) -> Result<(), String> {
-        locked(&self.head).as_ref().map_err(String::clone)?;
-        drain_into(&*self.file, &mut locked(&self.unwritten)).map_err(|error| error.to_string())
+        let Writer { file, head, unwritten, .. } = &mut *locked(&self.writer);
+        head.as_ref().map_err(String::clone)?;
+        drain_into(&**file, unwritten).map_err(|error| error.to_string())
     }
 
     /// Waits until all earlier lines are on disk.
     pub(crate) async fn sync(&self) -> Result<(), String> {
         self.check()?;
-        // Writes to a deleted file still succeed, but are lost when the gate exits.
-        if self.file.metadata().is_ok_and(|it| it.nlink() == 0) {
+        if is_deleted(&locked(&self.writer).file) {
             return Err("it was deleted; restore it, and restart the gate".to_owned());
         }
         let (done, waiting) = oneshot::channel();
         let _ = self.syncs.send(done).await;
-        waiting.await.unwrap_or_else(|_| Err("its thread ended".to_owned()))
+        waiting.await.unwrap_or_else(|_| Err("its thread ended".to_owned()))?;
+        self.is_used.call_once(|| self.folder.mark_used());
+        Ok(())
     }
 }
 
 impl Drop for AuditLog {
     fn drop(&mut self) {
         // Unlock explicitly: the sync thread keeps the file open a moment longer.
-        let _ = self.file.unlock();
+        let _ = locked(&self.writer).file.unlock();
     }
+}
+
+/// Completes a line, and returns its bytes and its hash.
+fn encode(line: &mut Map<String, Value>, previous: &str) -> (Vec<u8>, String) {
+    line.insert("at".to_owned(), wall_clock().0.into());
+    line.insert("previous".to_owned(), previous.into());
+    let mut text = serde_json::to_vec(line).expect("a JSON object can be written");
+    let head = hash(&text);
+    text.push(b'\n');
+    (text, head)
+}
+
+/// Writes to a deleted file still succeed, but are lost when the gate exits.
+fn is_deleted(file: &File) -> bool {
+    file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
 }
 
 /// Writes `bytes`, and leaves in it those that could not be written.
@@ -255,9 +206,15 @@ fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// Syncs the file once for all waiting callers. After a failure, data may be lost, so all fail.
-fn run_syncs(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(), String>>>) {
+fn run_syncs(writer: &Mutex<Writer>, mut waiting: mpsc::Receiver<SyncRequest>) {
     let (mut batch, mut synced) = (Vec::new(), Ok(()));
     while waiting.blocking_recv_many(&mut batch, WAITING_MAX) > 0 {
+        // Lines in an older file were synced before this one began, unless that stopped the log.
+        let file = {
+            let Writer { file, head, .. } = &*locked(writer);
+            synced = synced.and(head.clone().map(drop));
+            Arc::clone(file)
+        };
         synced = synced.and_then(|()| file.sync_data().map_err(|error| error.to_string()));
         for done in batch.drain(..) {
             let _ = done.send(synced.clone());
@@ -265,83 +222,5 @@ fn run_syncs(file: &File, mut waiting: mpsc::Receiver<oneshot::Sender<Result<(),
     }
 }
 
-fn hash(line: &[u8]) -> String {
-    Digest(Sha256::digest(line).into()).to_string()
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn append_lines(path: &Path, lines: &[Value]) {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(async {
-            let (log, _) = AuditLog::open(path).unwrap();
-            assert!(AuditLog::open(path).is_err(), "two gates share a log");
-            for line in lines {
-                log.write(line.clone());
-            }
-            log.sync().await.unwrap();
-        });
-    }
-
-    #[test]
-    fn a_log_continues_after_a_crash_and_lists_commits_without_an_outcome() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(AUDIT_LOG);
-        let line = |event| json!({"do": event, "session": "s", "transaction": 3, "xid": "77"});
-        append_lines(&path, &[line("operation"), line("changes")]);
-        let mut file = OpenOptions::new().append(true).open(&path).unwrap();
-        file.write_all(b"{\"do\":\"com\xc3").unwrap();
-        let summary = AuditSummary::read(&path).unwrap();
-        assert_eq!(summary.unsettled[&("s".to_owned(), 3)].number, "77");
-        append_lines(&path, &[line("committed")]);
-        let summary = AuditSummary::read(&path).unwrap();
-        assert_eq!((summary.lines, summary.committed, summary.unsettled.len()), (3, 1, 0));
-    }
-
-    #[test]
-    fn a_log_loses_no_line_while_the_disk_is_full() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(AUDIT_LOG);
-        let (mut log, _) = AuditLog::open(&path).unwrap();
-        let full = Arc::new(OpenOptions::new().write(true).open("/dev/full").unwrap());
-        let file = std::mem::replace(&mut log.file, full);
-        log.write(json!({"do": "operation"}));
-        log.write(json!({"do": "committed"}));
-        assert!(log.check().unwrap_err().contains("No space left"));
-        // The disk accepts a part of a line, and later the rest.
-        let mut part = [0; 7];
-        drain_into(&mut part[..], log.unwritten.get_mut().unwrap()).unwrap_err();
-        (&*file).write_all(&part).unwrap();
-        log.file = file;
-        log.check().unwrap();
-        let summary = AuditSummary::read(&path).unwrap();
-        assert_eq!((summary.lines, summary.operations, summary.committed), (2, 1, 1));
-    }
-
-    #[tokio::test]
-    async fn nothing_commits_once_the_log_is_deleted() {
-        let folder = tempfile::tempdir().unwrap();
-        let (log, _) = AuditLog::open(&folder.path().join(AUDIT_LOG)).unwrap();
-        log.sync().await.unwrap();
-        folder.close().unwrap();
-        assert!(log.sync().await.unwrap_err().contains("it was deleted"));
-    }
-
-    #[test]
-    fn a_changed_or_removed_line_is_detected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(AUDIT_LOG);
-        let lines: Vec<_> = (0..3).map(|n| json!({"do": "operation", "price": n})).collect();
-        append_lines(&path, &lines);
-        let text = std::fs::read_to_string(&path).unwrap();
-        for changed in [
-            text.replace("\"price\":1", "\"price\":9"),
-            text[text.find('\n').unwrap() + 1..].to_owned(),
-        ] {
-            std::fs::write(&path, changed).unwrap();
-            assert!(matches!(AuditSummary::read(&path), Err(AuditLogError::Changed { .. })));
-        }
-    }
-}
+mod tests;

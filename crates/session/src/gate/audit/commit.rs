@@ -9,7 +9,7 @@
 //!    lost, the logged outcome is `unknown`.
 //! 4. Of the requests with the same `Idempotency-Key`, only the first may commit changes.
 
-use super::{audit_log::TransactionId, signed::log_signatures};
+use super::{memory::TransactionId, signed::log_signatures};
 use crate::gate::{
     core::Core,
     database::upstream::{Upstream, row_texts},
@@ -251,8 +251,6 @@ impl Core {
         let has_claimed = std::mem::take(&mut audit.has_claimed);
         if event == "aborted" && has_claimed {
             self.idempotency_keys.release(&audit.request);
-        } else if has_claimed {
-            self.idempotency_keys.note_effect(&audit.request);
         }
         if let Some(xid) = audit.pending_xid.take() {
             self.audit_log.write(audit.line(event, json!({ "xid": xid.number })));

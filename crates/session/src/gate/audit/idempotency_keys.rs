@@ -8,11 +8,15 @@ use crate::gate::vote::OperationError;
 use quorate_system::locked;
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
+    fmt::Write as _,
     sync::Mutex,
 };
 
 /// How many keys are remembered.
 const KEYS_MAX: usize = 1 << 20;
+
+/// The length of a name that has a key.
+const NAME_BYTES: usize = 32;
 
 /// The request that owns a key.
 #[derive(Debug)]
@@ -53,6 +57,24 @@ impl IdempotencyKeys {
         {
             owner.has_effect = true;
         }
+    }
+
+    /// Returns the names of the requests that have had an effect, oldest first, in one string.
+    pub(super) fn effects(&self) -> String {
+        let (owners, order) = &*locked(&self.0);
+        let mut names = String::with_capacity(owners.len() * NAME_BYTES);
+        for owner in order.iter().filter_map(|key| owners.get(key)).filter(|owner| owner.has_effect)
+        {
+            let _ = write!(names, "{:0NAME_BYTES$x}", owner.request);
+        }
+        names
+    }
+
+    /// Takes what [`Self::effects`] has returned.
+    pub(super) fn note_effects(&self, names: &str) {
+        let names =
+            names.as_bytes().chunks(NAME_BYTES).filter_map(|name| str::from_utf8(name).ok());
+        names.for_each(|name| self.note_effect(name));
     }
 
     /// Claims a request's key for one more transaction.

@@ -189,7 +189,7 @@ async fn a_thousand_sessions_under_all_faults_leave_accounts_that_add_up() {
     assert_eq!(once.len(), rows.split(' ').count(), "a session was executed twice");
     assert!(progress.confirmed.lock().unwrap().is_subset(&once), "a confirmed session is missing");
     let log = GateProcess::log(&fixture);
-    assert_eq!((log.unsettled.len(), log.committed), (0, once.len() as u64));
+    assert_eq!((log.memory.unsettled.len(), log.committed), (0, once.len() as u64));
 }
 
 /// Finds the process of a blocked commit.
@@ -223,10 +223,10 @@ async fn a_gate_killed_between_a_commit_and_its_reply_settles_it_on_restart() {
     let holder = hold_commit(&fixture, &mut replicas).await;
     drop(gate);
     drop(holder);
-    assert_eq!(GateProcess::log(&fixture).unsettled.len(), 1);
+    assert_eq!(GateProcess::log(&fixture).memory.unsettled.len(), 1);
     let _gate = GateProcess::start(&fixture, port.address()).await;
     let log = GateProcess::log(&fixture);
-    assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 1, 0));
+    assert_eq!((log.operations, log.committed, log.memory.unsettled.len()), (1, 1, 0));
     // A lagging instance and a Byzantine one cannot repeat the request.
     for answer in run_on_all(&mut [connect(1).await, connect(2).await], INSERT).await {
         assert!(answer.unwrap_err().contains("the request has ended"));
@@ -239,7 +239,7 @@ async fn a_commit_whose_server_process_is_killed_is_not_confused_with_a_later_on
     let Some(fixture) = Fixture::new().await else { return };
     let mut replicas = fixture.replicas("").await;
     let _holder = hold_commit(&fixture, &mut replicas).await;
-    let xid = fixture.log().unsettled.into_values().next().unwrap();
+    let xid = fixture.log().memory.unsettled.into_values().next().unwrap();
     let process = fixture.query_directly(HELD).await.unwrap();
     assert!(Command::new("kill").args(["-KILL", &process]).status().unwrap().success());
     assert!(replicas[0].read_text().await.is_err());
@@ -252,5 +252,5 @@ async fn a_commit_whose_server_process_is_killed_is_not_confused_with_a_later_on
     })
     .await;
     assert_eq!(fixture.core.settle(&xid).await.unwrap(), "aborted");
-    assert_eq!((fixture.log().committed, fixture.log().unsettled.len()), (0, 0));
+    assert_eq!((fixture.log().committed, fixture.log().memory.unsettled.len()), (0, 0));
 }

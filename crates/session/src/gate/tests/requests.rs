@@ -72,7 +72,7 @@ async fn a_second_request_with_one_idempotency_key_changes_nothing_and_each_rela
         }
         assert_eq!(refused.each_ref().map(|noted| noted.take(&name)), [attempt == 1; 3]);
     }
-    assert!(fixture.log().keys.is_taken("80000000000000000000000000ab0000"));
+    assert!(fixture.log().memory.keys.is_taken("80000000000000000000000000ab0000"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,13 +95,13 @@ async fn the_audit_log_proves_who_voted_and_an_unsigned_vote_does_not_count() {
     assert!(value(&mut fixture.replica(0, "").await, insert).await.contains("only signed votes"));
     let path = fixture.dir.path().join(AUDIT_LOG);
     let earlier = keys.iter().rev().copied().collect::<Vec<_>>();
-    assert!(AuditSummary::check(&path, std::slice::from_ref(&earlier)).is_err());
+    assert!(AuditSummary::check(&[&path], std::slice::from_ref(&earlier)).is_err());
     let keys = [earlier, keys];
-    assert_eq!(AuditSummary::check(&path, &keys).unwrap().signed, 1);
+    assert_eq!(AuditSummary::check(&[&path], &keys).unwrap().signed, 1);
     let first = fs::read_to_string(&path).unwrap().lines().next().unwrap().replace("(1)", "(2)");
     let forged = folder.path().join(AUDIT_LOG);
     fs::write(&forged, first + "\n").unwrap();
-    assert!(matches!(AuditSummary::check(&forged, &keys), Err(AuditLogError::Unsigned { .. })));
+    assert!(matches!(AuditSummary::check(&[&forged], &keys), Err(AuditLogError::Unsigned { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]

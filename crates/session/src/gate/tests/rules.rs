@@ -200,14 +200,14 @@ async fn votes_are_logged_before_execution_and_without_a_log_nothing_runs() {
     let observer = async {
         fixture.wait_for_result("SELECT count(*) FROM pg_locks WHERE NOT granted", "1").await;
         let log = fixture.log();
-        assert_eq!((log.operations, log.committed, log.unsettled.len()), (1, 0, 1));
+        assert_eq!((log.operations, log.committed, log.memory.unsettled.len()), (1, 0, 1));
         drop(holder);
     };
     tokio::join!(run_on_all(&mut replicas, "SELECT pg_advisory_xact_lock(8)"), observer);
-    assert_eq!((fixture.log().committed, fixture.log().unsettled.len()), (1, 0));
+    assert_eq!((fixture.log().committed, fixture.log().memory.unsettled.len()), (1, 0));
 
     run_on_all(&mut replicas, "BEGIN; INSERT INTO accounts VALUES (1, 'a')").await;
-    *fixture.core.audit_log.head.lock().unwrap() = Err("the disk is full".to_owned());
+    fixture.core.audit_log.writer.lock().unwrap().head = Err("the disk is full".to_owned());
     // A rollback does not undo `nextval`.
     for sql in ["COMMIT", "SELECT nextval('numbers')", "BEGIN; SELECT nextval('numbers')"] {
         for answer in run_on_all(&mut replicas, sql).await {
