@@ -27,6 +27,9 @@ pub(super) const TURN: Duration = ATTEMPT_TIME.saturating_add(RECEIVER_TIME).sat
 /// The longest pause between a replica's turns, unless one round of all turns is longer.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
+/// The longest pause that a receiver can ask for.
+pub(super) const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
+
 #[derive(Debug)]
 pub(super) struct ListedCall {
     /// When this replica first saw the ID.
@@ -38,6 +41,8 @@ pub(super) struct ListedCall {
     stage: Stage,
     /// Until when the receiver has asked this replica not to repeat the call.
     deferred_until: Time,
+    /// When a pause first kept it from a turn, since its last one.
+    held_since: Option<Time>,
     /// At most one for each replica, in their order.
     observations: Vec<CallObservation>,
     result: Option<CallResult>,
@@ -67,6 +72,7 @@ impl ListedCall {
             due: begin,
             stage: Stage::Listed,
             deferred_until: now,
+            held_since: None,
             observations: Vec::new(),
             result: None,
             refusals: [None; 2],
@@ -95,21 +101,31 @@ impl ListedCall {
             Stage::Repeating { rounds } => rounds,
             Stage::Listed | Stage::Waiting { .. } => 0,
         };
-        let has_response = self.result.is_some() || self.observation_of(me).is_some();
-        if now < paused_until.max(self.deferred_until) && !has_response {
-            // All replicas' pauses may end together, so a missed turn is not made up for.
-            if now.since(self.due) >= SLACK {
-                (self.due, self.stage) = (self.due.plus(round), Stage::Repeating { rounds });
-            }
+        // A pause or an outage may end for all replicas at once. So nobody makes up for a missed
+        // turn, and each keeps its place in the round.
+        let missed = whole_times(now.since(self.due) + round - SLACK, round);
+        if missed > 0 {
+            self.due = self.due.plus(round.saturating_mul(missed));
+            self.stage = Stage::Repeating { rounds };
+        }
+        if self.is_held(now, me, paused_until) || now < self.due {
             return false;
         }
         let rounds = (2 * rounds).min(whole_times(PAUSE_MAX, round)).max(1);
-        // Whole rounds keep each replica in its own part of a round, also after a late turn.
-        let missed = whole_times(now.since(self.due) + round - SLACK, round);
-        self.due = self.due.plus(round.saturating_mul(rounds.saturating_add(missed)));
+        (self.due, self.held_since) = (self.due.plus(round.saturating_mul(rounds)), None);
         self.stage = Stage::Repeating { rounds };
         self.refusals = [self.refusals[1], None];
         true
+    }
+
+    /// Whether the receiver has asked this replica to wait. A call that it always throttles renews
+    /// the destination's pause, so pauses in a row hold another call no longer than one could.
+    fn is_held(&mut self, now: Time, me: ReplicaId, paused_until: Time) -> bool {
+        let has_response = self.result.is_some() || self.observation_of(me).is_some();
+        if has_response || now >= paused_until.max(self.deferred_until) {
+            return false;
+        }
+        now.since(*self.held_since.get_or_insert(now)) < RETRY_AFTER_MAX
     }
 
     /// An observation ends its replica's turn early, and the next turn begins then. A lost link

@@ -1,7 +1,7 @@
 //! Follows the log, and decides what a replica submits to the outbox and sends to destinations.
 
 use super::{
-    call::{ATTEMPT_TIME, ListedCall, RECEIVER_TIME, TURN},
+    call::{ATTEMPT_TIME, ListedCall, RECEIVER_TIME, RETRY_AFTER_MAX, TURN},
     listing::{LISTED_MAX, Listing},
     options::CallOptions,
     polls::Polls,
@@ -21,9 +21,6 @@ use quorate_types::{
     bug::{Bug, seeded},
 };
 use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
-
-/// The longest pause that a receiver can ask for.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 
 /// A call to send now.
 #[derive(Clone, Debug)]

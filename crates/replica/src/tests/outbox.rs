@@ -375,6 +375,29 @@ fn a_receiver_pauses_all_its_calls_for_at_most_an_hour_and_the_turns_stay_apart(
 }
 
 #[test]
+fn a_call_that_is_always_throttled_holds_another_for_at_most_an_hour() {
+    let retry_after = Some(Duration::from_secs(600));
+    let reply = ReceiverReply { status: 429, body: None, retry_after };
+    let turns = turns_if(4_000, |now, sender| {
+        sender.on_reply(at_second(now), &name(1), &CallOptions::default(), &reply);
+        everyone()
+    });
+    assert_eq!(turns, [[3_600], [3_645], [3_690], [3_735]]);
+}
+
+#[test]
+fn after_an_outage_each_replica_waits_for_its_own_turn() {
+    let fetching = |second: u64| {
+        let fetches = |me: &u16| {
+            let mut sender = sender_after(*me, 200, &one_call());
+            !sender.step(at_second(second), UnixMillis(0), &everyone()).is_empty()
+        };
+        Vec::from_iter((0..4).filter(fetches))
+    };
+    assert_eq!([fetching(200), fetching(226)], [vec![], vec![in_turn(1)]]);
+}
+
+#[test]
 fn other_errors_with_retry_after_pause_only_their_own_call() {
     assert_eq!(turns_after(0, 404, 120), [135, 180, 225, 270]);
     assert_eq!(turns_after(1, 404, 120), [0, 45, 90, 135]);
