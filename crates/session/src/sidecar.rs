@@ -44,8 +44,8 @@ const FORBIDDEN: &str = "this middle tier takes new requests of its client side 
 const KEY_REUSED: &str = "the Idempotency-Key was used for another request\n";
 const KEY_HAD_EFFECT: &str = concat!(
     r#"{"title":"idempotency-key-had-effect","status":409,"#,
-    r#""detail":"an earlier request with this Idempotency-Key has made all or some of its changes, "#,
-    r#"and its response is lost; do not repeat it, but read the data","#,
+    r#""detail":"an earlier request with this Idempotency-Key may have made all or some of its "#,
+    r#"changes, and its response is lost; a retry changes nothing, so read the data","#,
     r#""code":"idempotency-key-had-effect"}"#,
 );
 

@@ -62,11 +62,12 @@ pub(super) fn forward(sent: &HeaderMap, peer: IpAddr, has_tls: bool) -> HeaderMa
     let listed: Vec<&str> = listed.flat_map(|it| it.split(',')).map(str::trim).collect();
     let passes = |name: &HeaderName| {
         let name = name.as_str();
-        !HOP_BY_HOP.split(' ').any(|it| it == name)
-            && !name.starts_with("quorate-")
-            // Some servers treat `_` and `-` in a header's name as equal.
-            && !name.starts_with("quorate_")
-            && !(name.contains('_') && [FORWARDED_FOR, FORWARDED_PROTO].contains(&&*name.replace('_', "-")))
+        // Some servers treat `_` and `-` in a header's name as equal.
+        let dashed = name.replace('_', "-");
+        let is_own = dashed.starts_with("quorate-")
+            || dashed != name && [FORWARDED_FOR, FORWARDED_PROTO].contains(&&*dashed);
+        !is_own
+            && !HOP_BY_HOP.split(' ').any(|it| it == name)
             && !matches!(name, "traceparent" | "content-length" | "accept-encoding" | "expect")
             && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(name))
     };

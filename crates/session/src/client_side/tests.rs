@@ -316,8 +316,9 @@ async fn a_retry_that_the_gate_refused_gets_a_fixed_409_instead_of_the_programs_
     }
     // The instances vote on these bytes, and their sidecars may run different releases.
     let fixed = "{\"title\":\"idempotency-key-had-effect\",\"status\":409,\"detail\":\"an earlier \
-        request with this Idempotency-Key has made all or some of its changes, and its response is \
-        lost; do not repeat it, but read the data\",\"code\":\"idempotency-key-had-effect\"}";
+        request with this Idempotency-Key may have made all or some of its changes, and its \
+        response is lost; a retry changes nothing, so read the data\
+        \",\"code\":\"idempotency-key-had-effect\"}";
     for (path, status, body) in
         [("/500?refused", 409, fixed), ("/400?refused", 400, "own"), ("/500", 500, "own")]
     {

@@ -384,6 +384,11 @@ pub(crate) fn error_message(body: &Bytes) -> String {
     message.map_or_else(|| "it failed without a message".to_owned(), |it| it.1)
 }
 
+/// Whether a message is an error after which the server closes the connection.
+pub(crate) fn is_fatal(frame: &Frame) -> bool {
+    frame.tag() == b'E' && error_fields(&frame.body()).contains(&(b'V', "FATAL".to_owned()))
+}
+
 /// Appends an error or a notice.
 pub(crate) fn put_fields(out: &mut BytesMut, tag: u8, fields: &[(u8, impl AsRef<str>)]) {
     put(out, tag, |out| {

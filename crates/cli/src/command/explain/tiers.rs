@@ -85,7 +85,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "gate-log-changed":
         "A line of the gate's audit log does not follow from the previous one. A line was \
          changed, added or removed. If the log has several files, check that you passed each once, \
-         oldest first. Otherwise keep the files, and find out who can write to them.";
+         oldest first. The chain also breaks where a backup replaced the log. Otherwise keep the \
+         files, and find out who can write to them.";
     "gate-log-unsigned":
         "An operation in the gate's audit log lacks valid signatures from f + 1 instances. Check \
          that the gate ran with `--keys`, and that you passed the same keys. If so, the line was \
@@ -117,7 +118,8 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "idempotency-key-had-effect":
         "In the session tier, an earlier request with this `Idempotency-Key` changed the \
          database, and its response was lost. If it had several transactions, only some may have \
-         committed. A retry changes nothing, and a new key would repeat the effect. Read the data.";
+         committed, and none if the gate could not learn their outcome. A retry changes nothing, \
+         and a new key could repeat the effect. Read the data first.";
     "dev-session":
         "The option applies only to a cluster that orders requests. With `--session`, nothing is \
          ordered, and instances share state only through the database. Omit the option.";

@@ -58,6 +58,8 @@ pub(crate) struct Writer {
     /// The file's number, and how many more bytes it takes.
     number: u64,
     room: u64,
+    /// How many bytes it has been given, or `None` once somebody has moved or truncated it.
+    length: Option<u64>,
     /// The hash of the last line, or the error that stopped the log.
     pub(crate) head: Result<String, String>,
     /// The bytes that are not written yet.
@@ -78,12 +80,16 @@ impl AuditLog {
         let file = folder.open_newest().map_err(file_error)?;
         let AuditSummary { lines, head, continues, memory, start, end, .. } =
             AuditSummary::read(&path)?;
+        if lines == 0 {
+            folder.check_unused().map_err(file_error)?;
+        }
         // Remove a line that a crash cut off.
         file.set_len(end).map_err(file_error)?;
         let writer = Arc::new(Mutex::new(Writer {
             file: Arc::new(file),
             number: continues.map_or(1, |continuation| continuation.file),
             room: file_bytes.saturating_sub(end - start),
+            length: Some(end),
             head: Ok(head),
             unwritten: Vec::new(),
             memory: memory.clone(),
@@ -109,6 +115,7 @@ impl AuditLog {
         let (mut text, next) = encode(&mut line, previous);
         writer.memory.add(&line);
         writer.room = writer.room.saturating_sub(text.len() as u64);
+        writer.length = writer.length.map(|length| length + text.len() as u64);
         writer.unwritten.append(&mut text);
         writer.head = match drain_into(&*writer.file, &mut writer.unwritten) {
             Err(error) if writer.unwritten.len() > UNWRITTEN_BYTES_MAX => Err(error.to_string()),
@@ -147,6 +154,19 @@ impl AuditLog {
         tracing::info!("{AUDIT_LOG}.{number} is complete, and can be archived");
         (writer.file, writer.head) = (Arc::new(next), Ok(head));
         (writer.number, writer.room) = (number + 1, self.file_bytes);
+        writer.length = Some(text.len() as u64);
+    }
+
+    /// Begins a new file if the next start would not find the whole of this one, as after
+    /// `logrotate`.
+    fn continue_if_displaced(&self, writer: &mut Writer) {
+        let (Some(length), Ok(file)) = (writer.length, writer.file.metadata()) else { return };
+        let is_truncated = file.len() + (writer.unwritten.len() as u64) < length;
+        if is_truncated || !self.folder.is_newest(&file) {
+            tracing::warn!("{AUDIT_LOG} was moved or truncated; archive only {AUDIT_LOG}.N");
+            (writer.length, writer.room) = (None, 0);
+            self.continue_if_full(writer);
+        }
     }
 
     /// Retries the unwritten lines, and fails unless all lines are now in the file.
@@ -158,6 +178,7 @@ impl AuditLog {
 
     /// Waits until all earlier lines are on disk.
     pub(crate) async fn sync(&self) -> Result<(), String> {
+        self.continue_if_displaced(&mut locked(&self.writer));
         self.check()?;
         if is_deleted(&locked(&self.writer).file) {
             return Err("it was deleted; restore it, and restart the gate".to_owned());
@@ -209,13 +230,11 @@ fn drain_into(mut file: impl Write, bytes: &mut Vec<u8>) -> io::Result<()> {
 fn run_syncs(writer: &Mutex<Writer>, mut waiting: mpsc::Receiver<SyncRequest>) {
     let (mut batch, mut synced) = (Vec::new(), Ok(()));
     while waiting.blocking_recv_many(&mut batch, WAITING_MAX) > 0 {
-        // Lines in an older file were synced before this one began, unless that stopped the log.
-        let file = {
-            let Writer { file, head, .. } = &*locked(writer);
-            synced = synced.and(head.clone().map(drop));
-            Arc::clone(file)
-        };
+        // Lines in an older file were synced before this one began.
+        let file = Arc::clone(&locked(writer).file);
         synced = synced.and_then(|()| file.sync_data().map_err(|error| error.to_string()));
+        // Only one of two syncs of a file learns of an error. A switch then stops the log.
+        synced = synced.and_then(|()| locked(writer).head.clone().map(drop));
         for done in batch.drain(..) {
             let _ = done.send(synced.clone());
         }

@@ -40,15 +40,23 @@ impl LogFolder {
             ignore_not_found(rename(&next, &newest))?;
         }
         ignore_not_found(fs::remove_file(&next))?;
-        if is_empty(&newest) && self.path.join(USED).exists() {
-            return Err(io::Error::other(format!(
-                "it is missing or empty, so a retry could take effect twice; put it back, and \
-                 archive only {AUDIT_LOG}.N; if it is lost, remove {USED}"
-            )));
+        if !newest.exists() {
+            self.check_unused()?;
         }
         let file = open(&newest)?;
         sync_parent(&newest)?;
         Ok(file)
+    }
+
+    /// Fails if the log has had lines.
+    pub(super) fn check_unused(&self) -> io::Result<()> {
+        if !self.path.join(USED).exists() {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "it is missing, empty or cut off, so a retry could take effect twice; put it back, and \
+             archive only {AUDIT_LOG}.N; if it is lost, remove {USED}"
+        )))
     }
 
     /// Records that the log has lines on the disk.
@@ -81,12 +89,17 @@ impl LogFolder {
         prepare().inspect_err(|_| drop(fs::remove_file(&next)))
     }
 
+    /// Whether this file still has the name of the newest.
+    pub(super) fn is_newest(&self, file: &fs::Metadata) -> bool {
+        let named = self.path.join(AUDIT_LOG).metadata();
+        named.is_ok_and(|named| (named.dev(), named.ino()) == (file.dev(), file.ino()))
+    }
+
     /// Gives the old file its number, and its name to the prepared one.
     pub(super) fn switch(&self, old: &File, number: u64) -> io::Result<()> {
-        let (newest, old) = (self.path.join(AUDIT_LOG), old.metadata()?);
-        let is_old = |named: fs::Metadata| (named.dev(), named.ino()) == (old.dev(), old.ino());
+        let newest = self.path.join(AUDIT_LOG);
         // An operator may have moved the old file, and put an empty one in its place.
-        if newest.metadata().is_ok_and(is_old) {
+        if self.is_newest(&old.metadata()?) {
             rename(&newest, &self.numbered(number))?;
         } else if !is_empty(&newest) {
             return Err(io::Error::other("another file has taken its place"));

@@ -15,7 +15,7 @@ use crate::gate::{
     vote::operation::{LoggedStatement, display_values, logged_chunk},
     wire::{
         BodyReader, Frame, FrameReader, NAMING, PgMessage, REFUSED_RETRY, REQUEST,
-        RESULT_BYTES_MAX, SIGNATURE, Value, error, put, put_text,
+        RESULT_BYTES_MAX, SIGNATURE, Value, error, is_fatal, put, put_text,
     },
 };
 use crate::{
@@ -137,8 +137,24 @@ async fn relay(
     let mut signer =
         Signer { key, request, nonce, statements: HashMap::new(), chunks: CopyChunks::default() };
     let (must_sign, mut can_name, mut is_in_batch) = (AtomicBool::new(false), false, false);
+    let has_said_goodbye = AtomicBool::new(false);
     tokio::select! {
+        biased;
+        _ = forward(FrameReader::new(read), &mut program, |frame, out| {
+            can_name |= frame.tag() == b'S' && frame.body().starts_with(NAMING.as_bytes());
+            if frame.tag() == b'Z' && naming.is_some() && !can_name {
+                out.put(error("FATAL", "0A000", "this gate cannot serve workers", "upgrade it"));
+            }
+            if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
+                must_sign.store(true, Ordering::Relaxed);
+            }
+            has_said_goodbye.fetch_or(is_fatal(frame), Ordering::Relaxed);
+            if let Some(request) = refused_retry(frame) {
+                refused_retries.note(request);
+            }
+        }) => {}
         sent = forward(from_program, socket, |frame, out| {
+            has_said_goodbye.fetch_or(frame.tag() == b'X', Ordering::Relaxed);
             let is_statement = matches!(frame.tag(), b'Q' | b'P' | b'B' | b'D' | b'E');
             if let Some(name) = naming.as_ref().filter(|_| is_statement && !is_in_batch) {
                 signer.rename(&name.borrow(), out);
@@ -147,20 +163,14 @@ async fn relay(
             if must_sign.load(Ordering::Relaxed) {
                 signer.sign(frame, out);
             }
-        }) => sent,
-        received = forward(FrameReader::new(read), program, |frame, out| {
-            can_name |= frame.tag() == b'S' && frame.body().starts_with(NAMING.as_bytes());
-            if frame.tag() == b'Z' && naming.is_some() && !can_name {
-                out.put(error("FATAL", "0A000", "this gate cannot serve workers", "upgrade it"));
-            }
-            if frame.tag() == b'S' && frame.body().starts_with(SIGNED.as_bytes()) {
-                must_sign.store(true, Ordering::Relaxed);
-            }
-            if let Some(request) = refused_retry(frame) {
-                refused_retries.note(request);
-            }
-        }) => received,
+        }) => return sent,
     }
+    if has_said_goodbye.into_inner() {
+        return Ok(());
+    }
+    // PostgreSQL too says why it closes a connection. Spring takes a bare end of file for that of
+    // its HTTP client, and answers the failed request with 200.
+    program.write_all(&error("FATAL", "08006", "the connection to the gate broke", "")).await
 }
 
 /// Returns the request that this message of the gate names as a refused retry.
@@ -261,5 +271,39 @@ impl Signer<'_> {
             out.put_slice(&nonce);
             out.put_slice(&signature);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gate::wire::frames;
+    use tokio::io::AsyncReadExt as _;
+
+    /// Returns the program's messages, if the gate closes after each side has sent these bytes.
+    async fn received(from_program: &[u8], from_gate: &[u8]) -> Vec<Frame> {
+        let gate = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("postgres://r0:a@{}/shop?sslmode=disable", gate.local_addr().unwrap());
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let relay = Relay::open(listen, Database::parse(&url).unwrap(), None).await.unwrap();
+        let mut program = TcpStream::connect(relay.listener.local_addr().unwrap()).await.unwrap();
+        tokio::spawn(relay.run());
+        let mut sent = [b"\0\0\0\x09\0\x03\0\0\0", from_program].concat();
+        program.write_all(&sent).await.unwrap();
+        let (mut socket, _) = gate.accept().await.unwrap();
+        socket.read_exact(&mut sent).await.unwrap();
+        socket.write_all(from_gate).await.unwrap();
+        drop(socket);
+        let mut received = Vec::new();
+        program.read_to_end(&mut received).await.unwrap();
+        frames(&received.into()).collect()
+    }
+
+    #[tokio::test]
+    async fn a_program_learns_once_why_its_connection_ends_unless_it_has_asked_for_that() {
+        for from_gate in [&b""[..], &error("FATAL", "QU002", "it deviates", "")] {
+            assert!(matches!(&received(b"", from_gate).await[..], [frame] if is_fatal(frame)));
+        }
+        assert!(received(b"X\0\0\0\x04", b"").await.is_empty());
     }
 }

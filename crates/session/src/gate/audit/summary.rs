@@ -19,6 +19,9 @@ use thiserror::Error;
 /// How many nonces a check remembers, to detect a signature that is used twice.
 const NONCES_MAX: usize = 1 << 20;
 
+/// The first bytes of gzip, zstd, xz and bzip2.
+const COMPRESSED: [&[u8]; 4] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh"];
+
 /// An error that makes an audit log unusable.
 #[derive(Debug, Error)]
 pub enum AuditLogError {
@@ -108,22 +111,32 @@ impl AuditSummary {
     ) -> Result<Self, AuditLogError> {
         let (mut summary, mut earlier) = (Self::default(), None);
         let mut signatures = SignatureCheck { keys, nonces: HashSet::new() };
-        for path in paths.iter().map(AsRef::as_ref) {
-            summary.add_file(path, earlier.replace(path), &mut signatures)?;
+        for (count, path) in (1..).zip(paths.iter().map(AsRef::as_ref)) {
+            let cut_line = summary.add_file(path, earlier.replace(path), &mut signatures)?;
+            if let Some(line) = cut_line
+                && count < paths.len()
+            {
+                return Err(AuditLogError::Changed(path.to_owned(), line));
+            }
         }
         Ok(summary)
     }
 
+    /// Returns the number of the last line, if it is cut off.
     fn add_file(
         &mut self,
         path: &Path,
         earlier: Option<&Path>,
         signatures: &mut SignatureCheck<'_>,
-    ) -> Result<(), AuditLogError> {
+    ) -> Result<Option<u64>, AuditLogError> {
         let file_error = |reason| AuditLogError::File(path.to_owned(), reason);
         let not_continued =
             |earlier: &Path| AuditLogError::NotContinued(path.into(), earlier.into());
         let mut reader = BufReader::new(File::open(path).map_err(file_error)?);
+        let first = reader.fill_buf().map_err(file_error)?;
+        if COMPRESSED.iter().any(|start| first.starts_with(start)) {
+            return Err(file_error(io::Error::other("it is compressed; unpack it first")));
+        }
         let (mut bytes, mut number) = (Vec::new(), 0);
         (self.start, self.end) = (0, 0);
         loop {
@@ -167,7 +180,8 @@ impl AuditSummary {
         match earlier {
             // A later file has its first line from the start.
             Some(earlier) if number == 0 => Err(not_continued(earlier)),
-            _ => Ok(()),
+            _ if bytes.is_empty() => Ok(None),
+            _ => Ok(Some(number + 1)),
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::gate::{
     run::transaction::MODES,
     vote::operation::{Action, Batch, Outcome, Phase, Sql},
     wire::{
-        BodyReader, Frame, Malformed, RESULT_BYTES_MAX, Reader, Value, Writer, error_fields,
-        error_message, put, put_text, put_value, split,
+        BodyReader, Frame, Malformed, RESULT_BYTES_MAX, Reader, Value, Writer, error_message,
+        is_fatal, put, put_text, put_value, split,
     },
 };
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -501,7 +501,7 @@ impl Upstream {
             })?;
             part.extend_from_slice(frame.bytes());
             match frame.tag() {
-                b'E' if error_fields(&frame.body()).contains(&(b'V', "FATAL".to_owned())) => {
+                b'E' if is_fatal(&frame) => {
                     return Err(io::Error::other(error_message(&frame.body())));
                 }
                 b'E' if !ends_with_ready => return Ok((part.freeze(), true)),

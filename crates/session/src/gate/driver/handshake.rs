@@ -337,8 +337,6 @@ impl Handshake<'_> {
     }
 }
 
-/// Writes a ParameterStatus message.
-
 #[cfg(test)]
 mod tests {
     use super::*;

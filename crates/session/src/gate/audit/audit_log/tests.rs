@@ -170,6 +170,16 @@ fn a_check_refuses_a_missing_emptied_or_misplaced_file_and_names_where_it_began(
 }
 
 #[test]
+fn only_the_last_file_may_end_within_a_line() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = three_files(folder.path());
+    for (file, is_intact) in [(&files[2], true), (&files[0], false)] {
+        OpenOptions::new().append(true).open(file).unwrap().write_all(b"{}").unwrap();
+        assert_eq!(AuditSummary::check(&files, &[]).is_ok(), is_intact);
+    }
+}
+
+#[test]
 fn a_crash_at_any_step_of_a_switch_loses_no_key_and_no_line() {
     for (has_number, cut) in [(false, 9), (false, 0), (true, 0)] {
         let folder = tempfile::tempdir().unwrap();
@@ -195,8 +205,11 @@ async fn a_gate_does_not_start_without_the_newest_file_until_it_is_declared_lost
     let refusal = || AuditLog::open(folder.path()).unwrap_err().to_string();
     fs::remove_file(folder.path().join(AUDIT_LOG)).unwrap();
     assert!(refusal().contains("a retry could take effect twice"));
-    fs::write(folder.path().join(AUDIT_LOG), "").unwrap();
-    assert!(refusal().contains("if it is lost, remove audit.used"));
+    for rest in ["", "{\"do\":\"contin"] {
+        fs::write(folder.path().join(AUDIT_LOG), rest).unwrap();
+        assert!(refusal().contains("if it is lost, remove audit.used"));
+        assert_eq!(fs::read_to_string(folder.path().join(AUDIT_LOG)).unwrap(), rest);
+    }
     fs::remove_file(folder.path().join("audit.used")).unwrap();
     AuditLog::open(folder.path()).unwrap();
 }
@@ -229,4 +242,36 @@ async fn the_file_grows_while_no_next_one_can_be_written() {
     fs::remove_dir(&next).unwrap();
     log.write(event("committed", 1));
     assert_eq!(AuditSummary::read(&folder.path().join("audit.log.1")).unwrap().committed, 2);
+}
+
+#[tokio::test]
+async fn a_file_that_is_moved_or_truncated_under_a_running_gate_loses_no_key_and_no_line() {
+    for truncates in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let [newest, copy, rest] =
+            [AUDIT_LOG, "copy", "audit.log.1"].map(|name| folder.path().join(name));
+        let (log, _) = AuditLog::open(folder.path()).unwrap();
+        log.write(event("committed", 0));
+        if truncates {
+            fs::copy(&newest, &copy).unwrap();
+        } else {
+            fs::rename(&newest, &copy).unwrap();
+        }
+        fs::write(&newest, "").unwrap();
+        log.write(event("committed", 1));
+        log.sync().await.unwrap();
+        drop(log);
+        assert_eq!(contents(&AuditLog::open(folder.path()).unwrap().1).0[..2], [true, true]);
+        let joined = [fs::read(&copy).unwrap(), fs::read(&rest).unwrap_or_default()].concat();
+        fs::write(&copy, joined).unwrap();
+        assert_eq!(AuditSummary::check(&[copy, newest], &[]).unwrap().committed, 2);
+    }
+}
+
+#[test]
+fn a_compressed_file_is_not_called_changed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("audit.log.1.gz");
+    fs::write(&path, b"\x1f\x8b\x08").unwrap();
+    assert!(AuditSummary::read(&path).unwrap_err().to_string().ends_with("unpack it first"));
 }
