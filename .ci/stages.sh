@@ -85,7 +85,8 @@ stage_documentation() {
 # The Python and JavaScript sources that have type annotations. Each path is checked separately.
 TYPED_PYTHON="bench/links.py crates/host/agreed/python crates/session/program/python examples/services/git
     examples/session/statements.py bench/state.py bench/programs/orders.py .ci/life
-    crates/cli/testdata/stored/write-outbox.py"
+    crates/cli/testdata/stored/write-outbox.py .ci/session/hosts/operate.py
+    .ci/session/hosts/tier.py .ci/session/hosts/shop.py"
 TYPED_JAVASCRIPT="crates/host/agreed/node crates/session/program/node clients/javascript
     examples/outbox"
 
@@ -378,6 +379,10 @@ stage_session() {
         "$tools/venv/bin/pip" install --quiet --requirement examples/session/applications/requirements.txt
         QUORATE="$BUILT/debug/quorate" PYTHON="$tools/venv/bin/python" \
             NODE_MODULES="$tools/node_modules" examples/session/applications/check.sh
+        # The exit code 3 says that namespaces are not permitted.
+        local operate=("$tools/venv/bin/python" -B .ci/session/hosts/operate.py "$BINARY")
+        "${operate[@]}" flask || [ $? -eq 3 ]
+        ! command -v mvn > /dev/null || "${operate[@]}" spring || [ $? -eq 3 ]
     fi
     executed "$(count_passed "$LOGS/session-passed.log")" "tests of drivers, 3 shops, and hosts"
 }

@@ -93,15 +93,16 @@ side() {
 # post SIDE PATH [OPTION..]: posts to a client side, and prints the body and the status.
 post() { curl -sS -m 100 -w ' %{http_code}' --cacert host.pem -X POST "${@:3}" \
     "https://127.0.0.1:$((port + 5 + $1))$2"; }
+# book_all SIDE
 book_all() {
-    for path in one transaction batch copy; do expect "$path" ' 200$' "$(post "${1:-0}" /$path)"; done
+    for path in one transaction batch copy; do expect "$path" ' 200$' "$(post "$1" /$path)"; done
 }
 
 gate
 for i in 0 1 2; do sidecar $i; done
 for i in 0 1; do side $i r; done
 wait_ready r0 r1 r2 side0 side1
-book_all
+book_all 0
 
 refusal() { psql -X "$(url 0)?$1" -c 'SELECT 1' 2>&1 || true; }
 expect "no TLS" 'only connections with TLS' "$(refusal sslmode=disable)"
@@ -113,7 +114,7 @@ stop TERM r2
 sidecar 2 && wait_ready r2
 kill -STOP "${pid[r1]}"
 trap 'kill -CONT "${pid[r1]}"; finish' EXIT
-book_all
+book_all 0
 kill -CONT "${pid[r1]}"
 trap finish EXIT
 
@@ -123,7 +124,7 @@ expect "the first attempt" ' 200$' "$first"
 stop KILL gate
 gate
 [ "$(post 1 /one "${key[@]}")" = "$first" ] || fail "a retry through the other side differs"
-book_all
+book_all 0
 
 total() { psql -XAt "$database" -c 'SELECT sum(amount) FROM bookings'; }
 expect "the total" '^3664$' "$(total)"

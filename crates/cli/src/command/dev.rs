@@ -86,7 +86,8 @@ pub(crate) struct Dev {
     /// folder, removed on exit]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// The port of the first gateway [default: 7400, or 8400 with --session]
+    /// The port of the first gateway. Each replica also uses the ports 100 and 200 above its own
+    /// [default: 7400, or 8400 with --session]
     #[arg(long)]
     port: Option<u16>,
     /// The public host name (authority) that all replicas serve [default: dev.localhost]
