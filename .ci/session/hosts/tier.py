@@ -40,7 +40,7 @@ def wait_for(what: str, condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while not condition():
         if time.monotonic() > deadline:
-            raise Wrong(f"waited in vain for {what}")
+            raise Wrong(f"timed out waiting for {what}")
         time.sleep(0.1)
 
 

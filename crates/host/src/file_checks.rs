@@ -73,11 +73,14 @@ impl FileChecks {
 
     /// Returns the start point that `find` gives once no damaged files are in use. `find` gets the
     /// `previous` one if it may reuse that.
-    pub(super) async fn find_start(
+    pub(super) async fn find_start<F>(
         &mut self,
         mut previous: Option<StartPoint>,
-        find: impl Fn(Option<StartPoint>) -> Result<StartPoint, FilesError> + Clone + Send + 'static,
-    ) -> Result<StartPoint, StateLoss> {
+        find: F,
+    ) -> Result<StartPoint, StateLoss>
+    where
+        F: Fn(Option<StartPoint>) -> Result<StartPoint, FilesError> + Clone + Send + 'static,
+    {
         let version = previous.as_ref().map(|start| start.version);
         if take(&mut self.has_differed) && version != self.unpacked_version {
             self.unpacked_version = version;

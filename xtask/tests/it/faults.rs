@@ -54,11 +54,12 @@ fn missing(table: &str, tests: &BTreeSet<String>) -> Vec<String> {
 
 #[test]
 fn every_fault_has_tests_and_every_test_named_for_one_exists() {
-    let table = read("docs/internals/testing.md");
+    let page = read("docs/internals/testing.md");
+    let (_, table) = page.split_once("\n## Faults and their tests\n").expect("the section exists");
     let tests = tests(&files(".rs"));
     assert!(tests.len() > 400, "only {} tests were seen", tests.len());
-    assert!(rows(&table).count() > 30, "only {} faults were seen", rows(&table).count());
-    assert_none(missing(&table, &tests), "errors in the table of faults");
+    assert!(rows(table).count() > 30, "only {} faults were seen", rows(table).count());
+    assert_none(missing(table, &tests), "errors in the table of faults");
 }
 
 #[test]

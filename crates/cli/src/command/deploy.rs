@@ -362,8 +362,8 @@ async fn propose(
     Ok((staged, reached))
 }
 
-const WRITTEN_FILES_STAY: &str = "warning: --discard leaves the files that the program has written; \
-    SQLite would apply an old NAME-wal to a new database with the same name";
+const WRITTEN_FILES_STAY: &str = "warning: --discard leaves the files that the program has \
+    written; SQLite would apply an old NAME-wal to a new database with the same name";
 
 fn removal_text(RemovedFiles { count, bytes, first }: &RemovedFiles) -> String {
     let names = Vec::from_iter(first.iter().map(|name| name.escape_debug().to_string())).join(", ");

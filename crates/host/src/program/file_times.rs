@@ -4,8 +4,8 @@
 //! instances, and by much more in a replay. So before each request, the files written since the
 //! previous one get the previous one's agreed time.
 //!
-//! A real time is practically never a whole millisecond. So from edition 3 on, such a time counts as
-//! one that the program has set, and stays.
+//! A real time is practically never a whole millisecond. So from edition 3 on, such a time counts
+//! as one that the program has set, and stays.
 
 use super::{FilesError, files};
 use quorate_system::files::short;

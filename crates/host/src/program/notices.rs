@@ -86,7 +86,8 @@ fn reachable(port: Option<u16>) -> String {
     let port = port.map_or("the port for requests".to_owned(), |number| format!("port {number}"));
     format!(
         "other machines can read and change this instance directly, because {port} is open \
-         beyond the loopback; let it listen on 127.0.0.1, or allow only Quorate's ports in a firewall"
+         beyond the loopback; let it listen on 127.0.0.1, or allow only Quorate's ports in a \
+         firewall"
     )
 }
 

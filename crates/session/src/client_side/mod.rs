@@ -401,7 +401,8 @@ impl Shared {
         self.counters.failed.fetch_add(1, Ordering::Relaxed);
         let reason = ballot.failure_reason() + &last_failure;
         self.report_incident(None, &request, reason);
-        // The reason quotes replies that no quorum vouches for, which may hold an instance's secrets.
+        // The reason quotes replies that no quorum vouches for. They may hold an instance's
+        // secrets.
         let detail = "too few instances gave the same reply; the client side's output says why";
         problem(StatusCode::BAD_GATEWAY, "session-no-agreement", detail)
     }

@@ -1,4 +1,5 @@
-//! Compares the kept state with its stored hash. Bit rot keeps a file's stamp, so every file is read.
+//! Compares the kept state with its stored hash. Bit rot keeps a file's stamp, so every file is
+//! read.
 
 use super::{PackedState, has_hash};
 use crate::program::{

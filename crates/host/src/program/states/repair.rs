@@ -1,7 +1,7 @@
 //! Replaces a state that a quorum of other members contradicts.
 //!
-//! The contradicted files stay beside the program's folder. While they do, nothing else is replaced,
-//! because members with different releases of a library such as SQLite may always differ.
+//! The contradicted files stay beside the program's folder. While they do, nothing else is
+//! replaced, because members with different releases of a library such as SQLite may always differ.
 
 use super::PackedState;
 use crate::program::{
@@ -19,8 +19,8 @@ impl ProgramVersions {
         ServedFiles::of(&self.path().with_file_name("program"))
     }
 
-    /// Returns the lowest `next` of a state that a quorum may replace, if it may replace any. Before
-    /// edition 3, its state may hold a failed save.
+    /// Returns the lowest `next` of a state that a quorum may replace, if it may replace any.
+    /// Before edition 3, its state may hold a failed save.
     pub fn follows_quorum_from(&self) -> Option<Index> {
         if self.served().contradicted().is_some() {
             return None;

@@ -46,7 +46,8 @@ impl ProgramVersions {
         Ok(matches(&Preamble::of(&command))? || matches(&Preamble::NEWEST)?)
     }
 
-    /// Makes the next start of a version unpack its root again, and compare every file that it reuses.
+    /// Makes the next start of a version unpack its root again, and compare every file that it
+    /// reuses.
     pub(crate) fn drop_copies(&self, version: &Digest) -> Result<(), FilesError> {
         self.forget_stamps().map_err(FilesError::at(&self.0))?;
         let Some(root) = self.rules_of(version).and_then(|rules| rules.root_hash()) else {

@@ -170,7 +170,8 @@ mod tests {
     use quorate_types::{Index, UnixMillis};
     use std::fs;
 
-    /// Returns what a version with only a new `app.py` and `rates.db` drops, during a restore or not.
+    /// Returns what a version with only a new `app.py` and `rates.db` drops, during a restore or
+    /// not.
     fn dropped_after(written: &[&str], is_in_step: bool) -> DroppedFiles {
         let mut fixture = Fixture::new(&[("app.py", "1"), ("shop.db", "rows"), ("rates.db", "1")]);
         let source = fixture.plan.files.clone().unwrap();

@@ -131,7 +131,8 @@ proptest! {
             };
         }
         let older = (1..locked(&log.writer).number).map(|number| format!("audit.log.{number}"));
-        let files = Vec::from_iter(older.chain([AUDIT_LOG.into()]).map(|name| split.path().join(name)));
+        let names = older.chain([AUDIT_LOG.into()]);
+        let files = Vec::from_iter(names.map(|name| split.path().join(name)));
         drop(log);
         let expected = AuditSummary::read(&whole.path().join(AUDIT_LOG)).unwrap();
         let checked = AuditSummary::check(&files, &[]).unwrap();
