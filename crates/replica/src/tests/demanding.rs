@@ -83,8 +83,43 @@ fn a_request_goes_to_all_at_once_if_the_primary_is_unreachable() {
     assert_eq!(link(&mut replica, 0, false), []);
     assert_eq!(submit(&mut replica, 1), [To::All]);
     assert_eq!(submit(&mut replica, 2), [To::All], "each request is forwarded only once");
-    assert_eq!(link(&mut replica, 0, true), []);
+    link(&mut replica, 0, true);
     assert_eq!(submit(&mut replica, 3), [To::One(ReplicaId(0))]);
+}
+
+#[test]
+fn lost_requests_go_through_a_returned_peer_until_the_primary_returns() {
+    let mut replica = started();
+    for peer in [0, 2, 3] {
+        link(&mut replica, peer, false);
+    }
+    submit(&mut replica, 1);
+    assert_eq!(link(&mut replica, 2, true), [To::One(ReplicaId(2))]);
+    assert_eq!(link(&mut replica, 0, true), [To::One(ReplicaId(0))]);
+    assert_eq!(link(&mut replica, 3, true), []);
+}
+
+#[test]
+fn a_primary_that_flaps_its_link_gets_requests_once_per_timeout_and_is_suspected_in_time() {
+    let config = Arc::new(Config { me: ReplicaId(1), ..config() });
+    let signer = VoteSigner::Mac { keyring: keyring(), replica: config.me };
+    let outcomes = Outcomes::new(config.clone(), signer);
+    let log = Log::new(config.clone(), Box::new(Kv), cosigner(1), verifier());
+    let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
+    let (mut demand, primary) = (Demand::new(config.clone()), ReplicaId(0));
+    demand.enter(Time(0), View(0), primary, primary, true, &mut Effects::new());
+    demand.submit_own(Time(0), Arc::new(put(1, "a", "v")), facts, &mut Effects::new());
+    let steps = [(1, true), (2, true), (3, true), (4, false), (5, false), (6, false)];
+    let steps = steps.map(|(quarters, flaps)| {
+        let (now, mut out) = (Time(0).plus(config.limits.request_timeout * quarters / 4), vec![]);
+        if flaps {
+            demand.on_link_up(now, primary, facts, &mut out);
+        }
+        let is_suspected = demand.check_timeouts(now, &outcomes, facts, &mut out).proposer;
+        (forwards(&out).contains(&To::One(primary)), is_suspected)
+    });
+    assert_eq!(steps.map(|(resends, _)| resends), [true, false, false, false, true, false]);
+    assert_eq!(steps.iter().position(|(_, is_suspected)| *is_suspected), Some(3));
 }
 
 #[test]

@@ -2,11 +2,16 @@
 
 use crate::{
     checks::violation::Check,
-    faults::{adversary::Outgoing, plan::Plan, roles::Roles},
+    faults::{
+        adversary::Outgoing,
+        plan::{Fault, Plan},
+        roles::Roles,
+    },
     world::{
         World,
         cluster::{CommitteeSize, Tuning},
         cost::Costs,
+        machine_id::MachineId,
         network::{Bandwidth, Delay, Network},
         regions::Region,
         rng::Rng,
@@ -26,6 +31,9 @@ const TURN: Duration = Duration::from_millis(600);
 /// The pause between two requests that a slow primary takes. No request timer notices it.
 const SLOW_PAUSE: Duration = Duration::from_millis(350);
 
+/// A gateway whose links return answers within this many timeouts.
+const RECONNECT_TIMEOUTS: u32 = 4;
+
 /// All clients write at once, and each waits for its answer.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -38,6 +46,9 @@ pub struct Burst {
     pub later_uplink: Option<u64>,
     /// How the first primary misbehaves.
     pub primary: Option<FaultyPrimary>,
+    /// Whether the gateway is cut off until the time of healing, and must answer soon afterwards.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reconnects: bool,
 }
 
 /// A primary that keeps committing, and must be replaced all the same.
@@ -109,9 +120,13 @@ impl Plan {
     }
 
     /// Draws a burst that takes one uplink 4 to 10 s. A steady link must drain it in three times
-    /// that, plus a few timeouts, if one request's copies fit into a timeout.
+    /// that, plus a few timeouts, if one request's copies fit into a timeout. In one seed of eight,
+    /// a gateway is cut off instead.
     #[must_use]
     pub fn draw_burst(seed: u64, size: CommitteeSize) -> Self {
+        if seed % 8 == 7 {
+            return Self::with_cut_gateway(seed, size);
+        }
         let mut rng = Rng::new(seed.rotate_left(11));
         let (clients, bytes) = rng
             .pick(&[(300, 4_000), (100, 16_000), (30, 64_000), (6, 225_000)])
@@ -144,6 +159,28 @@ impl Plan {
         plan
     }
 
+    /// Draws a plan on fast links in which the clients' gateway loses its links for up to 3 s.
+    #[must_use]
+    pub fn with_cut_gateway(seed: u64, size: CommitteeSize) -> Self {
+        let mut rng = Rng::new(seed.rotate_left(13));
+        let gateway = u16::try_from(rng.below(size.n.into())).unwrap_or(0);
+        let burst =
+            Burst { bytes: 2_000, gateway: Some(gateway), reconnects: true, ..Burst::default() };
+        let mut plan = Self { requests: 20, ..Self::burst(seed, size, 20, 1_000_000_000, burst) };
+        if let Some(sites) = size.sites {
+            plan.share_uplinks(size, sites);
+        }
+        let (own, peers) = (MachineId(gateway), (0..size.n).filter(|peer| *peer != gateway));
+        let links = peers.map(MachineId).flat_map(|peer| [(own, peer), (peer, own)]).collect();
+        let at = Time(0).plus(Duration::from_millis(rng.range(600, 1_500)));
+        let duration = Duration::from_millis(rng.range(50, 3_000));
+        Self {
+            faults: vec![(at, Fault::Cut { links, duration })],
+            healed: at.plus(duration),
+            ..plan
+        }
+    }
+
     /// Gives each site one uplink, which needs as long for its copies as a replica's did.
     fn share_uplinks(&mut self, size: CommitteeSize, sites: u16) {
         let regions = Region::all()
@@ -166,7 +203,7 @@ impl Plan {
             (FaultyPrimary::Slow, 100, 1)
         };
         let burst =
-            Burst { bytes: 16, gateway: Some(2), later_uplink: None, primary: Some(primary) };
+            Burst { bytes: 16, gateway: Some(2), primary: Some(primary), ..Burst::default() };
         Self { requests, ..Self::burst(seed, 4, clients, 1_000_000_000, burst) }
     }
 }
@@ -205,8 +242,15 @@ impl World {
         kept
     }
 
-    /// Checks that a faulty primary has not delayed a request for long.
+    /// Checks that neither a faulty primary nor a past cut has delayed a request for long.
     pub(crate) fn check_wait(&mut self, called: Time) {
+        let since_healed = self.now.since(called.max(self.plan.healed));
+        if self.plan.burst.is_some_and(|burst| burst.reconnects)
+            && since_healed > self.plan.tuning.view_timeout * RECONNECT_TIMEOUTS
+        {
+            let reason = format!("a reconnected gateway delayed a request by {since_healed:?}");
+            self.fail(Check::Progress.broken(reason));
+        }
         let waited = self.now.since(called);
         if self.faulty_primary().is_some_and(|primary| waited > primary.wait_max()) {
             self.fail(

@@ -22,6 +22,18 @@ fn every_engine_drains_a_burst() {
 }
 
 #[test]
+fn a_gateway_answers_soon_after_its_links_return() {
+    for engine in EngineKind::SIMULATED {
+        let options = Options { mix: Mix::Burst, engine, real_one_in: 0, ..Options::new(0, 16) };
+        for seed in [7, 15] {
+            let plan = options.plan(seed);
+            assert!(plan.burst.unwrap().reconnects);
+            assert_eq!(run(plan).failures, [], "{engine:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
 fn no_client_hangs_up_in_a_burst() {
     let options = Options {
         mix: Mix::Burst,
