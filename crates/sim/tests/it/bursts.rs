@@ -82,3 +82,13 @@ fn layer_2_drains_a_burst_and_keeps_its_promises() {
         assert_eq!(layer2::run(layer2::Plan::burst(seed)).failures, [], "seed {seed}");
     }
 }
+
+#[test]
+fn a_long_timeout_does_not_slow_a_full_link_down() {
+    let burst = Burst { bytes: 16 << 10, ..Burst::default() };
+    let mut plan = Plan::burst(0, 4, 120, 4_000_000, burst);
+    plan.tuning.view_timeout = Duration::from_secs(30);
+    // The work takes 12 s.
+    plan.end = Time(0).plus(Duration::from_secs(24));
+    assert_eq!(run(plan).failures, []);
+}

@@ -1,6 +1,10 @@
 //! Holds a gateway's requests back, so that its forwards do not delay its own votes.
 
-use super::{Waiting, budget::Budget, id::WaitingId};
+use super::{
+    Waiting,
+    budget::{Budget, Pace},
+    id::WaitingId,
+};
 use quorate_types::{Asked, Time};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,8 +42,8 @@ pub(super) struct Window {
 type AllWaiting = BTreeMap<WaitingId, Waiting>;
 
 impl Window {
-    pub(super) fn new(timeout: Duration, wait_max: Duration) -> Self {
-        Self { budget: Budget::new(timeout, timeout / 2), wait_max, ..Self::default() }
+    pub(super) fn new(pace: Pace, wait_max: Duration) -> Self {
+        Self { budget: Budget::new(pace), wait_max, ..Self::default() }
     }
 
     pub(super) fn len(&self) -> usize {
