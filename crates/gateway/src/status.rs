@@ -211,6 +211,9 @@ pub struct PeerStatus {
     pub connected: bool,
     /// The URL of the peer's operations listener, if known.
     pub operations: Option<String>,
+    /// The lowest round trip that a handshake with the peer has measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub round_trip_ms: Option<u64>,
 }
 
 /// The newest certified head.

@@ -49,6 +49,8 @@ pub(crate) struct Submit {
 pub(crate) enum Notice {
     /// A link broke or came back.
     Link { peer: ReplicaId, up: bool },
+    /// A handshake has measured the round trip to a member.
+    RoundTrip { peer: ReplicaId, time: Duration },
     /// A handshake has shown what a member's release can do.
     PeerRelease { peer: ReplicaId, tolerates_queues: bool },
     /// A gateway no longer waits.

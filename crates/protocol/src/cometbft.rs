@@ -505,6 +505,7 @@ impl Protocol for CometBft {
             | Input::Fill { .. }
             | Input::Renew { .. }
             | Input::FromOrderer(FromOrderer::Record(_))
+            | Input::RoundTrip(_)
             | Input::Missed(_) => {}
         }
         #[cfg(test)]

@@ -174,6 +174,12 @@ impl EngineKind {
         self == Self::Ring
     }
 
+    /// Whether its timeouts follow the distance that the replicas measure.
+    #[must_use]
+    pub fn follows_distance(self) -> bool {
+        !matches!(self, Self::CometBft | Self::Steward | Self::Ring)
+    }
+
     /// Whether its clusters can be groups.
     #[must_use]
     pub fn has_groups(self) -> bool {

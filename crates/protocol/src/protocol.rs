@@ -128,6 +128,9 @@ pub enum Input<P: Protocol> {
     SuspectPrimary,
     /// The replica has waited too long for the certificates or outcome reports of another site.
     Missed(SiteId),
+    /// The replicas are this far apart, which may raise the view timeout. It has no effects, and
+    /// may come before [`Input::Start`].
+    RoundTrip(Duration),
     /// Leave for this view, if it is higher than the current one.
     Change {
         /// The view to enter.
@@ -420,6 +423,7 @@ impl<P: Protocol> Input<P> {
             Self::Suspect => Input::Suspect,
             Self::SuspectPrimary => Input::SuspectPrimary,
             Self::Missed(site) => Input::Missed(site),
+            Self::RoundTrip(round_trip) => Input::RoundTrip(round_trip),
             Self::Change { to } => Input::Change { to },
             Self::Fill { through } => Input::Fill { through },
             Self::Renew { below } => Input::Renew { below },

@@ -79,6 +79,7 @@ pub fn assemble(
             .map_or(config.bootstrap, |it| it.is_recovery()),
         ..config
     };
+    config.limits.follows_distance &= kind.follows_distance();
     let order = OrderingConfig::new(me, committee, domain);
     let order = OrderingConfig { window: config.window, view_timeout, ..order };
     if committee.has_sites() {

@@ -121,6 +121,8 @@ pub struct Limits {
     /// How long a request may stay unordered before the replica suspects the proposer. After half
     /// of this time, the replica sends the request to all.
     pub request_timeout: Duration,
+    /// Whether the measured distance raises that timeout, and the engine's.
+    pub follows_distance: bool,
     /// Whether the bytes in flight follow the time that ordering takes. An external orderer has its
     /// own pace, which shows no queue.
     pub has_budgets: bool,
@@ -180,6 +182,7 @@ impl Default for Limits {
             waiting_bytes_max: 256 << 20,
             waiting_per_peer_max: 8_192,
             request_timeout: Duration::from_millis(1_000),
+            follows_distance: true,
             has_budgets: true,
             held_max: Duration::from_secs(5),
             progress: Duration::from_millis(500),

@@ -9,6 +9,7 @@
 //! | part | in | owns |
 //! |---|---|---|
 //! | `Demand` | `pipeline/demand` | the primary, the proposer, waiting requests and their timeouts |
+//! | `Distances` | `distance` | the links that are down, and the round trips to the peers |
 //! | `Judge` | `pipeline/judge` | verdicts on proposals, and the window's reserve for outcomes |
 //! | `Voter` | `pipeline/order` | the engine, and whether this replica may vote |
 //! | `Log` | `pipeline/log` | decided slots, the replicated state, the Merkle log, certificates |
@@ -43,6 +44,7 @@ mod assemble;
 pub mod bodies;
 pub mod checkpoints;
 pub mod config;
+mod distance;
 pub mod epochs;
 pub mod instance;
 pub mod message;
@@ -69,6 +71,7 @@ pub use assemble::{AssembleError, EngineOptions, assemble};
 pub use certify::{Certified, is_valid_wrong_result};
 pub use config::{Config, Limits};
 pub use deploy::Deployments;
+pub use distance::RoundTrips;
 pub use execute::{Diverged, Execution, ExecutionRules};
 pub use message::Message;
 pub use outcome::is_valid_double_report;

@@ -73,6 +73,13 @@ pub enum Input<P: Protocol> {
         /// Whether the link works now.
         up: bool,
     },
+    /// A handshake has measured the round trip to a peer.
+    RoundTrip {
+        /// The peer.
+        peer: ReplicaId,
+        /// The time, which may include queues.
+        time: Duration,
+    },
     /// A handshake has shown what a member's release can do.
     PeerRelease {
         /// The member or learner.

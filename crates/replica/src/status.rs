@@ -2,6 +2,7 @@
 
 use crate::{
     config::Config,
+    distance::{Distances, RoundTrips},
     epochs::{Approvals, Epochs},
     outcomes::deploy::Deployments,
     pipeline::{
@@ -48,6 +49,8 @@ pub struct ReplicaStatus {
     pub sites: Vec<SiteLink>,
     /// The open proposals to change members.
     pub proposals: Arc<[Approvals]>,
+    /// The lowest round trip that was measured to each peer.
+    pub round_trips: RoundTrips,
 }
 
 impl ReplicaStatus {
@@ -65,6 +68,7 @@ impl ReplicaStatus {
         recovery: &Recovery,
         sites: &SiteRelay,
         epochs: &Epochs,
+        distances: &Distances,
         facts: Facts<'_>,
     ) -> Self {
         let (executed, stable) = (facts.log.executed(), facts.log.stable_slot());
@@ -80,6 +84,7 @@ impl ReplicaStatus {
             failed_views: demand.batcher().failed_views(),
             sites: sites.links(),
             proposals: epochs.proposals(),
+            round_trips: distances.round_trips(),
             votes: facts.votes,
             is_between_epochs: false,
             syncing: recovery.syncer().is_running(),

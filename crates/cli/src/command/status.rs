@@ -113,6 +113,12 @@ fn name_lines(status: &Status) -> Vec<(&'static str, String)> {
     ["members"].into_iter().chain(std::iter::repeat("")).zip(values).collect()
 }
 
+fn round_trips_text(peers: &[PeerStatus]) -> Option<String> {
+    let text = |peer: &PeerStatus| Some(format!("r{} {} ms", peer.id, peer.round_trip_ms?));
+    let times: Vec<_> = peers.iter().filter_map(text).collect();
+    (!times.is_empty()).then(|| times.join(", "))
+}
+
 /// A learner's number follows those of the members, and changes when it joins.
 fn replica_text(Status { replica, replicas, .. }: &Status) -> String {
     match replica < replicas {
@@ -152,6 +158,7 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
         .iter()
         .map(|peer| format!("r{} {}", peer.id, if peer.connected { "up" } else { "DOWN" }));
     line("peers", peers.collect::<Vec<_>>().join(", "));
+    round_trips_text(&status.peers).into_iter().for_each(|times| line("round trips", times));
     name_lines(status).into_iter().for_each(|(label, value)| line(label, value));
     for (name, value) in divergent_lines(&status.divergent, &status.peers) {
         line(name, value);
@@ -281,7 +288,13 @@ mod tests {
     fn an_instance_that_gave_no_answer_is_silent_and_not_divergent() {
         let entry =
             |id, how: &str| DivergentReplica { id, evidence: json!({ "copy": how, "slot": 7 }) };
-        let peers = [PeerStatus { id: 2, name: None, connected: false, operations: None }];
+        let peers = [PeerStatus {
+            id: 2,
+            name: None,
+            connected: false,
+            operations: None,
+            round_trip_ms: None,
+        }];
         let lines = divergent_lines(&[entry(1, "silent"), entry(2, "silent")], &peers);
         assert_eq!(lines[0], ("divergent", "none".to_owned()));
         assert!(lines[1].0 == "SILENT" && lines[1].1.ends_with("that replica says why"));

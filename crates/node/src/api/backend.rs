@@ -441,11 +441,14 @@ impl Node {
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
+        let round_trips = self.status.latest().replica.map(|it| it.round_trips).unwrap_or_default();
         let peer = |link: LinkState| {
+            let round_trip = round_trips.get(&link.peer);
+            let round_trip_ms = round_trip.and_then(|time| u64::try_from(time.as_millis()).ok());
             let member = self.config.members().get(link.peer.position());
             let operations = member.and_then(|member| member.operations.clone());
             let name = member.map(|member| member.name.clone());
-            PeerStatus { id: link.peer.0, name, connected: link.up, operations }
+            PeerStatus { id: link.peer.0, name, connected: link.up, operations, round_trip_ms }
         };
         self.links.states().map(peer).collect()
     }

@@ -118,6 +118,7 @@ impl Driver {
                         self.offer_snapshot();
                     }
                     Notice::Link { peer, up } => self.feed(Input::Link { peer, up }),
+                    Notice::RoundTrip { peer, time } => self.feed(Input::RoundTrip { peer, time }),
                     Notice::PeerRelease { peer, tolerates_queues } => {
                         self.feed(Input::PeerRelease { peer, tolerates_queues });
                     }

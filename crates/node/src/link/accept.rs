@@ -27,6 +27,8 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Accepted {
     pub(super) address: SocketAddr,
     pub(super) stream: TlsStream<TcpStream>,
+    /// How long the handshake took. The dialler sends its settings with its last message.
+    pub(super) round_trip: Duration,
 }
 
 /// Accepts connections until the process ends.
@@ -52,6 +54,7 @@ pub(super) async fn keep_accepting(
         tasks::spawn(async move {
             let (acceptor, refusals, begin) = &*shared;
             let _ = stream.set_nodelay(true);
+            let began = Instant::now();
             let handshake = tokio::select! {
                 result = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => result,
                 () = permit.evicted() => {
@@ -61,7 +64,9 @@ pub(super) async fn keep_accepting(
             };
             drop(permit);
             match handshake {
-                Ok(Ok((from, stream))) => begin(from, Accepted { address, stream }),
+                Ok(Ok((from, stream))) => {
+                    begin(from, Accepted { address, stream, round_trip: began.elapsed() });
+                }
                 Ok(Err(error)) => refusals.add(address, code_of(&error, UNKNOWN_PEER), error),
                 Err(_) => refusals.add(address, UNKNOWN_PEER, "the handshake timed out"),
             }

@@ -143,7 +143,7 @@ impl<In: Wire + Send + 'static, Out: Wire + Send + 'static> Duplex<In, Out> {
         tasks::spawn(async move {
             let (peer, mut takeovers) = (&self.peer, Takeovers::default());
             let mut next = connections.recv().await;
-            while let Some(Accepted { address, stream }) = next {
+            while let Some(Accepted { address, stream, .. }) = next {
                 info!(peer, %address, "link up");
                 next = match self.run(stream, connections.recv()).await {
                     Ok(replacement) => {

@@ -53,11 +53,13 @@ impl<R: Receive> IncomingLinks<R> {
         Self { receive, blocked, peers, learners, current: Mutex::default() }
     }
 
-    pub(super) fn begin(&self, from: ReplicaId, Accepted { address, stream }: Accepted) {
+    pub(super) fn begin(&self, from: ReplicaId, accepted: Accepted) {
+        let Accepted { address, stream, round_trip } = accepted;
         let (receive, blocked) = (Arc::clone(&self.receive), self.blocked.clone());
         let member =
             self.peers.get(from.position()).cloned().flatten().map(|it| (it, Tasks::current()));
         let Some((peer, tasks)) = member.or_else(|| self.learners.get(from)) else { return };
+        receive.round_trip(from, round_trip);
         let is_bulk = tls::is_for_bulk(&stream);
         let open = (!is_bulk).then(|| peer.directions.open(Direction::Incoming, from, &receive));
         let task = tasks.spawn(async move {

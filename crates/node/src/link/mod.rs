@@ -117,6 +117,9 @@ pub(crate) trait Receive: Send + Sync + 'static {
         false
     }
 
+    /// Reports how long a TLS handshake with a peer took, which is at least one round trip.
+    fn round_trip(&self, _peer: ReplicaId, _time: Duration) {}
+
     /// Reports what a handshake has shown about a peer's release.
     fn release(&self, _peer: ReplicaId, _tolerates_queues: bool) {}
 }
@@ -364,8 +367,9 @@ async fn keep_dialling(
     let mut backoff = BACKOFF.0;
     let mut last_reason = String::new();
     loop {
-        match blocked.guard(peer.id, dial(&peer.address, &connector)).await.and_then(|it| it) {
-            Ok(link) => {
+        match blocked.guard(peer.id, dial_timed(&peer.address, &connector)).await.flatten() {
+            Ok((link, round_trip)) => {
+                receive.round_trip(peer.id, round_trip);
                 info!(peer = %peer.id, address = peer.address, "link up");
                 *locked(&outgoing.mismatch) = None;
                 outgoing.lacks_reads.store(!tls::takes_reads(&link), Relaxed);
@@ -405,6 +409,14 @@ async fn keep_dialling(
 }
 
 async fn dial(address: &str, connector: &Connector) -> io::Result<TlsStream<TcpStream>> {
+    dial_timed(address, connector).await.map(|(link, _round_trip)| link)
+}
+
+/// Also returns how long the TLS handshake took. TCP's would end at a nearby proxy.
+async fn dial_timed(
+    address: &str,
+    connector: &Connector,
+) -> io::Result<(TlsStream<TcpStream>, Duration)> {
     let connecting = async {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;

@@ -259,7 +259,7 @@ async fn garbage_and_plain_text_end_the_connection_and_nothing_else() {
 async fn raw(at: &str) -> impl AsyncRead + AsyncWrite + Unpin {
     let identity = Identity::new(ours(), &POLICY, SharedSettings::default(), &key(0)).unwrap();
     let connector = identity.connector(key(1).public()).unwrap();
-    connector.connect(TcpStream::connect(at).await.unwrap()).await.unwrap()
+    connector.connect(TcpStream::connect(at).await.unwrap()).await.unwrap().0
 }
 
 #[tokio::test]

@@ -48,7 +48,11 @@ use rustls::{
     sign::CertifiedKey,
     version::TLS13,
 };
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -365,15 +369,17 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Runs the handshake, which fails unless the peer holds the pinned key.
+    /// Runs the handshake, which fails unless the peer holds the pinned key. Returns the stream,
+    /// and how long TLS's round trip took.
     pub(crate) async fn connect(
         &self,
         stream: TcpStream,
-    ) -> io::Result<client::TlsStream<TcpStream>> {
+    ) -> io::Result<(client::TlsStream<TcpStream>, Duration)> {
+        let began = Instant::now();
         let mut stream = self.connect_unchecked(stream).await?;
-        let agreed = Agreed::of(stream.get_ref().1);
+        let (agreed, round_trip) = (Agreed::of(stream.get_ref().1), began.elapsed());
         self.protocol.check(agreed, &mut stream, true).await?;
-        Ok(stream)
+        Ok((stream, round_trip))
     }
 
     /// Runs only the TLS handshake, without checking the peer's protocol.

@@ -68,6 +68,12 @@ impl<M: Wire + Send + 'static> Receive for Dispatcher<M> {
         self.inbox.notify(Notice::PeerRelease { peer, tolerates_queues });
     }
 
+    fn round_trip(&self, peer: ReplicaId, time: Duration) {
+        if self.status.reachability.is_member(peer) {
+            self.inbox.notify(Notice::RoundTrip { peer, time });
+        }
+    }
+
     fn link(&self, peer: ReplicaId, up: bool) {
         if self.status.reachability.is_member(peer) {
             self.status.reachability.link(peer, up);

@@ -637,6 +637,14 @@ impl<V: Voting> Protocol for Dqbft<V> {
             Input::Propose(batch) if self.lanes.is_empty() => {
                 return out.push(Effect::Returned(batch));
             }
+            Input::RoundTrip(round_trip) => {
+                self.view_timeout.set_round_trip(round_trip);
+                let lanes = self.lanes.iter_mut().map(|lane| &mut lane.engine);
+                for engine in lanes.chain([&mut self.order]) {
+                    engine.handle(at, Input::RoundTrip(round_trip), &mut Outbox::new());
+                }
+                return;
+            }
             _ if self.lanes.is_empty() => return,
             Input::Start { .. }
             | Input::Renew { .. }

@@ -80,7 +80,7 @@ pub use config::OrderingConfig;
 pub use engine::SlotEngine;
 pub use slot::SlotState;
 pub use state::OrderingState;
-pub use timeout::transfer_time;
+pub use timeout::{distant_timeout, transfer_time};
 pub use voting::{Counted, Event, SlotVotes, Step, ViewStart, Voting};
 pub use window::padding;
 

@@ -65,6 +65,14 @@ impl Progress {
         self.failed_transfers
     }
 
+    pub(super) fn round_trip(&self) -> Duration {
+        self.timeout.round_trip()
+    }
+
+    pub(super) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.timeout.set_round_trip(round_trip);
+    }
+
     pub(super) fn extend_timeout(&mut self, extension: Duration) {
         self.extension = extension;
     }

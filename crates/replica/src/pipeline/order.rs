@@ -3,7 +3,7 @@
 use crate::epochs::names_policy;
 use quorate_protocol::{Input, Outbox, Protocol};
 use quorate_types::{Batch, Epoch, Moment, Slot};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// A decided slot. Only the engine's commits create one.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -125,6 +125,10 @@ impl<P: Protocol> Voter<P> {
 
     pub(crate) fn on_commit(&mut self, slot: Slot) {
         self.known = self.known.max(slot);
+    }
+
+    pub(crate) fn set_round_trip(&mut self, at: Moment, round_trip: Duration) {
+        self.engine.handle(at, Input::RoundTrip(round_trip), &mut Outbox::new());
     }
 
     /// Passes an input to the engine. The log may have brought the state to a slot that the engine

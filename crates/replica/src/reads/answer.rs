@@ -17,7 +17,7 @@ use quorate_types::{
     StateRecord, Time,
     bug::{Bug, seeded},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 const PROBE_PATH: &str = "/.well-known/quorate/readyz";
 
@@ -68,6 +68,7 @@ struct StartProbe {
 
 pub(super) struct Answerer {
     config: Arc<Config>,
+    pub(super) timeout: Duration,
     admission: Admission,
     /// `None` once it has been executed.
     probe: Option<StartProbe>,
@@ -83,6 +84,7 @@ impl Answerer {
         let (probe, held, running, answered, next_call) = Default::default();
         Self {
             admission: Admission::new(&config),
+            timeout: timeout(&config, config.limits.request_timeout),
             config,
             probe,
             held,
@@ -146,7 +148,7 @@ impl Answerer {
         if let Some((oldest, _)) = of_sender.nth_back(PER_PEER_MAX - 1) {
             self.held.remove(oldest);
         }
-        self.held.push(HeldBatch { from, batch, until: at.now.plus(timeout(&self.config)) });
+        self.held.push(HeldBatch { from, batch, until: at.now.plus(self.timeout) });
         Ok(())
     }
 

@@ -64,6 +64,7 @@ enum FlightState {
 
 pub(super) struct Asker {
     config: Arc<Config>,
+    pub(super) timeout: Duration,
     is_current: bool,
     /// The reads that are in no batch yet, each with its deadline.
     queue: VecDeque<(ReadSubmission, Time)>,
@@ -81,6 +82,7 @@ impl Asker {
     pub(super) fn new(config: Arc<Config>, is_current: bool) -> Self {
         let (queue, flights, replied, paused_until, paused_routes) = Default::default();
         Self {
+            timeout: timeout(&config, config.limits.request_timeout),
             config,
             is_current,
             queue,
@@ -114,7 +116,7 @@ impl Asker {
         let is_paused = now < self.paused_until
             || self.paused_routes.get(self.route(&read.request.path)).is_some_and(|it| now < *it);
         let is_taken = !is_paused && self.queue.len() < QUEUE_MAX;
-        self.queue.extend(is_taken.then(|| (read, now.plus(timeout(&self.config)))));
+        self.queue.extend(is_taken.then(|| (read, now.plus(self.timeout))));
         is_taken
     }
 
@@ -175,7 +177,7 @@ impl Asker {
         let reads = self.next_batch(at.now, facts)?;
         // Other replicas are seldom past the newest proposal. A site that is cut off never gets it.
         let slot = if self.is_current { newest } else { facts.log.executed() };
-        Some(self.send(at, reads, slot, (1, at.now.plus(timeout(&self.config))), out))
+        Some(self.send(at, reads, slot, (1, at.now.plus(self.timeout)), out))
     }
 
     fn state(

@@ -50,8 +50,9 @@ pub fn is_eligible(request: &Request) -> bool {
         && request.signature.is_none()
 }
 
-fn timeout(config: &Config) -> Duration {
-    (config.limits.request_timeout / 2).saturating_add(config.limits.read_call_timeout)
+/// How long a read may take, with this base timeout of requests.
+fn timeout(config: &Config, base: Duration) -> Duration {
+    (base / 2).saturating_add(config.limits.read_call_timeout)
 }
 
 pub(crate) struct Reads {
@@ -79,6 +80,14 @@ impl Reads {
 
     pub(crate) fn start(&mut self, nonce: &Digest) {
         self.answerer.start(nonce);
+    }
+
+    /// Takes the base timeout that the distance has raised.
+    pub(crate) fn set_timeout(&mut self, base: Duration) {
+        self.answerer.timeout = timeout(&self.config, base);
+        for asker in &mut self.askers {
+            asker.timeout = self.answerer.timeout;
+        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {

@@ -125,3 +125,19 @@ fn a_back_off_ages_only_single_requests_and_does_not_multiply_the_deadline() {
     let timeouts = Vec::from_iter((33..=250).map(|number| backup.step(Some(number)).timeout));
     assert_eq!(timeouts.last(), Some(&Duration::from_secs(1)));
 }
+
+#[test]
+fn distance_raises_the_timeout_but_neither_the_deadline_nor_a_proposals_age() {
+    let distant = || {
+        let mut backup = Backup::with(queue_of(None));
+        backup.timers.set_base(Duration::from_secs(3));
+        backup
+    };
+    assert_eq!(distant().suspects_at(|_| None), Some(12));
+    assert_eq!(distant().suspects_at(|step| Some(step + 1)), Some(12));
+    assert_eq!(distant().suspects_at(Some), Some(32));
+    let mut backup = distant();
+    (0..2).for_each(|_| backup.timers.on_new_proposer(Time(0), false, &mut backup.batcher));
+    let batch = Batch { time: UnixMillis(0), items: vec![item(numbered(1))] };
+    assert_eq!(backup.batcher.clock_for(&batch, UnixMillis(9_000)), UnixMillis(8_000));
+}

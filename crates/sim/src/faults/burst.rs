@@ -17,6 +17,7 @@ use crate::{
         rng::Rng,
     },
 };
+use quorate_protocol::ordering::distant_timeout;
 use quorate_replica::{Limits, Message};
 use quorate_types::{ReplicaId, Time};
 use serde::{Deserialize, Serialize};
@@ -62,10 +63,11 @@ pub enum FaultyPrimary {
 }
 
 impl FaultyPrimary {
-    fn wait_max(self) -> Duration {
+    /// `base` is the timeout, raised for the distance.
+    fn wait_max(self, base: Duration) -> Duration {
         match self {
-            Self::Censors => TIMEOUT * 4,
-            Self::Slow => TIMEOUT * 20,
+            Self::Censors => base * 4,
+            Self::Slow => TIMEOUT * 18 + base * 2,
         }
     }
 }
@@ -181,6 +183,13 @@ impl Plan {
         }
     }
 
+    /// Returns the plan with this delay between all machines.
+    #[must_use]
+    pub fn with_delay(mut self, least: Duration) -> Self {
+        self.network.delay = Delay::Even { least, jitter: Duration::from_millis(2) };
+        self
+    }
+
     /// Gives each site one uplink, which needs as long for its copies as a replica's did.
     fn share_uplinks(&mut self, size: CommitteeSize, sites: u16) {
         let regions = Region::all()
@@ -252,7 +261,8 @@ impl World {
             self.fail(Check::Progress.broken(reason));
         }
         let waited = self.now.since(called);
-        if self.faulty_primary().is_some_and(|primary| waited > primary.wait_max()) {
+        let Some(primary) = self.faulty_primary() else { return };
+        if waited > primary.wait_max(distant_timeout(TIMEOUT, self.transport.round_trip(0, 1))) {
             self.fail(
                 Check::Progress.broken(format!("a faulty primary delayed a request by {waited:?}")),
             );

@@ -28,10 +28,14 @@ use quorate_types::{ReplicaId, Request, Response, Slot};
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 /// Separates the random streams of service instances from all others.
 const INSTANCE_STREAM: u64 = 0x6265_7369_6465;
+
+/// How long a Byzantine peer delays a handshake.
+const LATE_HANDSHAKE: Duration = Duration::from_secs(2);
 
 pub(crate) struct Machine {
     pub(crate) disk: MemoryDisk,
@@ -78,6 +82,7 @@ pub(crate) enum Input {
     Page(PageRequest),
     Record(Arc<ProvenRecord>),
     Link { peer: ReplicaId, up: bool },
+    RoundTrip { peer: ReplicaId, time: Duration },
     Submit { ticket: Ticket, request: Box<Request>, operation: Option<usize> },
     Read(ReadSubmission),
     Approve(Stance),
@@ -180,6 +185,20 @@ impl World {
         }
     }
 
+    /// Tells a new process what its handshakes would measure. A Byzantine peer answers them late.
+    pub(crate) fn report_round_trips(&mut self, id: MachineId) {
+        let (committee, me) = (self.cluster_of(id).committee, self.id_of(id));
+        for peer in committee.replicas().filter(|peer| *peer != me) {
+            let holder = self.cluster_of(id).holder(peer);
+            let Some(other) = self.layout.machines_of(holder).next() else { continue };
+            let mut time = self.transport.round_trip(id.position(), other.position());
+            if self.is_byzantine(holder) {
+                time += LATE_HANDSHAKE;
+            }
+            self.submit_input(id, Input::RoundTrip { peer, time });
+        }
+    }
+
     /// Queues an input that the worker pool has verified.
     pub(crate) fn on_verified(&mut self, id: MachineId, incarnation: u64, input: Input) {
         let machine = &mut self.machines[id.position()];
@@ -256,6 +275,9 @@ impl World {
             Input::Link { peer, up } => {
                 self.outcome.count_injected(if up { "link-up" } else { "link-down" });
                 process.handle(now, ReplicaInput::Link { peer, up }, actions);
+            }
+            Input::RoundTrip { peer, time } => {
+                process.handle(now, ReplicaInput::RoundTrip { peer, time }, actions);
             }
             Input::Submit { .. } | Input::Read(_) if process.is_learner() => {}
             Input::Submit { ticket, request, operation } => {

@@ -141,6 +141,14 @@ impl Transport {
         self.nodes.get(machine).map(|node| node.up_free).unwrap_or_default()
     }
 
+    /// The shortest round trip between two nodes.
+    pub(crate) fn round_trip(&self, from: usize, to: usize) -> Duration {
+        match self.network.delay {
+            Delay::Even { least, .. } | Delay::Tail { least, .. } => least * 2,
+            Delay::Regions { .. } => self.region(from).one_way(self.region(to)) * 2,
+        }
+    }
+
     /// Sends a message. Returns its first hop, and that of its duplicate if it has one.
     pub(crate) fn send(
         &mut self,

@@ -92,3 +92,22 @@ fn a_long_timeout_does_not_slow_a_full_link_down() {
     plan.end = Time(0).plus(Duration::from_secs(24));
     assert_eq!(run(plan).failures, []);
 }
+
+#[test]
+fn a_burst_between_distant_replicas_is_quick_and_keeps_the_primary() {
+    for engine in [EngineKind::Pbft, EngineKind::LinearPbft, EngineKind::DqPbft] {
+        let burst = Burst { bytes: 16_000, ..Burst::default() };
+        let plan = Plan::burst(0, 4, 200, 1_000_000_000, burst).with_engine(engine);
+        let end = Time(0).plus(Duration::from_secs(14));
+        let outcome = run(Plan { end, ..plan.with_delay(Duration::from_millis(210)) });
+        assert_eq!((outcome.failures, outcome.views), (Vec::new(), 0), "{engine:?}");
+    }
+}
+
+#[test]
+fn a_distant_primary_that_censors_or_is_slow_is_replaced() {
+    for seed in 0..2 {
+        let outcome = run(Plan::with_faulty_primary(seed).with_delay(Duration::from_millis(150)));
+        assert_eq!((outcome.failures, outcome.views), (Vec::new(), 1), "seed {seed}");
+    }
+}

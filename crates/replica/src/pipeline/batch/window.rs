@@ -46,6 +46,10 @@ impl Window {
         Self { budget: Budget::new(pace), wait_max, ..Self::default() }
     }
 
+    pub(super) fn set_pace(&mut self, pace: Pace) {
+        self.budget.set_pace(pace);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.held.len()
     }
@@ -115,6 +119,7 @@ impl Window {
         all: &mut AllWaiting,
     ) -> Vec<(Asked, bool)> {
         let mut released = Vec::new();
+        self.budget.drop_unused(now);
         if !self.budget.is_open() {
             return released;
         }

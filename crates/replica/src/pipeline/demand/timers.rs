@@ -27,7 +27,7 @@ const REPEAT_TIMEOUTS: u32 = 8;
 /// A proposer sends its own request to all only after this many timeouts.
 const OWN_PROPOSER_TIMEOUTS: u32 = 4;
 
-/// An own request may wait this many base timeouts under one proposer, wherever it is queued.
+/// An own request may wait this many configured timeouts under one proposer, wherever it is queued.
 const DEADLINE_TIMEOUTS: u32 = 8;
 
 /// The timeout doubles if a request outlives a second proposer within this many timeouts.
@@ -94,6 +94,8 @@ impl LateRequests {
 
 #[derive(Debug)]
 pub(crate) struct RequestTimers {
+    configured: Duration,
+    /// The configured timeout, raised for the distance.
     base: Duration,
     doublings: u32,
     /// When a request last took a good part of the timeout, or the timeout last changed.
@@ -110,6 +112,7 @@ impl RequestTimers {
     pub(crate) fn new(limits: &Limits, n: usize) -> Self {
         let start = Time::default();
         Self {
+            configured: limits.request_timeout,
             base: limits.request_timeout,
             doublings: 0,
             slow_at: start,
@@ -118,6 +121,14 @@ impl RequestTimers {
             silent_since: start,
             checked_at: start,
         }
+    }
+
+    pub(crate) fn base(&self) -> Duration {
+        self.base
+    }
+
+    pub(crate) fn set_base(&mut self, base: Duration) {
+        self.base = base;
     }
 
     fn timeout(&self) -> Duration {
@@ -131,7 +142,8 @@ impl RequestTimers {
 
     fn set_doublings(&mut self, now: Time, doublings: u32, batcher: &mut Batcher) {
         (self.doublings, self.slow_at) = (doublings.min(DOUBLINGS_MAX), now);
-        batcher.set_extra_age(self.timeout().saturating_sub(self.base));
+        // Distance does not count here, or a proposer could backdate further.
+        batcher.set_extra_age(self.configured * ((1 << self.doublings) - 1));
     }
 
     /// Only the proposer's site backs off, so that the others replace a failed site in time.
@@ -212,7 +224,7 @@ impl RequestTimers {
         let extra = extra_timeout(batcher.waiting().filter(|waiting| is_timed(waiting)));
         let timeout = self.timeout() + extra;
         // A proposer could keep the back-off alive by staying slow.
-        let deadline = ((self.base + extra) * DEADLINE_TIMEOUTS).max(timeout * 2);
+        let deadline = ((self.configured + extra) * DEADLINE_TIMEOUTS).max(timeout * 2);
         let first_repeat = path.first_repeat(timeout);
         let mut relayed = relayed_bytes(batcher);
         let checked_at = std::mem::replace(&mut self.checked_at, now);

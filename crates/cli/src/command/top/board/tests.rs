@@ -8,7 +8,13 @@ const NOW: u64 = 1_800_000_003_400;
 /// Returns the status of replica `id` of four. All except r3 have an operations listener.
 fn status(id: u16) -> Status {
     let operations = |id: u16| (id < 3).then(|| format!("http://10.0.0.{id}:7500"));
-    let peer = |id| PeerStatus { id, name: None, connected: id != 3, operations: operations(id) };
+    let peer = |id| PeerStatus {
+        id,
+        name: None,
+        round_trip_ms: None,
+        connected: id != 3,
+        operations: operations(id),
+    };
     Status {
         name: None,
         replica: id,
@@ -196,6 +202,7 @@ fn a_replica_cannot_add_more_listeners_than_a_committee_has() {
     let mut fixture = Fixture::new();
     for round in 0..2000_u16 {
         let peers = vec![PeerStatus {
+            round_trip_ms: None,
             name: None,
             id: round + 1,
             connected: true,
