@@ -126,7 +126,7 @@ pub struct Limits {
     /// Whether the bytes in flight follow the time that ordering takes. An external orderer has its
     /// own pace, which shows no queue.
     pub has_budgets: bool,
-    /// New requests are refused while one has waited this long for the gateway's window.
+    /// A gateway refuses the requests that would wait longer than this for its window.
     pub held_max: Duration,
     /// How often a replica sends its progress to the others.
     pub progress: Duration,

@@ -35,9 +35,10 @@ use tally::{Settings, Tally};
     quorate bench --soft --target http://127.0.0.1:7404,http://127.0.0.1:7405\n  \
     quorate bench --sign --save-requests requests --requests 50000\n\n\
     Without --rate, the loop is closed: each connection sends its next request when it gets a\n\
-    response. With --rate, requests are due at fixed times, and latency counts from the due\n\
-    time, not from the time of sending. So a stalled service cannot hide its stall\n\
-    (coordinated omission). Every request has its own Idempotency-Key and number.\n\n\
+    response, and responses count by when they end. With --rate, requests are due at fixed\n\
+    times, and latency counts from the due time, not from the time of sending. So a stalled\n\
+    service cannot hide its stall (coordinated omission). Every request has its own\n\
+    Idempotency-Key and number.\n\n\
     With --soft, a request that gets no response or a 503 goes to the next sequencer, with the\n\
     same key. The run fails unless every soft response becomes final as promised. Those that\n\
     the leader signed alone may become void, and are counted separately.\n\n\

@@ -468,23 +468,42 @@ fn a_full_window_holds_requests_refuses_late_ones_and_drops_only_unsent_ones() {
 }
 
 #[test]
-fn after_a_long_wait_a_gateway_holds_only_what_it_can_serve_in_time() {
-    let (mut batcher, mut in_flight) = (batcher_of(Limits::default()), Vec::new());
-    let (mut numbers, mut lengths) = (0..=u8::MAX, Vec::new());
-    for second in 0..25 {
-        let now = Time(0).plus(std::time::Duration::from_secs(second));
-        let idle_clients = 10 - batcher.waiting().len();
-        for number in numbers.by_ref().take(idle_clients) {
-            let request = admitted(put(number, "a", &"v".repeat(15_000)));
-            let _ = batcher.add(now, Source::Window(Ticket(number.into())), request, AT);
+fn a_gateway_that_knows_its_rate_refuses_what_it_cannot_release_in_time() {
+    let (mut batcher, at) =
+        (batcher_of(Limits::default()), |second| Time(0).plus(Duration::from_secs(second)));
+    let add = |batcher: &mut Batcher, now, number: u8| {
+        let request = admitted(put(number, "a", &"v".repeat(15_000)));
+        batcher.add(now, Source::Window(Ticket(number.into())), request, AT)
+    };
+    (0..10).for_each(|number| add(&mut batcher, at(0), number).unwrap());
+    let mut in_flight = batcher.release(at(0));
+    let refused = [2, 4].map(|second| {
+        batcher.on_committed(at(second));
+        for (asked, _) in &in_flight {
+            batcher.remove(&asked.request);
         }
-        lengths.push(batcher.waiting().len());
-        for (quorate_types::Asked { request, .. }, _) in in_flight {
-            batcher.withdraw(&request);
-        }
-        in_flight = batcher.release(now);
+        in_flight = batcher.release(at(second));
+        batcher.take_late(at(second))
+    });
+    assert_eq!(refused, [vec![], (4..10).map(Ticket).collect()]);
+    let added = [10, 11, 12].map(|number| add(&mut batcher, at(4), number));
+    assert_eq!(added, [Ok(()), Ok(()), Err(NotAdded::Full)]);
+}
+
+#[test]
+fn a_sender_of_small_requests_gets_as_many_bytes_per_round_but_only_within_one_batch() {
+    let mut batcher = batcher_of(Limits { batch_items_max: 6, ..Limits::default() });
+    for number in 0..22 {
+        let (peer, bytes) = if number < 2 { (1, 20_000) } else { (2, 100) };
+        let request = put(number, "a", &"v".repeat(bytes));
+        batcher.add(Time(0), Source::Peer(ReplicaId(peer)), admitted(request.clone()), AT).unwrap();
+        batcher.enqueue(&request);
     }
-    assert!(lengths[16..].iter().all(|length| (2..=6).contains(length)), "{lengths:?}");
+    let are_large = [(); 2].map(|()| {
+        let items = batcher.next(START, false).unwrap().items;
+        Vec::from_iter(items.iter().map(|item| item.bytes() > 20_000))
+    });
+    assert_eq!(are_large, [[true, false, false, false, false, false]; 2]);
 }
 
 #[test]

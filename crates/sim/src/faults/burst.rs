@@ -60,6 +60,8 @@ pub enum FaultyPrimary {
     Censors,
     /// It orders just enough to look alive.
     Slow,
+    /// It begins at full speed, and becomes slow within seven seconds.
+    SlowsDown,
 }
 
 impl FaultyPrimary {
@@ -68,6 +70,7 @@ impl FaultyPrimary {
         match self {
             Self::Censors => base * 4,
             Self::Slow => TIMEOUT * 18 + base * 2,
+            Self::SlowsDown => TIMEOUT * 24 + base * 2,
         }
     }
 }
@@ -203,16 +206,16 @@ impl Plan {
         self.tuning.view_timeout = TURN * u32::try_from(2 * size.f + 2).unwrap_or(1);
     }
 
-    /// Draws a plan on fast links in which the first primary censors, or is slow.
+    /// Draws a plan on fast links in which the first primary censors, is slow, or slows down. In
+    /// the last case the requests are so large that their gateway refuses most of them.
     #[must_use]
     pub fn with_faulty_primary(seed: u64) -> Self {
-        let (primary, clients, requests) = if seed.is_multiple_of(2) {
-            (FaultyPrimary::Censors, 3, 200)
-        } else {
-            (FaultyPrimary::Slow, 100, 1)
+        let (primary, clients, requests, bytes) = match seed % 4 {
+            1 => (FaultyPrimary::Slow, 100, 1, 16),
+            3 => (FaultyPrimary::SlowsDown, 100, 3, 4_000),
+            _ => (FaultyPrimary::Censors, 3, 200, 16),
         };
-        let burst =
-            Burst { bytes: 16, gateway: Some(2), primary: Some(primary), ..Burst::default() };
+        let burst = Burst { bytes, gateway: Some(2), primary: Some(primary), ..Burst::default() };
         Self { requests, ..Self::burst(seed, 4, clients, 1_000_000_000, burst) }
     }
 }
@@ -235,10 +238,9 @@ impl World {
                 let after = match primary {
                     FaultyPrimary::Censors if asked.request.path == "/kv/burst-0" => continue,
                     FaultyPrimary::Censors => Duration::ZERO,
-                    FaultyPrimary::Slow => {
-                        self.primary_busy_until =
-                            self.primary_busy_until.max(self.now).plus(SLOW_PAUSE);
-                        self.primary_busy_until.since(self.now)
+                    FaultyPrimary::Slow => self.delay_forward(SLOW_PAUSE),
+                    FaultyPrimary::SlowsDown => {
+                        self.delay_forward((self.now.since(Time(0)) / 20).min(SLOW_PAUSE))
                     }
                 };
                 kept.push(Outgoing {
@@ -249,6 +251,12 @@ impl World {
             }
         }
         kept
+    }
+
+    /// Returns how long a request waits for a primary that pauses before each.
+    fn delay_forward(&mut self, pause: Duration) -> Duration {
+        self.primary_busy_until = self.primary_busy_until.max(self.now).plus(pause);
+        self.primary_busy_until.since(self.now)
     }
 
     /// Checks that neither a faulty primary nor a past cut has delayed a request for long.

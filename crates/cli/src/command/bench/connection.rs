@@ -71,8 +71,13 @@ impl Schedule {
         Some(due)
     }
 
-    fn counts(&self, due: Instant) -> bool {
-        due >= self.count_from
+    /// A closed loop counts responses by when they end, or a queue that is longer than the warm-up
+    /// would hide some. Its failures count after the end too, so that a stall shows.
+    fn counts(&self, due: Instant, ended: Instant, has_failed: bool) -> bool {
+        if self.interval.is_some() {
+            return due >= self.count_from;
+        }
+        ended >= self.count_from && (ended < self.end || has_failed)
     }
 
     /// Returns the time at which waiting for the last responses ends.
@@ -146,7 +151,7 @@ impl Connection {
                 Outcome::Failed(code) => code == "connect" || code.starts_with("tls-"),
                 _ => false,
             };
-            if schedule.counts(due) {
+            if schedule.counts(due, Instant::now(), matches!(outcome, Outcome::Failed(_))) {
                 measurements.record(outcome, due.elapsed());
             }
             if refused {

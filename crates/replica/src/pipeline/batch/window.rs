@@ -3,13 +3,11 @@
 use super::{
     Waiting,
     budget::{Budget, Pace},
+    drain::Drain,
     id::WaitingId,
 };
-use quorate_types::{Asked, Time};
-use std::{collections::BTreeMap, time::Duration};
-
-/// When a queue may be longer than this again, the overload has ended.
-const LENGTH_MAX: usize = 1 << 14;
+use quorate_types::{Asked, Request, Time};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Where a request is, relative to the window.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -32,11 +30,13 @@ impl Hold {
 #[derive(Debug, Default)]
 pub(super) struct Window {
     budget: Budget,
-    /// The held requests, by their arrival, each with the position at which it joined.
-    held: BTreeMap<u64, (WaitingId, usize)>,
+    /// The held requests, by their arrival.
+    held: BTreeMap<u64, WaitingId>,
+    held_bytes: usize,
     wait_max: Duration,
-    /// Once a request has waited for `wait_max`: how many are released in half of that time.
-    length_max: Option<usize>,
+    ordered_bytes: u64,
+    /// `None` while no request is held.
+    drain: Option<Drain>,
 }
 
 type AllWaiting = BTreeMap<WaitingId, Waiting>;
@@ -54,14 +54,20 @@ impl Window {
         self.held.len()
     }
 
+    pub(super) fn ordered_bytes(&self) -> u64 {
+        self.ordered_bytes
+    }
+
     pub(super) fn hold(&mut self, id: WaitingId, waiting: &mut Waiting) {
         waiting.hold = if waiting.hold == Hold::Exempt { Hold::Unsent } else { Hold::Recalled };
-        self.held.insert(waiting.arrival, (id, self.held.len() + 1));
+        self.held.insert(waiting.arrival, id);
+        self.held_bytes += waiting.admitted.weight();
     }
 
     /// Begins a new window for a new proposer.
     pub(super) fn restart(&mut self, failures: u32, all: &mut AllWaiting) {
         self.budget.restart(failures);
+        self.drain = None;
         for (id, waiting) in all {
             if waiting.hold == Hold::Released && !waiting.ordered {
                 self.hold(*id, waiting);
@@ -71,9 +77,14 @@ impl Window {
 
     /// Frees the room of a request that was ordered or removed.
     pub(super) fn settle(&mut self, waiting: &mut Waiting) {
+        if waiting.forwarded.is_some() {
+            self.ordered_bytes += waiting.admitted.weight() as u64;
+        }
         self.budget.settle(&mut waiting.forwarded);
         if waiting.hold.is_held() {
-            self.held.remove(&waiting.arrival);
+            if self.held.remove(&waiting.arrival).is_some() {
+                self.held_bytes -= waiting.admitted.weight();
+            }
             waiting.hold = Hold::Released;
         }
     }
@@ -86,28 +97,39 @@ impl Window {
 
     pub(super) fn learn(&mut self, committed_at: Time) {
         self.budget.learn(committed_at);
+        if let Some(drain) = &mut self.drain {
+            drain.learn(committed_at, self.ordered_bytes);
+        }
+    }
+
+    /// Whether a request that has waited this long behind these bytes is known to be released late.
+    fn is_late(&self, waited: Duration, bytes_ahead: usize) -> bool {
+        let needed = self.drain.as_ref().and_then(|drain| drain.time_for(bytes_ahead));
+        bytes_ahead > 0 && needed.is_some_and(|time| waited.saturating_add(time) > self.wait_max)
     }
 
     /// Whether a new request would wait longer than its client does.
     pub(super) fn is_overloaded(&self, now: Time, all: &AllWaiting) -> bool {
-        let Some(oldest) = self.held.values().next().and_then(|(id, _)| all.get(id)) else {
+        let Some(oldest) = self.held.values().next().and_then(|id| all.get(id)) else {
             return false;
         };
         let is_blocked = !self.budget.is_open() || !self.budget.fits(oldest.admitted.weight());
-        let is_long = self.length_max.is_some_and(|length| self.held.len() >= length);
+        let is_long = self.is_late(Duration::ZERO, self.held_bytes);
         is_blocked && (is_long || now.since(oldest.arrived_at) >= self.wait_max)
     }
 
-    /// Learns how long the queue may be. By age alone, all refused clients would return together,
-    /// and the last of them would be served after they have left.
-    fn note_wait(&mut self, position: usize, waited: Duration) {
-        if waited >= self.wait_max || self.length_max.is_some() {
-            let length =
-                position as u128 * (self.wait_max / 2).as_micros() / waited.as_micros().max(1);
-            let doubled = self.length_max.unwrap_or(position).saturating_mul(2);
-            let length = usize::try_from(length).unwrap_or(usize::MAX).clamp(1, doubled);
-            self.length_max = (length <= LENGTH_MAX).then_some(length);
+    /// The requests that cannot be released in time, and that no peer has seen.
+    pub(super) fn find_late(&self, now: Time, all: &AllWaiting) -> Vec<Arc<Request>> {
+        let (mut late, mut bytes_ahead) = (Vec::new(), 0);
+        for waiting in self.held.values().filter_map(|id| all.get(id)) {
+            let waited = now.since(waiting.arrived_at);
+            if waiting.hold == Hold::Unsent && self.is_late(waited, bytes_ahead) {
+                late.push(waiting.admitted.request().clone());
+            } else {
+                bytes_ahead += waiting.admitted.weight();
+            }
         }
+        late
     }
 
     /// Takes the held requests that fit, and starts their timers. Each comes with whether it has
@@ -120,20 +142,22 @@ impl Window {
     ) -> Vec<(Asked, bool)> {
         let mut released = Vec::new();
         self.budget.drop_unused(now);
-        if !self.budget.is_open() {
-            return released;
-        }
-        while let Some(first) = self.held.first_entry()
-            && let Some(waiting) = all.get_mut(&first.get().0)
+        let is_open = self.budget.is_open();
+        while is_open
+            && let Some(first) = self.held.first_entry()
+            && let Some(waiting) = all.get_mut(first.get())
             && self.budget.fits(waiting.admitted.weight())
         {
-            let (_, position) = first.remove();
-            if waiting.views == 0 {
-                self.note_wait(position, now.since(waiting.arrived_at));
-            }
+            first.remove();
+            self.held_bytes -= waiting.admitted.weight();
             self.budget.charge(now, waiting.admitted.weight(), &mut waiting.forwarded);
             (waiting.hold, waiting.since, waiting.slots) = (Hold::Released, now, slots);
             released.push((waiting.asked(), waiting.arrived_at < now));
+        }
+        if self.held.is_empty() {
+            self.drain = None;
+        } else {
+            self.drain.get_or_insert_with(|| Drain::new(now, self.ordered_bytes));
         }
         released
     }

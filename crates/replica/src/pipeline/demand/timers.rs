@@ -9,9 +9,10 @@
 //! After half the timeout, an own request goes to all replicas, so that all of them expect it. A
 //! peer's goes to the proposer. After the whole timeout or the deadline, the proposer is suspected.
 
+use super::overload::Overload;
 use crate::{
     config::Limits,
-    pipeline::batch::{Backlog, Batcher, OrderProgress, Sender, Waiting, transfer_time},
+    pipeline::batch::{Backlog, Batcher, OrderProgress, Rate, Sender, Waiting, transfer_time},
 };
 use quorate_types::{
     Asked, Time,
@@ -106,6 +107,9 @@ pub(crate) struct RequestTimers {
     /// Since when no slot was committed.
     silent_since: Time,
     checked_at: Time,
+    /// The bytes of own requests that had been ordered then.
+    checked_bytes: u64,
+    overload: Overload,
 }
 
 impl RequestTimers {
@@ -120,6 +124,8 @@ impl RequestTimers {
             proposer_since: start,
             silent_since: start,
             checked_at: start,
+            checked_bytes: 0,
+            overload: Overload::default(),
         }
     }
 
@@ -133,6 +139,17 @@ impl RequestTimers {
 
     fn timeout(&self) -> Duration {
         self.base * (1 << self.doublings)
+    }
+
+    /// `extra` is the time for large requests. A proposer could keep the back-off alive by staying
+    /// slow, so that does not multiply the deadline.
+    fn deadline(&self, extra: Duration) -> Duration {
+        ((self.configured + extra) * DEADLINE_TIMEOUTS).max((self.timeout() + extra) * 2)
+    }
+
+    /// Notes that the gateway has refused a request for lack of room.
+    pub(crate) fn on_refused(&mut self, now: Time) {
+        self.overload.on_refused(now, self.deadline(Duration::ZERO));
     }
 
     /// How long the current proposer has owed something.
@@ -156,6 +173,7 @@ impl RequestTimers {
             self.set_doublings(now, self.doublings + 1, batcher);
         }
         self.proposer_since = now;
+        self.overload.on_new_proposer(self.deadline(Duration::ZERO));
         batcher.on_new_proposer(self.doublings);
     }
 
@@ -223,16 +241,24 @@ impl RequestTimers {
         };
         let extra = extra_timeout(batcher.waiting().filter(|waiting| is_timed(waiting)));
         let timeout = self.timeout() + extra;
-        // A proposer could keep the back-off alive by staying slow.
-        let deadline = ((self.configured + extra) * DEADLINE_TIMEOUTS).max(timeout * 2);
+        let deadline = self.deadline(extra);
         let first_repeat = path.first_repeat(timeout);
         let mut relayed = relayed_bytes(batcher);
         let checked_at = std::mem::replace(&mut self.checked_at, now);
         let mut late = LateRequests { timeout, ..LateRequests::default() };
+        let bytes = batcher.ordered_bytes();
+        let bytes = bytes - std::mem::replace(&mut self.checked_bytes, bytes);
+        let has_deadline = excuse.backlog.is_none() && !seeded(Bug::SlowPrimaryKept);
+        let is_refusing = self.overload.is_refusing(now);
+        if has_deadline && is_refusing {
+            let time = self.waited(now, checked_at).min(timeout);
+            late.is_ignored = self.overload.add(Rate { bytes, time }, deadline);
+        }
         for waiting in batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
-            if waiting.peer.is_none() && excuse.backlog.is_none() {
+            // The overload's own deadline covers the time before the release.
+            if has_deadline && waiting.peer.is_none() && (waiting.is_owed() || !is_refusing) {
                 waiting.unexcused += self.waited(now, waiting.arrived_at.max(checked_at));
-                late.is_ignored |= waiting.unexcused >= deadline && !seeded(Bug::SlowPrimaryKept);
+                late.is_ignored |= waiting.unexcused >= deadline;
             }
             if !is_timed(waiting) {
                 waiting.is_behind = true;
