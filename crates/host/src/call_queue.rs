@@ -1,6 +1,7 @@
 //! Holds the calls that wait for the instance, and passes their answers to the driver.
 
 use super::worker::{AnswerCallback, DriverGone};
+use quorate_replica::instance::Hint;
 use quorate_types::{Call, Response, Slot};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -16,6 +17,8 @@ const CALL_WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) enum Work {
     /// The instance must execute these calls.
     Call { slot: Slot, calls: Arc<Vec<Call>> },
+    /// The instance may execute these calls before they come.
+    CallAhead(Hint),
     /// The replicas agreed on a slot. `kept_up` says whether the instance gave the agreed answers.
     Agreed { slot: Slot, kept_up: bool },
     /// The log has grown.
@@ -28,6 +31,8 @@ pub(super) enum Work {
 pub(super) struct CallQueue {
     work: Receiver<Work>,
     pending: Option<PendingCalls>,
+    /// The calls that follow the latest ones.
+    hint: Option<Hint>,
     /// The latest agreement. Earlier ones can be read from the log.
     agreed: Option<(Slot, bool)>,
     is_disk_lost: bool,
@@ -42,7 +47,7 @@ struct PendingCalls {
 
 impl CallQueue {
     pub(super) fn new(work: Receiver<Work>, on_answers: AnswerCallback) -> Self {
-        Self { work, pending: None, agreed: None, is_disk_lost: false, on_answers }
+        Self { work, pending: None, hint: None, agreed: None, is_disk_lost: false, on_answers }
     }
 
     /// Waits for the driver's next message.
@@ -66,14 +71,23 @@ impl CallQueue {
         Ok(())
     }
 
+    /// Takes the driver's next message, if one has come.
+    pub(super) fn poll(&mut self) {
+        if let Ok(work) = self.work.try_recv() {
+            self.handle(work);
+        }
+    }
+
     fn handle(&mut self, work: Work) {
         match work {
             Work::Call { slot, calls } => {
                 // The replicas agreed on the previous slot without this instance.
                 self.give_up();
+                self.hint = None;
                 self.pending =
                     Some(PendingCalls { slot, calls, deadline: Instant::now() + CALL_WAIT_MAX });
             }
+            Work::CallAhead(hint) => self.hint = Some(hint),
             Work::Agreed { slot, kept_up } => self.agreed = Some((slot, kept_up)),
             Work::LogGrew => {}
             Work::DiskLost => self.is_disk_lost = true,
@@ -88,6 +102,14 @@ impl CallQueue {
     /// Returns whether the replica has lost its disk since the last check.
     pub(super) fn take_disk_lost(&mut self) -> bool {
         std::mem::take(&mut self.is_disk_lost)
+    }
+
+    pub(super) fn take_hint(&mut self) -> Option<Hint> {
+        self.hint.take()
+    }
+
+    pub(super) fn pending(&self) -> Option<(Slot, &[Call])> {
+        self.pending.as_ref().map(|pending| (pending.slot, &pending.calls[..]))
     }
 
     /// Returns the first pending call.

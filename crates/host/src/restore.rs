@@ -27,7 +27,7 @@ use quorate_replica::{
     difference::{Difference, Parts},
     differing_answer,
     instance::{
-        CallFailure, CallLog as _, HarmlessReads, InstanceTracker, ReplayOrigin, is_read_only,
+        CallFailure, CallLog as _, HarmlessReads, Hint, InstanceTracker, ReplayOrigin, is_read_only,
     },
 };
 use quorate_system::locked;
@@ -693,6 +693,34 @@ impl<D: Disk> Restorer<D> {
         answers.resize(calls.len(), None);
         self.publish();
         answers
+    }
+
+    /// Executes a hint's calls and holds their answers, unless something else must come first. A
+    /// layer 2 follows the logged outcomes, and a checkpoint or a snapshot needs a settled state.
+    pub(super) async fn serve_ahead(&mut self, hint: Hint) {
+        let Some(first) = hint.calls.first().map(|call| call.index) else { return };
+        if self.layer2.is_some()
+            || self.program.as_ref().is_some_and(|it| it.schedule.may_switch_before(first))
+            || self.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_due(first))
+        {
+            return;
+        }
+        let Some(before) = self.tracker.begin_ahead(&hint) else { return };
+        let answers = self.serve(hint.slot, &hint.calls).await;
+        self.tracker.hold(before, hint, answers);
+    }
+
+    /// Returns the answers to a slot's calls, if the instance has executed them ahead.
+    pub(super) fn release(&mut self, slot: Slot, calls: &[Call]) -> Option<Vec<Option<Response>>> {
+        self.tracker.release(slot, calls).unwrap_or_else(|mismatch| {
+            self.mark_lost(&mismatch.into());
+            None
+        })
+    }
+
+    /// Returns whether the instance has failed while it was ahead, and those calls have not come.
+    pub(super) fn holds_answers_of_failure(&self) -> bool {
+        self.tracker.is_lost() && self.tracker.holds_answers()
     }
 
     /// Executes a call for which a client waits, and reports it if it is slow.

@@ -138,6 +138,11 @@ impl VersionSchedule {
         self.plan.has_checkpoint(self.interval, since, at)
     }
 
+    /// Returns whether a switch that is known or follows from the interval comes before an entry.
+    pub(super) fn may_switch_before(&self, index: Index) -> bool {
+        self.due.is_some() || self.decided.is_some() || self.is_checkpoint(index)
+    }
+
     /// Skips an entry that the instance executes before it is logged. Such an entry approves no
     /// version. It is not skipped if a checkpoint is due, as only the log shows the slot's end.
     pub(super) fn skip(&mut self, index: Index) {

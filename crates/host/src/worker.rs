@@ -8,7 +8,7 @@ use crate::{
     state_loss::StateLoss,
 };
 use quorate_ledger::Disk;
-use quorate_replica::acceptance;
+use quorate_replica::{acceptance, instance::Hint};
 use quorate_types::{Call, Response, Slot};
 use std::{io, sync::Arc, thread, time::Duration};
 use tokio::{
@@ -99,6 +99,15 @@ impl Host {
         }
     }
 
+    /// Names the calls that follow the last ones, so that the instance need not idle in between.
+    pub fn call_ahead(&self, hint: Hint) {
+        // A slot of acceptances never reaches the host's thread, which would wait for it.
+        if hint.calls.iter().any(|call| acceptance::recorded(&call.request).is_none()) {
+            // If the queue is full, the instance is too far behind to go ahead.
+            let _ = self.work.try_send(Work::CallAhead(hint));
+        }
+    }
+
     /// Reports that the replicas agreed on a slot, and whether the instance kept up.
     pub fn on_agreed(&self, slot: Slot, kept_up: bool) {
         if self.work.try_send(Work::Agreed { slot, kept_up }).is_err() {
@@ -186,6 +195,17 @@ impl<D: Disk> Worker<D> {
             if self.queue.first().is_some() || self.restorer.is_served_slot_logged() {
                 self.restorer.check_served();
             }
+            if let Some((slot, calls)) = self.queue.pending()
+                && let Some(answers) = self.restorer.release(slot, calls)
+            {
+                self.queue.take();
+                self.queue.answer(slot, answers);
+            }
+            if self.restorer.holds_answers_of_failure() {
+                // After a restore, the same request would fail the instance a second time.
+                self.queue.next().await?;
+                continue;
+            }
             if self.restorer.is_stopped() {
                 self.restorer.read_acceptances().await;
             }
@@ -207,6 +227,12 @@ impl<D: Disk> Worker<D> {
                 self.queue.give_up();
             }
             let Some((slot, calls)) = self.queue.take() else {
+                if let Some(hint) = self.queue.take_hint() {
+                    self.restorer.serve_ahead(hint).await;
+                    // An agreement that has come meanwhile saves comparing answers with the log.
+                    self.queue.poll();
+                    continue;
+                }
                 // One attempt per turn: an instance that cannot be saved now is asked next time.
                 if saved || !self.restorer.is_save_due() {
                     return Ok(());

@@ -97,7 +97,8 @@ pub struct Limits {
     pub body_max: usize,
     /// The most requests in one batch.
     pub batch_items_max: usize,
-    /// The fewest requests to which a batch is cut so that distant instances stay busy.
+    /// Batches are cut so that distant instances stay busy only if twice this many requests wait,
+    /// and to no less than half of it.
     pub even_batch_items_min: usize,
     /// The most bytes of requests in one batch. A larger request goes alone.
     pub batch_bytes_max: usize,

@@ -2,6 +2,10 @@
 //!
 //! The driver makes the calls, and tells an [`InstanceTracker`] what came of them. An instance
 //! whose state is unknown is *lost*. It serves nothing until the driver has restored it.
+//!
+//! While the reports on a slot travel, the instance may execute the next one (rule
+//! `execute-ahead`). The tracker holds those answers until the first slot is confirmed and the
+//! replica makes the same calls. So each report comes from the state that the log implies.
 
 mod holdback;
 
@@ -11,7 +15,7 @@ use quorate_types::{
     Call, Exchange, Index, Request, Response, Slot, UnixMillis,
     bug::{Bug, seeded},
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The index of the first request. Entry 0 names the policy.
 pub const FIRST_INDEX: Index = Index(1);
@@ -87,6 +91,36 @@ pub struct ServedSlot {
     end: Index,
 }
 
+/// The calls of the decided slot that is the first to make any after another.
+#[derive(Clone, Debug)]
+pub struct Hint {
+    /// The slot that the replica awaits.
+    pub after: Slot,
+    /// The slot of the calls.
+    pub slot: Slot,
+    /// The calls. There is at least one.
+    pub calls: Arc<Vec<Call>>,
+}
+
+/// The instance executes ahead of this slot, which is not confirmed yet.
+#[derive(Debug)]
+pub struct UnconfirmedSlot(ServedSlot);
+
+/// A slot that the instance has executed before its calls came.
+#[derive(Debug)]
+struct HeldSlot {
+    hint: Hint,
+    answers: Vec<Option<Response>>,
+    /// `None` if the instance has failed, or has answered nothing.
+    served: Option<ServedSlot>,
+}
+
+impl HeldSlot {
+    fn is_logged(&self, log: &impl CallLog) -> bool {
+        self.hint.calls.last().is_some_and(|call| call.index < log.end())
+    }
+}
+
 /// What a replica knows about the state of its instance.
 #[derive(Debug)]
 pub struct InstanceTracker {
@@ -99,6 +133,8 @@ pub struct InstanceTracker {
     is_lost: bool,
     /// The last slot that the instance executed, until its answers are known to be the agreed ones.
     served: Option<ServedSlot>,
+    /// The slot after that one. It is confirmed once `served` is `None`.
+    held: Option<HeldSlot>,
     holdback: Holdback,
 }
 
@@ -113,6 +149,7 @@ impl InstanceTracker {
             has_executed: false,
             is_lost: false,
             served: None,
+            held: None,
             holdback: Holdback::default(),
         }
     }
@@ -150,7 +187,7 @@ impl InstanceTracker {
     /// Whether the instance is in step, and everything that it executed is agreed and in the log.
     #[must_use]
     pub fn is_settled(&self, log: &impl CallLog) -> bool {
-        !self.is_lost && self.served.is_none() && self.next <= log.end()
+        !self.is_lost && self.served.is_none() && self.held.is_none() && self.next <= log.end()
     }
 
     /// Whether the instance has missed requests before a call at this position. No instance
@@ -164,7 +201,7 @@ impl InstanceTracker {
     /// If a lost instance has served, or if one has answered beyond its position.
     pub fn check_invariants(&self) {
         let Some(served) = &self.served else { return };
-        assert!(!self.is_lost, "a lost instance serves nothing");
+        assert!(!self.is_lost || self.held.is_some(), "a lost instance serves nothing");
         assert!(served.answers.len() <= served.calls, "a call has at most one answer");
         assert!(
             served.answers.iter().all(|(index, _)| *index < self.next),
@@ -182,7 +219,7 @@ impl InstanceTracker {
 
     /// Gives the state up on purpose, for a checkpoint or a new version of the program.
     pub fn discard_state(&mut self) {
-        (self.is_lost, self.served) = (true, None);
+        (self.is_lost, self.served, self.held) = (true, None, None);
     }
 
     /// Handles a failed call or a failed attempt to catch up.
@@ -200,13 +237,14 @@ impl InstanceTracker {
 
     /// Notes that a lost instance now has the state before `next`.
     pub fn on_restored(&mut self, origin: ReplayOrigin, next: Index) {
+        self.discard_state();
         (self.is_lost, self.next, self.replay_origin) = (false, next, origin);
         self.has_executed = origin == ReplayOrigin::Snapshot;
     }
 
     /// Notes that a replay begins, and returns the state from which it does.
     pub fn begin_replay(&mut self) -> ReplayOrigin {
-        self.served = None;
+        (self.served, self.held) = (None, None);
         self.replay_origin
     }
 
@@ -300,6 +338,49 @@ impl InstanceTracker {
         }
     }
 
+    // --- executing ahead -----------------------------------------------------------------------
+
+    /// Allows the calls of a hint, if the instance has answered all of the slot before them. The
+    /// driver then makes them like any slot's, and passes the answers to [`Self::hold`].
+    pub fn begin_ahead(&mut self, hint: &Hint) -> Option<UnconfirmedSlot> {
+        if self.is_lost || self.held.is_some() || self.holdback.is_active() {
+            return None;
+        }
+        let next = self.next;
+        self.served.take_if(|it| it.slot == hint.after && it.end <= next).map(UnconfirmedSlot)
+    }
+
+    /// Keeps the answers to a hint, even if the instance has failed among them.
+    pub fn hold(&mut self, before: UnconfirmedSlot, hint: Hint, answers: Vec<Option<Response>>) {
+        let served = self.served.replace(before.0);
+        self.held = Some(HeldSlot { hint, answers, served });
+    }
+
+    /// Whether answers wait for their calls. A restore would drop them.
+    #[must_use]
+    pub fn holds_answers(&self) -> bool {
+        self.held.is_some()
+    }
+
+    /// Returns the held answers, if there are any. [`Self::check_served`] must have run since these
+    /// calls came.
+    ///
+    /// # Errors
+    /// If the instance has executed other calls. It is lost then.
+    pub fn release(
+        &mut self,
+        slot: Slot,
+        calls: &[Call],
+    ) -> Result<Option<Vec<Option<Response>>>, Mismatch> {
+        let Some(held) = self.held.take() else { return Ok(None) };
+        if self.served.is_some() || held.hint.slot != slot || *held.hint.calls != calls {
+            self.mark_lost();
+            return Err(Mismatch::ExecutedAlone);
+        }
+        self.served = held.served;
+        Ok(Some(held.answers))
+    }
+
     // --- a slot's outcome ----------------------------------------------------------------------
 
     /// Whether the instance has executed this slot, and its answers are still unchecked.
@@ -308,10 +389,13 @@ impl InstanceTracker {
         self.served.as_ref().is_some_and(|served| served.slot == slot)
     }
 
-    /// Whether the log holds the slot whose answers are still unchecked.
+    /// Whether the log holds the first slot whose answers are still unchecked.
     #[must_use]
     pub fn is_served_slot_logged(&self, log: &impl CallLog) -> bool {
-        self.served.as_ref().is_some_and(|served| served.end <= log.end())
+        match &self.served {
+            Some(served) => served.end <= log.end(),
+            None => self.held.as_ref().is_some_and(|held| held.is_logged(log)),
+        }
     }
 
     /// Handles the agreement on a slot. `kept_up` is whether the instance gave the agreed answers
@@ -329,8 +413,30 @@ impl InstanceTracker {
     }
 
     /// Compares the instance's last answers with the log, once. This is also needed if the replica
-    /// fetched the slot from its peers, because [`Self::on_agreed`] is not called then.
+    /// fetched the slot from its peers, because [`Self::on_agreed`] is not called then. Held
+    /// answers are compared only if the log has their slot too.
     pub fn check_served(&mut self, log: &impl CallLog) -> Option<Mismatch> {
+        let held = self.held.take();
+        if let Some(mismatch) = self.check_slot(log) {
+            if seeded(Bug::HeldAnswersKept) {
+                self.held = held.map(|held| HeldSlot { served: None, ..held });
+            }
+            return Some(mismatch);
+        }
+        self.held = held;
+        let HeldSlot { hint, served, .. } = self.held.take_if(|held| held.is_logged(log))?;
+        let is_ordered = |call: &Call| {
+            log.exchange(call.index).is_some_and(|logged| logged.request == call.request)
+        };
+        if !hint.calls.iter().all(is_ordered) {
+            self.mark_lost();
+            return Some(Mismatch::ExecutedAlone);
+        }
+        self.served = served;
+        self.check_slot(log)
+    }
+
+    fn check_slot(&mut self, log: &impl CallLog) -> Option<Mismatch> {
         let ServedSlot { answers, calls, .. } = self.served.take()?;
         let mismatch = match answers.len() < calls {
             true => Mismatch::Differs,

@@ -5,6 +5,7 @@
 
 use crate::{
     epochs::Stance,
+    instance::Hint,
     message::Message,
     pipeline::{certify::Certified, signatures::Signatures},
     reads::ReadInput,
@@ -229,6 +230,9 @@ pub enum Effect<P: Protocol> {
         /// The calls. There is at least one.
         calls: Arc<Vec<Call>>,
     },
+    /// A hint: these calls will follow those of the last [`Effect::Call`]. The instance may execute
+    /// them now, and the driver holds the answers until their own call (rule `execute-ahead`).
+    CallAhead(Hint),
     /// The replicas have agreed on the answers to a slot's calls. An instance that did not do what
     /// was agreed no longer holds the service's state.
     Agreed {

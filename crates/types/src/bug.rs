@@ -176,6 +176,8 @@ bugs! {
     UnansweredReadHarmless = "unanswered-read-harmless",
     /// An instance's late answer is not compared with the log.
     LateAnswerUncompared = "late-answer-uncompared",
+    /// The answers of a slot that was executed ahead are reported after a mismatch before it.
+    HeldAnswersKept = "held-answers-kept",
     /// An instance that is still executing counts as one of the silent ones.
     SlowCountsAsSilent = "slow-counts-as-silent",
     /// A replica does not check a fetched response against its digest.

@@ -16,6 +16,7 @@ use std::sync::{
 };
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
+mod ahead;
 mod differences;
 mod snapshots;
 

@@ -18,7 +18,9 @@ use quorate_host::Host;
 use quorate_ledger::Seal;
 use quorate_proof::PolicyChain;
 use quorate_protocol::{To, orderer::ToOrderer};
-use quorate_replica::{Reply, Signatures, Snapshot, Ticket, entries::EntriesRequest};
+use quorate_replica::{
+    Reply, Signatures, Snapshot, Ticket, entries::EntriesRequest, instance::Hint,
+};
 use quorate_rollup::base::server::ServerInput;
 use quorate_system::files;
 use quorate_types::{
@@ -65,6 +67,8 @@ pub(crate) enum Action {
         slot: Slot,
         calls: Arc<Vec<Call>>,
     },
+    /// Let the instance execute the next slot's calls early.
+    CallAhead(Hint),
     /// Have the read instance answer reads, after this many log entries.
     ReadCalls {
         id: u64,
@@ -239,6 +243,7 @@ impl barrier::Outlet<Action> for Outlet {
                 }
             }
             Action::Call { slot, calls } => self.with_host(|host| host.call(slot, calls)),
+            Action::CallAhead(hint) => self.with_host(|host| host.call_ahead(hint)),
             Action::ReadCalls { id, size, calls } => self.read_instance.read(id, size, calls),
             Action::Voting => self.mark_voted(),
             Action::DiskLost => self.with_host(Host::on_disk_lost),

@@ -408,6 +408,7 @@ impl Driver {
             Effect::Seal { size, signatures } => Action::Seal { size, signatures },
             Effect::ReadCalls { id, size, calls } => Action::ReadCalls { id, size, calls },
             Effect::Call { slot, calls } => Action::Call { slot, calls },
+            Effect::CallAhead(hint) => Action::CallAhead(hint),
             Effect::Agreed { slot, matched } => {
                 let kept_up = matched.into_iter().all(|is_match| is_match);
                 let agreed = Action::Agreed { slot, kept_up };

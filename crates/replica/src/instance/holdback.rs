@@ -38,6 +38,11 @@ impl Holdback {
         }
     }
 
+    /// Whether the instance was alone, and no other has given the same answer since.
+    pub(super) fn is_active(&self) -> bool {
+        self.interval_ms > 0
+    }
+
     /// Ends the holdback, because other instances gave the same answer.
     pub(super) fn reset(&mut self) {
         *self = Self::default();

@@ -29,8 +29,9 @@ mod slot;
 
 use crate::{
     config::Config,
+    instance::Hint,
     message::{Message, Progress},
-    pipeline::{batch::Backlog, execute::ExecutionRules, log::Log, order::Ordered},
+    pipeline::{batch::Backlog, execute::ExecutionRules, log::Log},
     port::{Effect, Effects, Record, Timer},
     quota::Quota,
 };
@@ -132,12 +133,9 @@ impl Outcomes {
     /// The decided slots that the instances still have to answer.
     pub(crate) fn backlog(&self, log: &Log) -> Option<Backlog> {
         let first = self.awaited()?;
-        let has_requests = |ordered: &&Ordered| {
-            let items = ordered.batch().map_or(&[][..], |batch| &batch.items);
-            items.iter().any(|item| matches!(item, Item::Request(_)))
-        };
-        let last = log.decided().values().rev().find(has_requests).map(Ordered::slot);
-        Some(Backlog { first, last: last.map_or(first, |last| last.max(first)) })
+        let later = log.decided().range(first.next()..).filter(|(_, it)| it.has_requests());
+        let (last, slots) = later.fold((first, 1), |(_, count), (slot, _)| (*slot, count + 1));
+        Some(Backlog { first, last, slots })
     }
 
     /// Whether the backlog leaves no room for requests. That is not the primary's fault.
@@ -289,6 +287,23 @@ impl Outcomes {
         } else if slot > self.called {
             self.called = slot;
             out.push(Effect::Call { slot, calls });
+        }
+    }
+
+    /// Tells the instance which calls follow the awaited ones, as soon as they are decided.
+    pub(crate) fn call_ahead<P: Protocol>(&mut self, log: &mut Log, out: &mut Effects<P>) {
+        let Some(awaited) = &mut self.awaited else { return };
+        if awaited.slot != self.called || awaited.slot != log.executed().next() {
+            return;
+        }
+        // Listing calls is as expensive as executing them, so only new requests repeat it.
+        let Some(searched) = awaited.searched_through else { return };
+        let later = log.upcoming().filter(|it| it.slot() > searched && it.has_requests());
+        let Some(newest) = later.last().map(|ordered| ordered.slot()) else { return };
+        awaited.searched_through = Some(newest);
+        if let Some((slot, calls)) = log.calls_ahead() {
+            awaited.searched_through = None;
+            out.push(Effect::CallAhead(Hint { after: awaited.slot, slot, calls: Arc::new(calls) }));
         }
     }
 

@@ -129,6 +129,8 @@ impl SlotReports {
 pub(super) struct Awaited {
     pub(super) slot: Slot,
     pub(super) calls: Arc<Vec<Call>>,
+    /// No slot up to this one has the next calls. It is `None` once they were found.
+    pub(super) searched_through: Option<Slot>,
     /// The result of each call, once the replicas have agreed.
     pub(super) agreed: Option<Vec<Agreed>>,
     /// The agreed answers that came from peers.
@@ -147,7 +149,7 @@ pub(super) struct Awaited {
 
 impl Awaited {
     pub(super) fn new(slot: Slot, calls: Arc<Vec<Call>>) -> Self {
-        Self { slot, calls, ..Self::default() }
+        Self { slot, calls, searched_through: Some(slot), ..Self::default() }
     }
 
     pub(super) fn check_invariants(&self) {

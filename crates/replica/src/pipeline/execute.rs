@@ -314,6 +314,31 @@ impl Execution {
         calls
     }
 
+    /// Of these slots, which begin with the next one: the first later slot that makes calls, with
+    /// them. There is none after a deployment or an epoch's end, where a program may restart.
+    pub(crate) fn calls_ahead<'a>(
+        &mut self,
+        slots: impl Iterator<Item = &'a Ordered>,
+    ) -> Option<(Slot, Vec<Call>)> {
+        let (before, mut found) = (self.savepoint(), None);
+        for ordered in slots {
+            let mut calls = Vec::new();
+            let executed = self.run(ordered, &mut Answers::Listed(&mut calls));
+            let mut requests = executed.results.iter().map(|result| &result.request);
+            if self.epoch.ending().is_some()
+                || requests.any(|request| deploy::is_deployment(self.rules.version, request))
+            {
+                break;
+            }
+            if ordered.slot() > before.record.slot.next() && !calls.is_empty() {
+                found = Some((ordered.slot(), calls));
+                break;
+            }
+        }
+        self.roll_back(before);
+        found
+    }
+
     /// Executes the next slot. `answers` are the agreed answers to its calls, if it makes any.
     pub(crate) fn execute_answered(
         &mut self,

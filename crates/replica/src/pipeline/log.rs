@@ -298,6 +298,17 @@ impl Log {
         Some(self.execution.as_mut()?.calls(self.decided.get(&slot)?))
     }
 
+    /// The decided slots that follow the executed one without a gap.
+    pub(crate) fn upcoming(&self) -> impl Iterator<Item = &Ordered> {
+        upcoming(&self.decided, self.executed())
+    }
+
+    /// As [`Execution::calls_ahead`], for those slots.
+    pub(crate) fn calls_ahead(&mut self) -> Option<(Slot, Vec<Call>)> {
+        let slots = upcoming(&self.decided, self.executed());
+        self.execution.as_mut()?.calls_ahead(slots)
+    }
+
     /// Executes and records the next slot, with the agreed answers to its calls.
     pub(crate) fn execute(&mut self, slot: Slot, answers: Vec<Response>) -> Option<Recorded> {
         let mut ordered = self.decided.remove(&slot)?;
@@ -543,6 +554,10 @@ impl Log {
             self.recorder = Recorder::new(frontier);
         }
     }
+}
+
+fn upcoming(decided: &BTreeMap<Slot, Ordered>, executed: Slot) -> impl Iterator<Item = &Ordered> {
+    (executed.next().0..).map_while(|slot| decided.get(&Slot(slot)))
 }
 
 /// The executed state that a replica leaves to the one of a later epoch, in the same process.

@@ -2,7 +2,7 @@
 
 use crate::epochs::names_policy;
 use quorate_protocol::{Input, Outbox, Protocol};
-use quorate_types::{Batch, Epoch, Moment, Slot};
+use quorate_types::{Batch, Epoch, Item, Moment, Slot};
 use std::{sync::Arc, time::Duration};
 
 /// A decided slot. Only the engine's commits create one.
@@ -14,6 +14,11 @@ pub struct Ordered {
 }
 
 impl Ordered {
+    pub(crate) fn has_requests(&self) -> bool {
+        let items = self.batch().map_or(&[][..], |batch| &batch.items);
+        items.iter().any(|item| matches!(item, Item::Request(_)))
+    }
+
     /// Creates a slot of an engine that has no replicated state of its own.
     pub(crate) fn new(slot: Slot, batch: Option<Arc<Batch>>) -> Self {
         Self { slot, batch, state: Arc::from("") }

@@ -159,7 +159,7 @@ fn requests_that_arrive_while_instances_execute_form_one_batch() {
 }
 
 fn backlog(first: u64, last: u64) -> Option<Backlog> {
-    Some(Backlog { first: Slot(first), last: Slot(last) })
+    Some(Backlog { first: Slot(first), last: Slot(last), slots: (first..=last).count() })
 }
 
 /// The size of the batch that is proposed with this backlog, after any pause.
@@ -536,11 +536,27 @@ fn a_busy_program_does_not_hide_an_overload_but_a_pause_is_none() {
         };
         (1..=2).for_each(|number| add(&mut batcher, Time(0), number).unwrap());
         batcher.release(Time(0));
-        batcher.set_backlog(
-            Time(0),
-            Some(crate::pipeline::batch::Backlog { first: Slot(1), last: Slot(1) }),
-        );
+        batcher.set_backlog(Time(0), backlog(1, 1));
         commits.iter().for_each(|seconds| batcher.on_committed(after(*seconds)));
         assert_eq!(add(&mut batcher, after(6), 3).is_err(), is_refused, "{commits:?}");
     }
+}
+
+#[test]
+fn distant_instances_get_a_batch_per_round_of_reports_while_their_pipeline_has_room() {
+    let (mut batcher, at) =
+        (batcher_of(Limits::default()), |ms| START.now.plus(Duration::from_millis(ms)));
+    enqueue(&mut batcher, 1);
+    assert_eq!(next(&mut batcher), Some(1));
+    batcher.on_decided(at(150));
+    batcher.set_backlog(at(150), backlog(1, 1));
+    batcher.on_answered(at(160), Slot(1));
+    enqueue(&mut batcher, 2);
+    batcher.set_backlog(at(360), backlog(2, 4));
+    assert_eq!(batcher.pause_timer(), None, "three slots are enough");
+    batcher.set_backlog(at(400), backlog(3, 4));
+    assert!(batcher.next(Moment { now: at(400), ..START }, false).is_some());
+    enqueue(&mut batcher, 3);
+    batcher.set_backlog(at(430), backlog(4, 4));
+    assert_eq!(batcher.pause_timer(), Some(Some(Duration::from_millis(200))));
 }

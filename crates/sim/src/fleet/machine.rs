@@ -40,6 +40,8 @@ pub(super) struct Machine {
     pub(super) armed: BTreeMap<TimerName, u64>,
     pub(super) sent: u64,
     pub(super) incident: Option<Incident>,
+    /// The last slot that the instance has got, and when it will have executed that.
+    pub(super) executing: (Slot, Time),
 }
 
 pub(super) enum Input {
@@ -101,6 +103,7 @@ impl Machine {
             armed: BTreeMap::new(),
             sent: 0,
             incident: None,
+            executing: Default::default(),
         })
     }
 

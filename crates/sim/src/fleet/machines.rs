@@ -22,7 +22,7 @@ use quorate_crypto::ProvenRecord;
 use quorate_proof::{GroupId, ReadKind};
 use quorate_protocol::To;
 use quorate_replica::{Reply, Ticket, reads::ReadSubmission};
-use quorate_types::{Index, Request, Time};
+use quorate_types::{Index, Request, Slot, Time};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// When the first client starts. All engine instances have entered their first view by then.
@@ -336,18 +336,29 @@ impl<'a> Fleet<'a> {
                     self.route(index, GroupId::ORDER, request);
                 }
                 Action::Call { slot, calls } => {
-                    let each = self.setting.program.map(|it| it.call_time).unwrap_or_default();
-                    let end = self.now.plus(each.mul_f64(calls.len() as f64));
+                    let end = self.execute(index, slot, calls.len());
                     self.schedule(
                         end,
                         Event::Input { index, input: Input::Answered(slot, calls.len()) },
                     );
                 }
+                Action::CallAhead(hint) => _ = self.execute(index, hint.slot, hint.calls.len()),
                 Action::Halt(halt) => return Err(format!("a replica halted: {halt:?}")),
                 _ => {}
             }
         }
         Ok(())
+    }
+
+    /// Gives a machine's instance a slot, unless it has that already. Returns when it has answered.
+    fn execute(&mut self, index: usize, slot: Slot, calls: usize) -> Time {
+        let each = self.setting.program.map(|it| it.call_time).unwrap_or_default();
+        let (last, end) = &mut self.machines[index].executing;
+        *end = self.now.max(*end);
+        if std::mem::replace(last, slot) != slot {
+            *end = end.plus(each.mul_f64(calls as f64));
+        }
+        *end
     }
 
     /// Returns the machines that a message is for. In groups, copies leave in the ring's order.

@@ -13,7 +13,7 @@ pub(crate) use log::ProcessLog;
 use crate::world::rng::Rng;
 use log::ServiceState;
 use quorate_replica::instance::{
-    CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, InstanceTracker, ReplayOrigin,
+    CallFailure, CallLog as _, FIRST_INDEX, HarmlessReads, Hint, InstanceTracker, ReplayOrigin,
 };
 
 use quorate_types::{Call, Index, Response, Slot, Time};
@@ -68,6 +68,8 @@ pub struct SimulatedInstance {
     agreed: Option<(Slot, bool)>,
     /// The state that the log implies before an entry. Only the check uses it.
     implied: (ServiceState, Index),
+    /// The state from which the held answers came. Only the check uses it.
+    before_held: ServiceState,
     busy_until: Time,
     phase: (Phase, u64),
 }
@@ -89,6 +91,7 @@ impl SimulatedInstance {
             tracker: tracker(counts_reads),
             agreed: None,
             implied: (ServiceState::default(), FIRST_INDEX),
+            before_held: ServiceState::default(),
             busy_until: Time::default(),
             phase: (Phase::Healthy, 0),
         }
@@ -119,6 +122,12 @@ impl SimulatedInstance {
             self.tracker.on_agreed(slot, kept_up, log);
         }
         self.tracker.check_served(log);
+        if let Ok(Some(answers)) = self.tracker.release(slot, calls) {
+            let state = std::mem::take(&mut self.before_held);
+            let had_implied_state =
+                calls.first().and_then(|first| self.is_implied(&state, first.index, log));
+            return CallResult { answers, had_implied_state, ..result };
+        }
         let silence = self.advance_phase(&mut result);
         if let Some(first) = calls.first() {
             match self.catch_up(first.index, silence, log, &mut result) {
@@ -126,19 +135,44 @@ impl SimulatedInstance {
                 Ok(()) if self.tracker.waits_for_others(first.time, log) => {
                     result.injected.push("copy-held-back")
                 }
+                // It has executed the slot ahead, and the log has confirmed that already.
+                Ok(()) if self.tracker.has_passed(first.index) => {}
                 Ok(()) => {
                     result.had_implied_state = self.has_implied_state(first.index, log);
                     self.serve(slot, calls, silence, log, &mut result);
                 }
             }
         }
+        self.finish(calls, &mut result);
+        result
+    }
+
+    /// Executes a hint's calls if the tracker allows that. Returns the names of what occurred.
+    pub(crate) fn call_ahead(
+        &mut self,
+        now: Time,
+        hint: Hint,
+        log: &ProcessLog,
+    ) -> Vec<&'static str> {
+        let Some(before) = self.tracker.begin_ahead(&hint) else { return Vec::new() };
+        let (at, injected) = (now.max(self.busy_until), vec!["copy-ahead"]);
+        let mut result = CallResult { at, injected, ..CallResult::default() };
+        self.before_held = self.state.clone();
+        let silence = self.advance_phase(&mut result);
+        self.serve(hint.slot, &hint.calls, silence, log, &mut result);
+        self.finish(&hint.calls, &mut result);
+        self.tracker.hold(before, hint, result.answers);
+        result.injected
+    }
+
+    /// Completes a slot's answers, and adds the time of its calls.
+    fn finish(&mut self, calls: &[Call], result: &mut CallResult) {
         self.tracker.check_invariants();
         result.answers.resize(calls.len(), None);
         let ms_max = if self.phase.0 == Phase::Slow { SLOW_MS_MAX } else { CALL_MS_MAX };
         let ms = calls.iter().map(|_| self.rng.range(1, ms_max)).sum();
         result.at = result.at.plus(Duration::from_millis(ms));
         self.busy_until = result.at;
-        result
     }
 
     fn serve(
@@ -246,9 +280,13 @@ impl SimulatedInstance {
         Ok(())
     }
 
-    /// Compares the state with a replay of the log that ignores the tracker. No tracker can know
-    /// that an instance has forgotten its state.
     fn has_implied_state(&mut self, first: Index, log: &ProcessLog) -> Option<bool> {
+        self.is_implied(&self.state.clone(), first, log)
+    }
+
+    /// Compares a state with a replay of the log that ignores the tracker. No tracker can know
+    /// that an instance has forgotten its state.
+    fn is_implied(&mut self, own: &ServiceState, first: Index, log: &ProcessLog) -> Option<bool> {
         if self.fault == Some(InstanceFault::Forgets) {
             return None;
         }
@@ -257,8 +295,8 @@ impl SimulatedInstance {
             log.replay(*next, state)?;
             *next = next.next();
         }
-        let has_reads = !self.counts_reads || state.reads == self.state.reads;
-        Some(has_reads && state.values.iter().eq(self.state.values.iter()))
+        let has_reads = !self.counts_reads || state.reads == own.reads;
+        Some(has_reads && state.values.iter().eq(own.values.iter()))
     }
 
     /// Whether a restart would reach this instance's state. Returns `None` unless it is in step.

@@ -10,7 +10,7 @@ use crate::{
         process::{Process, ReadCalls},
     },
 };
-use quorate_replica::Comparison;
+use quorate_replica::{Comparison, instance::Hint};
 use quorate_types::{Call, Index, ReplicaId, Slot};
 
 fn log_of(process: &Process) -> ProcessLog {
@@ -45,6 +45,16 @@ impl World {
         }
         let input = Input::Answered { slot, answers: result.answers };
         self.schedule(result.at, Event::Input { id, incarnation, input });
+    }
+
+    /// Lets the machine's instance execute the calls that follow its last ones.
+    pub(crate) fn call_instance_ahead(&mut self, id: MachineId, hint: Hint) {
+        let machine = &mut self.machines[id.position()];
+        if let (Some(instance), Some(process)) = (&mut machine.instance, &machine.process) {
+            for name in instance.call_ahead(self.now, hint, &log_of(process)) {
+                self.outcome.count_injected(name);
+            }
+        }
     }
 
     /// Compares each instance that is in step with a fresh replay of its log.

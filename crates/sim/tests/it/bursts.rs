@@ -111,3 +111,23 @@ fn a_distant_primary_that_censors_or_is_slow_is_replaced() {
         assert_eq!((outcome.failures, outcome.views), (Vec::new(), 1), "seed {seed}");
     }
 }
+
+#[test]
+fn a_distant_program_works_while_its_reports_travel() {
+    // Each plan has 6.3 s of work. The simulator's time is exact, so this measures no machine.
+    for (is_one_down, seconds_max) in [(false, 8), (true, 11)] {
+        let burst = Burst { bytes: 200, gateway: Some(1), ..Burst::default() };
+        let mut plan = Plan::burst(0, 4, 60, 1_000_000_000, burst);
+        (plan.requests, plan.instances) = (10, Some(Default::default()));
+        if is_one_down {
+            let down = Duration::from_secs(12);
+            let crash =
+                Fault::Crash { machines: vec![MachineId(3)], power: false, down, empty: false };
+            (plan.faults, plan.healed) = (vec![(Time(1), crash)], Time(0).plus(down));
+        }
+        let (outcome, run) = quorate_sim::record(plan.with_delay(Duration::from_millis(50)));
+        assert_eq!(outcome.failures, []);
+        let last = run.history[599].returned.as_ref().unwrap().at.since(Time(0));
+        assert!(last < Duration::from_secs(seconds_max), "{last:?}");
+    }
+}

@@ -41,12 +41,13 @@ impl EvenBatches {
         self.executing = slot.map(|it| (it, now));
     }
 
-    /// The size of the next batch: half of the clients, if ordering is slow and that half keeps the
-    /// instances busy while a batch lingers.
-    pub(super) fn items_max(&self, decision_time: Duration, limits: &Limits) -> Option<usize> {
+    /// The size of the next batch: one of these parts of the clients, but enough to keep the
+    /// instances busy while a batch lingers. There is none unless two such batches can be filled.
+    pub(super) fn items_max(&self, parts: usize, limits: &Limits) -> Option<usize> {
         let fitting = limits.linger.as_nanos().checked_div(self.time_per_call.as_nanos())?;
-        let half = self.waiting.iter().max()?.div_ceil(2);
-        let least = limits.even_batch_items_min.max(fitting.try_into().ok()?);
-        (decision_time > limits.linger / 4 && half >= least).then_some(half)
+        let (fitting, clients) = (usize::try_from(fitting).ok()?, *self.waiting.iter().max()?);
+        let least = limits.even_batch_items_min.max(fitting);
+        let part = clients.div_ceil(parts).max(limits.even_batch_items_min / 2).max(fitting);
+        (clients.div_ceil(2) >= least).then_some(part)
     }
 }

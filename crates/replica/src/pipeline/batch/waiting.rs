@@ -124,7 +124,7 @@ impl Waiting {
     /// Whether the backlog explains why the request is not ordered. Only the backlog at the moment
     /// when it became `late` counts. Otherwise a primary could delay it forever with other slots.
     pub(crate) fn is_excused(&mut self, backlog: Option<Backlog>, late: bool) -> bool {
-        let Some(Backlog { first, last }) = backlog else { return false };
+        let Some(Backlog { first, last, .. }) = backlog else { return false };
         self.excused = self.excused.or(late.then_some(last));
         self.excused.is_some_and(|through| first <= through)
     }

@@ -11,7 +11,7 @@ use quorate_service::{Context, Kv, Service, State};
 use quorate_types::{Call, Exchange, Index, LogItem, Response};
 
 /// The state of one instance.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ServiceState {
     pub(super) values: State,
     /// No response shows this number, so no comparison of answers can.
