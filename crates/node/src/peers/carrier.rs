@@ -232,10 +232,12 @@ impl<M: Wire + Send + 'static> BodyCarrier<M> {
         self: &Arc<Self>,
         bytes: &Bytes,
         limit: Duration,
+        round_trip: impl FnOnce() -> Duration,
     ) -> Result<Option<BodyPermit<'_>>, Refusal> {
         if !self.parts.outlines || !self.is_offered(bytes) {
             return Ok(None);
         }
+        locked(&self.window).round_trip = round_trip();
         let Some(permit) = self.await_turn(bytes.len(), limit).await else {
             let detail = "the links to the other replicas are busy with large bodies";
             return Err(Refusal::new(503, "overloaded", detail).retry_after(1));

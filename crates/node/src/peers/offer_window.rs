@@ -15,8 +15,11 @@ use tokio::sync::SemaphorePermit;
 /// may be out of date, and only a transfer corrects it.
 const WAIT_MIN: Duration = Duration::from_millis(500);
 
-/// A medium body that needs this long would make the view time out. No distance explains it.
+/// A medium body that needs this long would make the view time out.
 const SLOW: Duration = Duration::from_secs(1);
+
+/// An idle TCP connection sends this much in its first round trip, and doubles it with each.
+const FIRST_FLIGHT_BYTES: usize = 14_000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Admission {
@@ -36,6 +39,8 @@ pub(crate) struct OfferWindow {
     sample: Option<(usize, Duration)>,
     /// Whether the next medium body must measure the links again.
     is_in_doubt: bool,
+    /// The round trip to the most distant peer.
+    pub(super) round_trip: Duration,
 }
 
 impl OfferWindow {
@@ -43,11 +48,14 @@ impl OfferWindow {
         self.sample.map(|(flight, took)| took.mul_f64(bytes as f64 / flight as f64))
     }
 
-    /// Whether a body is known to be quick enough to travel inside its messages.
+    /// Whether a body is known to be quick enough to travel inside its messages. A sample
+    /// does not show the round trips of an idle connection, because they do not shrink with a body.
     fn skips(&self, bytes: usize) -> bool {
+        let opening =
+            self.round_trip * (bytes / FIRST_FLIGHT_BYTES + 1).next_power_of_two().ilog2();
         bytes <= LARGE_BYTES
             && !self.is_in_doubt
-            && self.time_for(bytes).is_some_and(|time| time < SLOW)
+            && self.time_for(bytes).is_some_and(|time| time + opening < SLOW)
     }
 
     /// Notes how long a skipped body's request took. The links may have become slower.
@@ -129,6 +137,16 @@ mod tests {
             assert!(matches!(window.admit(BODY, Duration::ZERO, LIMIT), Admission::Wait(_)));
             assert_eq!(window.admit(BODY, SECOND, LIMIT), Admission::Refuse);
         }
+    }
+
+    #[test]
+    fn a_medium_body_is_offered_to_distant_peers_however_quick_a_large_one_was() {
+        let mut window = busy_after_one_transfer(SECOND);
+        let skips = [20, 150].map(|ms| {
+            window.round_trip = Duration::from_millis(ms);
+            window.skips(LARGE_BYTES / 2)
+        });
+        assert_eq!(skips, [true, false]);
     }
 
     #[test]

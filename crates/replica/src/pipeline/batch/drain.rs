@@ -32,13 +32,14 @@ pub(super) struct Drain {
     began: (Time, u64),
     /// The earlier samples, of which the older ones count less.
     rate: Rate,
+    samples: u64,
     /// Whether the rate has stopped growing. Before that, budgets and TCP are still probing.
     is_known: bool,
 }
 
 impl Drain {
     pub(super) fn new(now: Time, ordered_bytes: u64) -> Self {
-        Self { began: (now, ordered_bytes), rate: Rate::default(), is_known: false }
+        Self { began: (now, ordered_bytes), rate: Rate::default(), samples: 0, is_known: false }
     }
 
     /// Notes how many bytes have been ordered in all, up to a commit at this time.
@@ -48,13 +49,18 @@ impl Drain {
         if sample.bytes == 0 || sample.time < SAMPLE_TIME {
             return;
         }
-        self.began = (committed_at, ordered_bytes);
+        (self.began, self.samples) = ((committed_at, ordered_bytes), self.samples + 1);
         self.is_known |= self.rate.bytes > 0 && !sample.is_higher_than(self.rate);
         let kept = if self.is_known { self.rate } else { Rate::default() };
         self.rate = Rate {
             bytes: kept.bytes * 3 / 4 + sample.bytes,
             time: kept.time * 3 / 4 + sample.time,
         };
+    }
+
+    /// Whether each sample so far was higher than the one before it.
+    pub(super) fn is_growing(&self) -> bool {
+        self.samples > 1 && !self.is_known
     }
 
     /// How long these bytes take, if the rate is known.

@@ -58,6 +58,10 @@ impl Window {
         self.ordered_bytes
     }
 
+    pub(super) fn is_opening(&self) -> bool {
+        self.drain.as_ref().is_some_and(Drain::is_growing)
+    }
+
     pub(super) fn hold(&mut self, id: WaitingId, waiting: &mut Waiting) {
         waiting.hold = if waiting.hold == Hold::Exempt { Hold::Unsent } else { Hold::Recalled };
         self.held.insert(waiting.arrival, id);

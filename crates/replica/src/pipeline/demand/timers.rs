@@ -254,9 +254,10 @@ impl RequestTimers {
             let time = self.waited(now, checked_at).min(timeout);
             late.is_ignored = self.overload.add(Rate { bytes, time }, deadline);
         }
+        // An overload has its own deadline, and a rate that keeps growing soon empties the queue.
+        let counts_held = !is_refusing && !batcher.is_opening();
         for waiting in batcher.waiting_mut().filter(|waiting| !waiting.ordered) {
-            // The overload's own deadline covers the time before the release.
-            if has_deadline && waiting.peer.is_none() && (waiting.is_owed() || !is_refusing) {
+            if has_deadline && waiting.peer.is_none() && (waiting.is_owed() || counts_held) {
                 waiting.unexcused += self.waited(now, waiting.arrived_at.max(checked_at));
                 late.is_ignored |= waiting.unexcused >= deadline;
             }
