@@ -18,3 +18,14 @@ def add_note() -> flask.Response:
     rows = database.execute("select * from notes order by id desc limit 5").fetchall()
     database.close()
     return flask.jsonify(rows)
+
+
+@app.put("/kv/upload")
+def upload() -> tuple[str, int]:
+    """Stores a file, under the path at which the built-in service would."""
+    database = sqlite3.connect("notes.db")
+    with database:
+        database.execute("create table if not exists files (body)")
+        database.execute("insert into files values (?)", [flask.request.get_data()])
+    database.close()
+    return "", 204
