@@ -659,10 +659,6 @@ impl<D: Disk> Restorer<D> {
             if self.tracker.has_passed(call.index) {
                 break;
             }
-            // A layer 2 must see the end of every slot.
-            if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
-                program.schedule.skip(call.index);
-            }
             if let Some(answer) = acceptance::recorded(&call.request) {
                 self.tracker.on_answer(&mut served, call, answer.clone());
                 answers.push(Some(answer));
@@ -687,6 +683,15 @@ impl<D: Disk> Restorer<D> {
                     answers.push(None);
                 }
             }
+        }
+        // Only passed calls are skipped. A scan that began behind a withheld one would pass it too.
+        // A layer 2 must see the end of every slot.
+        if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+            for call in calls.iter().filter(|call| self.tracker.has_passed(call.index)) {
+                program.schedule.skip(call.index);
+            }
+            let is_in_order = program.schedule.scanned() <= self.tracker.next();
+            debug_assert!(is_in_order || self.tracker.is_lost(), "the scan follows the instance");
         }
         self.tracker.end_slot(served);
         self.tracker.check_invariants();
