@@ -22,7 +22,7 @@ use prometheus_client::metrics::counter::Counter;
 use quorate_gateway::{DivergentReplica, Timing};
 use quorate_host::{InstanceMetrics, InstanceState};
 use quorate_protocol::{Accusation, dqbft::LaneStatus};
-use quorate_replica::{Comparison, ReplicaStatus, RoundTrips};
+use quorate_replica::{Comparison, ReplicaStatus};
 use quorate_system::{locked, metrics::Exposition};
 use quorate_types::{Index, ReplicaId, Slot, StableCertificate, View};
 use serde_json::json;
@@ -274,8 +274,8 @@ impl NodeStatus {
         locked(&self.latest).certificate.as_ref().map_or(0, |it| it.head.size)
     }
 
-    pub(crate) fn round_trips(&self) -> RoundTrips {
-        locked(&self.latest).replica.as_ref().map(|it| it.round_trips.clone()).unwrap_or_default()
+    pub(crate) fn round_trip(&self) -> Duration {
+        locked(&self.latest).replica.as_ref().map(|it| it.round_trip).unwrap_or_default()
     }
 
     pub(crate) fn latest(&self) -> LatestStatus {

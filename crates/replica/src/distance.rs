@@ -10,13 +10,29 @@ use std::{
 /// A round trip for each peer that was measured.
 pub type RoundTrips = Arc<BTreeMap<ReplicaId, Duration>>;
 
-#[derive(Debug, Default)]
+/// An idle TCP connection sends this much in its first round trip, and doubles it with each.
+const FIRST_FLIGHT_BYTES: usize = 14_000;
+
+/// How long an idle connection needs for these bytes, however fast its link is.
+#[must_use]
+pub fn opening_time(bytes: usize, round_trip: Duration) -> Duration {
+    round_trip.saturating_mul((bytes / FIRST_FLIGHT_BYTES + 1).ilog2() + 1)
+}
+
+#[derive(Debug)]
 pub(crate) struct Distances {
+    committee: Committee,
     unreachable: BTreeSet<ReplicaId>,
     round_trips: RoundTrips,
+    round_trip: Duration,
 }
 
 impl Distances {
+    pub(crate) fn new(committee: Committee) -> Self {
+        let (unreachable, round_trips, round_trip) = Default::default();
+        Self { committee, unreachable, round_trips, round_trip }
+    }
+
     /// The peers whose links are down.
     pub(crate) fn unreachable(&self) -> &BTreeSet<ReplicaId> {
         &self.unreachable
@@ -32,21 +48,28 @@ impl Distances {
         } else {
             self.unreachable.insert(peer);
         }
+        self.update();
     }
 
     /// Keeps a peer's lowest value, so that a full link raises nothing.
     pub(crate) fn on_round_trip(&mut self, peer: ReplicaId, round_trip: Duration) {
         let lowest = Arc::make_mut(&mut self.round_trips).entry(peer).or_insert(round_trip);
         *lowest = round_trip.min(*lowest);
+        self.update();
     }
 
     /// The (f + 1)-th longest round trip of the members that are reached. Byzantine ones cannot
     /// raise it above a correct one's.
-    pub(crate) fn round_trip(&self, committee: Committee) -> Duration {
-        let reached = committee.replicas().filter(|peer| !self.unreachable.contains(peer));
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.round_trip
+    }
+
+    fn update(&mut self) {
+        let reached = self.committee.replicas().filter(|peer| !self.unreachable.contains(peer));
         let mut all: Vec<_> = reached.filter_map(|peer| self.round_trips.get(&peer)).collect();
         all.sort_unstable();
-        all.into_iter().nth_back(committee.one_correct() - 1).copied().unwrap_or_default()
+        let trusted = all.into_iter().nth_back(self.committee.one_correct() - 1);
+        self.round_trip = trusted.copied().unwrap_or_default();
     }
 }
 
@@ -58,15 +81,15 @@ mod tests {
     #[test]
     fn neither_one_slow_peer_nor_a_later_handshake_raises_the_round_trip() {
         let committee = Committee::new(4, FaultModel::Bft).unwrap();
-        let mut distances = Distances::default();
+        let mut distances = Distances::new(committee);
         let mut measure = |peer, ms| {
             distances.on_round_trip(ReplicaId(peer), Duration::from_millis(ms));
-            distances.round_trip(committee).as_millis()
+            distances.round_trip().as_millis()
         };
         assert_eq!([measure(1, 2_000), measure(2, 80), measure(3, 150)], [0, 80, 150]);
         assert_eq!([measure(3, 900), measure(3, 140)], [150, 140]);
         assert_eq!(measure(4, 900), 140, "a learner does not count");
         distances.on_link(ReplicaId(3), false);
-        assert_eq!(distances.round_trip(committee).as_millis(), 80);
+        assert_eq!(distances.round_trip().as_millis(), 80);
     }
 }

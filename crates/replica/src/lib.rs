@@ -71,7 +71,7 @@ pub use assemble::{AssembleError, EngineOptions, assemble};
 pub use certify::{Certified, is_valid_wrong_result};
 pub use config::{Config, Limits};
 pub use deploy::Deployments;
-pub use distance::RoundTrips;
+pub use distance::{RoundTrips, opening_time};
 pub use execute::{Diverged, Execution, ExecutionRules};
 pub use message::Message;
 pub use outcome::is_valid_double_report;

@@ -13,7 +13,7 @@ use crate::{
     recovery::Recovery,
 };
 use quorate_types::{ReplicaId, Slot, View};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// A replica's view of its own progress, for `quorate status` and for tests.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -51,6 +51,8 @@ pub struct ReplicaStatus {
     pub proposals: Arc<[Approvals]>,
     /// The lowest round trip that was measured to each peer.
     pub round_trips: RoundTrips,
+    /// The one of those that counts (rule `distant-timeouts`).
+    pub round_trip: Duration,
 }
 
 impl ReplicaStatus {
@@ -85,6 +87,7 @@ impl ReplicaStatus {
             sites: sites.links(),
             proposals: epochs.proposals(),
             round_trips: distances.round_trips(),
+            round_trip: distances.round_trip(),
             votes: facts.votes,
             is_between_epochs: false,
             syncing: recovery.syncer().is_running(),

@@ -441,7 +441,7 @@ impl Node {
     }
 
     fn peers(&self) -> Vec<PeerStatus> {
-        let round_trips = self.status.round_trips();
+        let round_trips = self.status.latest().replica.map(|it| it.round_trips).unwrap_or_default();
         let peer = |link: LinkState| {
             let round_trip = round_trips.get(&link.peer);
             let round_trip_ms = round_trip.and_then(|time| u64::try_from(time.as_millis()).ok());
@@ -507,11 +507,9 @@ impl Node {
 
         let started = Instant::now();
         let limit = self.config.file().limits.certify_timeout_for(request.body.len());
-        let longest_round_trip =
-            || self.status.round_trips().values().max().copied().unwrap_or_default();
         let _permit = tokio::select! {
             biased;
-            permit = self.carrier.prepare(&request.body, limit, longest_round_trip) => permit?,
+            permit = self.carrier.prepare(&request.body, limit, || self.status.round_trip()) => permit?,
             () = self.status.reachability.outage_begins() => None,
         };
         let (ticket, receiver) = self.replies.register();

@@ -3,7 +3,10 @@
 //! Peers fetch a gateway's bodies one after another. In a long queue, each body would arrive only
 //! after its client has left, and so the full link would serve nobody.
 
-use quorate_replica::bodies::{BODY_BYTES_MAX, LARGE_BYTES};
+use quorate_replica::{
+    bodies::{BODY_BYTES_MAX, LARGE_BYTES},
+    opening_time,
+};
 use quorate_system::locked;
 use std::{
     sync::Mutex,
@@ -17,9 +20,6 @@ const WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// A medium body that needs this long would make the view time out.
 const SLOW: Duration = Duration::from_secs(1);
-
-/// An idle TCP connection sends this much in its first round trip, and doubles it with each.
-const FIRST_FLIGHT_BYTES: usize = 14_000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Admission {
@@ -39,7 +39,7 @@ pub(crate) struct OfferWindow {
     sample: Option<(usize, Duration)>,
     /// Whether the next medium body must measure the links again.
     is_in_doubt: bool,
-    /// The round trip to the most distant peer.
+    /// How far away the peers are.
     pub(super) round_trip: Duration,
 }
 
@@ -51,8 +51,7 @@ impl OfferWindow {
     /// Whether a body is known to be quick enough to travel inside its messages. A sample
     /// does not show the round trips of an idle connection, because they do not shrink with a body.
     fn skips(&self, bytes: usize) -> bool {
-        let opening =
-            self.round_trip * (bytes / FIRST_FLIGHT_BYTES + 1).next_power_of_two().ilog2();
+        let opening = opening_time(bytes, self.round_trip);
         bytes <= LARGE_BYTES
             && !self.is_in_doubt
             && self.time_for(bytes).is_some_and(|time| time + opening < SLOW)

@@ -69,6 +69,7 @@ mod tests {
     fn status(behind: Option<u64>) -> ReplicaStatus {
         ReplicaStatus {
             proposals: Default::default(),
+            round_trip: Duration::ZERO,
             round_trips: Default::default(),
             sites: Vec::new(),
             view: View(0),

@@ -132,9 +132,11 @@ impl Progress {
         self.suspects_until.is_some_and(|until| until > now)
     }
 
-    /// How long a suspicion lasts.
+    /// How long a suspicion lasts. Peers follow a lasting one after a time that distance does not
+    /// raise, so distance adds only what the progress timer needs to renew it.
     pub(crate) fn suspicion_period(&self) -> Duration {
-        self.timeout().saturating_mul(SUSPICION_TIMEOUTS)
+        let renewal = self.timeout().saturating_add(self.timeout.without_distance());
+        self.timeout.without_distance().saturating_mul(SUSPICION_TIMEOUTS).max(renewal)
     }
 
     /// Notes that this replica has a reason of its own to suspect the primary.
@@ -174,5 +176,19 @@ impl Progress {
         self.waiting_since = None;
         self.is_armed = false;
         self.failed_transfers = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_suspicion_between_distant_replicas_ends_before_peers_follow_it() {
+        let mut progress = Progress::new(Duration::from_secs(1));
+        progress.set_round_trip(Duration::from_secs(1));
+        progress.suspect(Time(0));
+        let suspects = |seconds| progress.suspects(Time(0).plus(Duration::from_secs(seconds)));
+        assert_eq!([4, 5].map(suspects), [true, false]);
     }
 }

@@ -456,7 +456,7 @@ fn a_full_window_holds_requests_refuses_late_ones_and_drops_only_unsent_ones() {
     };
     (1..=3).for_each(|number| add(&mut batcher, Time(0), number).unwrap());
     assert_eq!([(); 2].map(|()| batcher.release(Time(0)).len()), [1, 0]);
-    assert_eq!(add(&mut batcher, late, 4), Err(NotAdded::Full));
+    assert_eq!(add(&mut batcher, late, 4), Err(NotAdded::Late));
     batcher.on_new_proposer(0);
     [1, 2].into_iter().for_each(|ticket| batcher.abandon(Ticket(ticket)));
     for number in [1, 3] {
@@ -487,7 +487,7 @@ fn a_gateway_that_knows_its_rate_refuses_what_it_cannot_release_in_time() {
     });
     assert_eq!(refused, [vec![], (4..10).map(Ticket).collect()]);
     let added = [10, 11, 12].map(|number| add(&mut batcher, at(4), number));
-    assert_eq!(added, [Ok(()), Ok(()), Err(NotAdded::Full)]);
+    assert_eq!(added, [Ok(()), Ok(()), Err(NotAdded::Late)]);
 }
 
 #[test]

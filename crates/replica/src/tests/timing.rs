@@ -130,7 +130,7 @@ fn a_back_off_ages_only_single_requests_and_does_not_multiply_the_deadline() {
 fn distance_raises_the_timeout_but_neither_the_deadline_nor_a_proposals_age() {
     let distant = || {
         let mut backup = Backup::with(queue_of(None));
-        backup.timers.set_base(Duration::from_secs(3));
+        backup.timers.set_round_trip(Duration::from_secs(3) / 16);
         backup
     };
     assert_eq!(distant().suspects_at(|_| None), Some(12));
@@ -140,4 +140,16 @@ fn distance_raises_the_timeout_but_neither_the_deadline_nor_a_proposals_age() {
     (0..2).for_each(|_| backup.timers.on_new_proposer(Time(0), false, &mut backup.batcher));
     let batch = Batch { time: UnixMillis(0), items: vec![item(numbered(1))] };
     assert_eq!(backup.batcher.clock_for(&batch, UnixMillis(9_000)), UnixMillis(8_000));
+}
+
+#[test]
+fn a_request_that_must_open_very_distant_connections_gets_time_for_that() {
+    let timeouts = [100, 250_000].map(|bytes| {
+        let mut backup = Backup::with([]);
+        backup.timers.set_round_trip(Duration::from_millis(400));
+        let request = admitted(Request { body: vec![0; bytes].into(), ..numbered(1) });
+        backup.batcher.add(Time(0), Source::Gateway(Ticket(1)), request, Index(0)).unwrap();
+        backup.step(None).timeout.as_millis()
+    });
+    assert_eq!(timeouts, [4_000, 5_600]);
 }

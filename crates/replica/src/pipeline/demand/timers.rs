@@ -11,9 +11,12 @@
 
 use super::overload::Overload;
 use crate::{
+    bodies::MEDIUM_BYTES,
     config::Limits,
+    distance::opening_time,
     pipeline::batch::{Backlog, Batcher, OrderProgress, Rate, Sender, Waiting, transfer_time},
 };
+use quorate_protocol::ordering::distant_timeout;
 use quorate_types::{
     Asked, Time,
     bug::{Bug, seeded},
@@ -37,6 +40,9 @@ const DOUBLINGS_MAX: u32 = 4;
 
 /// It halves after this many timeouts in which no request was slow.
 const QUIET_TIMEOUTS: u32 = 4;
+
+/// No engine needs more round trips for a decision.
+const DECISION_ROUND_TRIPS: u32 = 4;
 
 /// The most bytes of one peer's untimed requests that this replica passes on at a time. Otherwise a
 /// faulty peer could fill this replica's uplink, and its share at the proposer.
@@ -96,8 +102,7 @@ impl LateRequests {
 #[derive(Debug)]
 pub(crate) struct RequestTimers {
     configured: Duration,
-    /// The configured timeout, raised for the distance.
-    base: Duration,
+    round_trip: Duration,
     doublings: u32,
     /// When a request last took a good part of the timeout, or the timeout last changed.
     slow_at: Time,
@@ -117,7 +122,7 @@ impl RequestTimers {
         let start = Time::default();
         Self {
             configured: limits.request_timeout,
-            base: limits.request_timeout,
+            round_trip: Duration::ZERO,
             doublings: 0,
             slow_at: start,
             turn_slots: (2 * n + limits.pipeline) as u64,
@@ -129,16 +134,24 @@ impl RequestTimers {
         }
     }
 
+    /// The configured timeout, raised for the distance.
     pub(crate) fn base(&self) -> Duration {
-        self.base
+        distant_timeout(self.configured, self.round_trip)
     }
 
-    pub(crate) fn set_base(&mut self, base: Duration) {
-        self.base = base;
+    pub(crate) fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
     }
 
     fn timeout(&self) -> Duration {
-        self.base * (1 << self.doublings)
+        self.base() * (1 << self.doublings)
+    }
+
+    /// The time for a request that opens two idle connections, and is then decided. That exceeds the
+    /// base only where its bound applies. A body above the medium size travels ahead.
+    fn time_when_idle(&self, bytes: usize) -> Duration {
+        let round_trip = self.round_trip.min(self.configured);
+        opening_time(bytes.min(MEDIUM_BYTES), round_trip) * 2 + round_trip * DECISION_ROUND_TRIPS
     }
 
     /// `extra` is the time for large requests. A proposer could keep the back-off alive by staying
@@ -147,7 +160,7 @@ impl RequestTimers {
         ((self.configured + extra) * DEADLINE_TIMEOUTS).max((self.timeout() + extra) * 2)
     }
 
-    /// Notes that the gateway has refused a request for lack of room.
+    /// Notes that the gateway has refused a request because its own ones are ordered too slowly.
     pub(crate) fn on_refused(&mut self, now: Time) {
         self.overload.on_refused(now, self.deadline(Duration::ZERO));
     }
@@ -239,8 +252,10 @@ impl RequestTimers {
             let is_oldest = |(sender, arrival)| oldest.get(&sender) == Some(&arrival);
             waiting.is_owed() && (is_overtaken(waiting) || waiting.senders().any(is_oldest))
         };
-        let extra = extra_timeout(batcher.waiting().filter(|waiting| is_timed(waiting)));
-        let timeout = self.timeout() + extra;
+        let timed = || batcher.waiting().filter(|waiting| is_timed(waiting));
+        let largest = timed().map(|waiting| waiting.admitted.weight()).max().unwrap_or(0);
+        let extra = extra_timeout(timed());
+        let timeout = self.timeout().max(self.time_when_idle(largest)) + extra;
         let deadline = self.deadline(extra);
         let first_repeat = path.first_repeat(timeout);
         let mut relayed = relayed_bytes(batcher);
