@@ -2,7 +2,7 @@
 //!
 //! A dedicated thread owns the instance, because an instance answers one call at a time and may be
 //! slow. The replica hands a slot's calls to [`Host`] and receives the answers through a callback,
-//! so it never waits. While the replicas compare those answers, the instance executes the next slot.
+//! so it never waits. While replicas compare those answers, the instance executes the next slot.
 //!
 //! The host cannot read an instance's state. It knows that state only while the instance has
 //! answered every call, and the replicas have agreed on each answer. An instance is in one of four

@@ -42,6 +42,12 @@ impl Distances {
         self.round_trips.clone()
     }
 
+    pub(crate) fn check_invariants(&self) {
+        let needed = self.committee.one_correct();
+        let has_witnesses = self.round_trip.is_zero() || self.round_trips.len() >= needed;
+        assert!(has_witnesses, "f peers alone do not determine the distance");
+    }
+
     pub(crate) fn on_link(&mut self, peer: ReplicaId, is_up: bool) {
         if is_up {
             self.unreachable.remove(&peer);

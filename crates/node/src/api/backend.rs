@@ -507,9 +507,10 @@ impl Node {
 
         let started = Instant::now();
         let limit = self.config.file().limits.certify_timeout_for(request.body.len());
+        let round_trip = || self.status.round_trip();
         let _permit = tokio::select! {
             biased;
-            permit = self.carrier.prepare(&request.body, limit, || self.status.round_trip()) => permit?,
+            permit = self.carrier.prepare(&request.body, limit, round_trip) => permit?,
             () = self.status.reachability.outage_begins() => None,
         };
         let (ticket, receiver) = self.replies.register();

@@ -147,8 +147,8 @@ impl RequestTimers {
         self.base() * (1 << self.doublings)
     }
 
-    /// The time for a request that opens two idle connections, and is then decided. That exceeds the
-    /// base only where its bound applies. A body above the medium size travels ahead.
+    /// The time for a request that opens two idle connections, and is then decided. That exceeds
+    /// the base only where its bound applies. A body above the medium size travels ahead.
     fn time_when_idle(&self, bytes: usize) -> Duration {
         let round_trip = self.round_trip.min(self.configured);
         opening_time(bytes.min(MEDIUM_BYTES), round_trip) * 2 + round_trip * DECISION_ROUND_TRIPS
