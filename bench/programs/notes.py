@@ -21,11 +21,11 @@ def add_note() -> flask.Response:
 
 
 @app.put("/kv/upload")
-def upload() -> tuple[str, int]:
+def upload() -> flask.Response:
     """Stores a file, under the path at which the built-in service would."""
     database = sqlite3.connect("notes.db")
     with database:
         database.execute("create table if not exists files (body)")
         database.execute("insert into files values (?)", [flask.request.get_data()])
     database.close()
-    return "", 204
+    return flask.Response(status=204)

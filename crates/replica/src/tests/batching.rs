@@ -546,6 +546,7 @@ fn a_busy_program_does_not_hide_an_overload_but_a_pause_is_none() {
 fn distant_instances_get_a_batch_per_round_of_reports_while_their_pipeline_has_room() {
     let (mut batcher, at) =
         (batcher_of(Limits::default()), |ms| START.now.plus(Duration::from_millis(ms)));
+    batcher.set_round_trip(Duration::from_millis(100));
     enqueue(&mut batcher, 1);
     assert_eq!(next(&mut batcher), Some(1));
     batcher.on_decided(at(150));

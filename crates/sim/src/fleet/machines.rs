@@ -94,6 +94,14 @@ impl<'a> Fleet<'a> {
                     Weight::of(setting),
                     &mut actions,
                 )?);
+                // The papers' experiments have no program, and keep the timeouts that they set.
+                if setting.program.is_some() {
+                    for peer in cluster.committee.replicas().filter(|peer| *peer != me) {
+                        let time = fleet.transport.round_trip(me.position(), peer.position());
+                        let input = quorate_replica::Input::RoundTrip { peer, time };
+                        fleet.machines[index].process.handle(fleet.now, input, &mut actions);
+                    }
+                }
                 fleet.schedule(fleet.now, Event::Done { index, actions });
             }
         }

@@ -47,8 +47,10 @@ pub(super) struct Proposer {
     pub(super) has_requests: bool,
     /// The number of its undecided batches.
     pub(super) in_flight: usize,
-    /// How long a decision takes, if that is long enough to execute a slot meanwhile.
+    /// How long a decision takes, if the replicas are distant.
     pub(super) decision_time: Option<Duration>,
+    /// The shortest time between two batches that are not full.
+    pub(super) linger: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -127,7 +129,7 @@ impl InstanceTurns {
     /// less than two decisions, even with an ordered outcome.
     fn period(&self, proposer: Proposer) -> Option<Duration> {
         let round = self.report_time.min(proposer.decision_time? * 2);
-        (!round.is_zero()).then(|| round * PERIOD_PERCENT / 100)
+        (!round.is_zero()).then(|| (round * PERIOD_PERCENT / 100).max(proposer.linger))
     }
 
     /// The rest of that time since the last batch.
