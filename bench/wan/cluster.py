@@ -96,8 +96,8 @@ class Member:
         status = self.status()
         if self.is_sequencer:
             return bool(status.get("paired"))
-        instance = status.get("copy") or {"state": "in-step"}
-        return bool(status.get("ready")) and instance.get("state") == "in-step"
+        instance = status.get("copy") or {"standing": "in-step"}
+        return bool(status.get("ready")) and instance.get("standing") == "in-step"
 
 
 class Cluster:
