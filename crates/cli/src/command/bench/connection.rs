@@ -72,12 +72,12 @@ impl Schedule {
     }
 
     /// A closed loop counts responses by when they end, or a queue that is longer than the warm-up
-    /// would hide some. Its failures count after the end too, so that a stall shows.
-    fn counts(&self, due: Instant, ended: Instant, has_failed: bool) -> bool {
+    /// would hide some. After the end, only one that `must_show` counts.
+    fn counts(&self, due: Instant, ended: Instant, must_show: bool) -> bool {
         if self.interval.is_some() {
             return due >= self.count_from;
         }
-        ended >= self.count_from && (ended < self.end || has_failed)
+        ended >= self.count_from && (ended < self.end || must_show)
     }
 
     /// Returns the time at which waiting for the last responses ends.
@@ -139,6 +139,7 @@ impl Connection {
     /// Sends requests until the schedule ends, and returns the measurements.
     pub(super) async fn run(mut self, schedule: Rc<Schedule>) -> Measurements {
         let mut measurements = Measurements::new();
+        let mut has_counted = false;
         while let Some(due) = schedule.next().await {
             let left = schedule.deadline(self.timeout).saturating_duration_since(Instant::now());
             let result = tokio::time::timeout(self.timeout.min(left), self.request()).await;
@@ -151,7 +152,10 @@ impl Connection {
                 Outcome::Failed(code) => code == "connect" || code.starts_with("tls-"),
                 _ => false,
             };
-            if schedule.counts(due, Instant::now(), matches!(outcome, Outcome::Failed(_))) {
+            // Otherwise a stall would show no failure, and a short run of slow requests nothing.
+            let must_show = !has_counted || matches!(outcome, Outcome::Failed(_));
+            if schedule.counts(due, Instant::now(), must_show) {
+                has_counted = true;
                 measurements.record(outcome, due.elapsed());
             }
             if refused {
@@ -244,6 +248,16 @@ fn refusal_code(status: u16, body: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_closed_loop_counts_responses_by_when_they_end() {
+        let start = Instant::now();
+        let at = |second| start + Duration::from_secs(second);
+        let schedule = Schedule::new(None, start, at(2), at(4));
+        let ends = [(1, true), (3, false), (5, false), (5, true)];
+        let counts = ends.map(|(ended, must_show)| schedule.counts(start, at(ended), must_show));
+        assert_eq!(counts, [false, true, false, true]);
+    }
 
     #[tokio::test]
     async fn an_open_loop_counts_from_when_a_request_was_due() {
