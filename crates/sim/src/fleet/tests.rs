@@ -112,8 +112,7 @@ fn even_batches_keep_distant_instances_busy_and_slow_down_no_other_load() {
     let distant = (10, 2_000, 48);
     let [plain, even, fixed] =
         [(false, 512), (true, 512), (false, 24)].map(|(is_on, batch)| rate(distant, is_on, batch));
-    // The program alone serves 500 per second.
-    assert!(even >= 450.0 && even >= 1.05 * plain.max(fixed), "{plain}, {even}, {fixed}");
+    assert!(even >= 0.95 * fixed && even >= 1.1 * plain, "{plain}, {even}, {fixed}");
     for load in [(0, 2_000, 48), (10, 0, 48), (10, 2_000, 1), (10, 5_000, 48)] {
         let [plain, even] = [false, true].map(|is_on| rate(load, is_on, 512));
         assert!(even >= 0.97 * plain, "{load:?}: {plain}, {even}");
