@@ -506,6 +506,7 @@ impl Protocol for CometBft {
             | Input::Renew { .. }
             | Input::FromOrderer(FromOrderer::Record(_))
             | Input::RoundTrip(_)
+            | Input::Reconnected(_)
             | Input::Missed(_) => {}
         }
         #[cfg(test)]

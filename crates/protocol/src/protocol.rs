@@ -131,6 +131,8 @@ pub enum Input<P: Protocol> {
     /// The replicas are this far apart, which may raise the view timeout. It has no effects, and
     /// may come before [`Input::Start`].
     RoundTrip(Duration),
+    /// The link to this peer has returned, and may have lost messages.
+    Reconnected(ReplicaId),
     /// Leave for this view, if it is higher than the current one.
     Change {
         /// The view to enter.
@@ -424,6 +426,7 @@ impl<P: Protocol> Input<P> {
             Self::SuspectPrimary => Input::SuspectPrimary,
             Self::Missed(site) => Input::Missed(site),
             Self::RoundTrip(round_trip) => Input::RoundTrip(round_trip),
+            Self::Reconnected(peer) => Input::Reconnected(peer),
             Self::Change { to } => Input::Change { to },
             Self::Fill { through } => Input::Fill { through },
             Self::Renew { below } => Input::Renew { below },

@@ -694,6 +694,11 @@ impl<V: Voting> Protocol for Dqbft<V> {
             // The replica that takes this one's requests has not proposed them, so try the next.
             Input::Suspect => self.turn = self.turn.wrapping_add(1),
             Input::SuspectPrimary => self.dispatch(at, 0, Input::SuspectPrimary, out),
+            Input::Reconnected(peer) => {
+                for instance in self.own_lane().into_iter().chain([0]) {
+                    self.dispatch(at, instance, Input::Reconnected(peer), out);
+                }
+            }
             Input::Change { to } => self.dispatch(at, 0, Input::Change { to }, out),
             Input::Fill { through } => self.dispatch(at, 0, Input::Fill { through }, out),
         }

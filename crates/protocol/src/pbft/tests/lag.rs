@@ -292,3 +292,17 @@ fn a_large_cluster_repeats_a_proposal_only_to_a_stuck_peer_and_through_few_backu
     }
     assert_eq!(repeats, 4);
 }
+
+#[test]
+fn a_primary_repeats_its_undecided_proposals_once_per_timeout_when_a_link_returns() {
+    let (mut primary, mut backup) = (Rig::new(4, 0), Rig::new(4, 1));
+    let asked = primary.handle(Input::Propose(TestCommand(5)));
+    primary.answer(&asked, true);
+    backup.accept(0, 1, 5);
+    let reconnect = |rig: &mut Rig| summary(&rig.handle(Input::Reconnected(ReplicaId(2))));
+    assert_eq!(reconnect(&mut backup), "");
+    assert_eq!(reconnect(&mut primary), "PrePrepare(1)");
+    assert_eq!(reconnect(&mut primary), "");
+    primary.pass(Duration::from_secs(1));
+    assert_eq!(reconnect(&mut primary), "PrePrepare(1)");
+}
