@@ -301,8 +301,9 @@ pub struct OrderingTable {
     pub pipeline: usize,
     /// The maximum requests waiting to be ordered (503): 1 to 1,000,000.
     pub waiting_max: usize,
-    /// How long the primary may order nothing before replicas suspect it: 50 ms to 10 minutes. Each
-    /// view change without progress doubles it. With sites, `init --wan-rtt` computes it.
+    /// How long the primary may order nothing before replicas suspect it: 50 ms to 10 minutes.
+    /// Distance raises it up to fourfold, and each view change without progress doubles it. With
+    /// sites, `init --wan-rtt` computes it.
     pub view_timeout_ms: u64,
     /// Development only: for how many entries an idempotency key is remembered, up to the usual
     /// 600,000. It changes the policy, so set it before the first start and omit `policy`.

@@ -686,7 +686,9 @@ impl<D: Disk> Restorer<D> {
         }
         // Only passed calls are skipped. A scan that began behind a withheld one would pass it too.
         // A layer 2 must see the end of every slot.
-        if let Some(program) = self.program.as_mut().filter(|_| self.layer2.is_none()) {
+        if self.layer2.is_none()
+            && let Some(program) = &mut self.program
+        {
             for call in calls.iter().filter(|call| self.tracker.has_passed(call.index)) {
                 program.schedule.skip(call.index);
             }
