@@ -102,6 +102,9 @@ fn differing_part(own: &str, stored: &str) -> String {
     if own == stored {
         return "Only the files differ".to_owned();
     }
+    if Preamble::of(own).env_file != Preamble::of(stored).env_file {
+        return "It has another --env-file".to_owned();
+    }
     if Preamble::of(own).root == root {
         return "The line differs".to_owned();
     }

@@ -25,7 +25,10 @@ const WITH_TOPICS: [&str; 4] = ["dev", "init", "join", "recover"];
 
 /// Their options, in order. The first have the heading `Options:`, which scripts look for.
 const TOPICS: [(Option<&str>, &str); 9] = [
-    (None, "run files dir port from config member secret signed policy cacert admission_time"),
+    (
+        None,
+        "run files env_file dir port from config member secret signed policy cacert admission_time",
+    ),
     (
         Some("Your program"),
         "root checkpoint_entries ready_output start_wait_ms start_time call_timeout read_route \
@@ -119,6 +122,6 @@ mod tests {
         let help = help.unwrap_err().to_string();
         let lines = help.lines().take_while(|line| *line != "Your program:");
         let options = lines.filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
-        assert_eq!(Vec::from_iter(options), ["run", "files", "dir", "port", "output"]);
+        assert_eq!(Vec::from_iter(options), ["run", "files", "env-file", "dir", "port", "output"]);
     }
 }

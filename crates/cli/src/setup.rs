@@ -8,7 +8,7 @@ mod root;
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
-pub(crate) use root::{check_apart, read_root};
+pub(crate) use root::{check_apart, read_env_file, read_root};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
 use quorate_config::{
@@ -76,6 +76,10 @@ pub(crate) struct ProgramArguments {
     /// writes it. Updates of the machine then do not change the program [default: the machine's]
     #[arg(long, value_name = "FILE.tar", requires = "run")]
     root: Option<PathBuf>,
+    /// A file with the program's environment variables, as for Docker or dotenv. Unlike those in a
+    /// command line, the machine's other users cannot see them
+    #[arg(long, value_name = "FILE", requires = "run")]
+    env_file: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
     /// log entries, or requests with layer 2. The files then replace the earlier requests. 0 means
     /// never
@@ -107,9 +111,10 @@ pub(crate) struct ProgramArguments {
 
 impl ProgramArguments {
     /// Returns the options that the session tier lacks, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 6] {
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 7] {
         [
             ("--root", self.root.is_some()),
+            ("--env-file", self.env_file.is_some()),
             ("--read-route", !self.read_route.is_empty()),
             ("--call-timeout", self.call_timeout.is_some()),
             ("--replace-text or --replace-json", self.agreement.has_body_rules()),
@@ -126,6 +131,7 @@ impl ProgramArguments {
         let given = [
             ("--files", self.files.is_some()),
             ("--root", self.root.is_some()),
+            ("--env-file", self.env_file.is_some()),
             (CHECKPOINTS_OPTION, self.checkpoint_entries.is_some()),
             ("--ready-output", self.ready_output.is_some()),
             ("--start-wait-ms", self.start_wait_ms.is_some()),
@@ -146,7 +152,7 @@ impl ProgramArguments {
 
     /// Warns if a program gets no files, unlike under `dev`.
     pub(crate) fn warn_without_files(&self, console: &Console) {
-        let has_root = self.root.as_deref().is_some_and(root::names_archive);
+        let has_root = self.root.as_deref().is_some_and(root::names_file);
         if self.run.is_some() && self.files.is_none() && !has_root {
             let warning = "without --files, the program starts in an empty folder";
             console.warning("program-no-files", warning);
@@ -168,9 +174,11 @@ impl ProgramArguments {
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
         let root = read_root(self.root.as_deref())?.map(|root| root.hash);
-        let first_root = Preamble::of_names(&table.agree).unwrap_or_default().root_hash();
+        let env_file = read_env_file(self.env_file.as_deref())?.map(|file| file.hash());
+        let first = Preamble::of_names(&table.agree).unwrap_or_default();
         let own = [
-            ("--root", self.root.is_some() && root != first_root),
+            ("--root", self.root.is_some() && root != first.root_hash()),
+            ("--env-file", self.env_file.is_some() && env_file != first.env_file_hash()),
             (
                 CHECKPOINTS_OPTION,
                 differs(&self.checkpoint_entries, &table.checkpoint_entries.or(Some(0))),
@@ -215,6 +223,7 @@ impl ProgramArguments {
             files,
             copies_files,
             root: read_root(self.root.as_deref())?,
+            env_file: read_env_file(self.env_file.as_deref())?,
             checkpoint_entries,
             readiness,
             mechanisms: asked.mechanisms,

@@ -35,7 +35,7 @@ use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{
-    FilesError, Mechanism, Preamble, Readiness, RootArchive, copy_portably,
+    EnvFile, FilesError, Mechanism, Preamble, Readiness, RootArchive, copy_portably,
 };
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
@@ -68,6 +68,9 @@ pub(crate) const PROGRAM_DIR: &str = "program";
 /// The archive beside it, with the first version's root.
 pub(crate) const ROOT_FILE: &str = "root.tar";
 
+/// The file beside it, with the first version's variables.
+pub(crate) const ENV_FILE: &str = "program.env";
+
 /// The initial `copy.call_timeout_ms` for a program. When all replicas share a machine, a login
 /// with a slow password hash takes seconds, and would time out on all of them.
 pub const PROGRAM_CALL_TIMEOUT_MS: u64 = 5_000;
@@ -84,6 +87,8 @@ pub struct ProgramSpec {
     pub files: Option<PathBuf>,
     /// The root file system that replaces the machine's.
     pub root: Option<RootArchive>,
+    /// The program's own environment variables.
+    pub env_file: Option<EnvFile>,
     /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
     /// Otherwise the configuration points to the originals, and edits apply at the next start.
     pub copies_files: bool,
@@ -119,7 +124,8 @@ impl ProgramSpec {
         let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
         let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
         let root = self.root.as_ref().map(|root| root.hash.to_string());
-        Preamble { edition, root, ..Preamble::NEWEST }
+        let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
+        Preamble { edition, root, env_file, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())
             .with_own_ports(self.own_ports.clone())
     }
@@ -324,7 +330,7 @@ pub fn init_with_layer2(
             DataFolder::create(config)?;
             if config.instance().is_some() {
                 copy_program(plan, config.folder())?;
-                copy_root(plan, config.folder())?;
+                copy_inputs(plan, config.folder(), config.folder())?;
             }
             write_new(&config.folder().join(POLICY_FILE), policy.text())?;
             write_new(&config.folder().join("quorate.toml"), &config_text(config.file()))?;
@@ -363,14 +369,28 @@ pub(crate) fn copy_program(plan: &ClusterPlan, folder: &Path) -> Result<(), Init
     Ok(copy_portably(files, &destination)?)
 }
 
-/// Copies the first version's root into a member's folder.
-pub(crate) fn copy_root(plan: &ClusterPlan, folder: &Path) -> Result<(), InitError> {
-    let Some(ProgramSpec { root: Some(root), copies_files: true, .. }) = &plan.program else {
+/// Copies the first version's root and variables to `staged`, unless a member's `folder` has them.
+pub(crate) fn copy_inputs(
+    plan: &ClusterPlan,
+    folder: &Path,
+    staged: &Path,
+) -> Result<(), InitError> {
+    let Some(program @ ProgramSpec { copies_files: true, .. }) = &plan.program else {
         return Ok(());
     };
-    let path = folder.join(ROOT_FILE);
-    let copied = std::fs::copy(&root.path, &path).map(drop);
-    Ok(copied.map_err(|error| FilesError::System { path, reason: error.to_string() })?)
+    let is_missing = |name: &str| folder.join(name).symlink_metadata().is_err();
+    if let Some(root) = &program.root
+        && is_missing(ROOT_FILE)
+    {
+        root.copy_to(&staged.join(ROOT_FILE))?;
+    }
+    if let Some(file) = &program.env_file
+        && is_missing(ENV_FILE)
+    {
+        let path = staged.join(ENV_FILE);
+        file.write(&path).map_err(unwritable(&path))?;
+    }
+    Ok(())
 }
 
 fn check_plan(plan: &ClusterPlan) -> Result<Vec<String>, InitError> {
@@ -511,19 +531,18 @@ fn limits(plan: &ClusterPlan) -> Limits {
 fn instance_table(plan: &ClusterPlan) -> InstanceTable {
     let table = InstanceTable::from_answer_rules(&plan.answers);
     let Some(program) = &plan.program else { return table };
-    let files = if program.copies_files { Some(PROGRAM_DIR.into()) } else { program.files.clone() };
-    let files = program.files.as_ref().and(files);
+    let place = |copy: &str, original: &PathBuf| {
+        if program.copies_files { copy.into() } else { original.clone() }
+    };
     InstanceTable {
         run: Some(program.run.clone()),
         agree: program.rules().names(),
         replace: program.replace.clone(),
         read_routes: program.read_routes.clone(),
         start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
-        root: program
-            .root
-            .as_ref()
-            .map(|root| if program.copies_files { ROOT_FILE.into() } else { root.path.clone() }),
-        files,
+        root: program.root.as_ref().map(|root| place(ROOT_FILE, &root.path)),
+        env_file: program.env_file.as_ref().map(|file| place(ENV_FILE, &file.path)),
+        files: program.files.as_ref().map(|files| place(PROGRAM_DIR, files)),
         call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),
         checkpoint_entries: program.checkpoint_entries,
         ready_output: program.readiness.output.clone(),

@@ -30,9 +30,9 @@ pub use public::PublicMember;
 use crate::{
     config::{Config, ConfigFile, VOTED_FILE},
     init::{
-        ClusterPlan, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR, ProgramSpec,
-        ROOT_FILE, add_layer2, begin_staging, check_absent, commit_staging, config_file,
-        config_text, copy_program, copy_root, groups::Division, write_new,
+        ClusterPlan, ENV_FILE, InitError, NewCluster, POLICY_FILE, PORT_STEP, PROGRAM_DIR,
+        ProgramSpec, ROOT_FILE, add_layer2, begin_staging, check_absent, commit_staging,
+        config_file, config_text, copy_inputs, copy_program, groups::Division, write_new,
     },
     member::{MEMBER_FILE, MemberFile},
     secrets::{SEAL_FILE, Secrets, SequencerSecrets},
@@ -185,8 +185,8 @@ pub fn join(plan: &ClusterPlan, files: &[PathBuf]) -> Result<JoinedCluster, Init
     let staging = begin_staging(&plan.dir)?;
     // Existing files come from an earlier run, and the operator may have edited them since.
     let is_missing = |name: &str| plan.dir.join(name).symlink_metadata().is_err();
-    if is_missing(ROOT_FILE) && config.program().is_some() {
-        copy_root(plan, staging.path())?;
+    if config.program().is_some() {
+        copy_inputs(plan, &plan.dir, staging.path())?;
     }
     if is_missing(PROGRAM_DIR) && config.policy().ordering_part().is_none() {
         copy_program(plan, staging.path())?;
@@ -262,7 +262,7 @@ fn derive_config(plan: &ClusterPlan, roster: &Roster, role: MemberRole) -> (Conf
 
 /// Returns the rules that the options name, or else those of the newest member file's release.
 fn program_rules(program: &ProgramSpec, replicas: &[PublicMember]) -> Preamble {
-    let needed = if program.root.is_some() { Some(Preamble::ROOT_EDITION) } else { None };
+    let needed = program.rules().edition_min();
     let edition = program.edition.or(replicas.iter().filter_map(|it| it.edition).max().max(needed));
     let has_rules = edition.is_some()
         || program.mechanisms.is_some()
@@ -338,8 +338,16 @@ fn advice(plan: &ClusterPlan) -> String {
         true => ("this sequencer has never answered a request", "keys/program.key"),
         false => ("this replica has never voted", "keys/common.key"),
     };
-    let names =
-        ["keys/cluster.txt", secret, "quorate.toml", POLICY_FILE, PROGRAM_DIR, ROOT_FILE, "data"];
+    let names = [
+        "keys/cluster.txt",
+        secret,
+        "quorate.toml",
+        POLICY_FILE,
+        PROGRAM_DIR,
+        ROOT_FILE,
+        ENV_FILE,
+        "data",
+    ];
     let created: Vec<_> = names.into_iter().filter(|name| plan.dir.join(name).exists()).collect();
     format!(
         "if the earlier command had a mistake and {unused}, on any machine, stop it, move these \

@@ -14,6 +14,7 @@
 //! | `reachable` | finds the ports that other machines can reach |
 //! | `port` | claims a port that no other program gets |
 //! | `environment` | lists the program's environment variables |
+//! | `env_file`, `launch` | store a version's own variables, and carry them past the guard |
 //! | `files` | recreates the program's folder for each start |
 //! | `served` | keeps the last files that served, until a replay has matched |
 //! | [`versions`] | stores the versions, and the instance's files at each switch and checkpoint |
@@ -50,6 +51,7 @@ mod copying;
 mod descendants;
 mod descriptors;
 mod diagnosis;
+mod env_file;
 mod environment;
 mod error;
 mod file_times;
@@ -58,6 +60,7 @@ mod folder;
 mod guard;
 mod idle;
 pub(crate) mod kept_layer;
+mod launch;
 mod linked;
 mod local;
 mod mechanism;
@@ -84,6 +87,7 @@ mod user;
 pub mod versions;
 
 pub use descendants::parent_of;
+pub use env_file::EnvFile;
 pub use error::ProgramError;
 use files::copy_files;
 pub use files::{FilesError, check_implied_folder};
@@ -160,6 +164,8 @@ pub struct ProgramPlan {
     pub files: Option<PathBuf>,
     /// The archive of the first version's root.
     pub root: Option<PathBuf>,
+    /// The file with the first version's variables.
+    pub env_file: Option<PathBuf>,
     /// The files that earlier versions left. They are merged with `files`.
     pub inherits: Option<InheritedFiles>,
     /// The program's private folder, which holds everything that it writes.
@@ -215,13 +221,20 @@ impl ProgramPlan {
         // The secret is checked first, because only it can be missing for long.
         let _ = self.agreed.as_ref().map(AgreedValues::secret).transpose()?;
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
-        if let Some(root) = rules.root_hash() {
-            let store = versions::ProgramVersions::beside(&self.home);
-            store.add_configured_root(self)?;
-            store.unpack_root(&root)?;
-        }
+        let store = versions::ProgramVersions::beside(&self.home);
+        store.add_configured_inputs(self)?;
+        rules.root_hash().iter().try_for_each(|root| store.unpack_root(root))?;
+        let env_file = rules.env_file_hash().map(|hash| store.read_env_file(&hash)).transpose()?;
         self.create_folder(time)?;
         rules.check_folder(&self.home)?;
+        let mut prepared = self.load_modules(&rules, line)?;
+        let own = env_file.map(|file| file.variables).unwrap_or_default();
+        prepared.variables.extend(launch::pack(own, &prepared.variables));
+        Ok(prepared)
+    }
+
+    /// Writes the modules for the agreed values, and makes a command line load them.
+    fn load_modules(&self, rules: &Preamble, line: &str) -> Result<PreparedCommand, ProgramError> {
         let Some(agreed) = &self.agreed else {
             return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
         };

@@ -86,9 +86,7 @@ impl ReplayProgram {
 
     /// Returns the version that would run now, if it is missing.
     pub fn missing_version(&self) -> Option<Digest> {
-        Some(self.start.version).filter(|version| {
-            !self.versions.contains(version) || self.versions.missing_root(version).is_some()
-        })
+        Some(self.start.version).filter(|version| !self.versions.is_complete(version))
     }
 
     /// Returns the process, unless it must be started first.

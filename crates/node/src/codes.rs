@@ -301,6 +301,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          bin/sh, as `docker export` writes it, of at most 16 GiB and 500,000 entries. No entry may \
          have `..` in its path, or lie below a link. All members need the same bytes, so one \
          builds the file, and the others inspect it.";
+    "program-env-file":
+        "The file of --env-file cannot be used, and the message names the line. Each line is \
+         NAME=VALUE, which may follow `export`. Quotes around a value are removed, and ` #` begins \
+         a comment outside them. Nothing is expanded. The variables may have 32 KiB in all, and \
+         every member needs the same names and values.";
     "copy-slow":
         "A request took longer than `call_timeout_ms`, and all others waited for it. After three \
          times that, every instance would have been restored. Make the request faster, raise the \

@@ -185,13 +185,10 @@ impl BackupStates {
     pub(crate) fn warn_of_missing_versions(&self, state: Option<&StateFile>, console: &Console) {
         let first = if state.is_none() { self.store.stored_first() } else { None };
         for version in self.needed_versions(state).into_iter().chain(first) {
-            if let Some(root) = self.store.missing_root(&version) {
-                console.warning(
-                    DEPLOY_MISSING,
-                    &format!(
-                        "the backup lacks the root {root}; `quorate deploy --root` can supply it"
-                    ),
-                );
+            for (option, hash) in self.store.missing_inputs(&version) {
+                let warning =
+                    format!("the backup lacks {hash}; `quorate deploy {option}` can supply it");
+                console.warning(DEPLOY_MISSING, &warning);
             }
             if !self.store.contains(&version) {
                 let warning = format!(

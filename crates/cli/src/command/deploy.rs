@@ -16,8 +16,9 @@ use quorate_config::START_WAIT_MS_MAX;
 use quorate_gateway::{
     DeploymentStatus, NewVersion, RemovedFiles, SequencerStatus, StagedVersion, Status,
 };
-use quorate_host::program::{Preamble, states::parse_digest};
+use quorate_host::program::{EnvFile, Preamble, states::parse_digest};
 use quorate_node::sign_version;
+use quorate_types::Digest;
 use rollout::Rollout;
 use serde_json::json;
 use std::{
@@ -58,7 +59,7 @@ pub(crate) struct Deploy {
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
-        "root", "volatile_field", "discard", "AgreementArguments",
+        "root", "env_file", "volatile_field", "discard", "AgreementArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
@@ -74,6 +75,10 @@ pub(crate) struct Deploy {
     /// running version's]
     #[arg(long, value_name = "FILE.tar")]
     root: Option<PathBuf>,
+    /// A file with the version's environment variables, as for Docker or dotenv. It includes
+    /// --edition 3. `none` removes them [default: the running version's]
+    #[arg(long, value_name = "FILE")]
+    env_file: Option<PathBuf>,
     /// For a program that keeps all its state in files: restart it from those files after this many
     /// log entries, or never with 0. All members must first run a release after 0.5.0. Not with
     /// layer 2 [default: the running version's]
@@ -223,7 +228,7 @@ impl Deploy {
             );
         }
         "the other operators must run the same command; if they get a different version, their \
-         command line, files or root differ"
+         command line, files, root or variables differ"
             .to_owned()
     }
 
@@ -245,12 +250,17 @@ impl Deploy {
             asked = Preamble { folder: true, volatile, ..asked };
         }
         let archive = crate::setup::read_root(self.root.as_deref())?;
-        if let Some(archive) = &archive {
-            let (root, edition) =
-                (Some(archive.hash.to_string()), asked.edition.max(Preamble::ROOT_EDITION));
-            asked = Preamble { folder: true, root, edition, ..asked };
-        } else if self.root.is_some() {
-            asked.root = Some(Preamble::NO_ROOT.to_owned());
+        let env_file = crate::setup::read_env_file(self.env_file.as_deref())?;
+        let name =
+            |hash: Option<Digest>| hash.map_or(Preamble::NONE.into(), |hash| hash.to_string());
+        if self.root.is_some() {
+            asked.root = Some(name(archive.as_ref().map(|archive| archive.hash)));
+        }
+        if self.env_file.is_some() {
+            asked.env_file = Some(name(env_file.as_ref().map(EnvFile::hash)));
+        }
+        if let Some(edition) = asked.edition_min() {
+            asked = Preamble { folder: true, edition: asked.edition.max(edition), ..asked };
         }
         if let checkpoint_entries @ Some(_) = self.checkpoint_entries {
             let alone = Preamble { checkpoint_entries, ..Preamble::default() };
@@ -265,6 +275,7 @@ impl Deploy {
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,
             root: archive.map(|archive| archive.path),
+            variables: env_file.as_ref().map(EnvFile::text),
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
             discard: self.discard.clone(),

@@ -14,7 +14,7 @@ use quorate_config::{
         late::LateMember,
     },
 };
-use quorate_host::program::states::StateFile;
+use quorate_host::program::{Preamble, states::StateFile};
 use quorate_ledger::{FileDisk, Log, Owner};
 use quorate_node::ReplaySettings;
 use quorate_node::backup::{self, BackupError, Folders};
@@ -207,7 +207,7 @@ impl Recover {
         // A configuration that an earlier run has written stays as it is.
         let line = member.config_file().ok().and_then(|file| file.instance.run);
         let mut rules = plan.rules();
-        rules.root = given.rules().root;
+        Preamble { root: rules.root, env_file: rules.env_file, .. } = given.rules();
         let command = rules.join(line.as_ref().unwrap_or(&given.run));
         let own = first_version::hash(&command, member.first_files().as_deref())?.version;
         first_version::with_backup(own, &command, &states.store, &states.contents.deployed)

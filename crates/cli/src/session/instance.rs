@@ -185,6 +185,7 @@ pub(super) fn plan(
         number,
         files: spec.files.clone(),
         root: None,
+        env_file: None,
         inherits: None,
         system: None,
         saving: Default::default(),

@@ -1,18 +1,24 @@
-//! The option `--root`.
+//! The options `--root` and `--env-file`.
 
 use crate::Failure;
-use quorate_host::program::{Preamble, RootArchive};
+use quorate_host::program::{EnvFile, Preamble, RootArchive};
 use std::path::Path;
 
-/// Whether its value is anything but `none`.
-pub(super) fn names_archive(path: &Path) -> bool {
-    !path.as_os_str().eq_ignore_ascii_case(Preamble::NO_ROOT)
+/// Whether a value is anything but `none`.
+pub(super) fn names_file(path: &Path) -> bool {
+    !path.as_os_str().eq_ignore_ascii_case(Preamble::NONE)
 }
 
-/// Checks and hashes the archive that it names, if any.
+/// Checks and hashes the archive that `--root` names, if any.
 pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Failure> {
-    let path = path.filter(|path| names_archive(path));
+    let path = path.filter(|path| names_file(path));
     path.map(RootArchive::read).transpose().map_err(|error| Failure::usage(error.code(), error))
+}
+
+/// Reads the variables that `--env-file` names, if any.
+pub(crate) fn read_env_file(path: Option<&Path>) -> Result<Option<EnvFile>, Failure> {
+    let path = path.filter(|path| names_file(path));
+    path.map(EnvFile::read).transpose().map_err(|error| Failure::usage(error.code(), error))
 }
 
 /// Refuses an archive among the program's files, because each start would copy it.

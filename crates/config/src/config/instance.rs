@@ -58,6 +58,8 @@ pub struct InstanceTable {
     pub files: Option<PathBuf>,
     /// The archive with the first version's root file system. `agree` has its hash, as `root-HASH`.
     pub root: Option<PathBuf>,
+    /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
+    pub env_file: Option<PathBuf>,
     /// How long the program may take to listen: 100 ms to 1 hour. Also the longest wait before
     /// retrying a replay that differed.
     pub start_timeout_ms: u64,
@@ -137,6 +139,7 @@ impl Default for InstanceTable {
             replace: Vec::new(),
             files: None,
             root: None,
+            env_file: None,
             start_timeout_ms: 30_000,
             save_timeout_ms: None,
             keep_killed: None,
@@ -345,6 +348,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         number: file.number().saturating_add(file.groups.as_ref().map_or(0, |it| it.offset)),
         files: table.files.as_ref().map(|files| folder.join(files)),
         root: table.root.as_ref().map(|root| folder.join(root)),
+        env_file: table.env_file.as_ref().map(|file| folder.join(file)),
         inherits: None,
         system: None,
         home: data.join("program"),
@@ -376,6 +380,10 @@ fn first_rules(table: &InstanceTable) -> Result<quorate_host::program::Preamble,
             root.display().to_string(),
             "the first version has no root; use `quorate deploy --root`",
         ));
+    }
+    if let (Some(file), None) = (&table.env_file, &rules.env_file) {
+        let reason = "the first version has no variables; use `quorate deploy --env-file`";
+        return Err(invalid("copy.env_file", file.display().to_string(), reason));
     }
     quorate_host::BodyRules::new(&table.replace)
         .map_err(|it| invalid("copy.replace", it, "the rule is invalid"))?;

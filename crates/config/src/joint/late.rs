@@ -1,7 +1,7 @@
 //! Writes the files of a member that joins a running cluster.
 
 use super::{
-    PROGRAM_DIR, ROOT_FILE, SEAL_FILE, SequencerSecrets,
+    PROGRAM_DIR, SEAL_FILE, SequencerSecrets,
     change::{
         rotation::check_not_replaced,
         settings::{self, Settings},
@@ -17,13 +17,14 @@ use crate::{
     },
     init::{
         ClusterPlan, InitError, NewCluster, POLICY_FILE, ProgramSpec, begin_staging, config_file,
-        config_text_with, copy_program, copy_root, write_new,
+        config_text_with, copy_inputs, copy_program, write_new,
     },
     joint_error::JointSetupError,
     member::MEMBER_FILE,
     secrets::Secrets,
     sequencer::SequencerConfig,
 };
+use quorate_host::program::Preamble;
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use std::path::PathBuf;
@@ -225,9 +226,7 @@ impl LateMember {
         if self.dir.join(PROGRAM_DIR).symlink_metadata().is_err() {
             copy_program(plan, staging.path())?;
         }
-        if self.dir.join(ROOT_FILE).symlink_metadata().is_err() {
-            copy_root(plan, staging.path())?;
-        }
+        copy_inputs(plan, &self.dir, staging.path())?;
         self.write_chain(config)?;
         write_new(&staging.path().join("quorate.toml"), text)?;
         staging
@@ -358,7 +357,7 @@ fn prefer_own_choices(settings: &mut Settings, program: &ProgramSpec) {
 /// Replaces this build's defaults with what the chain was created with.
 fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile, ConfigError> {
     (file.request_rules, file.hardening) = (None, None);
-    let given_root = root_of(&file);
+    let given = first_rules(&file);
     file.instance.agree.clear();
     file.instance.replace.clear();
     file.instance.checkpoint_entries = None;
@@ -368,25 +367,28 @@ fn with_settings(mut file: ConfigFile, settings: &Settings) -> Result<ConfigFile
     }
     let file: ConfigFile = table.try_into().map_err(mismatch)?;
     if file.instance.run.is_some() {
-        check_root(root_of(&file), given_root)?;
+        check_inputs(&first_rules(&file), &given)?;
     }
     // This also refuses every key that a chain has no say in, such as a command line or a path.
     settings::difference(&file, settings).map_or(Ok(file), |it| Err(mismatch(it)))
 }
 
-fn root_of(file: &ConfigFile) -> Option<String> {
-    quorate_host::program::Preamble::of_names(&file.instance.agree).ok()?.root
+fn first_rules(file: &ConfigFile) -> Preamble {
+    Preamble::of_names(&file.instance.agree).unwrap_or_default()
 }
 
-fn check_root(first: Option<String>, given: Option<String>) -> Result<(), ConfigError> {
-    match first {
-        first if first == given => Ok(()),
-        Some(hash) => {
-            Err(mismatch(format!("pass the first version's --root, whose SHA-256 is {hash}")))
+/// Checks that a new member has exactly the root and the variables of the first version.
+fn check_inputs(first: &Preamble, given: &Preamble) -> Result<(), ConfigError> {
+    let inputs =
+        [("--root", &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];
+    match inputs.into_iter().find(|(_, first, given)| first != given) {
+        None => Ok(()),
+        Some((option, Some(hash), _)) => {
+            Err(mismatch(format!("pass the first version's {option}, whose SHA-256 is {hash}")))
         }
-        None => Err(mismatch(
-            "the first version has no root; omit --root, and deploy the later version",
-        )),
+        Some((option, None, _)) => Err(mismatch(format!(
+            "the first version has no {option}; omit that, and deploy the later version"
+        ))),
     }
 }
 
@@ -407,13 +409,16 @@ fn mismatch(reason: impl ToString) -> ConfigError {
 }
 
 #[cfg(test)]
-mod root_tests {
+mod input_tests {
+    use super::*;
+
     #[test]
-    fn a_new_member_needs_exactly_the_root_of_the_first_version() {
-        let roots = [None, Some("a".to_owned()), Some("b".to_owned())];
-        for first in &roots {
-            for given in &roots {
-                assert_eq!(super::check_root(first.clone(), given.clone()).is_ok(), first == given);
+    fn a_new_member_needs_exactly_the_root_and_the_variables_of_the_first_version() {
+        let names = ["folder", "root-a", "root-b", "env-file-a", "env-file-b"];
+        let all = names.map(|name| Preamble::of_names(&[name.to_owned()]).unwrap());
+        for first in &all {
+            for given in &all {
+                assert_eq!(check_inputs(first, given).is_ok(), first == given);
             }
         }
     }

@@ -80,6 +80,14 @@ pub enum FilesError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A file cannot supply the program's variables.
+    #[error("the variables in {}: {reason}", path.display())]
+    EnvFile {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// The previous run of the program does not exit.
     #[error("the previous program in {} is still running", .0.display())]
     Busy(PathBuf),
@@ -94,6 +102,7 @@ impl FilesError {
             Self::Full { .. } => "disk-full",
             Self::TooLarge(_) => "program-files-too-large",
             Self::Root { .. } => "program-root",
+            Self::EnvFile { .. } => "program-env-file",
             Self::Busy(_) => "program-busy",
         }
     }

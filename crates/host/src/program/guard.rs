@@ -12,7 +12,7 @@
 //! shell exits at once, but its child may have something to save.
 
 use super::{
-    GUARD_COMMAND, THIS_BINARY, clock_file, descriptors,
+    GUARD_COMMAND, THIS_BINARY, clock_file, descriptors, launch,
     sandbox::{Probe, Sandbox},
     stop::Stopped,
     supervisor::{self, Ended, StopRules, TracedProgram, supervise},
@@ -171,6 +171,7 @@ fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
     job.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
     let mut command = Command::new("sh");
     command.arg("-c").arg(&job.line).stdin(Stdio::null());
+    launch::unpack(&mut command)?;
     let stop = StopRules {
         signals_daemons: job.signals_daemons,
         is_program: true,

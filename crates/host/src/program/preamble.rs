@@ -22,6 +22,7 @@ const NAME: &str = "quorate-agree/";
 const START: &str = "quorate-agree/1 || exit # ";
 const OWN_PORT_PREFIX: &str = "own-port-";
 const ROOT_PREFIX: &str = "root-";
+const ENV_FILE_PREFIX: &str = "env-file-";
 const EDITION_PREFIX: &str = "edition-";
 
 /// The rules of a version. The default is that of a version without a preamble.
@@ -58,6 +59,10 @@ pub struct Preamble {
     /// it keeps the earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
+    /// The hash of the variables of `--env-file`, in hex. A deployment without it keeps the earlier
+    /// ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub env_file: Option<String>,
     /// Gives the same program another hash, so that deploying it is a checkpoint. Other deployments
     /// keep the value.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -85,22 +90,32 @@ impl Preamble {
         checkpoint_entries: None,
         volatile: None,
         root: None,
+        env_file: None,
         again: None,
     };
-
-    /// The first edition under which a version can have a root.
-    pub const ROOT_EDITION: u8 = 2;
 
     /// The most [`Self::own_ports`].
     pub const OWN_PORTS_MAX: usize = 8;
 
-    /// The [`Self::root`] with which a deployment asks for the machine's files again.
-    pub const NO_ROOT: &str = "none";
+    /// The value with which a deployment drops what it would inherit, such as its root.
+    pub const NONE: &str = "none";
 
     /// Returns the hash of the version's root.
     #[must_use]
     pub fn root_hash(&self) -> Option<Digest> {
         parse_digest(self.root.as_ref()?)
+    }
+
+    /// Returns the hash of the version's variables.
+    #[must_use]
+    pub fn env_file_hash(&self) -> Option<Digest> {
+        parse_digest(self.env_file.as_ref()?)
+    }
+
+    /// Returns the first edition under which a version can have this root and these variables.
+    #[must_use]
+    pub fn edition_min(&self) -> Option<u8> {
+        self.env_file_hash().and(Some(3)).or(self.root_hash().and(Some(2)))
     }
 
     /// Returns the rules with these names.
@@ -117,6 +132,9 @@ impl Preamble {
                 }
                 other if other.starts_with(ROOT_PREFIX) => {
                     rules.root = Some(other[ROOT_PREFIX.len()..].to_owned())
+                }
+                other if other.starts_with(ENV_FILE_PREFIX) => {
+                    rules.env_file = Some(other[ENV_FILE_PREFIX.len()..].to_owned())
                 }
                 other if other.starts_with(OWN_PORT_PREFIX) => {
                     let port = other[OWN_PORT_PREFIX.len()..].parse();
@@ -142,7 +160,8 @@ impl Preamble {
         let ports = self.own_ports.iter().flatten().map(|it| format!("{OWN_PORT_PREFIX}{it}"));
         let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
         let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
-        plain.chain(edition).chain(ports).chain(root).collect()
+        let env_file = self.env_file.iter().map(|hash| format!("{ENV_FILE_PREFIX}{hash}"));
+        plain.chain(edition).chain(ports).chain(root).chain(env_file).collect()
     }
 
     /// Checks that a version's complete rules fit together.
@@ -157,16 +176,7 @@ impl Preamble {
         {
             return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
         }
-        if self.root.is_some() && self.root_hash().is_none() {
-            return Err("a root is named by 64 hex digits".to_owned());
-        }
-        if self.root.is_some()
-            && (!self.has(Mechanism::Namespaces) || self.edition < Self::ROOT_EDITION)
-        {
-            return Err(
-                "--root needs the mechanism `namespaces` in --agree, and edition 2".to_owned()
-            );
-        }
+        self.check_inputs()?;
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {
             return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
@@ -174,6 +184,19 @@ impl Preamble {
         if ports.len() > Self::OWN_PORTS_MAX || ports.contains(&0) || ports.contains(&AGREED_PORT) {
             let max = Self::OWN_PORTS_MAX;
             return Err(format!("--own-port takes at most {max} ports, other than {AGREED_PORT}"));
+        }
+        Ok(())
+    }
+
+    fn check_inputs(&self) -> Result<(), &'static str> {
+        if self.root.is_some() && self.root_hash().is_none() {
+            return Err("a root is named by 64 hex digits");
+        }
+        if self.root.is_some() && (!self.has(Mechanism::Namespaces) || self.edition < 2) {
+            return Err("--root needs the mechanism `namespaces` in --agree, and edition 2");
+        }
+        if self.env_file.is_some() && (self.env_file_hash().is_none() || self.edition < 3) {
+            return Err("--env-file needs edition 3, and is named by 64 hex digits");
         }
         Ok(())
     }

@@ -48,6 +48,11 @@ impl RootArchive {
         };
         read().map_err(refusal(path))
     }
+
+    /// Copies it to a new file.
+    pub fn copy_to(&self, to: &Path) -> Result<(), FilesError> {
+        std::fs::copy(&self.path, to).map(drop).map_err(FilesError::at(to))
+    }
 }
 
 pub(super) fn check_hash(archive: &Path, root: &Digest) -> io::Result<()> {
@@ -67,11 +72,6 @@ impl ProgramVersions {
         self.root_folder(root).with_extension("tar")
     }
 
-    /// Returns a stored version's root, if that is missing.
-    pub fn missing_root(&self, version: &Digest) -> Option<Digest> {
-        self.rules_of(version)?.root_hash().filter(|root| !self.root_archive(root).exists())
-    }
-
     /// Stores a copy of an archive, which must have this hash.
     pub fn add_root(&self, root: &Digest, source: &Path) -> Result<(), FilesError> {
         self.create_once(&self.root_archive(root), |copy| {
@@ -81,16 +81,6 @@ impl ProgramVersions {
             write().map_err(FilesError::at(copy))?;
             check_hash(copy, root).map_err(refusal(source))
         })
-    }
-
-    /// Copies a stored version's missing root from another store, if that has it.
-    pub(super) fn copy_root(&self, source: &Self, version: &Digest) -> Result<(), FilesError> {
-        match self.missing_root(version) {
-            Some(root) if source.root_archive(&root).exists() => {
-                self.add_root(&root, &source.root_archive(&root))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Unpacks a stored root, unless that was done before.
@@ -106,7 +96,7 @@ impl ProgramVersions {
     }
 
     /// Creates a file or a folder under another name first, so that a crash leaves all or nothing.
-    fn create_once(
+    pub(super) fn create_once(
         &self,
         path: &Path,
         create: impl FnOnce(&Path) -> Result<(), FilesError>,

@@ -40,6 +40,7 @@ mod backup;
 mod damage;
 mod dropped;
 mod first;
+mod inputs;
 mod retire;
 mod rules;
 
@@ -284,7 +285,7 @@ impl ProgramVersions {
                 return Err(FilesError::at(&folder)(changed));
             }
         }
-        self.copy_root(source, version)?;
+        self.copy_inputs(source, version)?;
         let (output, wait_ms) = source.stored_readiness(version);
         if (output.clone(), wait_ms) == self.stored_readiness(version) {
             return Ok(());
@@ -333,7 +334,7 @@ impl ProgramVersions {
         let Some((Manifest { next, time, version, shipped }, folder)) = self.newest() else {
             return self.first_version(plan).map(StartPoint::genesis);
         };
-        if !self.contains(&version) || self.missing_root(&version).is_some() {
+        if !self.is_complete(&version) {
             // After a lost disk, the configuration may name the missing version.
             self.first_version(plan)?;
             self.derive(&version)?;
@@ -389,7 +390,7 @@ impl ProgramVersions {
     /// Returns the plan to start the program from this point, or `None` if the version is missing.
     pub(crate) fn plan(&self, start: &StartPoint, plan: &ProgramPlan) -> Option<ProgramPlan> {
         let command = fs::read_to_string(self.folder(&start.version).join("line")).ok()?;
-        if self.missing_root(&start.version).is_some() {
+        if !self.is_complete(&start.version) {
             return None;
         }
         let files = |version: &Digest| self.folder(version).join("files");

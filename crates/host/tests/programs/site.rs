@@ -110,6 +110,7 @@ impl Site {
             number: 0,
             files: Some(self.path("shop")),
             root: None,
+            env_file: None,
             inherits: None,
             system: None,
             saving: Default::default(),

@@ -12,7 +12,7 @@ use quorate_crypto::{Domain, KeyError, Role, SecretKey, acceptance_statement};
 use quorate_gateway::{AcceptedVersion, DeploymentStatus, NewVersion, RemovedFiles, StagedVersion};
 use quorate_host::{
     DEPLOY_MISSING, ResetMethod,
-    program::{Preamble, ProgramError, ProgramPlan, versions::ProgramVersions},
+    program::{EnvFile, Preamble, ProgramError, ProgramPlan, versions::ProgramVersions},
 };
 use quorate_proof::{SignatureCheck as _, Strict};
 use quorate_replica::{Deployments, deploy};
@@ -70,6 +70,7 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
         && (!new.run.is_empty()
             || new.files.is_some()
             || new.root.is_some()
+            || new.variables.is_some()
             || new.ready_output.is_some()
             || new.start_wait_ms.is_some())
     {
@@ -97,8 +98,13 @@ pub(crate) async fn store(
     }
     let refusal = |error: ProgramError| Refusal::new(400, error.code(), error.to_string());
     let added = blocking(move || {
-        if let Some((root, archive)) = Preamble::of(&new.run).root_hash().zip(new.root) {
+        let asked = Preamble::of(&new.run);
+        if let Some((root, archive)) = asked.root_hash().zip(new.root) {
             versions.add_root(&root, &archive)?;
+        }
+        if let Some((hash, text)) = asked.env_file_hash().zip(new.variables) {
+            versions
+                .add_env_file(&hash, &EnvFile::parse(text.as_bytes(), "--env-file".as_ref())?)?;
         }
         let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
         // A new edition may ask more of a mechanism that the version inherits.
@@ -200,7 +206,7 @@ impl Node {
             let serial = own.map_or(0, |it| it.serial.saturating_add(1)).max(wall_clock().0);
             self.order_version(if withdraws { withdrawal } else { version }, next, serial).await?;
         }
-        // Only the root may have been missing.
+        // Only the root or the variables may have been missing.
         let is_new = is_new || missing == Some(version);
         Ok(StagedVersion { version: version.to_string(), is_new, is_running, withdraws, removes })
     }
@@ -321,6 +327,7 @@ mod tests {
             ready_output: None,
             start_wait_ms: None,
             root: None,
+            variables: None,
             again: None,
             discard: Vec::new(),
             accept: false,

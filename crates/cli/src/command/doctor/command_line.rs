@@ -17,6 +17,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
         ("--run", Some(spec.run.clone())),
         ("--files", files.map(|it| if it.is_empty() { ".".to_owned() } else { it })),
         ("--root", spec.root.as_ref().map(|root| root.path.display().to_string())),
+        ("--env-file", spec.env_file.as_ref().map(|file| file.path.display().to_string())),
         ("--agree", mechanisms),
         ("--edition", spec.edition.map(|it| it.to_string())),
         ("--ready-output", spec.readiness.output.clone()),

@@ -247,6 +247,7 @@ impl Launcher {
             number: u16::try_from(number).unwrap_or(u16::MAX),
             files: spec.files.clone(),
             root: spec.root.as_ref().map(|root| root.path.clone()),
+            env_file: spec.env_file.as_ref().map(|file| file.path.clone()),
             inherits: None,
             system: None,
             saving: Default::default(),

@@ -153,13 +153,13 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     let version = deploy(named(), &Mechanism::DEFAULT, &[]).unwrap();
     assert!(store.root_folder(&hash).join("bin/sh").exists());
     assert_eq!(deploy(None, &[], &[version]), Ok(version));
-    let without = deploy(Some(Preamble::NO_ROOT.to_owned()), &[], &[version]).unwrap();
+    let without = deploy(Some(Preamble::NONE.to_owned()), &[], &[version]).unwrap();
     assert_eq!(store.rules_of(&without).unwrap().root, None);
 
     store.copy_versions_to(&backup.versions).unwrap();
     assert!(!backup.versions.root_folder(&hash).exists());
     fs::remove_file(backup.versions.root_archive(&hash)).unwrap();
-    assert_eq!(backup.versions.missing_root(&version), Some(hash));
+    assert_eq!(backup.versions.missing_inputs(&version), [("--root", hash)]);
     assert_eq!(backup.versions.plan_at_genesis(version, &backup.plan), None);
     fs::write(store.root_archive(&hash), pack(&[SHELL, SHELL])).unwrap();
     assert!(store.copy_versions_to(&backup.versions).is_err());

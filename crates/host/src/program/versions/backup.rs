@@ -90,7 +90,7 @@ impl ProgramVersions {
             copy_version(&from, &to.folder(version), version).map_err(FilesError::at(&from))?;
         }
         for version in &versions {
-            to.copy_root(self, version)?;
+            to.copy_inputs(self, version)?;
             let folder = to.folder(version);
             system::copy_record(&self.folder(version), &folder).map_err(FilesError::at(&folder))?;
         }
@@ -107,7 +107,7 @@ impl ProgramVersions {
         version: &Digest,
     ) -> Result<(), FilesError> {
         if self.contains(version) || !source.unhashed_parts(version).is_empty() {
-            return self.copy_root(source, version);
+            return self.copy_inputs(source, version);
         }
         let (to, files) = (self.folder(version), self.folder(version).join("files"));
         // The copy is checked too, because the source may change meanwhile.
@@ -117,7 +117,7 @@ impl ProgramVersions {
         {
             remove(&to)?;
         }
-        self.copy_root(source, version)
+        self.copy_inputs(source, version)
     }
 
     fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {

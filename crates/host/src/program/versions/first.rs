@@ -38,9 +38,11 @@ impl ProgramVersions {
     /// Returns the version that the configuration names. Once another version exists, the first one
     /// is fixed, and only deployments change the program.
     pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
-        match self.add_configured_root(plan) {
-            // A backup, another store or a deployment may still supply the right archive.
-            Err(error @ FilesError::Root { .. }) => tracing::warn!(code = error.code(), "{error}"),
+        match self.add_configured_inputs(plan) {
+            // A backup, another store or a deployment may still supply the right file.
+            Err(error @ (FilesError::Root { .. } | FilesError::EnvFile { .. })) => {
+                tracing::warn!(code = error.code(), "{error}")
+            }
             added => added?,
         }
         let known = self.stored_first();
@@ -65,16 +67,6 @@ impl ProgramVersions {
             }
         }
         Ok(version)
-    }
-
-    pub(in crate::program) fn add_configured_root(
-        &self,
-        plan: &ProgramPlan,
-    ) -> Result<(), FilesError> {
-        match (plan.rules().root_hash(), &plan.root) {
-            (Some(root), Some(archive)) if archive.exists() => self.add_root(&root, archive),
-            _ => Ok(()),
-        }
     }
 
     /// Returns the plan of the version that executed the start of the log, as far as this replica

@@ -71,8 +71,12 @@ impl ProgramVersions {
         derive()?;
         // Requests would wait for this at the switch.
         let unpack = |command: String| {
-            if let Some(root) = Preamble::of(&command).root_hash() {
+            let rules = Preamble::of(&command);
+            if let Some(root) = rules.root_hash() {
                 self.unpack_root(&root).map_err(io::Error::other)?;
+            }
+            if let Some(hash) = rules.env_file_hash() {
+                self.read_env_file(&hash).map_err(io::Error::other)?;
             }
             Ok(command)
         };
@@ -103,8 +107,10 @@ impl ProgramVersions {
             let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
             let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
             let volatile = asked.volatile.or(last.volatile).filter(|names| !names.is_empty());
-            let root = asked.root.or(last.root).filter(|root| root != Preamble::NO_ROOT);
-            let rules = Preamble { checkpoint_entries, root, volatile, again: last.again, ..base }
+            let root = asked.root.or(last.root).filter(|root| root != Preamble::NONE);
+            let env_file = asked.env_file.or(last.env_file).filter(|hash| hash != Preamble::NONE);
+            let again = last.again;
+            let rules = Preamble { checkpoint_entries, root, env_file, volatile, again, ..base }
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
@@ -217,6 +223,7 @@ fn find_missing<'a>(
         all = vary(&all, &known, |rules| &mut rules.checkpoint_entries);
         all = vary(&all, &known, |rules| &mut rules.volatile);
         all = vary(&all, &known, |rules| &mut rules.root);
+        all = vary(&all, &known, |rules| &mut rules.env_file);
         all.retain(|rules| rules.check().is_ok());
         for again in AGAIN {
             for command in all.iter().map(|rules| Preamble { again, ..rules.clone() }.join(line)) {

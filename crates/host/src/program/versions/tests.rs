@@ -21,6 +21,7 @@ impl Fixture {
             number: 0,
             files: Some(source),
             root: None,
+            env_file: None,
             inherits: None,
             system: None,
             saving: Default::default(),

@@ -1,0 +1,116 @@
+use super::*;
+use crate::program::{Preamble, versions::tests::Fixture};
+use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+use std::{fs, os::unix::fs::MetadataExt as _};
+
+fn parse(text: impl AsRef<[u8]>) -> Result<EnvFile, FilesError> {
+    EnvFile::parse(text.as_ref(), Path::new("shop.env"))
+}
+
+#[test]
+fn values_are_read_as_people_write_them() {
+    for (line, value) in [
+        ("A=b c", "b c"),
+        ("\u{feff}# note\r\n\r\n  export A = b \r\n", "b"),
+        ("A=b # note", "b"),
+        ("A= # note", ""),
+        ("A=#fff", "#fff"),
+        ("A=x=$2a$10$b#c'\\n", "x=$2a$10$b#c'\\n"),
+        ("A='${b} # \"c\\n' # note", "${b} # \"c\\n"),
+        (r#"A="a\n\"b\" \${c} \d\\""#, "a\n\"b\" ${c} \\d\\"),
+        ("A=\"one\r\ntwo\"\r\n", "one\ntwo"),
+        ("A=old\nA=gr\u{fc}n", "gr\u{fc}n"),
+    ] {
+        let expected = BTreeMap::from([("A".to_owned(), value.to_owned())]);
+        assert_eq!(parse(line).unwrap().variables, expected, "{line}");
+    }
+    assert_eq!(parse("b=$\"\na='1'").unwrap().text(), "a=\"1\"\nb=\"\\$\\\"\"\n");
+}
+
+#[test]
+fn a_refusal_names_the_line_and_does_not_quote_it() {
+    let lines: [(&[u8], &str); 10] = [
+        (b"s3cret", "NAME=VALUE"),
+        (b"my s3cret=1", "a name"),
+        (b"=s3cret", "a name"),
+        (b"QUORATE_SEED=s3cret", "reserved"),
+        (b"A='s3cret\nB=1", "never closed"),
+        (b"A=\"s3cret\" more", "closing quote"),
+        (b"A=${s3cret}", "not expanded"),
+        (b"A=\"${s3cret}\"", "not expanded"),
+        (b"A=s3cret\0", "control"),
+        (b"A=s3cret\xe9", "UTF-8"),
+    ];
+    for (line, cause) in lines {
+        let reason = parse([b"B='1\r\n2'\r\n", line].concat()).unwrap_err().to_string();
+        assert!(reason.contains("line 3: ") && reason.contains(cause), "{reason}");
+        assert!(!reason.contains("s3cret"), "{reason}");
+    }
+    assert!(parse(b"\xff\xfeA\0=\0").unwrap_err().to_string().contains("UTF-16"));
+    for (bytes, limit) in [(TEXT_BYTES_MAX, "KiB"), (FILE_BYTES_MAX, "MiB")] {
+        assert!(parse(format!("A={}", "x".repeat(bytes))).unwrap_err().to_string().contains(limit));
+    }
+}
+
+const PIECES: &[&str] = &[
+    "\nA=",
+    "\nB=",
+    "\nexport C=",
+    "x",
+    " ",
+    "\t",
+    "#",
+    "'",
+    "\"",
+    "\\",
+    "n",
+    "r",
+    "$",
+    "{",
+    "\n",
+    "=",
+    "\u{e9}",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+
+    #[test]
+    fn the_canonical_text_and_other_line_endings_give_the_same_variables(
+        pieces in vec(select(PIECES), 0..10),
+    ) {
+        let text = format!("A={}", pieces.concat());
+        let parsed = parse(&text);
+        prop_assert_eq!(&parse(format!("\u{feff}{}", text.replace('\n', "\r\n"))), &parsed);
+        if let Ok(file) = parsed {
+            prop_assert_eq!(parse(file.text()), Ok(file));
+        }
+    }
+}
+
+#[test]
+fn variables_are_private_inherited_backed_up_and_needed_for_a_start() {
+    let ([own, backup], file) = ([(); 2].map(|()| Fixture::new(&[])), parse("A=1").unwrap());
+    let (store, hash) = (&own.versions, file.hash());
+    let deploy = |env_file: Option<String>, decided: &[Digest]| {
+        let asked = Preamble { env_file, ..Preamble::NEWEST };
+        store.add_deployed(&asked.join("run"), None, decided).map(|(version, _)| version)
+    };
+    assert!(deploy(Some(hash.to_string()), &[]).unwrap_err().to_string().contains("--env-file"));
+    assert_eq!(store.add_env_file(&Digest::ZERO, &file).unwrap_err().code(), "program-env-file");
+    store.add_env_file(&hash, &file).unwrap();
+    let version = deploy(Some(hash.to_string()), &[]).unwrap();
+    assert_eq!(deploy(None, &[version]), Ok(version));
+    let without = deploy(Some(Preamble::NONE.to_owned()), &[version]).unwrap();
+    assert_eq!(store.rules_of(&without).unwrap().env_file, None);
+    let older = Preamble { edition: 2, ..store.rules_of(&version).unwrap() };
+    assert!(older.check().unwrap_err().contains("edition 3"));
+
+    store.copy_versions_to(&backup.versions).unwrap();
+    let copy = backup.versions.env_file_path(&hash);
+    assert_eq!(copy.metadata().unwrap().mode() & 0o777, 0o600);
+    fs::write(&copy, "A=2").unwrap();
+    assert!(backup.versions.read_env_file(&hash).is_err());
+    fs::remove_file(copy).unwrap();
+    assert_eq!(backup.versions.plan_at_genesis(version, &backup.plan), None);
+}
