@@ -173,7 +173,7 @@ impl ProgramArguments {
         table: &InstanceTable,
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
-        let root = read_root(self.root.as_deref())?.map(|root| root.hash);
+        let root = read_root(self.root.as_deref())?.map(|root| root.id.hash());
         let env_file = read_env_file(self.env_file.as_deref())?.map(|file| file.hash());
         let first = Preamble::of_names(&table.agree).unwrap_or_default();
         let own = [

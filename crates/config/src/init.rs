@@ -123,7 +123,7 @@ impl ProgramSpec {
             Mechanism::DEFAULT.into_iter().chain(self.has_outbox.then_some(Mechanism::Offline));
         let mechanisms = self.mechanisms.clone().unwrap_or_else(|| defaults.collect());
         let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
-        let root = self.root.as_ref().map(|root| root.hash.to_string());
+        let root = self.root.as_ref().map(|root| root.id.hash().to_string());
         let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
         Preamble { edition, root, env_file, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())

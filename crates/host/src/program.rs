@@ -100,7 +100,7 @@ pub use output::ProgramOutput;
 pub use port::Port;
 pub use preamble::{Preamble, PreambleError};
 pub use readiness::Readiness;
-pub use root::RootArchive;
+pub use root::{Image, ImageConfig, RootArchive, RootId};
 pub use sandbox::{
     Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders, port_range,
 };
@@ -223,7 +223,7 @@ impl ProgramPlan {
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
         let store = versions::ProgramVersions::beside(&self.home);
         store.add_configured_inputs(self)?;
-        rules.root_hash().iter().try_for_each(|root| store.unpack_root(root))?;
+        rules.root_id().into_iter().try_for_each(|root| store.unpack_root(root))?;
         let env_file = rules.env_file_hash().map(|hash| store.read_env_file(&hash)).transpose()?;
         self.create_folder(time)?;
         rules.check_folder(&self.home)?;

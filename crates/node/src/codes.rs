@@ -301,6 +301,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          bin/sh, as `docker export` writes it, of at most 16 GiB and 500,000 entries. No entry may \
          have `..` in its path, or lie below a link. All members need the same bytes, so one \
          builds the file, and the others inspect it.";
+    "program-image":
+        "The file cannot serve as a container image. It must be what `docker save` or skopeo \
+         writes, or an OCI folder, for Linux on this processor. It may be compressed with gzip or \
+         zstd, and may expand to 16 GiB and 500,000 entries. No entry may have `..` in its path. \
+         All members need the same image ID, in any of these forms.";
     "program-env-file":
         "The file of --env-file cannot be used, and the message names the line. Each line is \
          NAME=VALUE, which may follow `export`. Quotes around a value are removed, and ` #` begins \

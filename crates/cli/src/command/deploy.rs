@@ -254,7 +254,7 @@ impl Deploy {
         let name =
             |hash: Option<Digest>| hash.map_or(Preamble::NONE.into(), |hash| hash.to_string());
         if self.root.is_some() {
-            asked.root = Some(name(archive.as_ref().map(|archive| archive.hash)));
+            asked.root = Some(name(archive.as_ref().map(|archive| archive.id.hash())));
         }
         if self.env_file.is_some() {
             asked.env_file = Some(name(env_file.as_ref().map(EnvFile::hash)));

@@ -38,7 +38,10 @@ mod tests {
 
     #[test]
     fn an_archive_may_lie_beside_the_files_but_not_among_them() {
-        let root = RootArchive { path: "/srv/shop.tar".into(), hash: quorate_types::Digest::ZERO };
+        let root = RootArchive {
+            path: "/srv/shop.tar".into(),
+            id: quorate_host::program::RootId::Flat(quorate_types::Digest::ZERO),
+        };
         let is_apart = |files| check_apart(Some(&root), Some(Path::new(files))).is_ok();
         assert_eq!(["/srv/shop", "/srv"].map(is_apart), [true, false]);
     }

@@ -264,7 +264,7 @@ fn a_chain_gets_an_edition_only_from_a_member_file_or_the_option() {
     assert_eq!(program_rules(&program, &replicas).edition, 1);
     let root = quorate_host::program::RootArchive {
         path: "a.tar".into(),
-        hash: quorate_types::Digest::ZERO,
+        id: quorate_host::program::RootId::Flat(quorate_types::Digest::ZERO),
     };
     let with_root = ProgramSpec { root: Some(root), ..program.clone() };
     for (of_file, expected) in [(1, 2), (2, 2), (3, 3)] {

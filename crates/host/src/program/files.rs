@@ -80,6 +80,14 @@ pub enum FilesError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A file or a folder cannot serve as a container image.
+    #[error("the image {}: {reason}", path.display())]
+    Image {
+        /// The file or folder.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
     /// A file cannot supply the program's variables.
     #[error("the variables in {}: {reason}", path.display())]
     EnvFile {
@@ -102,6 +110,7 @@ impl FilesError {
             Self::Full { .. } => "disk-full",
             Self::TooLarge(_) => "program-files-too-large",
             Self::Root { .. } => "program-root",
+            Self::Image { .. } => "program-image",
             Self::EnvFile { .. } => "program-env-file",
             Self::Busy(_) => "program-busy",
         }

@@ -11,7 +11,7 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::{AGREED_PORT, Mechanism, ProgramError, states::parse_digest};
+use super::{AGREED_PORT, Mechanism, ProgramError, RootId, states::parse_digest};
 use crate::BodyRule;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
@@ -104,6 +104,12 @@ impl Preamble {
     #[must_use]
     pub fn root_hash(&self) -> Option<Digest> {
         parse_digest(self.root.as_ref()?)
+    }
+
+    /// Returns the name of the version's root.
+    #[must_use]
+    pub fn root_id(&self) -> Option<RootId> {
+        self.root_hash().map(RootId::Flat)
     }
 
     /// Returns the hash of the version's variables.

@@ -16,6 +16,10 @@ pub(super) const USER_FILES: [(&str, &str); 2] = [
     ("etc/group", "root:x:0:\nquorate:x:1000:\nnogroup:x:65534:\n"),
 ];
 
+/// The file that lets a program in a root find its own host.
+pub(super) const HOSTS_FILE: (&str, &str) =
+    ("etc/hosts", "127.0.0.1 localhost\n::1 ip6-localhost\n");
+
 impl Preamble {
     /// Checks that the program could use a folder. As the agreed user, a superuser loses its rights
     /// over other users' folders.

@@ -99,8 +99,8 @@ pub(crate) async fn store(
     let refusal = |error: ProgramError| Refusal::new(400, error.code(), error.to_string());
     let added = blocking(move || {
         let asked = Preamble::of(&new.run);
-        if let Some((root, archive)) = asked.root_hash().zip(new.root) {
-            versions.add_root(&root, &archive)?;
+        if let Some((root, archive)) = asked.root_id().zip(new.root) {
+            versions.add_root(root, &archive)?;
         }
         if let Some((hash, text)) = asked.env_file_hash().zip(new.variables) {
             versions

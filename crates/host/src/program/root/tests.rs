@@ -5,11 +5,11 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 use tar::EntryType::{self, Char, Directory, GNULongName, Link, Regular, Symlink};
 
 /// A kind, a name, and the text or the target.
-type Entry<'a> = (EntryType, &'a str, &'a str);
+pub(in crate::program) type Entry<'a> = (EntryType, &'a str, &'a str);
 
 const SHELL: Entry = (Regular, "./bin/sh", "shell");
 
-fn pack(entries: &[Entry]) -> Vec<u8> {
+pub(super) fn pack(entries: &[Entry]) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());
     for (kind, name, text) in entries {
         let mut header = tar::Header::new_gnu();
@@ -28,7 +28,7 @@ fn pack(entries: &[Entry]) -> Vec<u8> {
 
 fn unpack(folder: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::write(folder.join("root.tar"), bytes)?;
-    Tree::read(&folder.join("root.tar"))?.write(&folder.join("root"))
+    FlatRoot::read(&folder.join("root.tar"))?.write(&folder.join("root"))
 }
 
 #[test]
@@ -135,8 +135,9 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     let ([own, backup], file) =
         ([(); 2].map(|()| Fixture::new(&[])), tempfile::NamedTempFile::new().unwrap());
     fs::write(file.path(), pack(&[SHELL])).unwrap();
-    let (RootArchive { path, hash }, store) =
+    let (RootArchive { path, id }, store) =
         (RootArchive::read(file.path()).unwrap(), &own.versions);
+    let hash = id.hash();
     let deploy = |root: Option<String>, mechanisms: &[Mechanism], decided: &[Digest]| {
         let asked = Preamble { root, ..Preamble::NEWEST }
             .with(mechanisms.iter().copied().collect(), Vec::new());
@@ -144,8 +145,11 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
     };
     let named = || Some(hash.to_string());
     assert!(deploy(named(), &Mechanism::DEFAULT, &[]).unwrap_err().to_string().contains("--root"));
-    assert_eq!(store.add_root(&Digest::ZERO, &path).unwrap_err().code(), "program-root");
-    store.add_root(&hash, &path).unwrap();
+    assert_eq!(
+        store.add_root(RootId::Flat(Digest::ZERO), &path).unwrap_err().code(),
+        "program-root"
+    );
+    store.add_root(id, &path).unwrap();
     assert!(
         deploy(named(), &[Mechanism::Trace], &[]).unwrap_err().to_string().contains("namespaces")
     );
@@ -158,9 +162,27 @@ fn a_root_is_inherited_checked_in_each_copy_and_unpacked_again_after_a_crash() {
 
     store.copy_versions_to(&backup.versions).unwrap();
     assert!(!backup.versions.root_folder(&hash).exists());
-    fs::remove_file(backup.versions.root_archive(&hash)).unwrap();
+    fs::remove_file(backup.versions.root_archive(id).path).unwrap();
     assert_eq!(backup.versions.missing_inputs(&version), [("--root", hash)]);
     assert_eq!(backup.versions.plan_at_genesis(version, &backup.plan), None);
-    fs::write(store.root_archive(&hash), pack(&[SHELL, SHELL])).unwrap();
+    fs::write(store.root_archive(id).path, pack(&[SHELL, SHELL])).unwrap();
     assert!(store.copy_versions_to(&backup.versions).is_err());
+}
+
+#[test]
+fn a_root_for_another_processor_is_not_deployed_but_opens_once_it_is_decided() {
+    let ([own, late], file) =
+        ([(); 2].map(|()| Fixture::new(&[])), tempfile::NamedTempFile::new().unwrap());
+    let for_s390 = format!("\x7fELF{}\x16\0", "\0".repeat(14));
+    let entries = [(Regular, "usr/bin/dash", &*for_s390), (Symlink, "bin/sh", "/usr/bin/dash")];
+    fs::write(file.path(), pack(&entries)).unwrap();
+    let RootArchive { path, id } = RootArchive::read(file.path()).unwrap();
+    let command = Preamble { root: Some(id.hash().to_string()), ..Preamble::NEWEST }
+        .with(Mechanism::DEFAULT.into(), Vec::new())
+        .join("run");
+    [&own, &late].iter().for_each(|member| member.versions.add_root(id, &path).unwrap());
+    let refusal = own.versions.add_deployed(&command, None, &[]).unwrap_err();
+    assert!(refusal.to_string().contains("another processor"), "{refusal}");
+    let (decided, _) = own.versions.add(&command, None).unwrap();
+    assert_eq!(late.versions.add_deployed(&command, None, &[decided]), Ok((decided, true)));
 }

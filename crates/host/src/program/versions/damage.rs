@@ -2,7 +2,7 @@
 //! something, so only operators delete them.
 
 use super::{KEPT_PREFIX, ProgramVersions, hash_files, hash_version};
-use crate::program::{FilesError, Preamble, files, root::check_hash};
+use crate::program::{FilesError, Preamble, files};
 use quorate_gateway::ProgramWarning;
 use quorate_system::files::rename;
 use quorate_types::Digest;
@@ -50,11 +50,11 @@ impl ProgramVersions {
     /// reuses.
     pub(crate) fn drop_copies(&self, version: &Digest) -> Result<(), FilesError> {
         self.forget_stamps().map_err(FilesError::at(&self.0))?;
-        let Some(root) = self.rules_of(version).and_then(|rules| rules.root_hash()) else {
+        let Some(root) = self.rules_of(version).and_then(|rules| rules.root_id()) else {
             return Ok(());
         };
-        let (archive, folder) = (self.root_archive(&root), self.root_folder(&root));
-        if archive.exists() && shows_damage(check_hash(&archive, &root).and(Ok(true))) {
+        let (archive, folder) = (self.root_archive(root).path, self.root_folder(&root.hash()));
+        if archive.exists() && shows_damage(root.check(&archive).and(Ok(true))) {
             self.set_aside(&archive, VERSION_DAMAGED)?;
         }
         let remove = || {

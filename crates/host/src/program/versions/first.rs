@@ -40,7 +40,11 @@ impl ProgramVersions {
     pub fn first_version(&self, plan: &ProgramPlan) -> Result<Digest, FilesError> {
         match self.add_configured_inputs(plan) {
             // A backup, another store or a deployment may still supply the right file.
-            Err(error @ (FilesError::Root { .. } | FilesError::EnvFile { .. })) => {
+            Err(
+                error @ (FilesError::Root { .. }
+                | FilesError::Image { .. }
+                | FilesError::EnvFile { .. }),
+            ) => {
                 tracing::warn!(code = error.code(), "{error}")
             }
             added => added?,

@@ -72,8 +72,8 @@ impl ProgramVersions {
         // Requests would wait for this at the switch.
         let unpack = |command: String| {
             let rules = Preamble::of(&command);
-            if let Some(root) = rules.root_hash() {
-                self.unpack_root(&root).map_err(io::Error::other)?;
+            if let Some(root) = rules.root_id() {
+                self.unpack_root(root).map_err(io::Error::other)?;
             }
             if let Some(hash) = rules.env_file_hash() {
                 self.read_env_file(&hash).map_err(io::Error::other)?;
@@ -114,7 +114,14 @@ impl ProgramVersions {
                 .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
                 .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
-            unpack(rules.join(line))
+            let command = unpack(rules.join(line))?;
+            // A root that was decided must stay available, whatever it holds.
+            if let Some(root) = rules.root_id()
+                && earlier.iter().all(|other| other.root != rules.root)
+            {
+                self.root_archive(root).check_processor().map_err(io::Error::other)?;
+            }
+            Ok(command)
         })?;
         derive().and(Ok((version, is_new)))
     }

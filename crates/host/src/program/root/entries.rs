@@ -1,0 +1,151 @@
+//! Reads the headers of a tar archive that nobody trusts.
+
+use std::{
+    cell::Cell,
+    io::{self, Read, Seek, SeekFrom},
+    path::{Component, Path, PathBuf},
+};
+use tar::EntryType;
+
+/// The limits of a root. Bytes count after decompression.
+pub(super) const BYTES_MAX: u64 = 16 << 30;
+const ENTRIES_MAX: usize = 500_000;
+const PATH_BYTES_MAX: usize = 1_024;
+
+/// The most bytes in the headers of one entry.
+const HEADER_BYTES_MAX: usize = 1 << 20;
+const BLOCK_BYTES: u64 = 512;
+
+#[derive(Debug)]
+pub(super) enum Content {
+    Folder,
+    /// Where its bytes are in the archive.
+    File {
+        offset: u64,
+        length: u64,
+    },
+    Link(PathBuf),
+    HardLink(PathBuf),
+    /// A device or a pipe, which no root gets.
+    Special,
+}
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// A relative path of plain names.
+    pub(super) path: PathBuf,
+    pub(super) content: Content,
+    pub(super) mode: u32,
+    pub(super) time: i64,
+}
+
+/// All entries of an archive, in their order.
+#[derive(Debug, Default)]
+pub(super) struct Entries {
+    pub(super) all: Vec<Entry>,
+    /// Where the last one's bytes end.
+    pub(super) end: u64,
+}
+
+/// Keeps the parser from reading an endless name into memory.
+struct Headers<'a, R> {
+    archive: R,
+    bytes_left: &'a Cell<usize>,
+}
+
+impl<R: Read> Read for Headers<'_, R> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let length = self.archive.read(bytes)?;
+        let left = self.bytes_left.get().checked_sub(length);
+        self.bytes_left.set(left.ok_or(io::ErrorKind::InvalidData)?);
+        Ok(length)
+    }
+}
+
+impl<R: Seek> Seek for Headers<'_, R> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.archive.seek(position)
+    }
+}
+
+pub(super) fn refuse<T>(reason: impl Into<String>) -> io::Result<T> {
+    Err(io::Error::other(reason.into()))
+}
+
+pub(super) fn damaged() -> io::Error {
+    io::Error::other("it is truncated, damaged, or no tar archive")
+}
+
+/// A parser's own errors quote the file, which may be anything. The system's errors stay.
+pub(super) fn unquoted(error: io::Error) -> io::Error {
+    if error.raw_os_error().is_some() { error } else { damaged() }
+}
+
+pub(super) fn check_path_length(path: &Path) -> io::Result<()> {
+    if path.as_os_str().len() > PATH_BYTES_MAX {
+        return refuse(format!("a path in it has more than {PATH_BYTES_MAX} bytes"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_count(entries: usize) -> io::Result<()> {
+    if entries > ENTRIES_MAX {
+        return refuse(format!("it has more than {ENTRIES_MAX} entries"));
+    }
+    Ok(())
+}
+
+pub(super) fn relative(path: &Path) -> io::Result<PathBuf> {
+    check_path_length(path)?;
+    if path.components().any(|part| part == Component::ParentDir) {
+        return refuse(format!("its entry {path:?} leads out of its folder"));
+    }
+    Ok(path.components().filter(|part| matches!(part, Component::Normal(_))).collect())
+}
+
+impl Entries {
+    /// Skips the files' bytes, and checks each size before that. So a refusal is quick.
+    pub(super) fn read(archive: impl Read + Seek, bytes_max: u64) -> io::Result<Self> {
+        let (mut entries, bytes_left) = (Self::default(), Cell::new(HEADER_BYTES_MAX));
+        let mut parser = tar::Archive::new(Headers { archive, bytes_left: &bytes_left });
+        for entry in parser.entries_with_seek().map_err(unquoted)? {
+            let entry = entry.map_err(unquoted)?;
+            bytes_left.set(HEADER_BYTES_MAX);
+            entries.end = entry.raw_file_position().saturating_add(entry.size());
+            if entries.end > bytes_max {
+                return refuse(format!("it expands to more than {} GiB", BYTES_MAX >> 30));
+            }
+            entries.all.push(describe(&entry)?);
+            check_count(entries.all.len())?;
+        }
+        Ok(entries)
+    }
+
+    /// Checks that the block that ends an archive follows, in a file of this length.
+    pub(super) fn check_complete(&self, archive_bytes: u64) -> io::Result<()> {
+        let is_complete = self.end.div_ceil(BLOCK_BYTES) < archive_bytes / BLOCK_BYTES;
+        if is_complete { Ok(()) } else { Err(damaged()) }
+    }
+}
+
+fn describe(entry: &tar::Entry<'_, impl Read>) -> io::Result<Entry> {
+    let (path, header) = (relative(&entry.path()?)?, entry.header());
+    if header.entry_type().is_gnu_sparse() || path.to_string_lossy().contains("GNUSparseFile.") {
+        return refuse("it has a sparse file; pack it without --sparse");
+    }
+    let target = entry.link_name()?.unwrap_or_default();
+    let content = match header.entry_type() {
+        EntryType::Directory => Content::Folder,
+        EntryType::Regular | EntryType::Continuous => {
+            Content::File { offset: entry.raw_file_position(), length: entry.size() }
+        }
+        EntryType::Symlink if (1..=PATH_BYTES_MAX).contains(&target.as_os_str().len()) => {
+            Content::Link(target.into())
+        }
+        EntryType::Symlink => return refuse(format!("its link {path:?} has no valid target")),
+        EntryType::Link => Content::HardLink(relative(&target)?),
+        _ => return Ok(Entry { path, content: Content::Special, mode: 0, time: 0 }),
+    };
+    let time = i64::try_from(header.mtime().map_err(unquoted)?).unwrap_or(0);
+    Ok(Entry { path, content, mode: header.mode().map_err(unquoted)?, time })
+}
