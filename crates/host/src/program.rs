@@ -35,6 +35,7 @@
 //! | `user` | defines the user that all instances are |
 //! | `descriptors` | gives all instances the same limit on open files |
 //! | `root` | stores and unpacks the root file systems of versions |
+//! | `image` | runs a root that is a container image |
 //! | `guard` | runs the processes between the replica and the program |
 //! | `supervisor` | waits in those processes for children, signals and messages |
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
@@ -59,6 +60,7 @@ mod files;
 mod folder;
 mod guard;
 mod idle;
+mod image;
 pub(crate) mod kept_layer;
 mod launch;
 mod linked;
@@ -93,6 +95,7 @@ use files::copy_files;
 pub use files::{FilesError, check_implied_folder};
 pub(crate) use files::{can_clone, remove_all};
 pub use guard::{guarded_command, run_program};
+pub use image::ImageRules;
 pub use linked::copy_portably;
 pub use mechanism::Mechanism;
 pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
@@ -117,6 +120,7 @@ use super::{
 use clock_file::ClockFile;
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
+use image::ImageStart;
 use mechanism::{AGREED_HOME, AGREED_PORT};
 use port::ProgramPorts;
 use quorate_client::Endpoint;
@@ -213,7 +217,7 @@ impl ProgramPlan {
     }
 
     /// Recreates the program's folder, and returns how to start the program in it.
-    fn prepare(&self) -> Result<PreparedCommand, ProgramError> {
+    fn prepare(&self) -> Result<(PreparedCommand, Option<ImageStart>), ProgramError> {
         let (rules, line) = Preamble::split(&self.command).map_err(|error| {
             ProgramError::Start { command: self.command.clone(), reason: error.to_string() }
         })?;
@@ -223,14 +227,14 @@ impl ProgramPlan {
         let time = self.agreed.as_ref().map(AgreedValues::start_time);
         let store = versions::ProgramVersions::beside(&self.home);
         store.add_configured_inputs(self)?;
-        rules.root_id().into_iter().try_for_each(|root| store.unpack_root(root))?;
-        let env_file = rules.env_file_hash().map(|hash| store.read_env_file(&hash)).transpose()?;
+        let inputs = store.prepare_inputs(&self.command)?;
         self.create_folder(time)?;
+        inputs.image.iter().try_for_each(|image| image.fill_volumes(&self.home, time))?;
         rules.check_folder(&self.home)?;
-        let mut prepared = self.load_modules(&rules, line)?;
-        let own = env_file.map(|file| file.variables).unwrap_or_default();
-        prepared.variables.extend(launch::pack(own, &prepared.variables));
-        Ok(prepared)
+        let shell_line = if inputs.image.is_some() { "" } else { line };
+        let mut prepared = self.load_modules(&rules, shell_line)?;
+        prepared.variables.extend(launch::pack(inputs.variables, &prepared.variables));
+        Ok((prepared, inputs.image))
     }
 
     /// Writes the modules for the agreed values, and makes a command line load them.
@@ -336,6 +340,8 @@ pub struct Program {
 #[derive(Debug)]
 struct RunningProgram {
     command: String,
+    /// The port on which it believes that it listens.
+    seen_port: u16,
     guard: Child,
     output: ProgramOutput,
     _ports: ProgramPorts,
@@ -382,12 +388,14 @@ impl Program {
         self.stop().await;
         let plan = self.plan.clone();
         let prepared = tokio::task::spawn_blocking(move || plan.prepare()).await;
-        let prepared = prepared.map_err(|error| self.start_error(&error))??;
+        let (prepared, image) = prepared.map_err(|error| self.start_error(&error))??;
         let ports = ProgramPorts::claim(&self.plan.rules(), self.is_worker);
         let ports = ports.map_err(|error| self.start_error(&error))?;
         let number = ports.main.number();
         let messages = self.plan.tracer_start(self.is_worker)?;
-        let mut running = self.spawn(&prepared, ports).map_err(|error| self.start_error(&error))?;
+        let mut running = self
+            .spawn(&prepared, image.as_ref(), ports)
+            .map_err(|error| self.start_error(&error))?;
         for message in messages {
             running.tell_tracer(message).await;
         }
@@ -521,13 +529,16 @@ impl Program {
     fn spawn(
         &self,
         prepared: &PreparedCommand,
+        image: Option<&ImageStart>,
         claimed: ProgramPorts,
     ) -> io::Result<RunningProgram> {
         let (plan, rules) = (&self.plan, self.plan.rules());
         let response_rules = ResponseRules::of(&rules).map_err(io::Error::other)?;
         let is_traced = rules.has(Mechanism::Trace);
-        let port = if is_traced { AGREED_PORT } else { claimed.main.number() };
-        let sandbox = Sandbox::of(plan, &claimed)?;
+        let usual_port = if is_traced { AGREED_PORT } else { claimed.main.number() };
+        let port = image.map_or(usual_port, |image| image.port);
+        image.iter().try_for_each(|image| image.command.restore_stop_signal())?;
+        let sandbox = Sandbox::of(plan, &claimed, image.map(|image| image.folders.clone()))?;
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
@@ -538,15 +549,18 @@ impl Program {
         };
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
+            image: image.map(|image| image.command.clone()),
             lock: files::lock(&plan.home),
             descriptors: rules.descriptors(),
             umask: rules.folder.then_some(folder::UMASK),
             traced: is_traced.then_some(TracedProgram {
                 port: claimed.main.number(),
+                seen_port: port,
                 spare_ports: claimed.spares(),
                 gate_port: plan.gate_port,
                 own_ports: rules.own_ports.clone().unwrap_or_default(),
                 folders,
+                names_root: rules.root.is_some() && rules.edition >= 3,
                 edition: rules.edition,
                 clock_file: clock_file.as_ref().map(ClockFile::path),
                 opened: system_watch.is_some().then(|| files::opened(&plan.home)),
@@ -575,9 +589,11 @@ impl Program {
             text,
             plan.notices.clone(),
         )?;
-        let command = plan.expand(plan.line(), port);
+        let command =
+            if image.is_some() { plan.line().into() } else { plan.expand(plan.line(), port) };
         Ok(RunningProgram {
             command,
+            seen_port: port,
             guard,
             output,
             _ports: claimed,
@@ -609,8 +625,8 @@ impl Program {
                 }
             }
             if Instant::now() >= deadline {
+                let port = self.running.as_ref().map_or(port, |running| running.seen_port);
                 let (command, after, output) = self.give_up().await;
-                let port = if self.plan.rules().has(Mechanism::Trace) { AGREED_PORT } else { port };
                 return Err(ProgramError::NotListening { command, port, after, output });
             }
             sleep(POLL_PERIOD).await;

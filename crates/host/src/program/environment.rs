@@ -34,6 +34,9 @@ const FIXED: &[(&str, &str)] = &[
 /// The variables that locate installed tools. They are copied from the replica's environment.
 pub(super) const INHERITED: &[&str] = &["LD_LIBRARY_PATH", "VIRTUAL_ENV", "JAVA_HOME", "NODE_PATH"];
 
+/// An image was built for a container, which has none of these.
+const OMITTED_IN_IMAGES: [&str; 5] = ["CI", "HOST", "LC_ALL", "PORT", "PWD"];
+
 /// The search path if the replica has no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
@@ -54,6 +57,9 @@ pub(super) fn variables(home: &Path, port: u16, rules: &Preamble) -> Vec<(OsStri
         ("TMPDIR".into(), files::temporary(home).into()),
         ("PWD".into(), files::work(home).into()),
     ]);
+    if rules.image.is_some() {
+        all.retain(|(name, _)| OMITTED_IN_IMAGES.iter().all(|omitted| name != omitted));
+    }
     if rules.root.is_some() {
         all.push(("PATH".into(), ROOT_PATH.into()));
         return all;

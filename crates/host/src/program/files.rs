@@ -7,6 +7,7 @@
 //! HOME/spare/       an outdated `work` and `home`, whose files the next start reuses
 //! HOME/stamps, shipped-hashes   what is known about the files with which it started
 //! HOME/private/     the folders that it sees as `/tmp` and `/var/tmp`
+//! HOME/private/changes/   for an image instead: what it has written outside its volumes
 //! HOME/agreed/      the modules for agreed time and randomness; read-only
 //! HOME/output.log   its latest output; written by the replica
 //! HOME/opened       the machine's files that it uses; written by the tracer
@@ -96,6 +97,9 @@ pub enum FilesError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A version's options do not fit its image, or the running version.
+    #[error("{0}")]
+    Options(String),
     /// The previous run of the program does not exit.
     #[error("the previous program in {} is still running", .0.display())]
     Busy(PathBuf),
@@ -112,6 +116,7 @@ impl FilesError {
             Self::Root { .. } => "program-root",
             Self::Image { .. } => "program-image",
             Self::EnvFile { .. } => "program-env-file",
+            Self::Options(_) => "program-options",
             Self::Busy(_) => "program-busy",
         }
     }
@@ -147,6 +152,10 @@ pub(super) fn temporary(home: &Path) -> PathBuf {
 
 pub(super) fn private(home: &Path) -> PathBuf {
     home.join("private")
+}
+
+pub(super) fn changes(home: &Path) -> PathBuf {
+    private(home).join("changes")
 }
 
 pub(super) fn agreed(home: &Path) -> PathBuf {

@@ -12,7 +12,9 @@
 //! shell exits at once, but its child may have something to save.
 
 use super::{
-    GUARD_COMMAND, THIS_BINARY, clock_file, descriptors, launch,
+    GUARD_COMMAND, THIS_BINARY, clock_file, descriptors,
+    image::ImageCommand,
+    launch,
     sandbox::{Probe, Sandbox},
     stop::Stopped,
     supervisor::{self, Ended, StopRules, TracedProgram, supervise},
@@ -53,6 +55,8 @@ pub(super) enum ProcessRole {
 pub(super) struct GuardedJob {
     /// The command line for `sh -c`.
     pub(super) line: String,
+    /// What runs instead of the shell.
+    pub(super) image: Option<ImageCommand>,
     /// The file that is locked while any process of the program runs.
     pub(super) lock: PathBuf,
     /// The program's umask, unless it gets the operator's.
@@ -169,11 +173,15 @@ fn sandbox_error(error: io::Error) -> io::Error {
 
 fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
     job.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
-    let mut command = Command::new("sh");
-    command.arg("-c").arg(&job.line).stdin(Stdio::null());
+    let shell = ["sh", "-c", &job.line].map(str::to_owned);
+    let words = job.image.as_ref().map_or(&shell[..], |image| &image.words);
+    let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null());
     launch::unpack(&mut command)?;
     let stop = StopRules {
         signals_daemons: job.signals_daemons,
+        first_signal: job.image.as_ref().map(|image| image.stop_signal),
         is_program: true,
         is_traced: job.traced.is_some(),
         ..StopRules::default()

@@ -11,7 +11,7 @@
 //! Logs replay through everything that a program can notice. So each such change belongs to an
 //! *edition*, and a released edition never changes.
 
-use super::{AGREED_PORT, Mechanism, ProgramError, RootId, states::parse_digest};
+use super::{AGREED_PORT, ImageRules, Mechanism, ProgramError, RootId, states::parse_digest};
 use crate::BodyRule;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,9 @@ const START: &str = "quorate-agree/1 || exit # ";
 const OWN_PORT_PREFIX: &str = "own-port-";
 const ROOT_PREFIX: &str = "root-";
 const ENV_FILE_PREFIX: &str = "env-file-";
+const IMAGE: &str = "image";
+const SERVICE_PORT_PREFIX: &str = "service-port-";
+const VOLUME_PREFIX: &str = "volume-";
 const EDITION_PREFIX: &str = "edition-";
 
 /// The rules of a version. The default is that of a version without a preamble.
@@ -59,6 +62,9 @@ pub struct Preamble {
     /// it keeps the earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
+    /// Makes `root` the ID of a container image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageRules>,
     /// The hash of the variables of `--env-file`, in hex. A deployment without it keeps the earlier
     /// ones.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -90,6 +96,7 @@ impl Preamble {
         checkpoint_entries: None,
         volatile: None,
         root: None,
+        image: None,
         env_file: None,
         again: None,
     };
@@ -109,7 +116,7 @@ impl Preamble {
     /// Returns the name of the version's root.
     #[must_use]
     pub fn root_id(&self) -> Option<RootId> {
-        self.root_hash().map(RootId::Flat)
+        self.root_hash().map(if self.image.is_some() { RootId::Image } else { RootId::Flat })
     }
 
     /// Returns the hash of the version's variables.
@@ -121,7 +128,10 @@ impl Preamble {
     /// Returns the first edition under which a version can have this root and these variables.
     #[must_use]
     pub fn edition_min(&self) -> Option<u8> {
-        self.env_file_hash().and(Some(3)).or(self.root_hash().and(Some(2)))
+        if self.env_file_hash().is_some() || self.image.is_some() {
+            return Some(3);
+        }
+        self.root_hash().and(Some(2))
     }
 
     /// Returns the rules with these names.
@@ -141,6 +151,17 @@ impl Preamble {
                 }
                 other if other.starts_with(ENV_FILE_PREFIX) => {
                     rules.env_file = Some(other[ENV_FILE_PREFIX.len()..].to_owned())
+                }
+                IMAGE => _ = rules.image.get_or_insert_default(),
+                other if other.starts_with(SERVICE_PORT_PREFIX) => {
+                    let port = other[SERVICE_PORT_PREFIX.len()..].parse();
+                    let port = port.map_err(|_| PreambleError(name.clone()))?;
+                    rules.image.get_or_insert_default().port = Some(port);
+                }
+                // A path keeps its letter case.
+                other if other.starts_with(VOLUME_PREFIX) => {
+                    let path = name[VOLUME_PREFIX.len()..].to_owned();
+                    rules.image.get_or_insert_default().volumes.insert(path);
                 }
                 other if other.starts_with(OWN_PORT_PREFIX) => {
                     let port = other[OWN_PORT_PREFIX.len()..].parse();
@@ -167,7 +188,12 @@ impl Preamble {
         let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
         let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
         let env_file = self.env_file.iter().map(|hash| format!("{ENV_FILE_PREFIX}{hash}"));
-        plain.chain(edition).chain(ports).chain(root).chain(env_file).collect()
+        let image = self.image.iter().flat_map(|ImageRules { port, volumes }| {
+            let port = port.map(|port| format!("{SERVICE_PORT_PREFIX}{port}"));
+            let volumes = volumes.iter().map(|path| format!("{VOLUME_PREFIX}{path}"));
+            [IMAGE.to_owned()].into_iter().chain(port).chain(volumes)
+        });
+        plain.chain(edition).chain(ports).chain(root).chain(image).chain(env_file).collect()
     }
 
     /// Checks that a version's complete rules fit together.
@@ -183,6 +209,7 @@ impl Preamble {
             return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
         }
         self.check_inputs()?;
+        self.image.iter().try_for_each(ImageRules::check)?;
         let Some(ports) = &self.own_ports else { return Ok(()) };
         if !self.has(Mechanism::Trace) || self.edition == 0 {
             return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
@@ -195,7 +222,11 @@ impl Preamble {
     }
 
     fn check_inputs(&self) -> Result<(), &'static str> {
-        if self.root.is_some() && self.root_hash().is_none() {
+        let has_mechanisms = Mechanism::DEFAULT.into_iter().all(|mechanism| self.has(mechanism));
+        if self.image.is_some() && (!has_mechanisms || self.edition < 3) {
+            return Err("--image needs the mechanisms `trace` and `namespaces`, and edition 3");
+        }
+        if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {
             return Err("a root is named by 64 hex digits");
         }
         if self.root.is_some() && (!self.has(Mechanism::Namespaces) || self.edition < 2) {

@@ -26,6 +26,8 @@ mod tests;
 mod tree;
 
 pub use image::ImageConfig;
+pub(super) use layers::{RESERVED_FOLDERS, USER_FILE_BYTES_MAX};
+pub(super) use lookup::{Found, Lookup};
 
 use super::{
     FilesError,
@@ -180,6 +182,10 @@ impl Image {
         };
         read().map_err(refusal(name, true))
     }
+
+    pub(super) fn files(&self) -> &impl Lookup {
+        &*self.tree
+    }
 }
 
 fn split_pin(name: &Path) -> io::Result<(&Path, Option<Digest>)> {
@@ -208,6 +214,11 @@ impl ProgramVersions {
         self.create_once(&self.root_archive(root).path, |copy| {
             root.store(source, copy).map_err(root.refusal(source))
         })
+    }
+
+    pub(super) fn image_config(&self, id: Digest) -> Result<ImageConfig, FilesError> {
+        let path = self.root_archive(RootId::Image(id)).path;
+        ImageFile::open_stored(&path, &id).map(ImageFile::into_config).map_err(refusal(&path, true))
     }
 
     /// Unpacks a stored root, unless that was done before.

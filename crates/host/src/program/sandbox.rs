@@ -9,6 +9,7 @@
 //! | `access` | builds the list of paths that a program may read |
 //! | `secret_links` | finds the targets of links among keys and data, which stay closed |
 //! | `mounts` | namespaces: builds a read-only root with only those paths, and a private `/tmp` |
+//! | `overlay` | namespaces: builds the writable root of an image instead |
 //! | `rules` | Landlock: restricts files, sockets, ports and signals |
 //! | `filter` | seccomp: closes the ways around Landlock, and what the other two leave open |
 //! | `exceptions` | holds the operator's exceptions |
@@ -19,6 +20,7 @@ mod exceptions;
 mod filter;
 mod kernel;
 mod mounts;
+mod overlay;
 mod report;
 mod rules;
 mod secret_links;
@@ -30,7 +32,10 @@ pub(super) use kernel::Probe;
 pub use rules::port_range;
 pub use secret_links::SecretFolders;
 
-use super::{AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files, versions::ProgramVersions};
+use super::{
+    AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files, image::ImageFolders,
+    versions::ProgramVersions,
+};
 use access::AccessList;
 use filter::Fallbacks;
 use rustix::{
@@ -71,6 +76,8 @@ pub(super) struct Sandbox {
     files: Option<PathBuf>,
     /// The folder that replaces the machine's software and settings.
     root: Option<PathBuf>,
+    /// If that is an image, its folders.
+    image: Option<ImageFolders>,
     /// The home folder and the temporary folder of the replica's user.
     user_home: Option<PathBuf>,
     user_temporary: PathBuf,
@@ -94,6 +101,14 @@ pub(super) fn own_folders(
     sandbox: Option<&Sandbox>,
     home: &Path,
 ) -> io::Result<Vec<(PathBuf, String)>> {
+    if let Some(image) = sandbox.and_then(|sandbox| sandbox.image.as_ref()) {
+        let work = files::work(Path::new(AGREED_HOME));
+        let volumes = image.volumes.iter().map(|volume| {
+            (Path::new("/").join(&volume.target), work.join(&volume.name).display().to_string())
+        });
+        let fixed = [AGREED_HOME, "/dev/shm"].map(|folder| (folder.into(), folder.to_owned()));
+        return Ok(volumes.chain(fixed).collect());
+    }
     let home = home.canonicalize()?;
     let mut homes = vec![mounts::below(mounts::HOST, &home), home];
     homes.extend(sandbox.filter(|it| it.is_equal).map(|_| AGREED_HOME.into()));
@@ -104,7 +119,11 @@ pub(super) fn own_folders(
 
 impl Sandbox {
     /// Returns the sandbox for a program that will listen on `ports`, or `None` without Landlock.
-    pub(super) fn of(plan: &ProgramPlan, ports: &ProgramPorts) -> io::Result<Option<Self>> {
+    pub(super) fn of(
+        plan: &ProgramPlan,
+        ports: &ProgramPorts,
+        image: Option<ImageFolders>,
+    ) -> io::Result<Option<Self>> {
         let kernel = KernelFeatures::get()?;
         let exceptions = plan.exceptions.with_environment()?;
         kernel.warn_once(&exceptions);
@@ -122,6 +141,7 @@ impl Sandbox {
             ports: [ports.spares(), vec![ports.main.number()]].concat(),
             is_offline: plan.rules().has(Mechanism::Offline),
             gate_port: plan.gate_port,
+            image,
             ..sandbox
         }))
     }
@@ -165,7 +185,9 @@ impl Sandbox {
     /// may be unable to start another one afterwards.
     pub(super) fn prepare(&self) -> io::Result<()> {
         if self.kernel.has_mounts() {
-            mounts::prepare(self.kernel.pids, self.maps_user())
+            let further =
+                if self.image.is_some() { overlay::CAPABILITY } else { CapabilitySet::empty() };
+            mounts::prepare(self.kernel.pids, self.maps_user(), further)
         } else {
             Ok(())
         }
@@ -176,9 +198,15 @@ impl Sandbox {
     pub(super) fn enter(&self, line: &str) -> io::Result<()> {
         let mut access = AccessList::of(self, line, |name| env::var_os(name))?;
         let fallbacks = Fallbacks::of(&self.kernel, &self.exceptions);
-        let filters =
-            self.kernel.seccomp.then(|| filter::compile(fallbacks, self.edition)).transpose()?;
-        if self.kernel.has_mounts() {
+        let compile = || filter::compile(fallbacks, self.edition, self.image.is_some());
+        let filters = self.kernel.seccomp.then(compile).transpose()?;
+        if let Some((root, image)) = self.root.as_ref().zip(self.image.as_ref()) {
+            mounts::name_host()?;
+            overlay::enter(&access, &self.home, (root, &image.volumes))?;
+            std::fs::create_dir_all(&image.working)
+                .and_then(|()| env::set_current_dir(&image.working))
+                .map_err(mounts::context("the image's working folder"))?;
+        } else if self.kernel.has_mounts() {
             let alias = self.is_equal.then_some(Path::new(AGREED_HOME));
             alias.iter().try_for_each(|_| mounts::name_host())?;
             mounts::enter(&mut access, Some(&self.home), alias, self.kernel.pids)?;

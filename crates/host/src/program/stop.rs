@@ -1,8 +1,8 @@
 //! Decides whether a program that was asked to stop has saved its state.
 //!
 //! A stop is clean if the program still ran when it began, and every process that init then reaps
-//! ends as `SIGTERM` asks. Earlier zombies do not count, and neither do children that their own
-//! parent reaps: the workers of healthy servers often exit with errors.
+//! ends as `SIGTERM` or an image's own signal asks. Earlier zombies do not count, and neither do
+//! children that their own parent reaps: the workers of healthy servers often exit with errors.
 
 use super::descendants::{group_of, parent_of, process_tree, stat_word};
 use libc::{SIGINT, SIGKILL, SIGTERM};
@@ -47,16 +47,19 @@ pub(super) struct ExitCheck {
     zombies: BTreeSet<i32>,
     /// The tracer tells a kill by the program from one by its machine.
     is_traced: bool,
+    first_signal: Option<i32>,
     pub(super) failure: Option<ExitStatus>,
 }
 
 impl ExitCheck {
-    /// Begins a stop, before the program's group gets its signal.
-    pub(super) fn begin(is_traced: bool) -> Self {
-        let descendants = process_tree(getpid().as_raw_pid()).split_off(1);
+    /// Begins a stop, before the program's group gets `SIGTERM`, or its first process a signal.
+    pub(super) fn begin(is_traced: bool, first_signal: Option<i32>) -> Self {
+        let descendants = descendants();
         let zombies = descendants.iter().copied().filter(|id| has_ended(*id)).collect();
-        terminate_parents(&descendants);
-        Self { zombies, is_traced, failure: None }
+        if first_signal.is_none() {
+            terminate_parents(&descendants);
+        }
+        Self { zombies, is_traced, first_signal, failure: None }
     }
 
     /// Whether a process had ended before the stop.
@@ -66,15 +69,24 @@ impl ExitCheck {
 
     /// Takes the status of a process that this one has reaped.
     pub(super) fn on_exit(&mut self, id: i32, status: ExitStatus) {
-        if !self.zombies.remove(&id) && !is_clean(status, self.is_traced) {
+        let is_asked = self.first_signal.is_some() && signal_of(status) == self.first_signal;
+        if !self.zombies.remove(&id) && !is_asked && !is_clean(status, self.is_traced) {
             self.failure.get_or_insert(status);
         }
     }
 }
 
+pub(super) fn descendants() -> Vec<i32> {
+    process_tree(getpid().as_raw_pid()).split_off(1)
+}
+
+/// Shells and Java exit with 128 plus the signal's number.
+fn signal_of(status: ExitStatus) -> Option<i32> {
+    status.signal().or(status.code().map(|code| code - 128))
+}
+
 fn is_clean(status: ExitStatus, is_traced: bool) -> bool {
-    // Shells and Java exit with 128 plus the signal's number.
-    let signal = status.signal().or(status.code().map(|code| code - 128));
+    let signal = signal_of(status);
     status.success()
         || matches!(signal, Some(SIGINT | SIGTERM))
         || is_traced && signal == Some(SIGKILL)
@@ -82,7 +94,7 @@ fn is_clean(status: ExitStatus, is_traced: bool) -> bool {
 
 /// Ends the parents that the group's signal would end at once, such as shells. On a busy machine,
 /// one of them could otherwise still reap a child that has failed, and hide that.
-fn terminate_parents(descendants: &[i32]) {
+pub(super) fn terminate_parents(descendants: &[i32]) {
     let own_group = group_of(getpid().as_raw_pid());
     let parents = BTreeSet::from_iter(descendants.iter().filter_map(|id| parent_of(*id)));
     let mut ending = descendants.to_vec();
@@ -100,12 +112,16 @@ fn terminate_parents(descendants: &[i32]) {
 /// Whether a process neither handles, ignores nor blocks that signal.
 fn dies_of_sigterm(id: i32) -> bool {
     let status = fs::read(format!("/proc/{id}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    ["SigCgt:", "SigIgn:", "SigBlk:"].iter().all(|label| {
-        let mask = status.lines().find_map(|line| line.strip_prefix(label));
-        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        mask.is_some_and(|mask| mask & 1 << (SIGTERM - 1) == 0)
-    })
+    ["SigCgt:", "SigIgn:", "SigBlk:"]
+        .iter()
+        .all(|label| has_signal(&status, label, SIGTERM) == Some(false))
+}
+
+/// Whether the set with this label in a process's `status` file has a signal.
+pub(super) fn has_signal(status: &[u8], label: &str, signal: i32) -> Option<bool> {
+    let status = String::from_utf8_lossy(status);
+    let mask = status.lines().find_map(|line| line.strip_prefix(label))?;
+    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 << (signal - 1) != 0)
 }
 
 /// A process whose first thread has exited is shown as a zombie too, so its threads are counted.
@@ -132,8 +148,22 @@ mod tests {
     }
 
     #[test]
+    fn an_end_by_the_own_signal_of_an_image_is_clean() {
+        for status in [libc::SIGQUIT, (128 + libc::SIGQUIT) << 8].map(ExitStatus::from_raw) {
+            let failures = [Some(libc::SIGQUIT), None].map(|first_signal| {
+                let mut check =
+                    ExitCheck { zombies: [].into(), is_traced: true, first_signal, failure: None };
+                check.on_exit(7, status);
+                check.failure
+            });
+            assert_eq!(failures, [None, Some(status)]);
+        }
+    }
+
+    #[test]
     fn an_earlier_zombie_is_no_failure() {
-        let mut check = ExitCheck { zombies: [7].into(), is_traced: true, failure: None };
+        let mut check =
+            ExitCheck { zombies: [7].into(), is_traced: true, first_signal: None, failure: None };
         let failed = ExitStatus::from_raw(1 << 8);
         check.on_exit(7, failed);
         assert_eq!(check.failure, None);

@@ -2,7 +2,11 @@
 //!
 //! It starts no thread, because a process cannot do that after it has created a PID namespace.
 
-use super::{descendants, stop::ExitCheck, tracer::Tracer};
+use super::{
+    descendants,
+    stop::{self, ExitCheck},
+    tracer::Tracer,
+};
 use borsh::{BorshDeserialize, BorshSerialize};
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -14,7 +18,7 @@ use nix::{
 use quorate_types::{Digest, UnixMillis};
 use rustix::{
     io::{Errno, ioctl_fionbio, read},
-    process::{Pid, Signal, WaitOptions, kill_current_process_group, wait},
+    process::{Pid, Signal, WaitOptions, kill_current_process_group, kill_process, wait},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -56,6 +60,8 @@ pub(super) enum Ended {
 pub(super) struct TracedProgram {
     /// The port on which it really listens.
     pub(super) port: u16,
+    /// The port on which it believes that it does.
+    pub(super) seen_port: u16,
     /// The real ports for its other listeners, and the seen ports that get one from the start.
     pub(super) spare_ports: Vec<u16>,
     pub(super) own_ports: BTreeSet<u16>,
@@ -66,6 +72,8 @@ pub(super) struct TracedProgram {
     pub(super) opened: Option<PathBuf>,
     /// The folders that it may write to, as it sees them, with names that are equal everywhere.
     pub(super) folders: Vec<(PathBuf, String)>,
+    /// Whether the files of its root get equal attributes too.
+    pub(super) names_root: bool,
     /// The edition of its version.
     pub(super) edition: u8,
 }
@@ -115,6 +123,8 @@ pub(super) struct StopRules {
     pub(super) extra_grace: Duration,
     /// Whether processes in other groups get `SIGTERM` too.
     pub(super) signals_daemons: bool,
+    /// The signal that the command gets alone. The others get `SIGTERM` once it has exited.
+    pub(super) first_signal: Option<i32>,
     /// Whether the command is the program itself, whose exits show whether it has saved.
     pub(super) is_program: bool,
     /// Whether that program has a tracer.
@@ -189,10 +199,22 @@ impl Supervisor {
         self.child.stdin = None;
         let deadline = Instant::now() + Duration::from_millis(self.grace_ms) + stop.extra_grace;
         if stop.is_program {
-            let exits = self.exits.insert(ExitCheck::begin(stop.is_traced));
+            let exits = self.exits.insert(ExitCheck::begin(stop.is_traced, stop.first_signal));
             if exits.is_earlier(self.child.id().cast_signed()) {
                 return self.child.wait().map(Ended::ByItself);
             }
+        }
+        if let Some(signal) = stop.first_signal.and_then(Signal::from_named_raw) {
+            let _ = kill_process(Pid::from_child(&self.child), signal);
+            while let Some(timeout) = self.serve_children()
+                && self.status.is_none()
+            {
+                let Some(left) = deadline.checked_duration_since(Instant::now()) else {
+                    return Ok(Ended::Killed);
+                };
+                self.sleep(Some(timeout.min(left)))?;
+            }
+            stop::terminate_parents(&stop::descendants());
         }
         let _ = kill_current_process_group(Signal::TERM);
         let mut signalled = BTreeSet::new();

@@ -145,7 +145,7 @@ impl Tracer {
             ),
             deaths: Deaths::new(init, program.edition),
             network: Network::new(&program),
-            attributes: Attributes::new(program.folders, program.edition),
+            attributes: Attributes::new(program.folders, program.names_root, program.edition),
             go: program.edits_go.then(GoEditor::default),
             pending: BTreeMap::new(),
         })

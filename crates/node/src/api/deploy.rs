@@ -111,6 +111,9 @@ pub(crate) async fn store(
         let rules = versions.rules_of(&version).unwrap_or_default();
         rules.check_machine()?;
         rules.check_folder(versions.path())?;
+        if rules.image.is_some() {
+            versions.check_overlay()?;
+        }
         // The command may still be refused, because this version already runs.
         if is_new || new.accept {
             versions.set_readiness(&version, new.ready_output, new.start_wait_ms)?;

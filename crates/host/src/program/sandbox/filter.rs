@@ -47,12 +47,14 @@ const TIOCLINUX: i32 = 0x541c;
 /// System calls that only the oldest supported architecture has.
 #[cfg(target_arch = "x86_64")]
 mod legacy {
-    pub(super) const MODES: &[libc::c_long] = &[libc::SYS_chmod, libc::SYS_chown, libc::SYS_lchown];
+    pub(super) const MODES: &[libc::c_long] = &[libc::SYS_chmod];
+    pub(super) const OWNERS: &[libc::c_long] = &[libc::SYS_chown, libc::SYS_lchown];
     pub(super) const OPEN: Option<libc::c_long> = Some(libc::SYS_open);
 }
 #[cfg(not(target_arch = "x86_64"))]
 mod legacy {
     pub(super) const MODES: &[libc::c_long] = &[];
+    pub(super) const OWNERS: &[libc::c_long] = &[];
     pub(super) const OPEN: Option<libc::c_long> = None;
 }
 
@@ -87,7 +89,11 @@ type ArgumentTest = (u8, Length, Operator, u64);
 struct Denials(BTreeMap<i32, BTreeMap<c_long, Vec<Vec<ArgumentTest>>>>);
 
 /// Compiles the filters for a process that is about to start a program.
-pub(super) fn compile(fallbacks: Fallbacks, edition: u8) -> io::Result<Vec<BpfProgram>> {
+pub(super) fn compile(
+    fallbacks: Fallbacks,
+    edition: u8,
+    is_image: bool,
+) -> io::Result<Vec<BpfProgram>> {
     let mut denials = Denials::default();
     denials.deny_landlock_bypasses();
     if edition > 0 {
@@ -99,6 +105,11 @@ pub(super) fn compile(fallbacks: Fallbacks, edition: u8) -> io::Result<Vec<BpfPr
         // A checkpoint keeps no attributes, and holes differ between instances.
         denials.deny_attributes();
         denials.deny(EOPNOTSUPP, libc::SYS_ioctl, [is(1, FS_IOC_FIEMAP)]);
+    }
+    if is_image {
+        // Its one user owns everything, but entrypoints expect these calls to succeed.
+        denials.deny_owners();
+        denials.deny_users();
     }
     if fallbacks.truncation {
         denials.deny_truncation();
@@ -166,10 +177,23 @@ impl Denials {
     fn deny_file_modes(&mut self) {
         // An error would break Git and most functions that copy a file.
         let modes = [libc::SYS_fchmod, libc::SYS_fchmodat, SYS_FCHMODAT2];
-        let owners = [libc::SYS_fchown, libc::SYS_fchownat];
-        self.deny_all(NO_EFFECT, &[legacy::MODES, &modes, &owners].concat());
+        self.deny_all(NO_EFFECT, &[legacy::MODES, &modes].concat());
+        self.deny_owners();
         // Extended attributes hold access control lists, which act like modes.
         self.deny_attributes();
+    }
+
+    fn deny_owners(&mut self) {
+        self.deny_all(
+            NO_EFFECT,
+            &[legacy::OWNERS, &[libc::SYS_fchown, libc::SYS_fchownat]].concat(),
+        );
+    }
+
+    fn deny_users(&mut self) {
+        self.deny_all(NO_EFFECT, &[libc::SYS_setuid, libc::SYS_setreuid, libc::SYS_setresuid]);
+        self.deny_all(NO_EFFECT, &[libc::SYS_setgid, libc::SYS_setregid, libc::SYS_setresgid]);
+        self.deny_all(NO_EFFECT, &[libc::SYS_setgroups]);
     }
 
     fn deny_attributes(&mut self) {

@@ -11,16 +11,17 @@ use super::{
     },
     access::AccessList,
     filter::{self, Fallbacks},
-    mounts,
+    mounts, overlay,
 };
 use landlock::{
     ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
 };
-use rustix::process::Signal;
+use rustix::{process::Signal, thread::CapabilitySet};
 use serde::{Deserialize, Serialize};
 use std::{
     env, io,
     os::unix::process::ExitStatusExt as _,
+    path::Path,
     process::Stdio,
     sync::{Mutex, OnceLock},
 };
@@ -63,6 +64,9 @@ pub(in crate::program) enum Probe {
     EqualNamespaces {
         maps_user: bool,
     },
+    /// The guard's half of an image's root, and `Overlay` in a child.
+    Image,
+    Overlay,
     /// The guard's half of tracing, and `Traced` in a child.
     Trace,
     Traced,
@@ -130,7 +134,19 @@ impl KernelFeatures {
 impl Probe {
     /// Runs the probe in a child. The inner result is its output, or why the system refused.
     pub(in crate::program) fn run_in_child(self) -> io::Result<Result<String, String>> {
-        let output = ProcessRole::Probe(self).command()?.stdin(Stdio::null()).output()?;
+        self.run_in_child_at(None)
+    }
+
+    /// Like [`Self::run_in_child`], with another current folder.
+    pub(in crate::program) fn run_in_child_at(
+        self,
+        folder: Option<&Path>,
+    ) -> io::Result<Result<String, String>> {
+        let mut command = ProcessRole::Probe(self).command()?;
+        if let Some(folder) = folder {
+            command.current_dir(folder);
+        }
+        let output = command.stdin(Stdio::null()).output()?;
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         match output.status.signal() {
             None if output.status.success() => Ok(Ok(text)),
@@ -149,18 +165,25 @@ impl Probe {
         match self {
             Self::Landlock => landlock_abi().map(|abi| abi.to_string()),
             Self::Seccomp => {
-                filter::compile(Fallbacks::default(), 0)?.iter().try_for_each(filter::apply)?;
+                filter::compile(Fallbacks::default(), 0, false)?
+                    .iter()
+                    .try_for_each(filter::apply)?;
                 Ok(String::new())
             }
             Self::Namespaces { pids } => {
-                mounts::prepare(pids, false)?;
+                mounts::prepare(pids, false, CapabilitySet::empty())?;
                 Self::Mounts { pids }.run_in_child()?.map_err(io::Error::other)
             }
             Self::EqualNamespaces { maps_user } => {
-                mounts::prepare(true, maps_user)?;
+                mounts::prepare(true, maps_user, CapabilitySet::empty())?;
                 mounts::name_host()?;
                 Self::Mounts { pids: true }.run_in_child()?.map_err(io::Error::other)
             }
+            Self::Image => {
+                mounts::prepare(true, true, overlay::CAPABILITY)?;
+                Self::Overlay.run_in_child()?.map_err(io::Error::other)
+            }
+            Self::Overlay => overlay::probe().map(|()| String::new()),
             Self::Trace => {
                 tracer::probe(ProcessRole::Probe(Self::Traced).command()?).map(|()| String::new())
             }

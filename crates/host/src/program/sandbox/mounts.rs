@@ -48,15 +48,15 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 ];
 
 /// The paths of the system's root and of the program's root while the latter is built.
-const OLD: &str = "/old";
-const NEW: &str = "/new";
+pub(super) const OLD: &str = "/old";
+pub(super) const NEW: &str = "/new";
 
 /// The folder in which entries of the shared folders are mounted.
 pub(super) const HOST: &str = "/.host";
 
 /// Gives the next child of this process the right to mount, and with `pids` the process id 1.
-/// With `maps_user`, both become the agreed user.
-pub(super) fn prepare(pids: bool, maps_user: bool) -> io::Result<()> {
+/// With `maps_user`, both become the agreed user. The child also gets the capabilities `further`.
+pub(super) fn prepare(pids: bool, maps_user: bool, further: CapabilitySet) -> io::Result<()> {
     if maps_user || !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
         let (user, group) = (geteuid().as_raw(), getegid().as_raw());
         unshare(UnshareFlags::NEWUSER).map_err(context("a user namespace"))?;
@@ -67,9 +67,11 @@ pub(super) fn prepare(pids: bool, maps_user: bool) -> io::Result<()> {
             fs::write(format!("/proc/self/{name}"), text).map_err(context("a user namespace"))?;
         }
         // Only an ambient capability survives `exec` for a user who is not root.
-        let inheritable = CapabilitySet::SYS_ADMIN;
+        let inheritable = CapabilitySet::SYS_ADMIN | further;
         set_capabilities(None, CapabilitySets { inheritable, ..capabilities(None)? })?;
-        configure_capability_in_ambient_set(inheritable, true)?;
+        for capability in inheritable {
+            configure_capability_in_ambient_set(capability, true)?;
+        }
     }
     if pids {
         unshare(UnshareFlags::NEWPID).map_err(context("a PID namespace"))?;
@@ -92,6 +94,11 @@ pub(super) fn enter(
     pids: bool,
 ) -> io::Result<()> {
     let home = home.map(Path::canonicalize).transpose()?;
+    in_new_root(|| build(access, home.as_deref(), alias, pids))
+}
+
+/// Moves this process into the root that a function builds at [`NEW`].
+pub(super) fn in_new_root(build: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     unshare(UnshareFlags::NEWNS | UnshareFlags::NEWIPC).map_err(context("a mount namespace"))?;
     // The system's mounts and unmounts propagate into this namespace, but ours do not leave it.
     let propagation = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
@@ -102,7 +109,7 @@ pub(super) fn enter(
     fs::create_dir("old")?;
     pivot_root(".", "old").map_err(context("a new root"))?;
     let mask = umask(Mode::from_raw_mode(0o022));
-    build(access, home.as_deref(), alias, pids)?;
+    build()?;
     umask(mask);
     env::set_current_dir(NEW)?;
     pivot_root(".", ".").map_err(context("a new root"))?;
@@ -163,9 +170,7 @@ fn build(
     // One mount holds all of the program's folders, so that it can rename files between them.
     writable.extend(home.map(path_in_new_root).transpose()?);
     if pids {
-        let (target, flags) = (below(NEW, Path::new("/proc")), safe_flags() | MountFlags::NOEXEC);
-        fs::create_dir_all(&target)?;
-        mount("proc", &target, "proc", flags, None).map_err(context("/proc"))?;
+        mount_proc()?;
     }
     if let Some(root) = &access.root {
         graft(&below(OLD, root), Path::new("/"), &mut access.open)?;
@@ -205,7 +210,13 @@ fn graft(root: &Path, folder: &Path, open: &mut Vec<PathBuf>) -> io::Result<()> 
     Ok(())
 }
 
-fn mount_devices() -> io::Result<()> {
+pub(super) fn mount_proc() -> io::Result<()> {
+    let (target, flags) = (below(NEW, Path::new("/proc")), safe_flags() | MountFlags::NOEXEC);
+    fs::create_dir_all(&target)?;
+    mount("proc", &target, "proc", flags, None).map_err(context("/proc"))
+}
+
+pub(super) fn mount_devices() -> io::Result<()> {
     for device in DEVICES.map(Path::new).into_iter().filter(|path| below(OLD, path).exists()) {
         bind(&below(OLD, device), &below(NEW, device))?;
     }
@@ -232,7 +243,7 @@ fn path_in_new_root(path: &Path) -> io::Result<PathBuf> {
     Ok(below(NEW, path))
 }
 
-fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
+pub(super) fn make_read_only(writable: &[PathBuf]) -> io::Result<()> {
     let table = fs::read(below(OLD, Path::new("/proc/self/mountinfo")))?;
     for MountLine { id, path, flags } in table.split(|byte| *byte == b'\n').filter_map(parse_mount)
     {
@@ -288,17 +299,22 @@ fn parse_mount(line: &[u8]) -> Option<MountLine> {
     Some(MountLine { id, path: OsString::from_vec(path).into(), flags: flags.collect() })
 }
 
-fn bind(source: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn bind(source: &Path, target: &Path) -> io::Result<()> {
+    create_mount_point(source, target)?;
+    mount_bind_recursive(source, target).map_err(context(&target.to_string_lossy()))
+}
+
+pub(super) fn create_mount_point(source: &Path, target: &Path) -> io::Result<()> {
     if source.metadata()?.is_dir() {
         fs::create_dir_all(target)?;
     } else if !target.exists() {
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
         File::create(target)?;
     }
-    mount_bind_recursive(source, target).map_err(context(&target.to_string_lossy()))
+    Ok(())
 }
 
-fn link(target: &Path, path: &Path) -> io::Result<()> {
+pub(super) fn link(target: &Path, path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     match symlink(target, path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -306,12 +322,12 @@ fn link(target: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
-fn mount_tmpfs(target: &Path, options: &CStr) -> io::Result<()> {
+pub(super) fn mount_tmpfs(target: &Path, options: &CStr) -> io::Result<()> {
     fs::create_dir_all(target)?;
     mount("tmpfs", target, "tmpfs", safe_flags(), options).map_err(context("a tmpfs"))
 }
 
-fn safe_flags() -> MountFlags {
+pub(super) fn safe_flags() -> MountFlags {
     MountFlags::NOSUID | MountFlags::NODEV
 }
 
@@ -319,7 +335,7 @@ pub(super) fn below(root: impl AsRef<Path>, path: &Path) -> PathBuf {
     root.as_ref().join(path.strip_prefix("/").unwrap_or(path))
 }
 
-fn context<E: Into<io::Error>>(what: &str) -> impl Fn(E) -> io::Error {
+pub(super) fn context<E: Into<io::Error>>(what: &str) -> impl Fn(E) -> io::Error {
     move |error| {
         let error = error.into();
         io::Error::new(error.kind(), format!("{what}: {error}"))

@@ -52,7 +52,10 @@ pub(super) fn apply(sandbox: &Sandbox, access: &AccessList) -> Result<(), Rulese
 fn writable(sandbox: &Sandbox) -> Vec<PathBuf> {
     let mut paths: Vec<_> = DEVICES.iter().chain(&TERMINALS).map(PathBuf::from).collect();
     paths.extend(files::writable(sandbox.seen_home()));
-    if sandbox.kernel.has_mounts() {
+    if sandbox.image.is_some() {
+        // Read-only mounts protect everything there that is not the program's own.
+        paths.push("/".into());
+    } else if sandbox.kernel.has_mounts() {
         // In the mount namespace, these are private to the program.
         paths.extend(SHARED.map(PathBuf::from));
     } else {

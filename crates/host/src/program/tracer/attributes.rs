@@ -4,13 +4,15 @@
 //! time, which is no whole millisecond, and the tracer reports the agreed one instead.
 //!
 //! From edition 3 on, no file appears to have holes, because a copy may have them elsewhere.
+//! The files of a root then get equal attributes too. On an overlay, a file's real number depends
+//! on the kernel's cache, so theirs follows from the path alone.
 
 pub(super) mod lookup;
 
 use super::{
     Action, AfterCall, SystemCall, Thread,
     clock::timespec,
-    identities::{Identities, short_hash},
+    identities::{Identities, Identity, short_hash},
 };
 use crate::program::files::is_python;
 use lookup::{outside, plain_metadata, resolve};
@@ -36,6 +38,9 @@ const UNIT_BYTES: u64 = 512;
 /// The minor number of the device that all these files appear to be on.
 const DEVICE: u64 = 0xff;
 
+/// The kernel supplies these, and names a file in memory like the last.
+const OUTSIDE_ROOT: [&[u8]; 4] = [b"/dev/", b"/proc/", b"/sys/", b"/memfd:"];
+
 /// A call of the `stat` family for one of the program's files.
 pub(super) struct PendingStat {
     path: PathBuf,
@@ -59,6 +64,7 @@ impl PendingStat {
 
 pub(super) struct Attributes {
     folders: Vec<(PathBuf, String)>,
+    names_root: bool,
     /// The path from which each real inode got its number, so that its hard links get the same.
     paths: HashMap<u64, PathBuf>,
     /// From edition 1 on, these replace `paths`.
@@ -67,9 +73,10 @@ pub(super) struct Attributes {
 }
 
 impl Attributes {
-    pub(super) fn new(folders: Vec<(PathBuf, String)>, edition: u8) -> Self {
+    pub(super) fn new(folders: Vec<(PathBuf, String)>, names_root: bool, edition: u8) -> Self {
         Self {
             folders,
+            names_root,
             paths: HashMap::new(),
             identities: (edition > 0).then(Identities::default),
             edition,
@@ -123,6 +130,10 @@ impl Attributes {
 
     /// Returns the name of a path at all instances, or `None` if it is not the program's own.
     fn name(&self, path: &Path) -> Option<Vec<u8>> {
+        self.name_in_folders(path).or_else(|| self.names_root.then(|| name_in_root(path))?)
+    }
+
+    fn name_in_folders(&self, path: &Path) -> Option<Vec<u8>> {
         self.folders.iter().find_map(|(folder, name)| {
             let rest = path.as_os_str().as_bytes().strip_prefix(folder.as_os_str().as_bytes())?;
             matches!(rest, [] | [b'/', ..]).then(|| [name.as_bytes(), rest].concat())
@@ -157,11 +168,13 @@ impl Attributes {
         let now = now.filter(|_| !is_dated && !is_python(&stat.path));
         let time = now.map_or([words[modified], words[modified + 1]], timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
-        let name = self.name(&stat.path)?;
-        let identity = self.identities.as_mut().and_then(|all| {
-            real.and_then(|it| all.known(it))
-                .or_else(|| all.of(stat.open(thread, words[inode])?, &name, time))
-        });
+        let identity = match self.name_in_folders(&stat.path) {
+            Some(name) => self.identities.as_mut().and_then(|all| {
+                real.and_then(|it| all.known(it))
+                    .or_else(|| all.of(stat.open(thread, words[inode])?, &name, time))
+            }),
+            None => Some(Identity { inode: short_hash(&self.name(&stat.path)?), birth: time }),
+        };
         if let Some(identity) = identity.filter(|_| stat.is_statx) {
             words[10..12].copy_from_slice(&identity.birth);
         }
@@ -196,6 +209,19 @@ impl Attributes {
         self.paths.insert(real, path);
         Some(inode)
     }
+}
+
+/// Returns the name of a root's file, which stays the same once the file is deleted.
+fn name_in_root(path: &Path) -> Option<Vec<u8>> {
+    let name = path.as_os_str().as_bytes();
+    if !path.is_absolute() || OUTSIDE_ROOT.iter().any(|prefix| name.starts_with(prefix)) {
+        return None;
+    }
+    let Some(deleted) = name.strip_suffix(b" (deleted)") else { return Some(name.to_vec()) };
+    // The kernel names a file that never had a path by its real inode number.
+    let digits = deleted.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+    let before = &deleted[..deleted.len() - digits];
+    Some(if before.ends_with(b"/#") { before } else { deleted }.to_vec())
 }
 
 /// Answers `SEEK_DATA` or `SEEK_HOLE` as for a file whose only hole is at its end.
@@ -239,4 +265,24 @@ pub(super) fn sort(thread: Thread, address: u64, length: usize) -> Option<()> {
     entries.sort_unstable();
     let parts = entries.iter().zip(positions).flat_map(|((_, it), at)| [&it[..8], at, &it[16..]]);
     thread.write(address, &parts.collect::<Vec<_>>().concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_root_names_every_file_but_the_kernels_and_no_name_has_a_real_number() {
+        let attributes = Attributes::new(vec![("/data".into(), "/work/data".into())], true, 3);
+        let name = |path: &str| attributes.name(Path::new(path)).map(String::from_utf8);
+        for (path, expected) in [
+            ("/data/a", "/work/data/a"),
+            ("/database", "/database"),
+            ("/tmp/a1 (deleted)", "/tmp/a1"),
+            ("/tmp/#4711 (deleted)", "/tmp/#"),
+        ] {
+            assert_eq!(name(path), Some(Ok(expected.to_owned())));
+        }
+        assert_eq!(["/proc/1", "/memfd:a", "pipe:[7]"].map(name), [None, None, None]);
+    }
 }

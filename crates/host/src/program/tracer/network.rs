@@ -14,7 +14,7 @@ mod table;
 pub(super) use loopback::PostponedCall;
 
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
-use crate::program::{AGREED_PORT, Notice, notices::Notices};
+use crate::program::{Notice, notices::Notices};
 use address::Address;
 use rustix::{
     io::Errno,
@@ -44,6 +44,8 @@ pub(super) enum PendingAddress {
 
 pub(super) struct Network {
     edition: u8,
+    /// The agreed port, or that of an image.
+    port: u16,
     table: PortTable,
     gate_port: Option<u16>,
     notices: Notices,
@@ -87,6 +89,7 @@ impl Network {
         let (notices, listeners, connections, ipv6_only) = Default::default();
         Self {
             edition: program.edition,
+            port: program.seen_port,
             table: PortTable::new(program),
             gate_port: program.gate_port,
             notices,
@@ -104,7 +107,7 @@ impl Network {
         // Answering here saves the stop at the call's end.
         if call.number == libc::SYS_getsockname
             && self.on_loopback.has(thread, socket)
-            && Address::write_loopback(thread, at, length_at, AGREED_PORT).is_some()
+            && Address::write_loopback(thread, at, length_at, self.port).is_some()
         {
             return Some(Action::Return(0));
         }
@@ -164,11 +167,11 @@ impl Network {
 
     fn bind(&mut self, thread: Thread, socket: u64, address: Address) -> Option<AfterCall> {
         let is_usual =
-            address.is_ipv4() && address.value == (Ipv4Addr::LOCALHOST, AGREED_PORT).into();
+            address.is_ipv4() && address.value == (Ipv4Addr::LOCALHOST, self.port).into();
         self.on_loopback.set(thread, socket, is_usual && self.edition > 0);
         let (host, port) =
             address.is_local().then(|| (address.value.ip(), address.value.port()))?;
-        if port == AGREED_PORT {
+        if port == self.port {
             self.listeners.set(thread, socket, self.edition > 0);
             return address.set_port(self.table.real(port)?);
         }
@@ -199,7 +202,7 @@ impl Network {
         if real.is_none() && !is_gate && is_tcp(thread, socket) {
             self.notices.print(Notice::OutsideCall(address.value));
         }
-        let real = real.filter(|_| port == AGREED_PORT || is_tcp(thread, socket))?;
+        let real = real.filter(|_| port == self.port || is_tcp(thread, socket))?;
         match self.dual_stack.contains(&real) {
             true => address.set(Ipv4Addr::LOCALHOST.into(), real),
             false => address.set_port(real),

@@ -1,10 +1,44 @@
 //! What a version needs besides its folder: its root and its variables. Versions share both.
 
 use super::ProgramVersions;
-use crate::program::{FilesError, ProgramPlan};
+use crate::program::{FilesError, Preamble, ProgramPlan, files, image::ImageStart, sandbox::Probe};
 use quorate_types::Digest;
+use std::{collections::BTreeMap, fs, io};
+
+/// What a start takes from them.
+pub(in crate::program) struct PreparedInputs {
+    pub(in crate::program) image: Option<ImageStart>,
+    /// The image's variables, and those that override them.
+    pub(in crate::program) variables: BTreeMap<String, String>,
+}
 
 impl ProgramVersions {
+    /// Unpacks the root that a stored command line names, and reads what else it needs.
+    pub(in crate::program) fn prepare_inputs(
+        &self,
+        command: &str,
+    ) -> Result<PreparedInputs, FilesError> {
+        let (rules, line) = Preamble::split(command).unwrap_or_default();
+        rules.root_id().into_iter().try_for_each(|root| self.unpack_root(root))?;
+        let image = ImageStart::of(self, &rules, line)?;
+        let mut variables = image.as_ref().map(|image| image.variables.clone()).unwrap_or_default();
+        if let Some(hash) = rules.env_file_hash() {
+            variables.extend(self.read_env_file(&hash)?.variables);
+        }
+        Ok(PreparedInputs { image, variables })
+    }
+
+    /// Checks that an image could write to this store's file system.
+    pub fn check_overlay(&self) -> Result<(), FilesError> {
+        let probe = || {
+            let folder = self.unfinished_folder()?;
+            fs::create_dir(&folder)?;
+            let outcome = Probe::Image.run_in_child_at(Some(&folder));
+            files::remove_written(&folder).and(outcome)?.map(drop).map_err(io::Error::other)
+        };
+        probe().map_err(FilesError::at(&self.0))
+    }
+
     /// Returns what a stored version lacks: each option that supplies something, with its hash.
     pub fn missing_inputs(&self, version: &Digest) -> Vec<(&'static str, Digest)> {
         let (rules, mut missing) = (self.rules_of(version).unwrap_or_default(), Vec::new());

@@ -1,7 +1,7 @@
 //! Decides which rules a deployed version gets, and tells operators what a checkpoint may lose.
 
 use super::{NOTICES_FILE, ProgramVersions, Unhashed, again::AGAIN, hash_files, hash_version};
-use crate::program::{FilesError, Mechanism, Preamble, notices::Notices};
+use crate::program::{FilesError, ImageRules, Mechanism, Preamble, notices::Notices};
 use quorate_gateway::{Audience, ProgramRules, ProgramWarning};
 use quorate_types::Digest;
 use std::{fs, io, path::Path};
@@ -71,14 +71,7 @@ impl ProgramVersions {
         derive()?;
         // Requests would wait for this at the switch.
         let unpack = |command: String| {
-            let rules = Preamble::of(&command);
-            if let Some(root) = rules.root_id() {
-                self.unpack_root(root).map_err(io::Error::other)?;
-            }
-            if let Some(hash) = rules.env_file_hash() {
-                self.read_env_file(&hash).map_err(io::Error::other)?;
-            }
-            Ok(command)
+            self.prepare_inputs(&command).and(Ok(command)).map_err(io::Error::other)
         };
         let (version, is_new) = self.add_as(files, Unhashed::Keep, |copy| {
             let (asked, line) = Preamble::split(command).map_err(std::io::Error::other)?;
@@ -89,9 +82,7 @@ impl ProgramVersions {
             // A missing version may have inherited its rules from any stored one.
             let stored: Vec<_> =
                 self.all().iter().filter_map(|other| self.rules_of(other)).collect();
-            if let Some(command) =
-                find_missing(&missing, stored.iter().chain([&asked]), line, copy, files)?
-            {
+            if let Some(command) = find_missing(&missing, (&asked, &stored), line, copy, files)? {
                 return unpack(command);
             }
             // Every release that knows `folder` knows `contained` too.
@@ -103,6 +94,7 @@ impl ProgramVersions {
                 false => Preamble::default(),
             };
             let last = earlier.last().cloned().unwrap_or_default();
+            let image = next_image(&asked, &last).map_err(io::Error::other)?;
             let mechanisms = asked.mechanisms.or(last.mechanisms).unwrap_or_default();
             let inherited_ports = last.own_ports.filter(|_| mechanisms.contains(&Mechanism::Trace));
             let checkpoint_entries = asked.checkpoint_entries.or(last.checkpoint_entries);
@@ -110,9 +102,10 @@ impl ProgramVersions {
             let root = asked.root.or(last.root).filter(|root| root != Preamble::NONE);
             let env_file = asked.env_file.or(last.env_file).filter(|hash| hash != Preamble::NONE);
             let again = last.again;
-            let rules = Preamble { checkpoint_entries, root, env_file, volatile, again, ..base }
-                .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
-                .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
+            let rules =
+                Preamble { checkpoint_entries, root, image, env_file, volatile, again, ..base }
+                    .with(mechanisms, asked.replace.or(last.replace).unwrap_or_default())
+                    .with_own_ports(asked.own_ports.or(inherited_ports).unwrap_or_default());
             rules.check().map_err(io::Error::other)?;
             let command = unpack(rules.join(line))?;
             // A root that was decided must stay available, whatever it holds.
@@ -188,6 +181,19 @@ impl ProgramVersions {
     }
 }
 
+/// Returns what a deployment adds to its image, if it has one.
+fn next_image(asked: &Preamble, last: &Preamble) -> Result<Option<ImageRules>, FilesError> {
+    let rules = match asked.image.clone() {
+        Some(rules) => rules.inheriting(last.image.as_ref()).map(Some),
+        None if last.image.is_some() && asked.root.is_none() => {
+            Err("an image runs; pass --image again, or end it with --root FILE or --root none"
+                .into())
+        }
+        None => Ok(None),
+    };
+    rules.map_err(FilesError::Options)
+}
+
 /// Returns a warning for each fix that these rules lack.
 fn outdated(rules: &Preamble) -> impl Iterator<Item = ProgramWarning> {
     let folder = (!rules.folder).then(|| warning(OLD_RULES, OLD_RULES_REASON));
@@ -205,9 +211,9 @@ fn warning(code: &str, reason: &str) -> ProgramWarning {
 }
 
 /// Returns the command line with the rules under which these files are a missing version.
-fn find_missing<'a>(
+fn find_missing(
     missing: &[&Digest],
-    known: impl Iterator<Item = &'a Preamble>,
+    (asked, stored): (&Preamble, &[Preamble]),
     line: &str,
     copy: &Path,
     from: Option<&Path>,
@@ -216,7 +222,14 @@ fn find_missing<'a>(
         return Ok(None);
     }
     let none = Preamble::default();
-    let known: Vec<_> = known.cloned().chain([none.clone()]).collect();
+    let mut known = [stored, &[asked.clone(), none.clone()]].concat();
+    // An image is never inherited, but its volumes and its port are.
+    for rules in &mut known {
+        rules.image = next_image(asked, rules).unwrap_or_default();
+        if asked.image.is_some() {
+            rules.root.clone_from(&asked.root);
+        }
+    }
     let oldest = [none.clone(), Preamble { folder: true, ..none }];
     let editions =
         (0..=Preamble::NEWEST.edition).map(|edition| Preamble { edition, ..Preamble::NEWEST });
@@ -230,6 +243,7 @@ fn find_missing<'a>(
         all = vary(&all, &known, |rules| &mut rules.checkpoint_entries);
         all = vary(&all, &known, |rules| &mut rules.volatile);
         all = vary(&all, &known, |rules| &mut rules.root);
+        all = vary(&all, &known, |rules| &mut rules.image);
         all = vary(&all, &known, |rules| &mut rules.env_file);
         all.retain(|rules| rules.check().is_ok());
         for again in AGAIN {

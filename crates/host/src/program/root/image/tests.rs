@@ -106,12 +106,12 @@ impl Built {
         self.read(&archive(&self.docker()), "").unwrap()
     }
 
-    fn store(&self) -> ProgramVersions {
+    pub(in crate::program) fn store(&self) -> ProgramVersions {
         ProgramVersions::beside(&self.folder.path().join("program"))
     }
 
     /// Stores and unpacks an image, and returns its folder.
-    fn unpack(&self, Image { archive, .. }: &Image) -> PathBuf {
+    pub(in crate::program) fn unpack(&self, Image { archive, .. }: &Image) -> PathBuf {
         self.store().add_root(archive.id, &archive.path).unwrap();
         self.store().unpack_root(archive.id).unwrap();
         self.store().root_folder(&archive.id.hash())

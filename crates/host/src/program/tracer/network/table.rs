@@ -18,7 +18,7 @@ impl PortTable {
     pub(super) fn new(program: &TracedProgram) -> Self {
         let mut spares = program.spare_ports.clone();
         let named = program.own_ports.iter().filter_map(|seen| Some((*seen, spares.pop()?)));
-        let real = named.chain([(AGREED_PORT, program.port)]).collect();
+        let real = named.chain([(program.seen_port, program.port)]).collect();
         Self { real, choices_left: spares.len() / 2, chosen: Vec::new(), spares }
     }
 
@@ -35,8 +35,8 @@ impl PortTable {
         if seen == 0 {
             // The seen port must not depend on which earlier ones have closed.
             let last = self.chosen.last().copied().unwrap_or(AGREED_PORT);
-            seen =
-                (last..u16::MAX).chain(AGREED_PORT..last).find(|it| !self.real.contains_key(it))?;
+            let is_unused = |port: &u16| *port != AGREED_PORT && !self.real.contains_key(port);
+            seen = (last..u16::MAX).chain(AGREED_PORT..last).find(is_unused)?;
             if self.choices_left == 0 || self.spares.is_empty() {
                 let closed =
                     self.chosen.iter().position(|it| self.real(*it).is_some_and(is_free))?;

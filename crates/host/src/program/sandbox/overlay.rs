@@ -1,0 +1,142 @@
+//! Builds the root of an image: an overlay whose changes end with the process.
+//!
+//! Landlock lets the program write everywhere in it, and that right covers all mounts below. So
+//! only read-only mounts protect the machine's files, and the replica's own files in the program's
+//! folder are not mounted at all. The machine stays reachable while this root is built. So each
+//! mount point is resolved inside the image, and is created before the machine's files are mounted.
+
+use super::{
+    AccessList,
+    mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
+};
+use crate::program::{AGREED_HOME, files, image::Volume, root::Lookup as _};
+use rustix::{mount::mount, thread::CapabilitySet};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+/// An overlay works with the rights of its creator, who must enter a folder without any mode.
+pub(super) const CAPABILITY: CapabilitySet = CapabilitySet::DAC_OVERRIDE;
+
+/// The kernel's defaults for `index` and `xino` differ between machines. Without `userxattr`, a
+/// deleted folder cannot be created again. `volatile` saves a sync at each stop.
+const OPTIONS: &std::ffi::CStr = c"lowerdir=/image,upperdir=/private/changes,\
+    workdir=/private/overlay,userxattr,index=off,xino=off,volatile";
+
+const REMEDY: &str = "an image needs Linux 5.11 with overlayfs, and a data folder on a local file \
+    system that is no overlay itself; the mount failed";
+
+/// A folder or a file of the machine, and its place in the new root.
+struct Mount {
+    source: PathBuf,
+    target: PathBuf,
+    is_writable: bool,
+}
+
+/// Moves this process into the root of an image. `home` is the program's folder.
+pub(super) fn enter(
+    access: &AccessList,
+    home: &Path,
+    (root, volumes): (&Path, &[Volume]),
+) -> io::Result<()> {
+    let home = below(OLD, &home.canonicalize()?);
+    mounts::in_new_root(|| {
+        mount_overlay(&below(OLD, root), &home)?;
+        let mut writable = Vec::from(["/", "/dev/pts", "/dev/shm"].map(in_new_root));
+        for folder in ["/dev", AGREED_HOME] {
+            mount_tmpfs(&in_new_root(folder), c"mode=755")?;
+        }
+        mount_tmpfs(&in_new_root("/dev/shm"), c"mode=1777")?;
+        mounts::mount_devices()?;
+        let all = list_mounts(access, &home, volumes)?;
+        all.iter()
+            .try_for_each(|mount| mounts::create_mount_point(&mount.source, &mount.target))?;
+        for (path, target) in &access.links {
+            let parent = resolved(path.parent().unwrap_or(path))?;
+            mounts::link(target, &parent.join(path.file_name().unwrap_or_default()))?;
+        }
+        for Mount { source, target, is_writable } in all {
+            bind(&source, &target)?;
+            writable.extend(is_writable.then_some(target));
+        }
+        mounts::mount_proc()?;
+        mounts::make_read_only(&writable)
+    })
+}
+
+/// Tries the overlay alone, with a program's folder that is the current one.
+pub(super) fn probe() -> io::Result<()> {
+    let home = below(OLD, &std::env::current_dir()?);
+    mounts::in_new_root(|| {
+        mount_tmpfs(Path::new("/empty"), c"mode=755")?;
+        mount_overlay(Path::new("/empty"), &home)
+    })
+}
+
+fn mount_overlay(root: &Path, home: &Path) -> io::Result<()> {
+    // The options could not name a path with a comma or a colon.
+    fs::create_dir_all(files::changes(home))?;
+    bind(root, Path::new("/image"))?;
+    bind(&files::private(home), Path::new("/private"))?;
+    fs::create_dir("/private/overlay").and(fs::create_dir(NEW))?;
+    mount("overlay", NEW, "overlay", mounts::safe_flags(), OPTIONS).map_err(context(REMEDY))
+}
+
+fn in_new_root(path: &str) -> PathBuf {
+    below(NEW, Path::new(path))
+}
+
+/// Returns where a path leads in the new root.
+fn resolved(path: &Path) -> io::Result<PathBuf> {
+    Ok(Path::new(NEW).join(Path::new(NEW).resolve(path)?))
+}
+
+fn list_mounts(access: &AccessList, home: &Path, volumes: &[Volume]) -> io::Result<Vec<Mount>> {
+    let (seen, proc) = (in_new_root(AGREED_HOME), in_new_root("/proc"));
+    let own = files::writable(home).into_iter().zip(files::writable(&seen));
+    let volumes = volumes
+        .iter()
+        .map(|volume| (files::work(home).join(&volume.name), below(NEW, &volume.target)));
+    let writable = own.chain(volumes);
+    let mut all = Vec::from_iter(writable.map(|(source, target)| Mount {
+        source,
+        target,
+        is_writable: true,
+    }));
+    let mut read_only = vec![(files::agreed(home), files::agreed(&seen))];
+    for path in access.open.iter().filter(|path| *path != Path::new("/proc")) {
+        read_only.push((below(OLD, path), resolved(path)?));
+    }
+    for (source, target) in read_only.into_iter().filter(|(source, _)| source.exists()) {
+        all.push(Mount { source, target, is_writable: false });
+    }
+    check_apart(all.iter().map(|mount| mount.target.as_path()).chain([&*proc]).collect())?;
+    Ok(all)
+}
+
+/// Refuses a mount inside another, whose links it would follow.
+fn check_apart(mut targets: Vec<&Path>) -> io::Result<()> {
+    targets.sort();
+    let Some([outer, inner]) = targets.windows(2).find(|pair| pair[1].starts_with(pair[0])) else {
+        return Ok(());
+    };
+    let [outer, inner] =
+        [outer, inner].map(|path| Path::new("/").join(path.strip_prefix(NEW).unwrap_or(path)));
+    Err(io::Error::other(format!(
+        "{inner:?} lies in {outer:?}; keep the paths in `open` out of the image's volumes"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_mount_lies_in_another() {
+        let check = |paths: &[&'static str]| check_apart(paths.iter().map(Path::new).collect());
+        assert!(check(&["/new/data", "/new/data-2", "/new/sys"]).is_ok());
+        let refusal = check(&["/new/data/a", "/new/data-2", "/new/data"]).unwrap_err();
+        assert!(refusal.to_string().starts_with("\"/data/a\" lies in \"/data\""), "{refusal}");
+    }
+}
