@@ -27,7 +27,7 @@ impl Comparison {
         match self {
             Self::Equal => {}
             Self::Different(reason) if !is_allowed => {
-                let advice = "Pass --run, --files and --root as at the cluster's creation. \
+                let advice = "Pass the program's options as at the cluster's creation. \
                               --other-first-version overrides this, and may change stored data";
                 return Err(Failure::usage(CODE, format!("{reason}. {advice}")));
             }
@@ -109,6 +109,7 @@ fn differing_part(own: &str, stored: &str) -> String {
         return "The line differs".to_owned();
     }
     match root {
+        Some(id) if Preamble::of(stored).image.is_some() => format!("It has the image sha256:{id}"),
         Some(hash) => format!("It has another root, whose archive has the SHA-256 {hash}"),
         None => "It has no root".to_owned(),
     }

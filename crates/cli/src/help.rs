@@ -27,12 +27,13 @@ const WITH_TOPICS: [&str; 4] = ["dev", "init", "join", "recover"];
 const TOPICS: [(Option<&str>, &str); 9] = [
     (
         None,
-        "run files env_file dir port from config member secret signed policy cacert admission_time",
+        "image run files env_file dir port from config member secret signed policy cacert \
+         admission_time",
     ),
     (
         Some("Your program"),
-        "root checkpoint_entries ready_output start_wait_ms start_time call_timeout read_route \
-         other_first_version replay trust_state service",
+        "volume service_port root checkpoint_entries ready_output start_wait_ms start_time \
+         call_timeout read_route other_first_version replay trust_state service",
     ),
     (
         Some("Determinism"),
@@ -122,6 +123,9 @@ mod tests {
         let help = help.unwrap_err().to_string();
         let lines = help.lines().take_while(|line| *line != "Your program:");
         let options = lines.filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
-        assert_eq!(Vec::from_iter(options), ["run", "files", "env-file", "dir", "port", "output"]);
+        assert_eq!(
+            Vec::from_iter(options),
+            ["image", "run", "files", "env-file", "dir", "port", "output"]
+        );
     }
 }

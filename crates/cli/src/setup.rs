@@ -1,23 +1,29 @@
 //! The arguments that describe a new cluster or its program, for `init`, `dev` and `doctor`.
 
 mod agreement;
+mod image;
 mod late_member;
 mod outbox;
 mod root;
 
 pub(crate) use agreement::{AgreementArguments, drop_missing_mechanisms};
+pub(crate) use image::{ImageArguments, refusal};
 pub(crate) use late_member::LateMemberArguments;
 pub(crate) use outbox::{DestinationArguments, OutboxArguments};
-pub(crate) use root::{check_apart, read_env_file, read_root};
+pub(crate) use root::{check_apart, check_root, read_env_file, read_root};
 
 use crate::{Console, Exit, Failure, Program, files::canonical_folder};
+use clap::ArgGroup;
 use quorate_config::{
     AnswerRules, InitError, InstanceTable, create_service, init::ProgramSpec, is_external,
     is_public_development,
 };
-use quorate_host::program::{Preamble, Readiness};
+use quorate_host::program::{EnvFile, Preamble, Readiness, RootArchive};
 use quorate_protocol::EngineKind;
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 
 /// The help of `--engine`, without the default.
 pub(crate) const ENGINE_HELP: &str = "The ordering engine: pbft; dqpbft, in which every replica \
@@ -62,35 +68,43 @@ fn differs<T: PartialEq>(given: &Option<T>, configured: &Option<T>) -> bool {
 
 /// A program that the replicas run themselves.
 #[derive(clap::Args)]
+// Released command lines have a program's options beside --service, where they only get a warning.
+#[command(group(ArgGroup::new("program").args(["run", "image", "service"]).multiple(true)))]
+#[command(group(ArgGroup::new("source").args(["image", "service"])))]
 pub(crate) struct ProgramArguments {
+    #[command(flatten)]
+    image: ImageArguments,
     /// The command line that starts the service. Each replica runs, watches and restores its own
     /// instance. `{port}` is replaced by the port to listen on (also in PORT), `{i}` by the
     /// replica's number, and `{dir}` by the instance's private folder
     #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
     run: Option<String>,
     /// The folder with the program's files. Each instance works in a copy of it [default: the
-    /// current folder for `dev` and `doctor`, otherwise none]
-    #[arg(long, value_name = "DIR", requires = "run")]
+    /// current folder for `dev` and `doctor` without --image, otherwise none]
+    #[arg(long, value_name = "DIR", requires = "program")]
     files: Option<PathBuf>,
     /// A tar file with the program's interpreter, libraries and system files, as `docker export`
     /// writes it. Updates of the machine then do not change the program [default: the machine's]
-    #[arg(long, value_name = "FILE.tar", requires = "run")]
+    #[arg(long, value_name = "FILE.tar", requires = "program")]
     root: Option<PathBuf>,
     /// A file with the program's environment variables, as for Docker or dotenv. Unlike those in a
     /// command line, the machine's other users cannot see them
-    #[arg(long, value_name = "FILE", requires = "run")]
+    #[arg(long, value_name = "FILE", requires = "program")]
     env_file: Option<PathBuf>,
+    /// It may be a pipe, so it is read once.
+    #[arg(skip)]
+    variables: OnceLock<Result<Option<EnvFile>, Failure>>,
     /// For a program that keeps all its state in files: restart it from those files after this many
     /// log entries, or requests with layer 2. The files then replace the earlier requests. 0 means
     /// never
-    #[arg(long, value_name = "ENTRIES", requires = "run")]
+    #[arg(long, value_name = "ENTRIES", requires = "program")]
     checkpoint_entries: Option<u64>,
     /// For a program that listens before it is ready: the text that it prints once it is ready
-    #[arg(long, value_name = "TEXT", requires = "run")]
+    #[arg(long, value_name = "TEXT", requires = "program")]
     ready_output: Option<String>,
     /// For a program that listens before it is ready and prints nothing: how long to wait after
     /// each start
-    #[arg(long, value_name = "MS", requires = "run")]
+    #[arg(long, value_name = "MS", requires = "program")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     start_wait_ms: Option<u64>,
     /// How long to wait for a program to start listening [default: 30]
@@ -102,7 +116,7 @@ pub(crate) struct ProgramArguments {
     pub(crate) call_timeout: Option<u64>,
     /// A route such as '/orders/*' whose GET and HEAD change nothing. A second instance at each
     /// replica answers them without ordering, for clients that ask for that
-    #[arg(long, value_name = "ROUTE", requires = "run")]
+    #[arg(long, value_name = "ROUTE", requires = "program")]
     #[arg(value_parser = |it: &str| quorate_host::route::check(it).map(|()| it.to_owned()))]
     read_route: Vec<String>,
     #[command(flatten)]
@@ -110,9 +124,28 @@ pub(crate) struct ProgramArguments {
 }
 
 impl ProgramArguments {
+    /// Whether the options name a program that the replicas run.
+    fn is_given(&self) -> bool {
+        self.run.is_some() || self.image.is_given()
+    }
+
+    fn variables(&self) -> Result<Option<EnvFile>, Failure> {
+        self.variables.get_or_init(|| read_env_file(self.env_file.as_deref())).clone()
+    }
+
+    /// Returns the version's line and its root, as far as the options name them.
+    fn line_and_root(&self) -> Result<(Option<String>, Option<RootArchive>), Failure> {
+        let Some((image, _)) = self.image.asked()? else {
+            return Ok((self.run.clone(), read_root(self.root.as_deref())?));
+        };
+        let line = image.line(self.run.as_deref()).map_err(refusal)?;
+        Ok((Some(line), Some(image.archive.clone())))
+    }
+
     /// Returns the options that the session tier lacks, and whether each is given.
-    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 7] {
+    pub(crate) fn replay_options(&self) -> [(&'static str, bool); 8] {
         [
+            ("--image", self.image.is_given()),
             ("--root", self.root.is_some()),
             ("--env-file", self.env_file.is_some()),
             ("--read-route", !self.read_route.is_empty()),
@@ -125,7 +158,7 @@ impl ProgramArguments {
 
     /// Warns of options that need `--run`. The parser accepts them beside `--service`.
     pub(crate) fn warn_without_run(&self, console: &Console) {
-        if self.run.is_some() {
+        if self.is_given() {
             return;
         }
         let given = [
@@ -142,7 +175,7 @@ impl ProgramArguments {
 
     /// Warns if nobody has decided whether the program has checkpoints.
     pub(crate) fn warn_without_checkpoints(&self, console: &Console) {
-        if self.run.is_some() && self.checkpoint_entries.is_none() {
+        if self.is_given() && self.checkpoint_entries.is_none() {
             let warning = "without checkpoints, one crashing request stops the service until it \
                            has replayed its whole history. If all its state is in files, use \
                            --checkpoint-entries 10000; otherwise 0 silences this";
@@ -152,7 +185,7 @@ impl ProgramArguments {
 
     /// Warns if a program gets no files, unlike under `dev`.
     pub(crate) fn warn_without_files(&self, console: &Console) {
-        let has_root = self.root.as_deref().is_some_and(root::names_file);
+        let has_root = self.root.as_deref().is_some_and(root::names_file) || self.image.is_given();
         if self.run.is_some() && self.files.is_none() && !has_root {
             let warning = "without --files, the program starts in an empty folder";
             console.warning("program-no-files", warning);
@@ -173,32 +206,42 @@ impl ProgramArguments {
         table: &InstanceTable,
     ) -> Result<Vec<(&'static str, bool)>, Failure> {
         let start_ms = self.start_time.map(|seconds| seconds * 1_000);
-        let root = read_root(self.root.as_deref())?.map(|root| root.id.hash());
-        let env_file = read_env_file(self.env_file.as_deref())?.map(|file| file.hash());
         let first = Preamble::of_names(&table.agree).unwrap_or_default();
+        let (line, root) = self.line_and_root()?;
+        let has_other_root = root.map(|root| root.id) != first.root_id();
+        let env_file = self.variables()?.map(|file| file.hash());
         let own = [
-            ("--root", self.root.is_some() && root != first.root_hash()),
+            ("--image", self.image.is_given() && has_other_root),
+            ("--root", self.root.is_some() && has_other_root),
             ("--env-file", self.env_file.is_some() && env_file != first.env_file_hash()),
             (
                 CHECKPOINTS_OPTION,
                 differs(&self.checkpoint_entries, &table.checkpoint_entries.or(Some(0))),
             ),
-            ("--run", differs(&self.run, &table.run)),
+            ("--run", differs(&line, &table.run)),
             ("--ready-output", differs(&self.ready_output, &table.ready_output)),
             ("--start-wait-ms", differs(&self.start_wait_ms, &table.start_wait_ms)),
             ("--start-time", differs(&start_ms, &Some(table.start_timeout_ms))),
             ("--call-timeout", differs(&self.call_timeout, &Some(table.call_timeout_ms))),
             ("--read-route", !self.read_route.is_empty() && self.read_route != table.read_routes),
         ];
-        Ok(own.into_iter().chain(self.agreement.compare(table)?).collect())
+        let of_image = self.image.compare(&first.image.unwrap_or_default())?;
+        Ok(own.into_iter().chain(of_image).chain(self.agreement.compare(table)?).collect())
     }
 
-    /// Like [`Self::spec`], for a new cluster. Its timeouts need a program.
+    /// Like [`Self::spec`], for a new cluster, whose program must be able to start.
     pub(crate) fn cluster_spec(
         &self,
         in_place: Option<&Path>,
     ) -> Result<Option<ProgramSpec>, Failure> {
-        if self.run.is_none() && self.start_time.or(self.call_timeout).is_some() {
+        let spec = self.member_spec(in_place)?;
+        spec.iter().try_for_each(check_root)?;
+        self.image.check_has_volume().and(Ok(spec))
+    }
+
+    /// Like [`Self::spec`], for any member. Its timeouts need a program.
+    fn member_spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
+        if !self.is_given() && self.start_time.or(self.call_timeout).is_some() {
             return Err(Failure::usage(
                 "program-options",
                 "--start-time and --call-timeout need --run",
@@ -211,19 +254,24 @@ impl ProgramArguments {
     /// Returns the program. With `in_place`, replicas use the files where they are, by default in
     /// that folder. Without it, each replica gets a copy.
     pub(crate) fn spec(&self, in_place: Option<&Path>) -> Result<Option<ProgramSpec>, Failure> {
-        let Some(run) = &self.run else { return Ok(None) };
-        let files = program_folder(self.files.as_deref(), in_place)?;
+        if !self.is_given() {
+            return Ok(None);
+        }
+        let (line, root) = self.line_and_root()?;
+        let implied = if self.image.is_given() { None } else { in_place };
+        let files = program_folder(self.files.as_deref(), implied)?;
         let (copies_files, checkpoint_entries) =
             (in_place.is_none(), self.checkpoint_entries.filter(|entries| *entries > 0));
         let wait = std::time::Duration::from_millis(self.start_wait_ms.unwrap_or(0));
         let readiness = Readiness { output: self.ready_output.clone(), wait };
         let asked = self.agreement.asked()?;
         let spec = ProgramSpec {
-            run: run.clone(),
+            run: line.unwrap_or_default(),
             files,
             copies_files,
-            root: read_root(self.root.as_deref())?,
-            env_file: read_env_file(self.env_file.as_deref())?,
+            root,
+            image: self.image.spec(self.run.as_deref())?,
+            env_file: self.variables()?,
             checkpoint_entries,
             readiness,
             mechanisms: asked.mechanisms,

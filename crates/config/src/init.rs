@@ -35,7 +35,8 @@ use groups::Division;
 use quorate_crypto::{CommonSecret, KeyError};
 use quorate_gateway::Limits;
 use quorate_host::program::{
-    EnvFile, FilesError, Mechanism, Preamble, Readiness, RootArchive, copy_portably,
+    EnvFile, FilesError, Image, ImageRules, Mechanism, Preamble, Readiness, RootArchive,
+    copy_portably,
 };
 use quorate_ledger::{DiskError, WalError};
 use quorate_proof::{ChainRules, sha256};
@@ -87,6 +88,8 @@ pub struct ProgramSpec {
     pub files: Option<PathBuf>,
     /// The root file system that replaces the machine's.
     pub root: Option<RootArchive>,
+    /// The image, if that root is one. `run` is then its line.
+    pub image: Option<ImageSpec>,
     /// The program's own environment variables.
     pub env_file: Option<EnvFile>,
     /// Whether each replica's folder gets a copy of the files, which makes it self-contained.
@@ -115,6 +118,17 @@ pub struct ProgramSpec {
     pub read_routes: Vec<String>,
 }
 
+/// A container image, with the options that go with it.
+#[derive(Clone, Debug)]
+pub struct ImageSpec {
+    /// The image.
+    pub image: Image,
+    /// Its volumes and its port.
+    pub rules: ImageRules,
+    /// The operator's replacement for its `Cmd`.
+    pub run: Option<String>,
+}
+
 impl ProgramSpec {
     /// Returns the rules of the program's first version.
     #[must_use]
@@ -125,7 +139,8 @@ impl ProgramSpec {
         let edition = self.edition.unwrap_or(Preamble::NEWEST.edition);
         let root = self.root.as_ref().map(|root| root.id.hash().to_string());
         let env_file = self.env_file.as_ref().map(|file| file.hash().to_string());
-        Preamble { edition, root, env_file, ..Preamble::NEWEST }
+        let image = self.image.as_ref().map(|spec| spec.rules.clone());
+        Preamble { edition, root, image, env_file, ..Preamble::NEWEST }
             .with(mechanisms, self.replace.clone())
             .with_own_ports(self.own_ports.clone())
     }
@@ -375,15 +390,15 @@ pub(crate) fn copy_inputs(
     folder: &Path,
     staged: &Path,
 ) -> Result<(), InitError> {
-    let Some(program @ ProgramSpec { copies_files: true, .. }) = &plan.program else {
-        return Ok(());
-    };
+    let Some(program) = &plan.program else { return Ok(()) };
     let is_missing = |name: &str| folder.join(name).symlink_metadata().is_err();
     if let Some(root) = &program.root
+        && program.copies_files
         && is_missing(ROOT_FILE)
     {
         root.copy_to(&staged.join(ROOT_FILE))?;
     }
+    // Variables are always copied, because they may have come through a pipe.
     if let Some(file) = &program.env_file
         && is_missing(ENV_FILE)
     {
@@ -541,7 +556,7 @@ fn instance_table(plan: &ClusterPlan) -> InstanceTable {
         read_routes: program.read_routes.clone(),
         start_timeout_ms: program.start_timeout_ms.unwrap_or(table.start_timeout_ms),
         root: program.root.as_ref().map(|root| place(ROOT_FILE, &root.path)),
-        env_file: program.env_file.as_ref().map(|file| place(ENV_FILE, &file.path)),
+        env_file: program.env_file.is_some().then(|| ENV_FILE.into()),
         files: program.files.as_ref().map(|files| place(PROGRAM_DIR, files)),
         call_timeout_ms: program.call_timeout_ms.unwrap_or(PROGRAM_CALL_TIMEOUT_MS),
         checkpoint_entries: program.checkpoint_entries,

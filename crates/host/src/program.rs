@@ -120,7 +120,7 @@ use super::{
 use clock_file::ClockFile;
 use file_times::FileTimes;
 use guard::{GuardedJob, ProcessRole};
-use image::ImageStart;
+use image::{ImageStart, OutsideWrites};
 use mechanism::{AGREED_HOME, AGREED_PORT};
 use port::ProgramPorts;
 use quorate_client::Endpoint;
@@ -139,7 +139,7 @@ use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
 };
-use tracing::info;
+use tracing::{debug, info};
 
 /// How often a starting program is checked for readiness.
 const POLL_PERIOD: Duration = Duration::from_millis(20);
@@ -355,6 +355,7 @@ struct RunningProgram {
     response_rules: ResponseRules,
     /// `None` if the system cannot report which files are written.
     file_times: Option<FileTimes>,
+    outside_writes: Option<OutsideWrites>,
 }
 
 impl Program {
@@ -432,6 +433,9 @@ impl Program {
         let Some(running) = &mut self.running else { return };
         if let Some(file_times) = &mut running.file_times {
             file_times.begin_request(Duration::from_millis(time.0));
+        }
+        if let Some(Err(error)) = running.outside_writes.as_mut().map(OutsideWrites::on_request) {
+            debug!(%error, "writes outside the volumes are not noticed yet");
         }
         let is_reading = matches!(message, GuardMessage::BeginReads(..));
         if std::mem::replace(&mut running.is_reading, is_reading) != is_reading
@@ -604,6 +608,8 @@ impl Program {
             is_live: false,
             response_rules,
             file_times,
+            outside_writes: image
+                .map(|image| OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())),
         })
     }
 

@@ -306,6 +306,12 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          writes, or an OCI folder, for Linux on this processor. It may be compressed with gzip or \
          zstd, and may expand to 16 GiB and 500,000 entries. No entry may have `..` in its path. \
          All members need the same image ID, in any of these forms.";
+    "program-writes-outside-volumes":
+        "Only an image's volumes are kept. Requests have changed files elsewhere, which the next \
+         restart, checkpoint or deployment discards. If they are data, export it through the \
+         service, deploy the image with --volume PATH, and import it again. A volume keeps its \
+         files when the image changes, so it should hold no code. The operations listener and the \
+         log name the folder. /tmp, /run, /var/log and caches cause no warning.";
     "program-env-file":
         "The file of --env-file cannot be used, and the message names the line. Each line is \
          NAME=VALUE, which may follow `export`. Quotes around a value are removed, and ` #` begins \

@@ -39,6 +39,7 @@ const NOT_READY: &str = "program-not-ready";
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
+    quorate deploy --config replica/quorate.toml --image shop-2.tar\n  \
     quorate deploy --run 'flask --app shop run --port {port}' --files shop\n  \
     quorate deploy --config replica/quorate.toml --files shop-2 \\\n    \
     --run 'flask --app shop run --port {port}'\n  \
@@ -50,20 +51,23 @@ const NOT_READY: &str = "program-not-ready";
     To take an acceptance back before that, deploy the running version.\n\n\
     With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
     That only stores the version: the replicas decide when it runs.")]
+#[command(group(clap::ArgGroup::new("program").args(["run", "image"]).multiple(true)))]
 pub(crate) struct Deploy {
+    #[command(flatten)]
+    image: crate::setup::ImageArguments,
     /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`
-    #[arg(long, value_name = "COMMAND", required_unless_present = "again")]
+    #[arg(long, value_name = "COMMAND", required_unless_present_any = ["again", "image"])]
     run: Option<String>,
     /// Restart the running version from its files, as at a checkpoint. State in memory is lost. The
     /// first operator omits VERSION, and gets it for the others
     #[arg(long, value_name = "VERSION", num_args = 0..=1, default_missing_value = "")]
     #[arg(conflicts_with_all = [
         "run", "files", "checkpoint_entries", "replace_nothing", "ready_output", "start_wait_ms",
-        "root", "env_file", "volatile_field", "discard", "AgreementArguments",
+        "root", "env_file", "volatile_field", "discard", "AgreementArguments", "ImageArguments",
     ])]
     again: Option<String>,
     /// The folder with the version's files [default: the current folder for a `quorate dev`
-    /// cluster, otherwise none]
+    /// cluster without --image, otherwise none]
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
     /// A file or folder of the running version that may go, although the program has added data to
@@ -185,7 +189,7 @@ impl Deploy {
             for lacked in missing.iter().filter(|lacked| **lacked != version) {
                 console.note(format_args!(
                     "warning: this is not the deployed version {lacked}, which the replica lacks; \
-                     to supply that, also repeat its --root and other options"
+                     to supply that, also repeat its --root, --env-file and other options"
                 ));
             }
         }
@@ -228,7 +232,7 @@ impl Deploy {
             );
         }
         "the other operators must run the same command; if they get a different version, their \
-         command line, files, root or variables differ"
+         image, command line, files, root or variables differ"
             .to_owned()
     }
 
@@ -249,11 +253,16 @@ impl Deploy {
             let volatile = Some(names.map(|name| name.to_ascii_lowercase()).collect());
             asked = Preamble { folder: true, volatile, ..asked };
         }
-        let archive = crate::setup::read_root(self.root.as_deref())?;
+        let mut line = self.run.clone().unwrap_or_default();
+        let mut archive = crate::setup::read_root(self.root.as_deref())?;
+        if let Some((image, rules)) = self.image.asked()? {
+            line = image.line(self.run.as_deref()).map_err(crate::setup::refusal)?;
+            (archive, asked.image) = (Some(image.archive.clone()), Some(rules));
+        }
         let env_file = crate::setup::read_env_file(self.env_file.as_deref())?;
         let name =
             |hash: Option<Digest>| hash.map_or(Preamble::NONE.into(), |hash| hash.to_string());
-        if self.root.is_some() {
+        if self.root.is_some() || self.image.is_given() {
             asked.root = Some(name(archive.as_ref().map(|archive| archive.id.hash())));
         }
         if self.env_file.is_some() {
@@ -267,11 +276,12 @@ impl Deploy {
             alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
             asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
-        let default_files = if self.again.is_some() { None } else { default_files };
+        let default_files =
+            if self.again.is_some() || self.image.is_given() { None } else { default_files };
         let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
         crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
         Ok(NewVersion {
-            run: asked.join(self.run.as_deref().unwrap_or_default()),
+            run: asked.join(&line),
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,
             root: archive.map(|archive| archive.path),
@@ -454,8 +464,8 @@ fn start_failure(member: &str, code: String, reason: &str) -> Failure {
     let hint = match code.as_str() {
         NOT_READY => "repeat this command with --ready-output and the new text",
         _ => {
-            "to roll back, deploy the old command line and files again; after a new --root, \
-             also pass the old one, or `--root none`"
+            "to roll back, deploy the old image, or command line and files, again; after a new \
+             --root or --env-file, also pass the old one, or `none`"
         }
     };
     Failure::failed(code, format!("the new version does not run at {member}: {reason}")).hint(hint)

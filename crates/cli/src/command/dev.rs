@@ -50,6 +50,7 @@ use tokio::sync::mpsc;
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  quorate dev\n  quorate dev --replicas 7 --port 8400\n  \
+                        quorate dev --image shop.tar --env-file shop.env\n  \
                         quorate dev --run 'flask --app shop run --port {port}'\n  \
                         quorate dev --run 'npx json-server --port {port} db.json' --files shop\n  \
                         quorate dev --service 'http://127.0.0.1:900{i}'\n  \

@@ -34,7 +34,7 @@ use crate::{
     files::{load_config, load_sequencer},
     notices::note_if_untraced,
     runtime::{block_on, stop_signal},
-    setup::{ProgramArguments, drop_missing_mechanisms, warn_of_ignored},
+    setup::{ProgramArguments, check_root, drop_missing_mechanisms, warn_of_ignored},
 };
 use instances::Service;
 use quorate_host::{
@@ -57,6 +57,7 @@ pub(crate) enum Doctor {
 
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
+    quorate doctor determinism --image shop.tar --env-file shop.env --record requests.jsonl\n  \
     quorate doctor determinism --run 'flask --app shop run --port {port}'\n  \
     quorate doctor determinism --run 'node app.mjs {port}' --files shop --replay requests.jsonl\n  \
     quorate doctor determinism --run ./server --record requests.jsonl\n  \
@@ -80,7 +81,7 @@ pub(crate) enum Doctor {
 pub(crate) struct Determinism {
     /// A command with `{port}` that starts an instance, or the URL of two running instances, with
     /// `{i}` in place of 0 and 1
-    #[arg(long, value_name = "SERVICE", required_unless_present = "run")]
+    #[arg(long, value_name = "SERVICE", required_unless_present_any = ["run", "image"])]
     service: Option<String>,
     #[command(flatten)]
     program: ProgramArguments,
@@ -92,7 +93,7 @@ pub(crate) struct Determinism {
     config: Option<PathBuf>,
     /// First serve one instance on a local port, and write its requests to this new file until
     /// Ctrl-C. Then check them. The file suits --replay, and holds any passwords that you send
-    #[arg(long, value_name = "FILE", requires = "run", conflicts_with = "replay")]
+    #[arg(long, value_name = "FILE", requires = "program", conflicts_with_all = ["replay", "service"])]
     record: Option<PathBuf>,
     /// With --run, also check that a pause this long, or a start this much slower, changes no
     /// response. That sends the last requests a second time. 0 skips it [default: 35]
@@ -122,7 +123,7 @@ impl Determinism {
         let has_checkpoints = settings.spec().is_some_and(|it| it.checkpoint_entries.is_some());
         let adds_runtimes = settings.spec().is_some_and(|it| it.mechanisms.is_none());
         if let Service::Managed(spec) = &mut settings.service {
-            drop_missing_mechanisms(spec, console)?;
+            check_root(spec).and_then(|()| drop_missing_mechanisms(spec, console))?;
             note_if_untraced(spec.rules().has(Mechanism::Trace), console);
         }
         if let Some(path) = &self.record {
@@ -253,6 +254,9 @@ fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
         let (name, loss) = (runtime.name(), runtime.loss());
         console
             .note(format_args!("other requests may need `{name}` in --agree: without it, {loss}"));
+    }
+    if rules.image.as_ref().is_some_and(|image| image.volumes.is_empty()) {
+        console.note("warning: these requests wrote no data; use --volume none only if none does");
     }
     last.notes.iter().for_each(|note| console.note(note));
     if !has_requests {

@@ -19,7 +19,7 @@ pub(crate) struct AgreementArguments {
     /// connections to other services. Every value includes
     /// `folder`: checkpoints keep deletions, times, modes and hard links [default:
     /// trace,namespaces; `deploy` keeps the running version's]
-    #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "run")]
+    #[arg(long, value_name = "MECHANISMS", value_delimiter = ',', requires = "program")]
     #[arg(ignore_case = true)]
     #[arg(value_parser = [
         "trace", "namespaces", "java", "go", "fixed-addresses", "offline", "none", "folder",
@@ -29,21 +29,21 @@ pub(crate) struct AgreementArguments {
     /// scripts can repeat their random values. Below 2, a slow GET can break the replay. It
     /// includes `folder` [default: the newest, or 1 with --session; `deploy`
     /// keeps the running version's]
-    #[arg(long, value_name = "N", requires = "run")]
+    #[arg(long, value_name = "N", requires = "program")]
     #[arg(value_parser = clap::value_parser!(u8).range(..=i64::from(Preamble::NEWEST.edition)))]
     pub(crate) edition: Option<u8>,
     /// A loopback port of a server that the program starts, such as its database. Connections to it
     /// never reach a server of the machine. It may be repeated; 0 names none [default: none;
     /// `deploy` keeps the running version's]
-    #[arg(long, value_name = "PORT", requires = "run")]
+    #[arg(long, value_name = "PORT", requires = "program")]
     own_port: Vec<u16>,
     /// In responses on a route such as '/admin/*', replace the first group of a regular expression.
     /// It is for values that cannot agree, such as a duration
-    #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "run")]
+    #[arg(long, num_args = 3, value_names = ["ROUTE", "REGEX", "TEXT"], requires = "program")]
     #[arg(allow_hyphen_values = true)]
     replace_text: Vec<String>,
     /// Likewise for the value at a JSON pointer, in which `*` stands for any member or element
-    #[arg(long, num_args = 3, value_names = ["ROUTE", "POINTER", "JSON"], requires = "run")]
+    #[arg(long, num_args = 3, value_names = ["ROUTE", "POINTER", "JSON"], requires = "program")]
     #[arg(allow_negative_numbers = true)]
     replace_json: Vec<String>,
 }

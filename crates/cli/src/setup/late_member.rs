@@ -13,7 +13,7 @@ pub(crate) struct LateMemberArguments {
     /// The identity key of your trusted counter, if the members have such keys
     #[arg(long, value_name = "FILE")]
     counter_identity: Option<PathBuf>,
-    /// Go on although --run and --files are not the cluster's first version. A replay may then
+    /// Go on although the options are not those of the cluster's first version. A replay may then
     /// store other data
     #[arg(long)]
     pub(crate) other_first_version: bool,
@@ -48,7 +48,7 @@ impl LateMemberArguments {
         self.program.warn_without_run(console);
         Ok(LateMember {
             dir: dir.to_owned(),
-            program: self.program.cluster_spec(None)?,
+            program: self.program.member_spec(None)?,
             service: self.service.clone(),
             counter_identity: self.counter_identity.clone(),
             credentials: Vec::new(),
@@ -69,7 +69,7 @@ impl LateMemberArguments {
             ),
             ("--service", !is_new && self.service.as_ref().is_some_and(|url| *url != file.service)),
         ];
-        if self.program.run.is_some() {
+        if self.program.is_given() {
             options.extend(self.program.compare(&file.instance)?);
         }
         let reason = if is_new {

@@ -1,6 +1,8 @@
 //! The options `--root` and `--env-file`.
 
+use super::refusal;
 use crate::Failure;
+use quorate_config::init::{ImageSpec, ProgramSpec};
 use quorate_host::program::{EnvFile, Preamble, RootArchive};
 use std::path::Path;
 
@@ -12,13 +14,22 @@ pub(super) fn names_file(path: &Path) -> bool {
 /// Checks and hashes the archive that `--root` names, if any.
 pub(crate) fn read_root(path: Option<&Path>) -> Result<Option<RootArchive>, Failure> {
     let path = path.filter(|path| names_file(path));
-    path.map(RootArchive::read).transpose().map_err(|error| Failure::usage(error.code(), error))
+    path.map(RootArchive::read).transpose().map_err(refusal)
 }
 
 /// Reads the variables that `--env-file` names, if any.
 pub(crate) fn read_env_file(path: Option<&Path>) -> Result<Option<EnvFile>, Failure> {
     let path = path.filter(|path| names_file(path));
-    path.map(EnvFile::read).transpose().map_err(|error| Failure::usage(error.code(), error))
+    path.map(EnvFile::read).transpose().map_err(refusal)
+}
+
+/// Refuses a root or an image in which a new program could not start.
+pub(crate) fn check_root(spec: &ProgramSpec) -> Result<(), Failure> {
+    match (&spec.image, &spec.root) {
+        (Some(ImageSpec { image, rules, .. }), _) => image.check(rules).map_err(refusal),
+        (None, Some(root)) => root.check_processor().map_err(refusal),
+        (None, None) => Ok(()),
+    }
 }
 
 /// Refuses an archive among the program's files, because each start would copy it.
@@ -27,7 +38,8 @@ pub(crate) fn check_apart(root: Option<&RootArchive>, files: Option<&Path>) -> R
     if !root.path.starts_with(files) {
         return Ok(());
     }
-    let message = format!("the root lies among the program's files, in {}", files.display());
+    let message =
+        format!("{} lies among the program's files, in {}", root.id.option(), files.display());
     Err(Failure::usage("program-root", message)
         .hint("move it out, or name another folder with --files"))
 }

@@ -39,6 +39,7 @@ pub const PROGRAM_SERVICE: &str = "program";
 pub struct InstanceTable {
     /// The command that starts the program. `{port}` (also `$PORT`) is its port, `{i}` the
     /// replica's id, and `{dir}` its working folder. Sequencers are numbered after the replicas.
+    /// For an image, it is a JSON list of words.
     pub run: Option<String>,
     /// The runtime profile of the program's first version: `folder` lets [checkpoints change
     /// nothing](../operate/programs.md#checkpoints), and `contained` stores linked folders with the
@@ -57,6 +58,7 @@ pub struct InstanceTable {
     /// The folder that is copied into the empty working folder at each start.
     pub files: Option<PathBuf>,
     /// The archive with the first version's root file system. `agree` has its hash, as `root-HASH`.
+    /// For an image, that is its ID, beside `image`, `volume-PATH` and `service-port-N`.
     pub root: Option<PathBuf>,
     /// The file with the first version's variables. `agree` has their hash, as `env-file-HASH`.
     pub env_file: Option<PathBuf>,

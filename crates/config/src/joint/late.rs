@@ -24,7 +24,7 @@ use crate::{
     secrets::Secrets,
     sequencer::SequencerConfig,
 };
-use quorate_host::program::Preamble;
+use quorate_host::program::{Preamble, RootId};
 use quorate_proof::{NextEpoch, PolicyChain, PolicyTree};
 use quorate_system::files;
 use std::path::PathBuf;
@@ -326,7 +326,7 @@ impl LateMember {
             return Err(mismatch(match has_instance {
                 true => format!("the cluster runs {published:?}, so omit --run and --service"),
                 false => {
-                    "the cluster runs a program: pass its first version with --files and --run"
+                    "the cluster runs a program: pass its first version with --image, or with --files and --run"
                         .to_owned()
                 }
             }));
@@ -379,12 +379,13 @@ fn first_rules(file: &ConfigFile) -> Preamble {
 
 /// Checks that a new member has exactly the root and the variables of the first version.
 fn check_inputs(first: &Preamble, given: &Preamble) -> Result<(), ConfigError> {
+    let root = first.root_id().or(given.root_id()).map_or("--root", RootId::option);
     let inputs =
-        [("--root", &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];
+        [(root, &first.root, &given.root), ("--env-file", &first.env_file, &given.env_file)];
     match inputs.into_iter().find(|(_, first, given)| first != given) {
         None => Ok(()),
         Some((option, Some(hash), _)) => {
-            Err(mismatch(format!("pass the first version's {option}, whose SHA-256 is {hash}")))
+            Err(mismatch(format!("pass the first version's {option}, whose hash is {hash}")))
         }
         Some((option, None, _)) => Err(mismatch(format!(
             "the first version has no {option}; omit that, and deploy the later version"

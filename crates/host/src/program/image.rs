@@ -9,13 +9,16 @@
 //! | `rules` | holds what a version adds to its image: volumes and a port |
 //! | `words` | splits `--run` into words |
 //! | `volumes` | places the volumes, and fills new ones |
+//! | `outside` | notices data outside the volumes |
 
+mod outside;
 mod rules;
 #[cfg(test)]
 mod tests;
 mod volumes;
 mod words;
 
+pub(super) use outside::OutsideWrites;
 pub use rules::ImageRules;
 pub(super) use volumes::Volume;
 
@@ -70,10 +73,17 @@ impl Image {
         words_of(&line).and(Ok(line)).map_err(FilesError::Options)
     }
 
+    /// Whether a folder holds the image's working folder, and that is not empty.
+    #[must_use]
+    pub fn may_have_code_in(&self, folder: &str) -> bool {
+        let working = Path::new("/").join(&self.config.process.working_dir);
+        working.starts_with(folder) && self.has_files_in(&working)
+    }
+
     /// Checks that it could start under a version's complete rules.
     pub fn check(&self, rules: &ImageRules) -> Result<(), FilesError> {
         let check = || {
-            self.config.port(rules).and(self.config.stop_signal())?;
+            rules.check().and(self.config.port(rules)).and(self.config.stop_signal())?;
             Volume::place_all(self.files(), rules).map(drop)
         };
         check().map_err(FilesError::Options)

@@ -6,6 +6,7 @@
 use super::{packed::ROOTS, versions::PYTHON_CACHE};
 use quorate_system::files::short;
 use std::{
+    ffi::OsStr,
     fs::{self, Metadata},
     path::Path,
 };
@@ -28,6 +29,11 @@ pub(super) fn is_local_name(name: &Path, edition: u8) -> bool {
     last == PYTHON_CACHE
         || in_home && CACHES.iter().any(|cache| last == *cache)
         || edition < 3 && has_pid_name(name)
+}
+
+/// Whether a folder with this name is a cache, wherever it is.
+pub(super) fn is_cache(name: &OsStr) -> bool {
+    name == PYTHON_CACHE || CACHES.iter().any(|cache| name == *cache)
 }
 
 pub(super) fn has_pid_name(name: &Path) -> bool {

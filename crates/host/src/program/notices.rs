@@ -29,7 +29,7 @@ const GO_UNEDITED: &str = "the mechanism `go` cannot edit one of the program's e
     expiry checks and maps may differ; build it with Go 1.22 to 1.26, without -pgo or -gcflags";
 
 /// Something that the tracer or the replica has noticed.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Notice {
     /// The program tried a TCP connection to anything but its own ports and its gate.
     OutsideCall(SocketAddr),
@@ -39,6 +39,8 @@ pub enum Notice {
     GoUnedited,
     /// Other machines can reach this further port of the program, or else the one for requests.
     Reachable(Option<u16>),
+    /// Requests make an image write to this folder, which is in no volume.
+    WritesOutside(String),
 }
 
 impl fmt::Display for Notice {
@@ -49,6 +51,7 @@ impl fmt::Display for Notice {
             Self::GoUnedited => write!(f, "{MARK}unedited go"),
             Self::Reachable(Some(port)) => write!(f, "{MARK}reachable {port}"),
             Self::Reachable(None) => write!(f, "{MARK}reachable main"),
+            Self::WritesOutside(folder) => write!(f, "{MARK}writes {}", serde_json::json!(folder)),
         }
     }
 }
@@ -60,14 +63,15 @@ impl Notice {
             ("own-port", port) => port.parse().ok().map(Self::OwnPort),
             ("unedited", "go") => Some(Self::GoUnedited),
             ("reachable", port) => Some(Self::Reachable(port.parse().ok())),
+            ("writes", folder) => serde_json::from_str(folder).ok().map(Self::WritesOutside),
             _ => None,
         }
     }
 
     /// Returns the warning that an audience gets, if any.
     #[must_use]
-    pub fn warning(self, audience: Audience) -> Option<ProgramWarning> {
-        let (code, reason) = match self {
+    pub fn warning(&self, audience: Audience) -> Option<ProgramWarning> {
+        let (code, reason) = match *self {
             Self::OutsideCall(address) => {
                 let named = if audience == Audience::Public { None } else { Some(address) };
                 ("program-outside-call", outside_call(named))
@@ -76,6 +80,11 @@ impl Notice {
             Self::Reachable(_) if audience != Audience::Operators => return None,
             Self::Reachable(port) => ("program-reachable", reachable(port)),
             Self::GoUnedited => ("program-go-unedited", GO_UNEDITED.to_owned()),
+            Self::WritesOutside(ref folder) => {
+                // A folder's name may be a user's.
+                let named = if audience == Audience::Operators { Some(&**folder) } else { None };
+                ("program-writes-outside-volumes", writes_outside(named))
+            }
             Self::OwnPort(_) => return None,
         };
         Some(ProgramWarning { code: code.to_owned(), reason })
@@ -88,6 +97,15 @@ fn reachable(port: Option<u16>) -> String {
         "other machines can read and change this instance directly, because {port} is open \
          beyond the loopback; let it listen on 127.0.0.1, or allow only Quorate's ports in a \
          firewall"
+    )
+}
+
+fn writes_outside(folder: Option<&str>) -> String {
+    let place = folder.map_or("a folder that the log names".to_owned(), |path| format!("{path:?}"));
+    format!(
+        "requests write to {place}, outside the image's volumes, and each restart or checkpoint \
+         discards that; if it is data, deploy the image with --volume, although that deployment \
+         still discards these files"
     )
 }
 
@@ -116,15 +134,15 @@ impl Notices {
     }
 
     /// Returns whether the notice is new, and there was room for it.
-    fn add(&mut self, notice: Notice) -> bool {
-        let of_kind = self.0.iter().filter(|it| discriminant(*it) == discriminant(&notice));
-        of_kind.count() < NOTICES_MAX && self.0.insert(notice)
+    fn add(&mut self, notice: &Notice) -> bool {
+        let of_kind = self.0.iter().filter(|it| discriminant(*it) == discriminant(notice));
+        of_kind.count() < NOTICES_MAX && self.0.insert(notice.clone())
     }
 
     /// Prints a new notice into the program's output, whose last line may be unfinished.
     #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code))]
     pub(super) fn print(&mut self, notice: Notice) {
-        if self.add(notice) {
+        if self.add(&notice) {
             let _ = rustix::io::write(io::stdout(), format!("\n{notice}\n").as_bytes());
         }
     }
@@ -186,12 +204,12 @@ impl NoticeBoard {
 
     pub(crate) fn post(&self, notice: Notice) {
         let mut seen = locked(&self.seen);
-        if let Some(path) = self.record.as_ref().filter(|it| Notices::read(it).add(notice)) {
+        if let Some(path) = self.record.as_ref().filter(|it| Notices::read(it).add(&notice)) {
             // The file only feeds the status, so its errors must not stop the program.
             let file = File::options().create(true).append(true).open(path);
             let _ = file.and_then(|mut it| it.write_all(format!("{notice}\n").as_bytes()));
         }
-        if !seen.add(notice) {
+        if !seen.add(&notice) {
             return;
         }
         let Some(warning) = notice.warning(Audience::Operators) else { return };
@@ -226,11 +244,23 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let board = NoticeBoard::default().recording_in(file.path().to_owned());
         let call = Notice::OutsideCall("[::1]:5432".parse().unwrap());
-        (0..100).map(Notice::OwnPort).chain([call, call]).for_each(|it| board.post(it));
+        (0..100)
+            .map(Notice::OwnPort)
+            .chain([call.clone(), call.clone()])
+            .for_each(|it| board.post(it));
         assert_eq!(fs::read_to_string(file.path()).unwrap().lines().count(), NOTICES_MAX + 1);
         assert_eq!(Notices::read(file.path()).0, board.all());
         assert!(call.warning(Audience::Operators).unwrap().reason.ends_with("--own-port 5432"));
         assert!(!call.warning(Audience::Public).unwrap().reason.contains("5432"));
+    }
+
+    #[test]
+    fn only_operators_learn_where_an_image_writes() {
+        let notice = Notice::WritesOutside("/srv/a\nb c".to_owned());
+        assert_eq!(Notice::parse(notice.to_string().as_bytes()).as_ref(), Some(&notice));
+        let names_it = |audience| notice.warning(audience).unwrap().reason.contains("/srv/a\\nb c");
+        let audiences = [Audience::Public, Audience::Developers, Audience::Operators];
+        assert_eq!(audiences.map(names_it), [false, false, true]);
     }
 
     #[test]
@@ -239,11 +269,11 @@ mod tests {
         let board = NoticeBoard::default().recording_in(file.path().to_owned());
         let [main, other] = [None, Some(6379)].map(Notice::Reachable);
         board.post(Notice::GoUnedited);
-        board.set_reachable([main, other].into());
-        assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main, other].into());
-        board.set_reachable([main].into());
+        board.set_reachable([main.clone(), other.clone()].into());
+        assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main.clone(), other].into());
+        board.set_reachable([main.clone()].into());
         board.shared().set_reachable([].into());
-        assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main].into());
+        assert_eq!(Notices::read(file.path()).0, [Notice::GoUnedited, main.clone()].into());
         let audiences = [Audience::Public, Audience::Developers, Audience::Operators];
         assert_eq!(
             audiences.map(|audience| main.warning(audience).is_some()),

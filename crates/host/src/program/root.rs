@@ -183,6 +183,10 @@ impl Image {
         read().map_err(refusal(name, true))
     }
 
+    pub(super) fn has_files_in(&self, folder: &Path) -> bool {
+        self.tree.resolve(folder).is_ok_and(|folder| self.tree.below(&folder).next().is_some())
+    }
+
     pub(super) fn files(&self) -> &impl Lookup {
         &*self.tree
     }

@@ -1,7 +1,10 @@
 //! Writes the settings under which two instances agreed as a command.
 
-use quorate_config::init::ProgramSpec;
-use quorate_host::{CallRules, program::quote_for_shell};
+use quorate_config::init::{ImageSpec, ProgramSpec};
+use quorate_host::{
+    CallRules,
+    program::{Preamble, quote_for_shell},
+};
 
 /// Returns the options of `quorate dev` and `quorate init`, quoted for a shell.
 pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
@@ -12,11 +15,17 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     let current = std::env::current_dir().unwrap_or_default();
     let files =
         spec.files.as_ref().map(|it| it.strip_prefix(current).unwrap_or(it).display().to_string());
+    let root = spec.root.as_ref().map(|root| root.path.display().to_string());
     let wait_ms = Some(spec.readiness.wait.as_millis()).filter(|it| *it > 0);
     let values = [
-        ("--run", Some(spec.run.clone())),
+        ("--image", if spec.image.is_some() { root.clone() } else { None }),
+        ("--run", spec.image.as_ref().map_or(Some(spec.run.clone()), |image| image.run.clone())),
         ("--files", files.map(|it| if it.is_empty() { ".".to_owned() } else { it })),
-        ("--root", spec.root.as_ref().map(|root| root.path.display().to_string())),
+        ("--root", if spec.image.is_some() { None } else { root }),
+        (
+            "--service-port",
+            spec.image.as_ref().and_then(|image| Some(image.rules.port?.to_string())),
+        ),
         ("--env-file", spec.env_file.as_ref().map(|file| file.path.display().to_string())),
         ("--agree", mechanisms),
         ("--edition", spec.edition.map(|it| it.to_string())),
@@ -29,6 +38,7 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
     let volatile = rules.volatile.iter().map(|it| ("--volatile-field", Some(it.clone())));
     let given = values
         .into_iter()
+        .chain(spec.image.iter().flat_map(added_volumes).map(|path| ("--volume", Some(path))))
         .chain(volatile)
         .chain(spec.own_ports.iter().map(|it| ("--own-port", Some(it.to_string()))))
         .chain(spec.read_routes.iter().map(|it| ("--read-route", Some(it.clone()))))
@@ -39,4 +49,12 @@ pub(super) fn options(spec: &ProgramSpec, rules: &CallRules) -> String {
         .map(ToString::to_string)
         .chain(rules.canonical_json.then(|| "--canonical-json".to_owned()));
     given.chain(others).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the values of `--volume`.
+fn added_volumes(ImageSpec { image, rules, .. }: &ImageSpec) -> Vec<String> {
+    if rules.volumes.is_empty() {
+        return vec![Preamble::NONE.to_owned()];
+    }
+    rules.volumes.difference(&image.config.declared_volumes()).cloned().collect()
 }

@@ -240,8 +240,11 @@ impl Launcher {
             !["GOMAXPROCS", "HOSTNAME"].contains(&it.0) || spec.rules().mechanisms.is_none()
         });
         // These files are not stored, so the working copy links to their large folders.
-        let open =
-            if spec.root.is_some() { Vec::from_iter(spec.files.clone()) } else { Vec::new() };
+        let open = if spec.root.is_some() && spec.image.is_none() {
+            Vec::from_iter(spec.files.clone())
+        } else {
+            Vec::new()
+        };
         ProgramPlan {
             command: spec.rules().join(&spec.run),
             number: u16::try_from(number).unwrap_or(u16::MAX),

@@ -1,13 +1,16 @@
 //! The settings under which the doctor runs a service, and those that follow from watching it.
 
 use super::{command_line, compare::CallResult, instances::Service};
-use quorate_config::{InstanceTable, init::ProgramSpec};
+use quorate_config::{
+    InstanceTable,
+    init::{ImageSpec, ProgramSpec},
+};
 use quorate_gateway::ProgramWarning;
 use quorate_host::{
     CallRules,
     program::{Mechanism, Notice, NoticeBoard},
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 /// How much longer than here a program may take when four instances share a busy machine.
 const SLOWDOWN: u32 = 6;
@@ -83,8 +86,8 @@ impl Settings {
         is_new
     }
 
-    /// Adopts the ports and the times that the program needs. Returns whether that may change a
-    /// response.
+    /// Adopts the ports, volumes and times that the program needs. Returns whether that may change
+    /// a response.
     pub(super) fn fit(&mut self, seen: &Observations) -> bool {
         let (start_timeout, warnings) = (self.start_timeout(), self.warnings().len());
         let Service::Managed(spec) = &mut self.service else { return false };
@@ -94,6 +97,9 @@ impl Settings {
                 && spec.rules().check().is_err()
             {
                 spec.own_ports.remove(&port);
+            }
+            if let (Notice::WritesOutside(folder), Some(image)) = (notice, &mut spec.image) {
+                add_volume(image, folder);
             }
         }
         if self.given_start_timeout.is_none() && seen.start * SLOWDOWN > start_timeout {
@@ -128,6 +134,9 @@ impl Settings {
             (Notice::OutsideCall(to), Some(spec)) => {
                 to.ip().is_loopback() && spec.own_ports.contains(&to.port())
             }
+            (Notice::WritesOutside(folder), Some(spec)) => {
+                spec.image.as_ref().is_some_and(|image| is_in_volume(image, folder))
+            }
             _ => false,
         };
         self.notices
@@ -136,6 +145,22 @@ impl Settings {
             .filter(|it| !is_own(it))
             .filter_map(|notice| notice.warning(quorate_gateway::Audience::Operators))
             .collect()
+    }
+}
+
+fn is_in_volume(spec: &ImageSpec, folder: &str) -> bool {
+    spec.rules.volumes.iter().any(|volume| Path::new(folder).starts_with(volume))
+}
+
+/// Makes a folder a volume, if it can be one. A volume with the code would hide every update.
+fn add_volume(spec: &mut ImageSpec, folder: String) {
+    if is_in_volume(spec, &folder) || spec.image.may_have_code_in(&folder) {
+        return;
+    }
+    let mut rules = spec.rules.clone();
+    rules.volumes.insert(folder);
+    if spec.image.check(&rules).is_ok() {
+        spec.rules = rules;
     }
 }
 

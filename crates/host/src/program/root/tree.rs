@@ -112,11 +112,15 @@ impl Tree {
         check_count(self.nodes.len())
     }
 
+    /// Returns everything below a folder.
+    pub(super) fn below(&self, folder: &Path) -> impl Iterator<Item = &PathBuf> {
+        let later = self.nodes.range::<Path, _>((Bound::Excluded(folder), Bound::Unbounded));
+        later.map(|(path, _)| path).take_while(move |path| path.starts_with(folder))
+    }
+
     /// Removes everything below a folder.
     pub(super) fn empty(&mut self, folder: &Path) {
-        let later = self.nodes.range::<Path, _>((Bound::Excluded(folder), Bound::Unbounded));
-        let below = later.map(|(path, _)| path).take_while(|path| path.starts_with(folder));
-        for path in Vec::from_iter(below.cloned()) {
+        for path in Vec::from_iter(self.below(folder).cloned()) {
             self.nodes.remove(&path);
         }
     }

@@ -1,0 +1,71 @@
+//! The options that name a container image, and what a version adds to it.
+
+use crate::Failure;
+use quorate_config::init::ImageSpec;
+use quorate_host::program::{FilesError, Image, ImageRules};
+use std::{path::PathBuf, sync::OnceLock};
+
+#[derive(clap::Args)]
+pub(crate) struct ImageArguments {
+    /// A container image, as `docker save` writes it. It brings its command, its port and its
+    /// volumes, which hold the state. FILE@sha256:HEX also checks its ID. --run replaces its CMD
+    #[arg(long, value_name = "FILE", conflicts_with = "root")]
+    image: Option<PathBuf>,
+    /// A folder in the image that holds data, besides those that it declares. It may be repeated.
+    /// `none` says that there are no others [default: `deploy` keeps the running version's]
+    #[arg(long, value_name = "PATH", requires = "image")]
+    volume: Vec<String>,
+    /// The port on which the image serves HTTP [default: the one that it exposes; `deploy` keeps a
+    /// named one]
+    #[arg(long, value_name = "PORT", requires = "image")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    service_port: Option<u16>,
+    /// Reading an image takes seconds, so it is done once.
+    #[arg(skip)]
+    read: OnceLock<Result<Image, FilesError>>,
+}
+
+pub(crate) fn refusal(error: FilesError) -> Failure {
+    Failure::usage(error.code(), error)
+}
+
+fn options_refusal(reason: String) -> Failure {
+    refusal(FilesError::Options(reason))
+}
+
+impl ImageArguments {
+    pub(crate) fn is_given(&self) -> bool {
+        self.image.is_some()
+    }
+
+    /// Returns the image, with the rules that a deployment asks for.
+    pub(crate) fn asked(&self) -> Result<Option<(&Image, ImageRules)>, Failure> {
+        let Some(path) = &self.image else { return Ok(None) };
+        let image = self.read.get_or_init(|| Image::read(path)).as_ref();
+        let image = image.map_err(|error| refusal(error.clone()))?;
+        let rules = ImageRules::asked(&image.config, self.service_port, &self.volume);
+        Ok(Some((image, rules.map_err(options_refusal)?)))
+    }
+
+    /// Returns the image of a first version, which may have no volume.
+    pub(super) fn spec(&self, run: Option<&str>) -> Result<Option<ImageSpec>, Failure> {
+        let Some((image, asked)) = self.asked()? else { return Ok(None) };
+        let rules = asked.inheriting(Some(&ImageRules::default())).map_err(options_refusal)?;
+        Ok(Some(ImageSpec { image: image.clone(), rules, run: run.map(str::to_owned) }))
+    }
+
+    /// Refuses an image without a volume, unless the options say that it needs none.
+    pub(super) fn check_has_volume(&self) -> Result<(), Failure> {
+        let Some((_, asked)) = self.asked()? else { return Ok(()) };
+        asked.inheriting(None).map(drop).map_err(options_refusal)
+    }
+
+    /// Returns the options besides `--image`, and whether each differs from a first version's.
+    pub(super) fn compare(&self, first: &ImageRules) -> Result<[(&'static str, bool); 2], Failure> {
+        let volumes = self.spec(None)?.map(|spec| spec.rules.volumes).unwrap_or_default();
+        Ok([
+            ("--volume", !self.volume.is_empty() && volumes != first.volumes),
+            ("--service-port", self.service_port.is_some() && self.service_port != first.port),
+        ])
+    }
+}
