@@ -5,6 +5,7 @@
 //! ```text
 //! DATA/versions/roots/HASH.tar   the archive, which versions share
 //! DATA/versions/roots/HASH/      its files; a cache that is never copied
+//! DATA/versions/roots/HASH.replaced   the next switch deletes those files
 //! ```
 //!
 //! | module | job |
@@ -13,6 +14,7 @@
 //! | `layers` | applies an image's layers |
 //! | `tree` | holds a root's entries, and writes them |
 //! | `lookup` | resolves paths inside a root |
+//! | `replaced` | deletes the files of roots that no longer run |
 //! | `stream`, `entries` | read an archive's bytes and its headers |
 
 mod entries;
@@ -20,6 +22,7 @@ mod flat;
 pub(super) mod image;
 mod layers;
 mod lookup;
+mod replaced;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -204,9 +207,13 @@ fn split_pin(name: &Path) -> io::Result<(&Path, Option<Digest>)> {
 }
 
 impl ProgramVersions {
+    fn roots_folder(&self) -> PathBuf {
+        self.0.join("roots")
+    }
+
     /// Returns the folder into which a root is unpacked.
     pub(super) fn root_folder(&self, root: &Digest) -> PathBuf {
-        self.0.join("roots").join(root.to_string())
+        self.roots_folder().join(root.to_string())
     }
 
     pub(super) fn root_archive(&self, root: RootId) -> RootArchive {
@@ -232,6 +239,7 @@ impl ProgramVersions {
             let reason = format!("it is missing; pass it with {}", root.option());
             return Err(root.refusal(&archive)(io::Error::other(reason)));
         }
+        self.unmark_replaced(&root.hash());
         self.create_once(&self.root_folder(&root.hash()), |folder| {
             let unpack = || match root {
                 RootId::Image(id) => ImageFile::open_stored(&archive, &id)?.unpack(folder),

@@ -471,6 +471,7 @@ impl ProgramVersions {
         layer.iter().try_for_each(|layer| layer.write(&folder, next)).map_err(&to_error)?;
         write_manifest(&folder, &Manifest { next, time, version, shipped })?;
         drop(lock);
+        self.drop_replaced_roots([&start.version, &version]);
         self.remove_older_states()
     }
 

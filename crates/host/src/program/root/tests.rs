@@ -186,3 +186,28 @@ fn a_root_for_another_processor_is_not_deployed_but_opens_once_it_is_decided() {
     let (decided, _) = own.versions.add(&command, None).unwrap();
     assert_eq!(late.versions.add_deployed(&command, None, &[decided]), Ok((decided, true)));
 }
+
+#[test]
+fn the_files_of_a_replaced_root_go_at_the_next_switch_unless_it_is_deployed_again() {
+    let (fixture, file) = (Fixture::new(&[]), tempfile::NamedTempFile::new().unwrap());
+    let store = &fixture.versions;
+    let deploy = |text| {
+        fs::write(file.path(), pack(&[(Regular, "bin/sh", text)])).unwrap();
+        let RootArchive { path, id } = RootArchive::read(file.path()).unwrap();
+        store.add_root(id, &path).unwrap();
+        let rules = Preamble { root: Some(id.hash().to_string()), ..Preamble::NEWEST }
+            .with(Mechanism::DEFAULT.into(), Vec::new());
+        (store.add_deployed(&rules.join("run"), None, &[]).unwrap().0, id)
+    };
+    let [(one, first), (two, second), (_, pending)] = ["1", "2", "3"].map(deploy);
+    let after_switch = |versions| {
+        store.drop_replaced_roots(versions);
+        [first, second, pending].map(|root| store.root_folder(&root.hash()).exists())
+    };
+    assert_eq!(after_switch([&one, &two]), [true; 3]);
+    deploy("1");
+    assert_eq!(after_switch([&two, &two]), [true; 3]);
+    assert_eq!(after_switch([&two, &one]), [true; 3]);
+    assert_eq!(after_switch([&one, &one]), [true, false, true]);
+    assert!(store.is_complete(&two));
+}
