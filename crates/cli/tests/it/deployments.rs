@@ -1,6 +1,7 @@
 //! `quorate deploy`, which installs a new version of the replicas' program.
 
 mod accepting;
+mod images;
 mod late_programs;
 mod restarts;
 mod updates;

@@ -6,7 +6,7 @@ use quorate_testing::skip_for_mechanism;
 use std::{fs, process::Command};
 
 impl Fixture {
-    fn has(&self, mechanism: &str) -> bool {
+    pub(super) fn has(&self, mechanism: &str) -> bool {
         let is_used =
             self.status(0).unwrap()["copy"]["rules"]["agree"].to_string().contains(mechanism);
         if !is_used {
@@ -15,7 +15,7 @@ impl Fixture {
         is_used
     }
 
-    fn shell(&self, script: &str) {
+    pub(super) fn shell(&self, script: &str) {
         let mut shell = Command::new("sh");
         assert!(
             shell

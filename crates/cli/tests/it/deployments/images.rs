@@ -1,0 +1,57 @@
+//! A container image runs as it was built, and reaches nothing outside.
+
+use super::Fixture;
+use crate::running::gateway;
+use std::fs;
+
+/// Writes `1.tar` and `2.tar` as `docker save` does. Their `/tmp` links to the folder `outside`.
+const SAVE: &str = r#"
+    mkdir -p root/bin root/etc root/srv outside saved; cp /bin/sh /bin/chown root/bin
+    cp -L --parents $(ldd /bin/sh /bin/chown | grep -o '/[^ ]*\.so[^ ]*') root
+    cc -o root/bin/counter counter.c; install start root; ln -s "$PWD/outside" root/tmp
+    ln -s /srv root/data
+    for release in 1 2; do
+        echo $release >root/release; echo ${release}00 >root/srv/count
+        tar -C root -cf saved/layer.tar .; hash=$(sha256sum saved/layer.tar | cut -c-64)
+        echo '{"os": "linux", "architecture": "amd64", "rootfs": {"diff_ids": ["sha256:'$hash'"]},
+            "config": {"Entrypoint": ["/start"], "Cmd": ["counter", "80"], "Env": ["ZONE=0"],
+            "WorkingDir": "/data", "ExposedPorts": {"80/tcp": {}}, "StopSignal": "SIGUSR1"}}' \
+            >saved/config.json
+        echo '[{"Config": "config.json", "Layers": ["layer.tar"]}]' >saved/manifest.json
+        tar -C saved -czf $release.tar .
+    done"#;
+
+const START: &str = r#"#!/bin/sh -e
+    for path in /quorate/lock /quorate/agreed/secret /dev/new /proc/self/comm; do
+        if (: >$path); then exit 1; fi
+    done
+    [ ! -e /quorate/output.log ]; [ -z "$PORT$QUORATE_VARIABLES" ]
+    chown 472:472 /data/count; : >/tmp/left
+    read release </release; echo $release$ZONE >/etc/zone
+    exec "$@""#;
+
+#[test]
+fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() {
+    let Some((fixture, _dev)) = Fixture::start() else { return };
+    if !fixture.has("trace") || !fixture.has("namespaces") {
+        return;
+    }
+    fixture.user.write("counter.c", include_str!("counter.c"));
+    fixture.user.write("start", START);
+    fixture.user.write("shop.env", "export ZONE='7'\r\n");
+    fixture.shell(SAVE);
+    let url = gateway(&fixture.ready, 0);
+    let run = |line: &str| fixture.user.run(&Vec::from_iter(line.split(' ')));
+    run(&format!("deploy --image 1.tar {url}")).fails(1, "program-options");
+    run(&format!("deploy --image 1.tar --volume /data --env-file shop.env {url}")).exits(0);
+    assert_eq!(fixture.count(0).exits(0).stdout, "101 in 17");
+    run(&format!("deploy --run counter {url}")).fails(1, "program-options");
+    run(&format!("deploy --image 2.tar {url}")).exits(0);
+    assert_eq!(fixture.count(1).exits(0).stdout, "102 in 27");
+    assert_eq!(fs::read_dir(fixture.user.path("outside")).unwrap().count(), 0);
+
+    run("snapshot --config=cluster/r0/quorate.toml backup").exits(0);
+    let audit =
+        "audit --output json --policy cluster/policy.txt --config cluster/r1/quorate.toml backup";
+    assert_eq!(run(audit).exits(0).json()["re_executed"], true);
+}
