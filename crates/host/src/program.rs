@@ -229,7 +229,10 @@ impl ProgramPlan {
         store.add_configured_inputs(self)?;
         let inputs = store.prepare_inputs(&self.command)?;
         self.create_folder(time)?;
-        inputs.image.iter().try_for_each(|image| image.fill_volumes(&self.home, time))?;
+        if let Some(image) = &inputs.image {
+            let last_files = self.inherits.as_ref().and_then(InheritedFiles::shipped);
+            image.fill_volumes(&self.home, time, last_files != self.files.as_deref())?;
+        }
         rules.check_folder(&self.home)?;
         let shell_line = if inputs.image.is_some() { "" } else { line };
         let mut prepared = self.load_modules(&rules, shell_line)?;

@@ -12,7 +12,7 @@ pub(crate) struct ImageArguments {
     #[arg(long, value_name = "FILE", conflicts_with = "root")]
     image: Option<PathBuf>,
     /// A folder in the image that holds data, besides those that it declares. It may be repeated.
-    /// `none` says that there are no others [default: `deploy` keeps the running version's]
+    /// `none` allows an image without any. `deploy` keeps the running version's too
     #[arg(long, value_name = "PATH", requires = "image")]
     volume: Vec<String>,
     /// The port on which the image serves HTTP [default: the one that it exposes; `deploy` keeps a

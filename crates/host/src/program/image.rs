@@ -176,13 +176,18 @@ impl ImageStart {
         start().map_err(FilesError::Options)
     }
 
-    /// Makes sure that each volume is a folder below the program's folder `home`.
+    /// Makes sure that each volume is a folder below the program's folder `home`. The state
+    /// `is_deployed` if another version has left it.
     pub(super) fn fill_volumes(
         &self,
         home: &Path,
         time: Option<SystemTime>,
+        is_deployed: bool,
     ) -> Result<(), FilesError> {
-        self.folders.volumes.iter().try_for_each(|volume| volume.fill(home, &self.root, time))
+        self.folders
+            .volumes
+            .iter()
+            .try_for_each(|volume| volume.fill(home, &self.root, time, is_deployed))
     }
 }
 

@@ -256,6 +256,14 @@ impl ProgramVersions {
         }
         let (file, to_error) = (unfinished.join("line"), FilesError::at(unfinished));
         let command = &choose(&copy).map_err(&to_error)?;
+        // They would be mounted at this machine's paths, which differ between members.
+        if Preamble::of(command).image.is_some()
+            && let Some(link) = linked::outward_links(&copy).map_err(&to_error)?.first()
+        {
+            return Err(FilesError::Options(format!(
+                "with --image, --files takes only data, and no links that leave it; remove {link:?}"
+            )));
+        }
         fs::write(&file, command).map_err(&to_error)?;
         let from = files.unwrap_or(&copy);
         let version = version_digest(command, &copy, from).map_err(&to_error)?;
@@ -536,6 +544,11 @@ impl ProgramVersions {
 }
 
 impl InheritedFiles {
+    /// Returns the folder with the files of the version that has left these.
+    pub(super) fn shipped(&self) -> Option<&Path> {
+        self.shipped.as_deref()
+    }
+
     /// Recreates a program's folder with the kept files and the new version's files.
     /// The state follows the rules of its writer, and `rules` are those of the new version.
     pub(super) fn install(

@@ -15,7 +15,7 @@ pub struct ImageRules {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     /// The absolute paths of the folders that hold the state. In a request for a version,
-    /// [`Preamble::NONE`] among them says that it needs no others.
+    /// [`Preamble::NONE`] among them says that it may have none.
     pub volumes: BTreeSet<String>,
 }
 
@@ -57,13 +57,14 @@ impl ImageRules {
     /// Returns the complete rules of a version that follows one with the rules `last`.
     pub fn inheriting(mut self, last: Option<&Self>) -> Result<Self, String> {
         self.port = self.port.or(last.and_then(|last| last.port));
-        if !self.volumes.remove(Preamble::NONE) {
-            if self.volumes.is_empty() && last.is_none() {
-                return Err("the image declares no volume, so each checkpoint would discard its \
-                            data; name its data folder with --volume PATH, or pass --volume none"
-                    .to_owned());
-            }
-            self.volumes.extend(last.into_iter().flat_map(|last| last.volumes.clone()));
+        let may_have_none = self.volumes.remove(Preamble::NONE) || last.is_some();
+        self.volumes.extend(last.into_iter().flat_map(|last| last.volumes.clone()));
+        if self.volumes.is_empty() && !may_have_none {
+            return Err(
+                "the image declares no volume, so each checkpoint would discard its data; \
+                        name its data folder with --volume PATH, or pass --volume none"
+                    .to_owned(),
+            );
         }
         self.check().and(Ok(self))
     }

@@ -102,11 +102,15 @@ fn a_deployment_inherits_volumes_and_the_port_and_a_late_member_finds_them() {
     let first = deploy(&store, Some(80), &["/a"], &[]).unwrap();
     let second = deploy(&store, None, &["/b"], &[first]).unwrap();
     assert_eq!(rules_of(second), json!({ "port": 80, "volumes": ["/a", "/b"] }));
-    let third = deploy(&store, None, &["none", "/b"], &[second]).unwrap();
-    assert_eq!(rules_of(third), json!({ "port": 80, "volumes": ["/b"] }));
+    assert_eq!(deploy(&store, None, &["none"], &[second]), Ok(second));
     deploy(&late.store(), Some(80), &["/a"], &[]).unwrap();
     assert_eq!(deploy(&late.store(), None, &["/b"], &[second]), Ok(second));
 
+    let linked = tempfile::tempdir().unwrap();
+    fs::create_dir(linked.path().join(".git")).unwrap();
+    let command = preamble(&image, ImageRules::default()).join(r#"["a"]"#);
+    let refusal = store.add_deployed(&command, Some(linked.path()), &[second]).unwrap_err();
+    assert!(refusal.to_string().contains("\".git\""), "{refusal}");
     let refusal = store.add_deployed("run", None, &[second]).unwrap_err();
     assert!(refusal.to_string().contains("pass --image again"), "{refusal}");
     let ended = Preamble { root: Some(Preamble::NONE.into()), ..Preamble::default() }.join("run");
@@ -118,23 +122,33 @@ fn a_volume_is_filled_once_and_never_through_a_link() {
     let (built, home) = (built(Value::Null), tempfile::tempdir().unwrap());
     let (image, home) = (built.image(), home.path());
     built.unpack(&image);
-    let fill = |volumes: &[&str]| {
+    let fill = |volumes: &[&str], is_deployed| {
         let rules = preamble(&image, asked(&image, Some(80), volumes).unwrap());
-        ImageStart::of(&built.store(), &rules, r#"["a"]"#)?.unwrap().fill_volumes(home, None)
+        ImageStart::of(&built.store(), &rules, r#"["a"]"#)?.unwrap().fill_volumes(
+            home,
+            None,
+            is_deployed,
+        )
     };
     let path = |name: &str| files::work(home).join(name);
     files::recreate(home, None, None).unwrap();
-    fill(&["/srv/shop/data"]).unwrap();
+    fill(&["/srv/shop/data"], false).unwrap();
     assert_eq!(path("srv/shop/data/rows").metadata().unwrap().mtime(), 1_700_000_000);
     fs::remove_file(path("srv/shop/data/rows")).unwrap();
-    fill(&["/srv/shop/data", "/srv"]).unwrap();
+    fill(&["/srv/shop/data", "/srv"], true).unwrap();
     assert!(path("srv/shop/logo").exists() && !path("srv/shop/data/rows").exists());
+    fs::remove_file(path("srv/shop/logo")).unwrap();
+    fill(&["/srv/shop/data", "/srv"], false).unwrap();
+    assert!(!path("srv/shop/logo").exists(), "a checkpoint revives no file");
+    fs::remove_dir(path("srv/shop/data")).unwrap();
+    fill(&["/srv/shop/data", "/srv"], false).unwrap();
+    assert!(path("srv/shop/data/rows").exists(), "a missing inner volume is filled");
 
     let keys = tempfile::tempdir().unwrap();
     fs::remove_dir_all(path("srv")).unwrap();
     std::os::unix::fs::symlink(keys.path(), path("srv")).unwrap();
     for volume in ["/srv", "/srv/shop"] {
-        assert!(fill(&[volume]).unwrap_err().to_string().contains("has a link"));
+        assert!(fill(&[volume], true).unwrap_err().to_string().contains("has a link"));
     }
     assert_eq!(keys.path().read_dir().unwrap().count(), 0);
 }

@@ -76,49 +76,38 @@ impl Volume {
         Ok(Self { name, target, inner: Vec::new() })
     }
 
-    /// Creates its folder with the files of the image at `root`, unless it has one.
+    /// Creates its folder and those of the inner volumes, with the files of the image at `root`.
+    /// Folders that exist stay as they are.
     pub(super) fn fill(
         &self,
         home: &Path,
         root: &Path,
         time: Option<SystemTime>,
+        is_deployed: bool,
     ) -> Result<(), FilesError> {
-        let (work, initial) = (files::work(home), root.join(&self.target));
+        let work = files::work(home);
+        let copy = |name: &Path| {
+            let initial =
+                root.join(&self.target).join(name.strip_prefix(&self.name).unwrap_or(name));
+            if initial.is_dir() { self.copy_missing(&initial, &work, name) } else { Ok(()) }
+        };
         let fill = || {
-            let is_new = self.create_folder(&work, time)?;
+            let Some(is_new) = create_folder(&work, &self.name, time)? else {
+                let reason = "a volume must be a folder, but its path has a link or a file";
+                return Err(io::Error::other(reason));
+            };
             // A deployment may add a volume around an older one.
-            let is_unfilled = is_new || self.only_leads_inside(&work, &self.name)?;
-            if is_unfilled && initial.exists() {
-                self.copy_missing(&initial, &work, &self.name)?;
+            if is_new || is_deployed && self.only_leads_inside(&work, &self.name)? {
+                copy(&self.name)?;
+            }
+            for name in &self.inner {
+                if create_folder(&work, name, time)? == Some(true) {
+                    copy(name)?;
+                }
             }
             Ok(())
         };
         fill().map_err(FilesError::at(&work.join(&self.name)))
-    }
-
-    /// Returns whether it was missing. Whatever changes gets `time`.
-    fn create_folder(&self, work: &Path, time: Option<SystemTime>) -> io::Result<bool> {
-        let (mut folder, mut is_new) = (work.to_owned(), false);
-        for name in &self.name {
-            let parent = folder.clone();
-            folder.push(name);
-            match folder.symlink_metadata() {
-                Ok(found) if found.is_dir() => {}
-                Ok(_) => {
-                    let reason = "a volume must be a folder, but its path has a link or a file";
-                    return Err(io::Error::other(reason));
-                }
-                Err(_) => {
-                    fs::create_dir(&folder)?;
-                    fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
-                    if let Some(time) = time {
-                        files::set_time(&parent, time).and(files::set_time(&folder, time))?;
-                    }
-                    is_new = true;
-                }
-            }
-        }
-        Ok(is_new)
     }
 
     /// Whether a folder holds nothing but the way to inner volumes.
@@ -157,4 +146,27 @@ impl Volume {
         fs::set_permissions(&copy, original.permissions())?;
         files::set_exact_time(&copy, (original.mtime(), 0))
     }
+}
+
+/// Returns whether a folder below `work` was missing, or `None` if its path has a link or a file.
+/// Whatever changes gets `time`.
+fn create_folder(work: &Path, path: &Path, time: Option<SystemTime>) -> io::Result<Option<bool>> {
+    let (mut folder, mut is_new) = (work.to_owned(), false);
+    for name in path {
+        let parent = folder.clone();
+        folder.push(name);
+        match folder.symlink_metadata() {
+            Ok(found) if found.is_dir() => {}
+            Ok(_) => return Ok(None),
+            Err(_) => {
+                fs::create_dir(&folder)?;
+                fs::set_permissions(&folder, Permissions::from_mode(0o755))?;
+                if let Some(time) = time {
+                    files::set_time(&parent, time).and(files::set_time(&folder, time))?;
+                }
+                is_new = true;
+            }
+        }
+    }
+    Ok(Some(is_new))
 }

@@ -40,6 +40,7 @@ fn hidden_name(name: &OsStr) -> Option<&[u8]> {
 
 /// Resolves all but the last component.
 fn place(tree: &Tree, path: &Path) -> io::Result<PathBuf> {
+    tree.check_effort()?;
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) if !matches!(tree.find(parent), Found::Folder) => {
             Ok(tree.resolve(parent)?.join(name))

@@ -16,7 +16,13 @@ use std::{
     ops::Bound,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
+
+/// The effort of one lookup besides its path's length, and the most effort for an image. The
+/// largest usual one needs a third of that.
+const LOOKUP_EFFORT: usize = 32;
+const EFFORT_MAX: usize = 1 << 30;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum Kind {
@@ -43,16 +49,19 @@ const FOLDER: Node = Node { kind: Kind::Folder, mode: 0o755, time: 0 };
 #[derive(Debug)]
 pub(super) struct Tree {
     nodes: BTreeMap<PathBuf, Node>,
+    /// About how many bytes of paths were looked up.
+    effort: AtomicUsize,
 }
 
 impl Default for Tree {
     fn default() -> Self {
-        Self { nodes: [(PathBuf::new(), FOLDER)].into() }
+        Self { nodes: [(PathBuf::new(), FOLDER)].into(), effort: AtomicUsize::new(0) }
     }
 }
 
 impl Lookup for Tree {
     fn find(&self, path: &Path) -> Found {
+        self.note_lookup(path);
         match self.nodes.get(path).map(|node| &node.kind) {
             None => Found::Nothing,
             Some(Kind::Folder) => Found::Folder,
@@ -85,6 +94,18 @@ impl Tree {
         self.insert(path, Node { kind, mode, time })
     }
 
+    fn note_lookup(&self, path: &Path) {
+        self.effort.fetch_add(LOOKUP_EFFORT + path.as_os_str().len(), Relaxed);
+    }
+
+    /// Refuses layers that repeat entries or chain links, so that a small file would take hours.
+    pub(super) fn check_effort(&self) -> io::Result<()> {
+        if self.effort.load(Relaxed) > EFFORT_MAX {
+            return refuse("its layers have too many entries and links; merge them into one");
+        }
+        Ok(())
+    }
+
     /// Adds a file with this text.
     pub(super) fn generate(&mut self, path: PathBuf, text: impl Into<Vec<u8>>) -> io::Result<()> {
         self.insert(path, Node { kind: Kind::Generated(text.into()), mode: 0o644, time: 0 })
@@ -96,6 +117,7 @@ impl Tree {
 
     fn insert(&mut self, path: PathBuf, node: Node) -> io::Result<()> {
         for parent in path.ancestors().skip(1) {
+            self.note_lookup(parent);
             match self.nodes.get(parent) {
                 Some(Node { kind: Kind::Folder, .. }) => break,
                 Some(_) => {
@@ -176,5 +198,21 @@ impl Tree {
             set_exact_time(&path, (*time, 0))?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_layer_is_refused_once_its_lookups_exceed_the_effort() {
+        let folder = || Entry { path: "a/b".into(), content: Content::Folder, mode: 0, time: 0 };
+        let results = [1, 100].map(|count| {
+            let mut tree = Tree { effort: AtomicUsize::new(EFFORT_MAX - 1_000), ..Tree::default() };
+            super::super::layers::apply(&mut tree, (0..count).map(|_| folder()).collect(), 0)
+                .is_ok()
+        });
+        assert_eq!(results, [true, false]);
     }
 }

@@ -10,7 +10,10 @@ use super::{
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
 };
 use crate::program::{AGREED_HOME, files, image::Volume, root::Lookup as _};
-use rustix::{mount::mount, thread::CapabilitySet};
+use rustix::{
+    mount::{MountPropagationFlags, mount, mount_change},
+    thread::CapabilitySet,
+};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -61,6 +64,8 @@ pub(super) fn enter(
             writable.extend(is_writable.then_some(target));
         }
         mounts::mount_proc()?;
+        // Otherwise the machine's later mounts would arrive here, and be writable.
+        mount_change(NEW, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
         mounts::make_read_only(&writable)
     })
 }
@@ -93,7 +98,7 @@ fn resolved(path: &Path) -> io::Result<PathBuf> {
 }
 
 fn list_mounts(access: &AccessList, home: &Path, volumes: &[Volume]) -> io::Result<Vec<Mount>> {
-    let (seen, proc) = (in_new_root(AGREED_HOME), in_new_root("/proc"));
+    let seen = in_new_root(AGREED_HOME);
     let own = files::writable(home).into_iter().zip(files::writable(&seen));
     let volumes = volumes
         .iter()
@@ -111,12 +116,14 @@ fn list_mounts(access: &AccessList, home: &Path, volumes: &[Volume]) -> io::Resu
     for (source, target) in read_only.into_iter().filter(|(source, _)| source.exists()) {
         all.push(Mount { source, target, is_writable: false });
     }
-    check_apart(all.iter().map(|mount| mount.target.as_path()).chain([&*proc]).collect())?;
+    check_apart(all.iter().map(|mount| mount.target.as_path()).collect())?;
     Ok(all)
 }
 
-/// Refuses a mount inside another, whose links it would follow.
-fn check_apart(mut targets: Vec<&Path>) -> io::Result<()> {
+/// Refuses a mount inside another, whose links it would follow, or whose place may stay writable.
+fn check_apart(targets: Vec<&Path>) -> io::Result<()> {
+    let own = ["/dev/pts", "/dev/shm", "/proc"].map(in_new_root);
+    let mut targets = Vec::from_iter(targets.into_iter().chain(own.iter().map(PathBuf::as_path)));
     targets.sort();
     let Some([outer, inner]) = targets.windows(2).find(|pair| pair[1].starts_with(pair[0])) else {
         return Ok(());
@@ -138,5 +145,6 @@ mod tests {
         assert!(check(&["/new/data", "/new/data-2", "/new/sys"]).is_ok());
         let refusal = check(&["/new/data/a", "/new/data-2", "/new/data"]).unwrap_err();
         assert!(refusal.to_string().starts_with("\"/data/a\" lies in \"/data\""), "{refusal}");
+        assert!(check(&["/new/dev/shm"]).is_err(), "a link of the image can lead there");
     }
 }
