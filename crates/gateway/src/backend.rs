@@ -194,9 +194,9 @@ pub struct NewVersion {
     /// The archive with the root whose hash `run` names. The replica must be able to read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub root: Option<PathBuf>,
-    /// The text of the variables whose hash `run` names.
+    /// The file with the variables whose hash `run` names. The replica must be able to read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub variables: Option<String>,
+    pub env_file: Option<PathBuf>,
     /// Overrides `copy.ready_output` for this version. An empty text disables it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_output: Option<String>,

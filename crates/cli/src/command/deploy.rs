@@ -3,6 +3,7 @@
 mod rollout;
 mod rules;
 mod sequencer;
+mod variables;
 
 use crate::{
     Console, Exit, Failure,
@@ -26,6 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::sleep;
+use variables::HandedVariables;
 
 /// How long the command waits for the new version to run. With layer 2, the version begins only at
 /// its record, which takes 12 s if no sequencer leads.
@@ -131,6 +133,7 @@ impl Deploy {
             self.target.url = std::mem::take(again);
         }
 
+        let variables = crate::setup::read_env_file(self.env_file.as_deref())?;
         block_on(async {
             if let [path] = &self.target.config[..]
                 && let Some(config) = load_sequencer(path)?
@@ -142,14 +145,15 @@ impl Deploy {
                     );
                     return Ok(Exit::Done);
                 }
-                sequencer::deploy(path, &config, self.request(None)?, console).await?;
+                let (request, _handed) = self.request(variables.as_ref(), Some(&config.keys))?;
+                sequencer::deploy(path, &config, request, console).await?;
                 return Ok(Exit::Done);
             }
             let (mut changed, mut unchanged, mut missed) = (false, None, None);
             let groups = self.target.all_groups().await?;
             let is_alone = groups.len() == 1;
             for target in groups {
-                match async { self.deploy_to(&target?, console).await }.await {
+                match async { self.deploy_to(&target?, variables.as_ref(), console).await }.await {
                     Ok(()) => changed = true,
                     Err(failure) if is_alone => return Err(failure),
                     Err(failure) if failure.code == "deploy-same-version" => {
@@ -171,11 +175,17 @@ impl Deploy {
         })?
     }
 
-    async fn deploy_to(&self, target: &TargetReplicas, console: &Console) -> Result<(), Failure> {
+    async fn deploy_to(
+        &self,
+        target: &TargetReplicas,
+        variables: Option<&EnvFile>,
+        console: &Console,
+    ) -> Result<(), Failure> {
         if let Some(group) = target.group.as_ref().filter(|_| !console.is_json()) {
             console.line(format_args!("group     {group}"));
         }
-        let request = self.request(target.keys.is_none().then_some(Path::new(".")))?;
+        let keys = target.keys.as_ref().map(|(keys, _origin)| keys.as_path());
+        let (request, _handed) = self.request(variables, keys)?;
         let authorities = self.target.cacert.authorities();
         let asked =
             Preamble { again: self.again.is_some().then_some(true), ..Preamble::of(&request.run) };
@@ -236,7 +246,13 @@ impl Deploy {
             .to_owned()
     }
 
-    fn request(&self, default_files: Option<&Path>) -> Result<NewVersion, Failure> {
+    /// Returns the request to the member with these `keys`, or else to a development cluster. It is
+    /// valid as long as the second value lives.
+    fn request(
+        &self,
+        variables: Option<&EnvFile>,
+        keys: Option<&Path>,
+    ) -> Result<(NewVersion, Option<HandedVariables>), Failure> {
         if self.agreement.edition == Some(0) {
             return Err(Failure::usage(
                 "program-options",
@@ -259,14 +275,13 @@ impl Deploy {
             line = image.line(self.run.as_deref()).map_err(crate::setup::refusal)?;
             (archive, asked.image) = (Some(image.archive.clone()), Some(rules));
         }
-        let env_file = crate::setup::read_env_file(self.env_file.as_deref())?;
         let name =
             |hash: Option<Digest>| hash.map_or(Preamble::NONE.into(), |hash| hash.to_string());
         if self.root.is_some() || self.image.is_given() {
             asked.root = Some(name(archive.as_ref().map(|archive| archive.id.hash())));
         }
         if self.env_file.is_some() {
-            asked.env_file = Some(name(env_file.as_ref().map(EnvFile::hash)));
+            asked.env_file = Some(name(variables.map(EnvFile::hash)));
         }
         if let Some(edition) = asked.edition_min() {
             asked = Preamble { folder: true, edition: asked.edition.max(edition), ..asked };
@@ -276,22 +291,25 @@ impl Deploy {
             alone.check().map_err(|reason| Failure::usage("program-options", reason))?;
             asked = Preamble { folder: true, checkpoint_entries, ..asked };
         }
-        let default_files =
-            if self.again.is_some() || self.image.is_given() { None } else { default_files };
+        let implies_files = keys.is_none() && self.again.is_none() && !self.image.is_given();
+        let default_files = implies_files.then_some(Path::new("."));
         let files = crate::setup::program_folder(self.files.as_deref(), default_files)?;
         crate::setup::check_apart(archive.as_ref(), files.as_deref())?;
-        Ok(NewVersion {
+        let handed =
+            variables.map(|variables| HandedVariables::write(variables, keys)).transpose()?;
+        let request = NewVersion {
             run: asked.join(&line),
             again: self.again.as_deref().map(parse_again).transpose()?,
             files,
             root: archive.map(|archive| archive.path),
-            variables: env_file.as_ref().map(EnvFile::text),
+            env_file: handed.as_ref().map(|handed| handed.path.clone()),
             ready_output: self.ready_output.clone(),
             start_wait_ms: self.start_wait_ms,
             discard: self.discard.clone(),
             accept: false,
             signature: None,
-        })
+        };
+        Ok((request, handed))
     }
 }
 

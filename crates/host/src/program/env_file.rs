@@ -55,8 +55,7 @@ impl EnvFile {
         Self::parse(&bytes, &std::path::absolute(path).map_err(|error| refusal(path, error))?)
     }
 
-    /// Like [`Self::read`], for the contents of a file.
-    pub fn parse(bytes: &[u8], path: &Path) -> Result<Self, FilesError> {
+    fn parse(bytes: &[u8], path: &Path) -> Result<Self, FilesError> {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(refusal(path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
         }
@@ -70,8 +69,7 @@ impl EnvFile {
     }
 
     /// Returns the canonical text. Stored versions depend on it, so it must never change.
-    #[must_use]
-    pub fn text(&self) -> String {
+    fn text(&self) -> String {
         let mut text = String::new();
         for (name, value) in &self.variables {
             text.extend([name, "=\""]);

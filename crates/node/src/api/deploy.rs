@@ -70,7 +70,7 @@ pub(crate) fn check_form(new: &NewVersion, has_layer2: bool) -> Result<(), Refus
         && (!new.run.is_empty()
             || new.files.is_some()
             || new.root.is_some()
-            || new.variables.is_some()
+            || new.env_file.is_some()
             || new.ready_output.is_some()
             || new.start_wait_ms.is_some())
     {
@@ -102,9 +102,8 @@ pub(crate) async fn store(
         if let Some((root, archive)) = asked.root_id().zip(new.root) {
             versions.add_root(root, &archive)?;
         }
-        if let Some((hash, text)) = asked.env_file_hash().zip(new.variables) {
-            versions
-                .add_env_file(&hash, &EnvFile::parse(text.as_bytes(), "--env-file".as_ref())?)?;
+        if let Some((hash, file)) = asked.env_file_hash().zip(new.env_file) {
+            versions.add_env_file(&hash, &EnvFile::read(&file)?)?;
         }
         let (version, is_new) = versions.add_deployed(&new.run, new.files.as_deref(), &decided)?;
         // A new edition may ask more of a mechanism that the version inherits.
@@ -330,7 +329,7 @@ mod tests {
             ready_output: None,
             start_wait_ms: None,
             root: None,
-            variables: None,
+            env_file: None,
             again: None,
             discard: Vec::new(),
             accept: false,
