@@ -51,7 +51,9 @@ use std::{
     io::{self, Read as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
+    time::Instant,
 };
+use tracing::info;
 use tree::Tree;
 
 /// The name of a version's root.
@@ -267,7 +269,10 @@ impl ProgramVersions {
         let (new, to_error) = (scratch.join("new"), FilesError::at(path));
         remove(&scratch)?;
         make_folder(&scratch).and(make_folder(&path.with_file_name(""))).map_err(&to_error)?;
+        let began = Instant::now();
         let commit = |()| sync_all(&scratch).and_then(|()| rename(&new, path)).map_err(&to_error);
-        create(&new).and_then(commit).and(remove(&scratch))
+        create(&new).and_then(commit).and(remove(&scratch))?;
+        info!(path = %path.display(), ms = began.elapsed().as_millis(), "stored for the program");
+        Ok(())
     }
 }

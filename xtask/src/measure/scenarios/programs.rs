@@ -21,6 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     about: "HTTP programs in Go, Node, Python and Flask with gunicorn, where these are installed",
     flags: &[
         Flag::new("baseline", Kind::Text, "", "a second `quorate` binary to compare with"),
+        Flag::new("image", Kind::Text, "", "also run them in this image, which needs their tools"),
         connection_rows("1,50"),
         rounds("1"),
         seconds("10"),
@@ -29,6 +30,9 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const FLASK: &str = "exec gunicorn -b 127.0.0.1:$PORT notes:app";
+
+/// The folder of the programs, in an image too.
+const VOLUME: &str = "bench";
 
 /// Each program's name in the table, the tool that it needs, and the command that starts it.
 const PROGRAMS: [(&str, &str, &str); 4] = [
@@ -39,7 +43,7 @@ const PROGRAMS: [(&str, &str, &str); 4] = [
 ];
 
 fn run(runner: &mut Runner) -> Result<Report, String> {
-    let (sources, files) = (Path::new("bench/programs"), runner.dir.join("files"));
+    let (sources, files) = (Path::new("bench/programs"), runner.dir.join("files").join(VOLUME));
     fs::create_dir_all(&files).map_err(path_error(&files))?;
     for name in ["counter.mjs", "counter.py", "notes.py"] {
         fs::copy(sources.join(name), files.join(name)).map_err(path_error(sources))?;
@@ -66,6 +70,9 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
             }
             let cluster = runner.start_cluster(&["--files", &files, "--run", command])?;
             add_rows(runner, &mut table, name, cluster)?;
+            if let Some(cluster) = start_in_image(runner, command)? {
+                add_rows(runner, &mut table, &format!("{name}, in the image"), cluster)?;
+            }
             if command == FLASK {
                 add_rows(
                     runner,
@@ -81,6 +88,17 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
     }
     let note = "Costs are per request. An instance's waits include each stop by the tracer.";
     Ok(Report { notes: vec![note.to_owned()], ..Report::new([table, ratios]) })
+}
+
+/// Starts a cluster that runs a command in the image, if there is one.
+fn start_in_image(runner: &mut Runner, command: &str) -> Result<Option<System>, String> {
+    let Some(image) = runner.options.text("image").map(str::to_owned) else { return Ok(None) };
+    let files = runner.dir.join("files").display().to_string();
+    let run = format!("sh -c 'cd /{VOLUME}; export PORT=80; {command}'");
+    let (volume, port) = (format!("--volume=/{VOLUME}"), "--service-port=80");
+    runner
+        .start_cluster(&["--image", &image, "--files", &files, &volume, port, "--run", &run])
+        .map(Some)
 }
 
 fn start_alone(runner: &Runner, files: &str) -> Result<System, String> {
