@@ -1,7 +1,8 @@
 # UNTRIED: this file has never run in Kubernetes.
 #
 # One member of a cluster. Build the image from Dockerfile.programs, and name it below, twice. The
-# pod forbids namespaces, so a chain with a program needs `--agree trace`.
+# pod forbids namespaces, so a chain with a program needs `--agree trace`. For an image or a root,
+# also apply namespaces.patch.yaml.
 #
 #   kubectl apply --filename quorate.yaml
 #   kubectl exec --stdin --tty quorate-0 --container setup -- sh
@@ -30,6 +31,8 @@ metadata:
   name: quorate-public
 spec:
   type: LoadBalancer
+  # The gateway limits clients by their addresses, so it must see them.
+  externalTrafficPolicy: Local
   publishNotReadyAddresses: true
   selector: {app: quorate}
   ports:
@@ -43,6 +46,8 @@ metadata:
 spec:
   serviceName: quorate
   replicas: 1
+  # A rolling update would wait forever for a pod that is not ready. Delete the pod instead.
+  updateStrategy: {type: OnDelete}
   selector:
     matchLabels: {app: quorate}
   template:
@@ -81,6 +86,9 @@ spec:
         - name: replica
           image: registry.example/quorate
           args: [--output, json, start, --config, /volume/replica/quorate.toml]
+          # Add what your program needs; see docs/reference/limits.md.
+          resources:
+            requests: {memory: 2Gi}
           securityContext: *restricted
           volumeMounts: *mounts
           # Do not use this as a liveness probe, which would interrupt a long replay.

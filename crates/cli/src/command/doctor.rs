@@ -93,7 +93,7 @@ pub(crate) struct Determinism {
     config: Option<PathBuf>,
     /// First serve one instance on a local port, and write its requests to this new file until
     /// Ctrl-C. Then check them. The file suits --replay, and holds any passwords that you send
-    #[arg(long, value_name = "FILE", requires = "program", conflicts_with_all = ["replay", "service"])]
+    #[arg(long, value_name = "FILE", requires = "program", conflicts_with = "replay")]
     record: Option<PathBuf>,
     /// With --run, also check that a pause this long, or a start this much slower, changes no
     /// response. That sends the last requests a second time. 0 skips it [default: 35]

@@ -4,11 +4,12 @@ use super::Fixture;
 use crate::running::gateway;
 use std::fs;
 
-/// Writes `1.tar` and `2.tar` as `docker save` does. Their `/tmp` links to the folder `outside`.
+/// Writes `1.tar` and `2.tar` as `docker save` does. Their `/tmp` links to where the folder
+/// `outside` is while the sandbox builds its root.
 const SAVE: &str = r#"
     mkdir -p root/bin root/etc root/srv outside saved; cp /bin/sh /bin/chown root/bin
-    cp -L --parents $(ldd /bin/sh /bin/chown | grep -o '/[^ ]*\.so[^ ]*') root
-    cc -o root/bin/counter counter.c; install start root; ln -s "$PWD/outside" root/tmp
+    cp -L --parents $(ldd /bin/sh /bin/chown | grep -o '/[^ ]*\.so[^ ]*' | sort -u) root
+    cc -o root/bin/counter counter.c; install start root; ln -s "/old$PWD/outside" root/tmp
     ln -s /srv root/data
     for release in 1 2; do
         echo $release >root/release; echo ${release}00 >root/srv/count
