@@ -48,7 +48,7 @@ function replaceCounters() {
     if (!clock || realCounter() - clock.beganMs > COUNTERS_AGREED_MS) return null;
     return Math.ceil(clock.beganMs) + clock.timeMs - clock.startMs;
   };
-  performance.now = () => counted() ?? realCounter();
+  Object.defineProperties(performance, Object.getOwnPropertyDescriptors({ now: () => counted() ?? realCounter() }));
 
   // The two counters have different origins.
   const apartNs = hrtime.bigint() - BigInt(Math.round(realCounter() * 1e6));
