@@ -4,14 +4,18 @@ use crate::Failure;
 use quorate_client::{Pins, Url};
 #[cfg(target_os = "linux")]
 use quorate_config::{Config, SequencerConfig};
+#[cfg(target_os = "linux")]
+use quorate_host::program::remove_written;
 use quorate_proof::{ReceivedResponse, SentRequest, parse_request, parse_response};
 use quorate_system::files::{self, Staging};
 use quorate_types::plain_text;
+#[cfg(not(target_os = "linux"))]
+use std::fs::remove_dir_all as remove_written;
 use std::{
     fs,
     io::{self, Read},
     net::{Ipv4Addr, ToSocketAddrs as _},
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     thread::sleep,
     time::{Duration, Instant},
@@ -226,7 +230,7 @@ pub(crate) fn read_saved(dir: &Path) -> Result<(SentRequest, ReceivedResponse), 
     Ok((sent, received.map_err(|error| invalid(&response, error))?))
 }
 
-/// Creates a temporary folder whose name begins with `prefix`.
+/// Creates a temporary folder whose name begins with `prefix`. Other users cannot enter it.
 pub(crate) fn create_temp_folder(prefix: &str) -> Result<PathBuf, Failure> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|error| {
@@ -234,7 +238,7 @@ pub(crate) fn create_temp_folder(prefix: &str) -> Result<PathBuf, Failure> {
     })?;
     let name = format!("{prefix}-{:016x}", u64::from_le_bytes(random));
     let path = std::env::temp_dir().join(name);
-    fs::create_dir(&path).map_err(|error| {
+    fs::DirBuilder::new().mode(0o700).create(&path).map_err(|error| {
         Failure::file(&path, &error).hint("set TMPDIR to a writable folder that allows executables")
     })?;
     Ok(path)
@@ -243,7 +247,7 @@ pub(crate) fn create_temp_folder(prefix: &str) -> Result<PathBuf, Failure> {
 /// Removes a folder, and retries while a program that is ending still writes to it.
 pub(crate) fn remove_folder(path: &Path) {
     let deadline = Instant::now() + REMOVE_TIMEOUT;
-    while fs::remove_dir_all(path).is_err() && path.exists() && Instant::now() < deadline {
+    while remove_written(path).is_err() && path.exists() && Instant::now() < deadline {
         sleep(Duration::from_millis(50));
     }
 }
@@ -251,6 +255,18 @@ pub(crate) fn remove_folder(path: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_temporary_folder_is_private_and_is_removed_whatever_its_modes() {
+        let folder = create_temp_folder("quorate-test").unwrap();
+        assert_eq!(folder.metadata().unwrap().mode() & 0o777, 0o700);
+        fs::create_dir_all(folder.join("closed/inner")).unwrap();
+        let no_mode = std::os::unix::fs::PermissionsExt::from_mode(0);
+        fs::set_permissions(folder.join("closed"), no_mode).unwrap();
+        remove_folder(&folder);
+        assert!(!folder.exists());
+    }
 
     #[test]
     fn input_above_the_limit_is_refused_and_not_truncated() {

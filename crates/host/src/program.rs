@@ -92,6 +92,7 @@ pub use descendants::parent_of;
 pub use env_file::EnvFile;
 pub use error::ProgramError;
 use files::copy_files;
+pub use files::remove_written;
 pub use files::{FilesError, check_implied_folder};
 pub(crate) use files::{can_clone, remove_all};
 pub use guard::{guarded_command, run_program};

@@ -226,8 +226,8 @@ pub(crate) fn can_clone(home: &Path) -> bool {
     files.is_some_and(|(to, from)| ioctl_ficlone(to, from).is_ok())
 }
 
-/// Like [`remove_all`], for a folder in which a program may have changed permissions.
-pub(super) fn remove_written(folder: &Path) -> io::Result<()> {
+/// Removes a folder in which a program may have changed permissions, if it exists.
+pub fn remove_written(folder: &Path) -> io::Result<()> {
     remove_all(folder).or_else(|_| {
         restore_folder_permissions(folder);
         remove_all(folder)
@@ -268,7 +268,7 @@ pub(super) fn restore_permissions(path: &Path, required: u32) {
 }
 
 /// Restores the owner's permissions for a folder and all folders below it.
-fn restore_folder_permissions(folder: &Path) {
+pub(super) fn restore_folder_permissions(folder: &Path) {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         restore_permissions(&folder, 0o700);

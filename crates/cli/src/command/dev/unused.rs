@@ -3,6 +3,7 @@
 
 use crate::{Failure, audit, files};
 use quorate_config::Config;
+use quorate_host::program::remove_written;
 use quorate_ledger::Log;
 use std::{
     fs,
@@ -48,7 +49,7 @@ pub(super) fn discard(dir: &Path) -> Result<bool, Failure> {
         return Ok(false);
     }
     for path in [policy].into_iter().chain(created).chain([dir.join(MARKER)]) {
-        match if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) } {
+        match if path.is_dir() { remove_written(&path) } else { fs::remove_file(&path) } {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(Failure::file(&path, &error));
             }

@@ -85,7 +85,10 @@ fn mount_overlay(root: &Path, home: &Path) -> io::Result<()> {
     bind(root, Path::new("/image"))?;
     bind(&files::private(home), Path::new("/private"))?;
     fs::create_dir("/private/overlay").and(fs::create_dir(NEW))?;
-    mount("overlay", NEW, "overlay", mounts::safe_flags(), OPTIONS).map_err(context(REMEDY))
+    mount("overlay", NEW, "overlay", mounts::safe_flags(), OPTIONS).map_err(context(REMEDY))?;
+    // The kernel creates these without any mode, so their owner could not delete them.
+    files::restore_folder_permissions(Path::new("/private/overlay"));
+    Ok(())
 }
 
 fn in_new_root(path: &str) -> PathBuf {
