@@ -9,8 +9,8 @@ quorate=${QUORATE:-target/release/quorate}
 folder=$(mktemp -d)
 trap 'kill "${replica:-}" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
 
-"$quorate" init --dir "$folder" --replicas 1 --port "${PORT:-17400}" --checkpoint-entries 0 \
-    --image "$@" >/dev/null
+"$quorate" init --dir "$folder" --port "${PORT:-17400}" --checkpoint-entries 0 \
+    --image "$@" >/dev/null 2>"$folder/log" || { cat "$folder/log" >&2; exit 1; }
 sync
 "$quorate" start --config "$folder/r0/quorate.toml" >"$folder/log" 2>&1 &
 replica=$!
@@ -31,7 +31,8 @@ tar -C "$folder/layers" -xf "$folder"/r0/data/versions/roots/*.tar
 sync
 began=$(date +%s%3N)
 for layer in $(find "$folder/layers" -name 'layer-*' | sort -V); do
-    tar -C "$folder/root" -xf "$layer"
+    # It applies no deletions, so a later layer may find a path taken.
+    tar -C "$folder/root" -xf "$layer" || true
 done
 sync -f "$folder"
 tar_ms=$(($(date +%s%3N) - began))

@@ -76,7 +76,8 @@ pub(crate) struct ProgramArguments {
     image: ImageArguments,
     /// The command line that starts the service. Each replica runs, watches and restores its own
     /// instance. `{port}` is replaced by the port to listen on (also in PORT), `{i}` by the
-    /// replica's number, and `{dir}` by the instance's private folder
+    /// replica's number, and `{dir}` by the instance's private folder. With --image, it replaces
+    /// only the CMD, has no placeholders, and may be written as --run='--flag'
     #[arg(long, value_name = "COMMAND", conflicts_with = "service")]
     run: Option<String>,
     /// The folder with the program's files. Each instance works in a copy of it [default: the

@@ -637,10 +637,25 @@ impl Program {
             if Instant::now() >= deadline {
                 let port = self.running.as_ref().map_or(port, |running| running.seen_port);
                 let (command, after, output) = self.give_up().await;
-                return Err(ProgramError::NotListening { command, port, after, output });
+                let image_port = self.other_port_of_image();
+                return Err(ProgramError::NotListening {
+                    command,
+                    port,
+                    image_port,
+                    after,
+                    output,
+                });
             }
             sleep(POLL_PERIOD).await;
         }
+    }
+
+    fn other_port_of_image(&self) -> Option<u16> {
+        self.plan.rules().image?;
+        self.plan.notices.all().into_iter().find_map(|notice| match notice {
+            Notice::OwnPort(port) => Some(port),
+            _ => None,
+        })
     }
 
     async fn wait_until_ready(&mut self, deadline: Instant) -> Result<(), ProgramError> {

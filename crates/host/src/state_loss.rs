@@ -33,7 +33,7 @@ pub(super) enum StateLoss {
     /// The log switches to a version of the program that this replica does not have.
     #[error(
         "the log switches to version {0} of the service's program, which is missing here: run \
-         `quorate deploy --config` with its command line, files, root and options"
+         `quorate deploy --config` with its image or command line, and its files and options"
     )]
     MissingVersion(Digest),
     /// The replica restarted or lost its disk, so it does not know what the instance executed.

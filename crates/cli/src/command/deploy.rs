@@ -39,6 +39,9 @@ const POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The error code for a program that listens, but has not printed that it is ready.
 const NOT_READY: &str = "program-not-ready";
 
+/// One of these options says what to deploy.
+const SOURCES: [&str; 3] = ["image", "run", "again"];
+
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate deploy --config replica/quorate.toml --image shop-2.tar\n  \
@@ -54,11 +57,13 @@ const NOT_READY: &str = "program-not-ready";
     With layer 2, the sequencers' operators run the command too, each with its own --config.\n\
     That only stores the version: the replicas decide when it runs.")]
 #[command(group(clap::ArgGroup::new("program").args(["run", "image"]).multiple(true)))]
+#[command(group(clap::ArgGroup::new("source").args(SOURCES).multiple(true).required(true)))]
 pub(crate) struct Deploy {
     #[command(flatten)]
     image: crate::setup::ImageArguments,
-    /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`
-    #[arg(long, value_name = "COMMAND", required_unless_present_any = ["again", "image"])]
+    /// The command line that starts the new version, with `{port}`, `{i}` and `{dir}` as in `dev`.
+    /// With --image, it replaces only the CMD
+    #[arg(long, value_name = "COMMAND")]
     run: Option<String>,
     /// Restart the running version from its files, as at a checkpoint. State in memory is lost. The
     /// first operator omits VERSION, and gets it for the others
@@ -192,6 +197,15 @@ impl Deploy {
         let missing =
             rules::check_replicas(&target.operations, &authorities, &asked, console).await?;
         rules::warn_of_lost_files(&target.operations, &request, console).await;
+        if let Some((image, rules)) = self.image.asked()? {
+            if rules.port.is_none() {
+                let exposed = image.config.exposed_ports();
+                rules::warn_of_kept_port(&target.operations, &authorities, &exposed, console).await;
+            }
+            if !console.is_json() {
+                console.line(format_args!("image     sha256:{}", image.archive.id.hash()));
+            }
+        }
         let (StagedVersion { version, is_running, withdraws, .. }, reached) =
             propose(target, request, console).await?;
         if !console.is_json() {
@@ -199,7 +213,7 @@ impl Deploy {
             for lacked in missing.iter().filter(|lacked| **lacked != version) {
                 console.note(format_args!(
                     "warning: this is not the deployed version {lacked}, which the replica lacks; \
-                     to supply that, also repeat its --root, --env-file and other options"
+                     to supply that, also repeat its --image or --root, --env-file and other options"
                 ));
             }
         }

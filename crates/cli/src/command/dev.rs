@@ -358,7 +358,9 @@ impl Dev {
             format!("the cluster in {} was created with a different {option}", dir.display());
         let hint = match *option == CHECKPOINTS_OPTION && !config.layer2().is_empty() {
             true => "with layer 2 the policy fixes it; omit the option, or choose another --dir",
-            false => "omit the option, or choose another --dir",
+            false => {
+                "omit the option, or choose another --dir; `quorate deploy` replaces a program"
+            }
         };
         Err(Failure::usage("dev-other-settings", message).hint(hint))
     }

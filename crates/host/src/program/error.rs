@@ -51,8 +51,9 @@ pub enum ProgramError {
     },
     /// It runs, but does not listen on its port.
     #[error(
-        "`{command}` does not listen on 127.0.0.1:{port} after {} s{}",
+        "`{command}` does not listen on 127.0.0.1:{port} after {} s{}{}",
         .after.as_secs(),
+        suggest_port(*.image_port),
         quote_output(.output)
     )]
     NotListening {
@@ -60,6 +61,8 @@ pub enum ProgramError {
         command: String,
         /// The port on which it should listen.
         port: u16,
+        /// Another port on which an image listens.
+        image_port: Option<u16>,
         /// How long the replica waited.
         after: Duration,
         /// The last lines of its output.
@@ -88,6 +91,11 @@ pub(super) fn quote_output(output: &str) -> String {
         "" => " (no output)".to_owned(),
         _ => format!("; its last output:\n{output}"),
     }
+}
+
+fn suggest_port(port: Option<u16>) -> String {
+    port.map(|port| format!("; if it serves HTTP on port {port}, pass --service-port {port}"))
+        .unwrap_or_default()
 }
 
 impl ProgramError {

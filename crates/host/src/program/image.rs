@@ -99,17 +99,24 @@ fn words_of(line: &str) -> Result<Vec<String>, String> {
 }
 
 impl ImageConfig {
-    fn port(&self, rules: &ImageRules) -> Result<u16, String> {
+    /// Returns the TCP ports that the image exposes.
+    #[must_use]
+    pub fn exposed_ports(&self) -> Vec<u16> {
         let exposed = self.process.exposed_ports.keys().map(|name| name.to_ascii_lowercase());
         let numbers = exposed.filter_map(|name| name.trim_end_matches("/tcp").parse().ok());
         let mut ports: Vec<u16> = numbers.filter(|port| *port > 0).collect();
         ports.sort_unstable();
         ports.dedup();
+        ports
+    }
+
+    fn port(&self, rules: &ImageRules) -> Result<u16, String> {
+        let ports = self.exposed_ports();
         match (rules.port, &ports[..]) {
             (Some(port), _) | (None, &[port]) => Ok(port),
             (None, []) => Err("the image exposes no port; name it with --service-port".to_owned()),
             (None, _) => Err(format!(
-                "the image exposes the ports {ports:?}; name that for plain HTTP with --service-port"
+                "the image exposes the ports {ports:?}; pass the one for plain HTTP as --service-port"
             )),
         }
     }

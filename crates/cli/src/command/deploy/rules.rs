@@ -32,6 +32,33 @@ pub(super) async fn warn_of_lost_files(members: &[Endpoint], new: &NewVersion, c
     }
 }
 
+/// Warns if an image that exposes these ports would inherit another one.
+pub(super) async fn warn_of_kept_port(
+    replicas: &[Endpoint],
+    authorities: &Authorities,
+    exposed: &[u16],
+    console: &Console,
+) {
+    for replica in replicas {
+        let Ok(status) = status::fetch(authorities, replica).await else { continue };
+        let rules = status.instance.and_then(|instance| instance.rules);
+        if let Some(warning) = rules.and_then(|rules| kept_port_warning(&rules.agree, exposed)) {
+            return console.warning("program-options", &warning);
+        }
+    }
+}
+
+fn kept_port_warning(running: &[String], exposed: &[u16]) -> Option<String> {
+    let kept = Preamble::of_names(running).ok()?.image?.port?;
+    if exposed.is_empty() || exposed.contains(&kept) {
+        return None;
+    }
+    Some(format!(
+        "this version keeps --service-port {kept}, but the image exposes {exposed:?}; if it does \
+         not listen on {kept}, deploy it with --service-port before a quorum accepts this"
+    ))
+}
+
 /// Reads the status of a replica or of a sequencer.
 fn has_files(status: &serde_json::Value) -> bool {
     let instance = if status::is_sequencer(status) { "instance" } else { "copy" };
@@ -195,5 +222,15 @@ mod tests {
             let notes = check_sequencer(&member, &Authorities::of_system(), &asked).await.unwrap();
             assert_eq!(notes.concat().contains(&address), folder);
         }
+    }
+
+    #[test]
+    fn a_kept_port_that_the_image_does_not_expose_gets_a_warning() {
+        let running = ["image", "service-port-7070"].map(String::from);
+        let warning = kept_port_warning(&running, &[6065]).unwrap();
+        assert!(warning.contains("keeps --service-port 7070"), "{warning}");
+        assert_eq!(kept_port_warning(&running, &[80, 7070]), None);
+        assert_eq!(kept_port_warning(&running, &[]), None);
+        assert_eq!(kept_port_warning(&running[..1], &[6065]), None);
     }
 }
