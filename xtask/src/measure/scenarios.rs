@@ -12,6 +12,7 @@ mod layer2_restarts;
 mod profile;
 mod programs;
 mod proofs;
+mod serial;
 mod session;
 mod signed;
 mod sites;
@@ -30,7 +31,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 15] = [
+pub(super) const SCENARIOS: [Scenario; 16] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
@@ -40,6 +41,7 @@ pub(super) const SCENARIOS: [Scenario; 15] = [
     sites::SCENARIO,
     groups::SCENARIO,
     programs::SCENARIO,
+    serial::SCENARIO,
     layer2::SCENARIO,
     layer2_restarts::SCENARIO,
     endurance::SCENARIO,

@@ -29,7 +29,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const FLASK: &str = "exec gunicorn -b 127.0.0.1:$PORT notes:app";
+pub(super) const FLASK: &str = "exec gunicorn -b 127.0.0.1:$PORT notes:app";
 
 /// The folder of the programs, in an image too.
 const VOLUME: &str = "bench";
@@ -78,7 +78,7 @@ fn run(runner: &mut Runner) -> Result<Report, String> {
                     runner,
                     &mut table,
                     "the same, without Quorate",
-                    start_alone(runner, &files)?,
+                    start_alone(runner, &files, FLASK)?,
                 )?;
             }
         }
@@ -101,12 +101,14 @@ fn start_in_image(runner: &mut Runner, command: &str) -> Result<Option<System>, 
         .map(Some)
 }
 
-fn start_alone(runner: &Runner, files: &str) -> Result<System, String> {
+/// Starts a program without Quorate, in a copy of its folder.
+pub(super) fn start_alone(runner: &Runner, files: &str, line: &str) -> Result<System, String> {
     let (mut system, address) =
         (System::new(&runner.dir.join("alone"))?, format!("127.0.0.1:{}", runner.port));
+    stdout_of(Command::new("cp").arg("-rT").arg(files).arg(&system.dir))?;
     let mut command = Command::new("sh");
-    command.args(["-c", FLASK]).current_dir(&system.dir).env("PORT", runner.port.to_string());
-    system.spawn("flask", command.env("PYTHONPATH", files).env("PYTHONDONTWRITEBYTECODE", "1"))?;
+    command.args(["-c", line]).current_dir(&system.dir).env("PORT", runner.port.to_string());
+    system.spawn("program", command.env("PYTHONDONTWRITEBYTECODE", "1"))?;
     system.wait_until_ready(|| fetch(&address, "GET", "/", ""))?;
     system.nodes.push(address);
     Ok(system)
