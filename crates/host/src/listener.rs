@@ -28,16 +28,21 @@ const RESPONSE_PARTS_MAX: usize = 64;
 #[derive(Clone, Copy)]
 pub(crate) struct Protocol {
     number: u8,
-    /// The state of a socket that any peer may send to.
-    open_state: u8,
+    /// The states in which a socket is listed, each as a bit.
+    states: u32,
     /// The socket tables of IPv4 and IPv6.
     tables: [&'static str; 2],
 }
 
 pub(crate) const TCP: Protocol =
-    Protocol { number: 6, open_state: 10, tables: ["/proc/net/tcp", "/proc/net/tcp6"] };
+    Protocol { number: 6, states: 1 << 10, tables: ["/proc/net/tcp", "/proc/net/tcp6"] };
 pub(crate) const UDP: Protocol =
-    Protocol { number: 17, open_state: 7, tables: ["/proc/net/udp", "/proc/net/udp6"] };
+    Protocol { number: 17, states: 1 << 7, tables: ["/proc/net/udp", "/proc/net/udp6"] };
+
+/// A connection that is established or closing, and can still have a descriptor.
+#[cfg(target_arch = "x86_64")]
+const CONNECTED: Protocol =
+    Protocol { states: 1 << 1 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 | 1 << 11, ..TCP };
 
 /// A socket that any peer may send to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -72,6 +77,12 @@ pub(crate) fn list(protocol: Protocol, port: Option<u16>) -> Vec<Listener> {
     query_kernel(protocol, port).unwrap_or_else(|_| read_tables(protocol, port))
 }
 
+/// Whether the socket with this inode is the end of a TCP connection that has this port.
+#[cfg(target_arch = "x86_64")]
+pub(crate) fn has_connection(port: u16, inode: u64) -> bool {
+    list(CONNECTED, Some(port)).iter().any(|socket| socket.inode == inode)
+}
+
 fn query_kernel(protocol: Protocol, port: Option<u16>) -> io::Result<Vec<Listener>> {
     let flags = SocketFlags::CLOEXEC;
     let (family, kind) = (AddressFamily::NETLINK, SocketType::DGRAM);
@@ -103,7 +114,7 @@ fn diag_request(family: u8, protocol: Protocol, port: u16) -> [u8; 72] {
     message[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     message[6..8].copy_from_slice(&REQUEST_AND_DUMP.to_ne_bytes());
     (message[16], message[17]) = (family, protocol.number);
-    message[20..24].copy_from_slice(&(1_u32 << protocol.open_state).to_ne_bytes());
+    message[20..24].copy_from_slice(&protocol.states.to_ne_bytes());
     message[24..26].copy_from_slice(&port.to_be_bytes());
     message
 }
@@ -156,7 +167,7 @@ fn read_tables(protocol: Protocol, port: Option<u16>) -> Vec<Listener> {
 fn parse_row(row: &str, protocol: Protocol) -> Option<Listener> {
     let mut columns = row.split_ascii_whitespace();
     let (host, port) = columns.nth(1)?.rsplit_once(':')?;
-    if u8::from_str_radix(columns.nth(1)?, 16).ok()? != protocol.open_state {
+    if protocol.states.checked_shr(u32::from_str_radix(columns.nth(1)?, 16).ok()?)? & 1 == 0 {
         return None;
     }
     // The kernel prints an address as words in the machine's byte order.

@@ -41,6 +41,7 @@
 //! | `mechanism` | names the ways to give instances equal surroundings, and probes them |
 //! | `tracer` | answers the program's system calls with agreed values |
 //! | `clock_file`, `request_starts` | let it read the agreed clock without the tracer |
+//! | `preload` | gives it a library that repeats the tracer's answers about files and ports |
 //! | `descendants` | finds and kills every process that the program started |
 //! | `diagnosis` | finds its runtimes and slows its start, for the doctor |
 //! | `idle` | waits until the program has finished its work, before its files are kept |
@@ -71,6 +72,7 @@ mod output;
 mod packed;
 mod port;
 mod preamble;
+mod preload;
 mod reachable;
 mod readiness;
 mod request_starts;
@@ -550,7 +552,10 @@ impl Program {
         let folders = sandbox::own_folders(sandbox.as_ref(), &plan.home)?;
         // The file's mapping would move fixed addresses, unless every machine allows it.
         let is_fast = is_traced && rules.edition > 0 && !rules.has(Mechanism::FixedAddresses);
-        let clock_file = is_fast.then(ClockFile::create).and_then(Result::ok);
+        let clock_file = is_fast.then(|| ClockFile::create(rules.edition)).and_then(Result::ok);
+        let has_library = clock_file.is_some()
+            && rules.edition >= preload::EDITION_MIN
+            && preload::write(&plan.home).is_ok();
         let system_watch = match &plan.system {
             Some(watch) if is_traced => Some(watch.start(plan)?),
             _ => None,
@@ -558,6 +563,7 @@ impl Program {
         let job = GuardedJob {
             line: plan.expand(&prepared.command, port),
             image: image.map(|image| image.command.clone()),
+            library: has_library.then(|| preload::path(plan.seen_home())),
             lock: files::lock(&plan.home),
             descriptors: rules.descriptors(),
             umask: rules.folder.then_some(folder::UMASK),

@@ -5,6 +5,7 @@
 //! replica never reads it, and the tracer takes nothing from it but that program's time.
 
 use super::{
+    preload,
     request_starts::{LEASE, RequestStart, RequestStarts},
     supervisor::GuardMessage,
 };
@@ -25,6 +26,8 @@ use std::{
 pub(super) const DESCRIPTOR: i32 = 999;
 
 const HEADER_AT: u64 = 4_096;
+#[cfg(target_arch = "x86_64")]
+pub(super) const NOTES_AT: u64 = HEADER_AT + 64;
 pub(super) const ROWS_AT: u64 = 8_192;
 pub(super) const ROWS: u64 = 1_024;
 pub(super) const ROW_BYTES: u64 = 32;
@@ -41,17 +44,25 @@ pub(super) struct ClockFile {
     current: RequestStart,
     /// When the clock runs on, by the monotonic clock.
     lease_end: Duration,
+    /// Whether the time of written files follows the header.
+    has_file_time: bool,
 }
 
 impl ClockFile {
-    pub(super) fn create() -> io::Result<Self> {
+    pub(super) fn create(edition: u8) -> io::Result<Self> {
         let file =
             File::from(memfd_create("clock", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?);
         file.write_all_at(IMAGE, 0)?;
         file.set_len(ROWS_AT + ROWS * ROW_BYTES)?;
         fcntl_add_seals(&file, SealFlags::GROW | SealFlags::SHRINK | SealFlags::SEAL)?;
         let (starts, current, lease_end) = Default::default();
-        Ok(Self { file, starts, current, lease_end })
+        Ok(Self {
+            file,
+            starts,
+            current,
+            lease_end,
+            has_file_time: edition >= preload::EDITION_MIN,
+        })
     }
 
     /// Returns the path by which the guard opens it.
@@ -79,11 +90,12 @@ impl ClockFile {
     pub(super) fn publish(&self) -> io::Result<()> {
         let words =
             [self.current.number, nanoseconds(self.current.time), nanoseconds(self.lease_end)];
-        let check = words
-            .iter()
-            .fold(0, |sum, it| it.wrapping_add(sum).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        let header = [words[0], words[1], words[2], check].map(u64::to_ne_bytes);
-        self.file.write_all_at(header.as_flattened(), HEADER_AT)
+        let mix = |sum: u64, word: u64| word.wrapping_add(sum).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let (check, agreed) = (words.into_iter().fold(0, mix), nanoseconds(self.current.agreed));
+        let header =
+            [words[0], words[1], words[2], check, agreed, mix(check, agreed)].map(u64::to_ne_bytes);
+        let length = if self.has_file_time { 6 } else { 4 };
+        self.file.write_all_at(header[..length].as_flattened(), HEADER_AT)
     }
 }
 

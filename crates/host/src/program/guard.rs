@@ -14,7 +14,7 @@
 use super::{
     GUARD_COMMAND, THIS_BINARY, clock_file, descriptors,
     image::ImageCommand,
-    launch,
+    launch, preload,
     sandbox::{Probe, Sandbox},
     stop::Stopped,
     supervisor::{self, Ended, StopRules, TracedProgram, supervise},
@@ -57,6 +57,8 @@ pub(super) struct GuardedJob {
     pub(super) line: String,
     /// What runs instead of the shell.
     pub(super) image: Option<ImageCommand>,
+    /// The path at which the program sees the library that saves it stops.
+    pub(super) library: Option<PathBuf>,
     /// The file that is locked while any process of the program runs.
     pub(super) lock: PathBuf,
     /// The program's umask, unless it gets the operator's.
@@ -179,6 +181,9 @@ fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());
     launch::unpack(&mut command)?;
+    if let Some(library) = &job.library {
+        preload::add_to(&mut command, library);
+    }
     let stop = StopRules {
         signals_daemons: job.signals_daemons,
         first_signal: job.image.as_ref().map(|image| image.stop_signal),

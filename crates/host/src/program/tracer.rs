@@ -12,6 +12,7 @@
 //! | `thread` | reads and writes a stopped thread's memory |
 //! | `clock`, `randomness`, `devices` | answer with the request's time and random bytes |
 //! | `vdso` | gives each process the clock file |
+//! | `library` | tells the preloaded library what it may repeat |
 //! | `go` | edits Go's runtime |
 //! | `deaths` | notices that the machine has killed one of its processes |
 //! | `opened` | reports which files of the machine the program uses |
@@ -25,6 +26,7 @@ mod devices;
 mod filter;
 mod go;
 mod identities;
+mod library;
 mod network;
 mod opened;
 mod randomness;
@@ -44,6 +46,7 @@ use deaths::Deaths;
 use devices::Devices;
 use go::GoEditor;
 use libc::{SIGSTOP, SIGTRAP, SIGTSTP, SIGTTIN, SIGTTOU};
+use library::Library;
 use network::{Network, PendingAddress, PostponedCall};
 use nix::{
     sys::ptrace::{self, Options},
@@ -133,6 +136,7 @@ impl Tracer {
             | Options::PTRACE_O_EXITKILL;
         ptrace::seize(Pid::from_raw(init), options)
             .map_err(|it| io::Error::other(format!("ptrace: {it}")))?;
+        let library = clock_file.as_ref().and_then(|file| Library::new(&program, file));
         Ok(Self {
             init,
             edition: program.edition,
@@ -145,7 +149,12 @@ impl Tracer {
             ),
             deaths: Deaths::new(init, program.edition),
             network: Network::new(&program),
-            attributes: Attributes::new(program.folders, program.names_root, program.edition),
+            attributes: Attributes::new(
+                program.folders,
+                program.names_root,
+                program.edition,
+                library,
+            ),
             go: program.edits_go.then(GoEditor::default),
             pending: BTreeMap::new(),
         })

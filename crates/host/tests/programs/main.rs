@@ -1,5 +1,6 @@
 //! Runs a real program at replicas and at sequencers of a chain with a layer 2.
 
+mod answers;
 mod clock_file;
 mod deaths;
 mod reachable;
@@ -58,6 +59,11 @@ fn main() {
         runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
         clock_file::the_clock_file_gives_the_tracers_times_without_its_stops
         clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
+        answers::the_library_gives_the_tracers_attributes_after_random_file_operations
+        answers::the_library_gives_the_tracers_ports_and_errors_without_its_stops
+        answers::the_library_gives_the_tracers_numbers_after_files_were_forgotten
+        answers::the_library_hides_no_wrapper_that_is_loaded_after_it
+        answers::the_library_is_absent_before_edition_3_and_with_fixed_addresses
         traced::syncs_have_no_effect_from_edition_1_on
         traced::every_instance_may_open_equally_many_files_from_edition_3_on
         traced::holes_are_hidden_and_attributes_refused_from_edition_3_on

@@ -13,6 +13,7 @@ use super::{
     Action, AfterCall, SystemCall, Thread,
     clock::timespec,
     identities::{Identities, Identity, short_hash},
+    library::{self, Library},
 };
 use crate::program::files::is_python;
 use lookup::{outside, plain_metadata, resolve};
@@ -48,6 +49,8 @@ pub(super) struct PendingStat {
     is_statx: bool,
     /// The descriptor by which the call names the file, which may be deleted.
     descriptor: Option<u64>,
+    /// Where the library wants its receipt.
+    receipt: Option<u64>,
 }
 
 impl PendingStat {
@@ -69,21 +72,31 @@ pub(super) struct Attributes {
     paths: HashMap<u64, PathBuf>,
     /// From edition 1 on, these replace `paths`.
     identities: Option<Identities>,
+    library: Option<Library>,
     edition: u8,
 }
 
 impl Attributes {
-    pub(super) fn new(folders: Vec<(PathBuf, String)>, names_root: bool, edition: u8) -> Self {
+    pub(super) fn new(
+        folders: Vec<(PathBuf, String)>,
+        names_root: bool,
+        edition: u8,
+        library: Option<Library>,
+    ) -> Self {
         Self {
             folders,
             names_root,
             paths: HashMap::new(),
-            identities: (edition > 0).then(Identities::default),
+            identities: (edition > 0).then(|| Identities::new(edition)),
+            library,
             edition,
         }
     }
 
     pub(super) fn handle(&mut self, call: &SystemCall, now: Option<Duration>) -> Option<Action> {
+        if let Some(library) = &self.library {
+            library.watch(call);
+        }
         let (thread, current) = (call.thread, libc::AT_FDCWD as u64);
         let (no_follow, empty) = (libc::AT_SYMLINK_NOFOLLOW as u64, libc::AT_EMPTY_PATH as u64);
         let (start, path, flags, address) = match (call.number, call.arguments) {
@@ -108,7 +121,8 @@ impl Attributes {
             file => thread.entry(format_args!("fd/{file}")).read_link().ok()?,
         };
         let is_statx = call.number == libc::SYS_statx;
-        let pending = |path| PendingStat { path, address, is_statx, descriptor };
+        let receipt = library::receipt_address(call);
+        let pending = |path| PendingStat { path, address, is_statx, descriptor, receipt };
         let is_usual = flags & !(no_follow | empty) == 0 && !is_statx && self.identities.is_some();
         let direct = pending(start.join(&path).components().collect());
         let metadata = match descriptor {
@@ -169,10 +183,7 @@ impl Attributes {
         let time = now.map_or([words[modified], words[modified + 1]], timespec);
         words[times].chunks_exact_mut(2).for_each(|it| it.copy_from_slice(&time));
         let identity = match self.name_in_folders(&stat.path) {
-            Some(name) => self.identities.as_mut().and_then(|all| {
-                real.and_then(|it| all.known(it))
-                    .or_else(|| all.of(stat.open(thread, words[inode])?, &name, time))
-            }),
+            Some(name) => self.identify(thread, &stat, &name, (words[inode], real), time),
             None => Some(Identity { inode: short_hash(&self.name(&stat.path)?), birth: time }),
         };
         if let Some(identity) = identity.filter(|_| stat.is_statx) {
@@ -194,6 +205,31 @@ impl Attributes {
             false => words[0] = DEVICE,
         }
         thread.write_words(stat.address, words)
+    }
+
+    /// Returns the identity of a file in the program's folders, given its real inode number.
+    fn identify(
+        &mut self,
+        thread: Thread,
+        stat: &PendingStat,
+        name: &[u8],
+        (inode, real): (u64, Option<&Metadata>),
+        time: [u64; 2],
+    ) -> Option<Identity> {
+        if self.library.as_ref().is_some_and(|library| library.has_name(name)) {
+            // Counting it would shift the moment at which other files are forgotten.
+            return Some(Identity { inode: short_hash(name), birth: time });
+        }
+        let all = self.identities.as_mut()?;
+        let known = real.and_then(|real| all.known(real));
+        let identity = known.or_else(|| all.of(stat.open(thread, inode)?, name, time))?;
+        if let Some(library) = &mut self.library {
+            library.announce(all.generation());
+            if let Some(address) = stat.receipt {
+                library.give_receipt(thread, address, inode, identity);
+            }
+        }
+        Some(identity)
     }
 
     /// Returns a hash of the file's path.
@@ -273,7 +309,8 @@ mod tests {
 
     #[test]
     fn a_root_names_every_file_but_the_kernels_and_no_name_has_a_real_number() {
-        let attributes = Attributes::new(vec![("/data".into(), "/work/data".into())], true, 3);
+        let attributes =
+            Attributes::new(vec![("/data".into(), "/work/data".into())], true, 3, None);
         let name = |path: &str| attributes.name(Path::new(path)).map(String::from_utf8);
         for (path, expected) in [
             ("/data/a", "/work/data/a"),

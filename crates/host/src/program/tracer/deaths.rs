@@ -96,7 +96,7 @@ impl Deaths {
 
     /// The filter stops at these calls only for `SIGKILL`.
     pub(super) fn handle(&mut self, call: &SystemCall) -> Option<Action> {
-        if call.number == libc::SYS_prctl {
+        if call.number == libc::SYS_prctl && call.arguments[0] as i32 == libc::PR_SET_PDEATHSIG {
             let process = call.thread.process()?;
             self.dependents.insert(process, parent_of(process.0.as_raw())?);
             return None;

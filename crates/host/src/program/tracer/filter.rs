@@ -4,11 +4,13 @@ use super::{
     clock::WALL_CLOCKS,
     deaths::SENDING_CALLS,
     devices::{self, RANDOM, UUID},
+    library::{DIRECT, DIRECT_CALLS},
 };
+use crate::program::preload;
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction,
     SeccompCmpArgLen::{Dword, Qword},
-    SeccompCmpOp::{Eq, MaskedEq, Ne},
+    SeccompCmpOp::{Eq, Gt, Lt, MaskedEq, Ne},
     SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
 };
 use std::{collections::BTreeMap, io, os::fd::OwnedFd};
@@ -19,12 +21,10 @@ type Rules = BTreeMap<i64, Vec<SeccompRule>>;
 const SET_CLOSE_ON_EXEC: i32 = 0x5451;
 
 /// The calls that stop whatever their arguments are.
-const ALWAYS: [libc::c_long; 16] = [
+const ALWAYS: [libc::c_long; 14] = [
     libc::SYS_time,
     libc::SYS_gettimeofday,
     libc::SYS_getrandom,
-    libc::SYS_open,
-    libc::SYS_openat,
     libc::SYS_bind,
     libc::SYS_listen,
     libc::SYS_connect,
@@ -58,6 +58,8 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
     for call in [libc::SYS_read, libc::SYS_readv, libc::SYS_pread64, libc::SYS_close] {
         rules.insert(call, vec![first_is(&RANDOM)?]);
     }
+    rules.insert(libc::SYS_open, vec![SeccompRule::new(vec![only_reads_file(1)?])?]);
+    rules.insert(libc::SYS_openat, vec![SeccompRule::new(vec![only_reads_file(2)?])?]);
     let wall_clock = libc::FUTEX_CLOCK_REALTIME.cast_unsigned().into();
     let has_deadline = vec![
         SeccompCondition::new(1, Dword, MaskedEq(wall_clock), wall_clock)?,
@@ -76,8 +78,35 @@ fn compile(edition: u8) -> Result<BpfProgram, BackendError> {
             stop_at(&mut rules, libc::SYS_lseek, &[(2, whence)])?;
         }
     }
+    if edition >= preload::EDITION_MIN {
+        pass_direct_calls(&mut rules)?;
+        rules.insert(libc::SYS_seccomp, Vec::new());
+        stop_at(&mut rules, libc::SYS_prctl, &[(0, libc::PR_SET_SECCOMP)])?;
+    }
     let (others, chosen) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, others, chosen, TargetArch::x86_64)?.try_into()
+}
+
+/// Returns the condition on the flags at this position under which the tracer cares for an `open`.
+fn only_reads_file(position: u8) -> Result<SeccompCondition, BackendError> {
+    let flags = (libc::O_ACCMODE | libc::O_DIRECTORY).cast_unsigned().into();
+    SeccompCondition::new(position, Dword, MaskedEq(flags), 0)
+}
+
+/// Lets the library's calls stop only if their first argument lies below or above its mark.
+fn pass_direct_calls(rules: &mut Rules) -> Result<(), BackendError> {
+    let (lowest, highest) = (DIRECT << 32, DIRECT << 32 | u64::from(u32::MAX));
+    for call in DIRECT_CALLS {
+        let rule = |(comparison, bound)| {
+            let mut conditions = vec![SeccompCondition::new(0, Qword, comparison, bound)?];
+            if call == libc::SYS_openat {
+                conditions.push(only_reads_file(2)?);
+            }
+            SeccompRule::new(conditions)
+        };
+        rules.insert(call, vec![rule((Lt, lowest))?, rule((Gt, highest))?]);
+    }
+    Ok(())
 }
 
 /// Stops at a call with these arguments, each of which is given by its position and its value.

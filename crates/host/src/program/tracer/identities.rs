@@ -3,6 +3,7 @@
 //! The number is a hash of the path at which the file was first seen, and of how many files were
 //! seen there before. The real inode number and birth time tell files apart.
 
+use crate::program::preload;
 use quorate_proof::sha256;
 use std::{
     collections::{HashMap, VecDeque},
@@ -25,7 +26,6 @@ pub(super) struct Identity {
     pub(super) birth: [u64; 2],
 }
 
-#[derive(Default)]
 pub(super) struct Identities {
     /// The key is the real device, inode number and birth time.
     files: RecentMap<(u64, u64, Option<SystemTime>), Identity>,
@@ -36,6 +36,19 @@ pub(super) struct Identities {
 }
 
 impl Identities {
+    pub(super) fn new(edition: u8) -> Self {
+        Self {
+            files: RecentMap::new(edition),
+            counts: RecentMap::new(edition),
+            held: VecDeque::new(),
+        }
+    }
+
+    /// Returns a number that grows whenever files must be seen again to stay remembered.
+    pub(super) fn generation(&self) -> u64 {
+        self.files.generation
+    }
+
     /// Returns the identity of a file that was seen recently.
     pub(super) fn known(&self, real: &Metadata) -> Option<Identity> {
         self.files.newer.get(&(real.dev(), real.ino(), real.created().ok())).copied()
@@ -71,18 +84,24 @@ pub(super) fn short_hash(name: &[u8]) -> u64 {
 struct RecentMap<K, V> {
     newer: HashMap<K, V>,
     older: HashMap<K, V>,
-}
-
-impl<K, V> Default for RecentMap<K, V> {
-    fn default() -> Self {
-        Self { newer: HashMap::new(), older: HashMap::new() }
-    }
+    /// Counts from 1, and grows when the newer entries become the older ones.
+    generation: u64,
+    /// Whether using a newer entry changes nothing. The library hides such uses from the tracer.
+    ignores_repeats: bool,
 }
 
 impl<K: Eq + Hash, V> RecentMap<K, V> {
+    fn new(edition: u8) -> Self {
+        let ignores_repeats = edition >= preload::EDITION_MIN;
+        Self { newer: HashMap::new(), older: HashMap::new(), generation: 1, ignores_repeats }
+    }
+
     fn entry(&mut self, key: K, create: impl FnOnce() -> V) -> &mut V {
-        if self.newer.len() >= REMEMBERED_MIN {
+        if self.newer.len() >= REMEMBERED_MIN
+            && !(self.ignores_repeats && self.newer.contains_key(&key))
+        {
             self.older = std::mem::take(&mut self.newer);
+            self.generation += 1;
         }
         self.newer
             .entry(key)
@@ -96,11 +115,24 @@ mod tests {
 
     #[test]
     fn an_entry_that_is_in_use_is_never_forgotten() {
-        let mut map = RecentMap::default();
+        let mut map = RecentMap::new(1);
         for key in 1..3 * REMEMBERED_MIN {
             map.entry(key, || key);
             assert_eq!(*map.entry(0, || key), 1);
         }
         assert!(map.newer.len() + map.older.len() <= 2 * REMEMBERED_MIN);
+    }
+
+    #[test]
+    fn from_edition_3_on_only_an_added_entry_begins_a_generation() {
+        for (edition, after_repeat) in [(2, 2), (3, 1)] {
+            let mut map = RecentMap::new(edition);
+            for key in (0..REMEMBERED_MIN).chain([0]) {
+                map.entry(key, || ());
+            }
+            assert_eq!(map.generation, after_repeat);
+            map.entry(REMEMBERED_MIN, || ());
+            assert_eq!(map.generation, 2);
+        }
     }
 }

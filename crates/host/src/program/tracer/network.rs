@@ -14,7 +14,10 @@ mod table;
 pub(super) use loopback::PostponedCall;
 
 use super::{Action, AfterCall, SystemCall, Thread, TracedProgram};
-use crate::program::{Notice, notices::Notices};
+use crate::{
+    listener,
+    program::{Notice, notices::Notices, preload},
+};
 use address::Address;
 use rustix::{
     io::Errno,
@@ -38,7 +41,9 @@ pub(super) enum PendingAddress {
     Own(u64),
     /// The address is that of a client of the agreed port.
     Peer(u64),
-    /// Likewise, and the call returns that client's connection. The flag is for `on_loopback`.
+    /// It may be either, because the library accepts connections unseen. This is the socket.
+    PeerOf(u64, u64),
+    /// The address is that of a client, and the call returns that client's connection. The flag is for `on_loopback`.
     Accepted(u64, bool),
 }
 
@@ -130,6 +135,9 @@ impl Network {
             libc::SYS_getpeername if self.connections.has(thread, socket) => {
                 AfterCall::Address(PendingAddress::Peer(at))
             }
+            libc::SYS_getpeername if self.edition >= preload::EDITION_MIN => {
+                AfterCall::Address(PendingAddress::PeerOf(at, socket))
+            }
             libc::SYS_getsockname | libc::SYS_getpeername => {
                 AfterCall::Address(PendingAddress::Own(at))
             }
@@ -209,6 +217,19 @@ impl Network {
         }
     }
 
+    /// Asks the kernel whether a socket is a connection on the agreed port. Its peer is at `at`.
+    fn finds_connection(&mut self, thread: Thread, socket: u64, at: u64) -> Option<bool> {
+        let peer = Address::read(thread, at).filter(Address::is_local)?.value.port();
+        // The kernel's search is slow, and the program's own calls are common.
+        if [self.table.real(self.port), self.gate_port].contains(&Some(peer)) {
+            return Some(false);
+        }
+        let (inode, port) = (Sockets::inode(thread, socket)?, self.table.real(self.port)?);
+        let is_found = listener::has_connection(port, inode);
+        self.connections.set(thread, socket, is_found);
+        Some(is_found)
+    }
+
     /// Hides the real port in the address that a call has returned with this result.
     pub(super) fn finish(
         &mut self,
@@ -219,6 +240,7 @@ impl Network {
         let (at, is_peer) = match pending {
             PendingAddress::Own(at) => (at, false),
             PendingAddress::Peer(at) => (at, true),
+            PendingAddress::PeerOf(at, socket) => (at, self.finds_connection(thread, socket, at)?),
             PendingAddress::Accepted(at, is_on_loopback) => {
                 self.on_loopback.set(thread, result, is_on_loopback);
                 self.connections.set(thread, result, true);
