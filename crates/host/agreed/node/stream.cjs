@@ -17,8 +17,8 @@ const { threadId } = require("node:worker_threads");
  */
 const LEASE_MS = 30_000;
 
-/** The real counter in ms, even after `performance.now` is replaced. */
-const realCounter = performance.now.bind(performance);
+/** The real counter in ms, even after `performance.now` is replaced. Node 18's calls `process.hrtime`. */
+const realCounter = process.version < "v20" ? () => process.uptime() * 1000 : performance.now.bind(performance);
 
 /** The clock of one request, which all of its streams share. */
 class Clock {
