@@ -262,7 +262,7 @@ mod tests {
         let folder = create_temp_folder("quorate-test").unwrap();
         assert_eq!(folder.metadata().unwrap().mode() & 0o777, 0o700);
         fs::create_dir_all(folder.join("closed/inner")).unwrap();
-        let no_mode = std::os::unix::fs::PermissionsExt::from_mode(0);
+        let no_mode = std::os::unix::fs::PermissionsExt::from_mode(0o0);
         fs::set_permissions(folder.join("closed"), no_mode).unwrap();
         remove_folder(&folder);
         assert!(!folder.exists());

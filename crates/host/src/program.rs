@@ -583,26 +583,9 @@ impl Program {
             has_fixed_addresses: rules.has(Mechanism::FixedAddresses),
             signals_daemons: rules.edition > 0,
         };
-        let role = ProcessRole::Guard(job, sandbox);
         let file_times = plan.watch_times(plan.agreed.as_ref().map(AgreedValues::start_time));
-        let (reader, writer) = io::pipe()?;
-        let mut command = Command::from(role.command()?);
-        command
-            .env_clear()
-            .envs(environment::variables(plan.seen_home(), port, &rules))
-            .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
-            .envs(plan.variables.iter().map(|(name, value)| (name, value)))
-            .current_dir(files::work(&plan.home))
-            .stdout(writer.try_clone()?)
-            .stderr(writer);
-        let guard = Child::start_guard(&mut command)?;
-        let text = plan.readiness.output.as_deref().unwrap_or_default();
-        let output = ProgramOutput::follow_and_search(
-            reader,
-            files::log(&plan.home),
-            text,
-            plan.notices.clone(),
-        )?;
+        let (guard, output) =
+            self.start_guard(&ProcessRole::Guard(job, sandbox), prepared, port)?;
         let command =
             if image.is_some() { plan.line().into() } else { plan.expand(plan.line(), port) };
         Ok(RunningProgram {
@@ -621,6 +604,34 @@ impl Program {
             outside_writes: image
                 .map(|image| OutsideWrites::new(&plan.home, &image.root, plan.notices.clone())),
         })
+    }
+
+    fn start_guard(
+        &self,
+        role: &ProcessRole,
+        prepared: &PreparedCommand,
+        port: u16,
+    ) -> io::Result<(Child, ProgramOutput)> {
+        let (plan, rules) = (&self.plan, self.plan.rules());
+        let (reader, writer) = io::pipe()?;
+        let mut command = Command::from(role.command()?);
+        command
+            .env_clear()
+            .envs(environment::variables(plan.seen_home(), port, &rules))
+            .envs(prepared.variables.iter().map(|(name, value)| (name, value)))
+            .envs(plan.variables.iter().map(|(name, value)| (name, value)))
+            .current_dir(files::work(&plan.home))
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
+        let guard = Child::start_guard(&mut command)?;
+        let text = plan.readiness.output.as_deref().unwrap_or_default();
+        let output = ProgramOutput::follow_and_search(
+            reader,
+            files::log(&plan.home),
+            text,
+            plan.notices.clone(),
+        )?;
+        Ok((guard, output))
     }
 
     /// Waits until a process listens on the port.

@@ -449,6 +449,14 @@ impl<V: Voting> Dqbft<V> {
         self.had_effects || high != self.order.window().high()
     }
 
+    fn set_round_trip(&mut self, at: Moment, round_trip: Duration) {
+        self.view_timeout.set_round_trip(round_trip);
+        let lanes = self.lanes.iter_mut().map(|lane| &mut lane.engine);
+        for engine in lanes.chain([&mut self.order]) {
+            engine.handle(at, Input::RoundTrip(round_trip), &mut Outbox::new());
+        }
+    }
+
     /// Starts all instances from their records, at the replica's own state.
     fn start(
         &mut self,
@@ -637,14 +645,7 @@ impl<V: Voting> Protocol for Dqbft<V> {
             Input::Propose(batch) if self.lanes.is_empty() => {
                 return out.push(Effect::Returned(batch));
             }
-            Input::RoundTrip(round_trip) => {
-                self.view_timeout.set_round_trip(round_trip);
-                let lanes = self.lanes.iter_mut().map(|lane| &mut lane.engine);
-                for engine in lanes.chain([&mut self.order]) {
-                    engine.handle(at, Input::RoundTrip(round_trip), &mut Outbox::new());
-                }
-                return;
-            }
+            Input::RoundTrip(round_trip) => return self.set_round_trip(at, round_trip),
             _ if self.lanes.is_empty() => return,
             Input::Start { .. }
             | Input::Renew { .. }
