@@ -213,7 +213,7 @@ impl Deploy {
             for lacked in missing.iter().filter(|lacked| **lacked != version) {
                 console.note(format_args!(
                     "warning: this is not the deployed version {lacked}, which the replica lacks; \
-                     to supply that, also repeat its --image or --root, --env-file and other options"
+                     to supply that, also repeat its image or root, --env-file and other options"
                 ));
             }
         }

@@ -1,7 +1,7 @@
 //! Gives a traced program the library in `answers/`, from edition 3 on.
 //!
 //! The library only saves stops, so a program that cannot load it gets the same values. The loader
-//! must not try in vain, because its message could enter a response.
+//! must then not try, because its error message could enter a response.
 
 use super::files;
 use rustix::fs::{StatVfsMountFlags, statvfs};

@@ -1,7 +1,7 @@
 //! Tells the library in `answers/` what it may repeat without a stop.
 //!
-//! The library marks a call in the upper half of its descriptor, which the kernel ignores. The marks
-//! are no secret: a program that uses them changes only its own values.
+//! The library marks a call in the upper half of its descriptor, which the kernel ignores. The
+//! marks are no secret: a program that uses them changes only its own values.
 
 use super::{SystemCall, Thread, TracedProgram, identities::Identity};
 use crate::program::{AGREED_HOME, clock_file::NOTES_AT, preload};

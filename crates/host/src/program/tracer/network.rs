@@ -41,10 +41,10 @@ pub(super) enum PendingAddress {
     Own(u64),
     /// The address is that of a client of the agreed port.
     Peer(u64),
-    /// It may be either, because the library accepts connections unseen. This is the socket.
-    PeerOf(u64, u64),
-    /// The address is that of a client, and the call returns that client's connection. The flag is for `on_loopback`.
+    /// Likewise, and the call returns that client's connection. The flag is for `on_loopback`.
     Accepted(u64, bool),
+    /// The address is that of this socket's peer. The library may have accepted it unseen.
+    PeerOf(u64, u64),
 }
 
 pub(super) struct Network {
