@@ -210,7 +210,10 @@ impl Network {
         if real.is_none() && !is_gate && is_tcp(thread, socket) {
             self.notices.print(Notice::OutsideCall(address.value));
         }
-        let real = real.filter(|_| port == self.port || is_tcp(thread, socket))?;
+        let real = real?;
+        if port != self.port && !is_tcp(thread, socket) {
+            return None;
+        }
         match self.dual_stack.contains(&real) {
             true => address.set(Ipv4Addr::LOCALHOST.into(), real),
             false => address.set_port(real),
