@@ -138,7 +138,6 @@ use std::{
 use stop::Stopped;
 use supervisor::{GuardMessage, TracedProgram};
 use tokio::{
-    net::TcpStream,
     process::Command,
     time::{Instant, sleep, timeout},
 };
@@ -640,16 +639,14 @@ impl Program {
         port: u16,
         deadline: Instant,
     ) -> Result<Endpoint, ProgramError> {
+        let mut search = readiness::AddressSearch::default();
         loop {
             if let Some(error) = self.try_wait() {
                 return Err(error);
             }
-            // Some programs resolve `localhost` to the IPv6 address only.
-            for host in ["127.0.0.1", "[::1]"] {
-                let address = format!("{host}:{port}");
-                if TcpStream::connect(&address).await.is_ok() {
-                    return Endpoint::parse(&address).map_err(|error| self.start_error(&error));
-                }
+            if let Some(address) = search.attempt(port).await {
+                let endpoint = Endpoint::parse(&address.to_string());
+                return endpoint.map_err(|error| self.start_error(&error));
             }
             if Instant::now() >= deadline {
                 let port = self.running.as_ref().map_or(port, |running| running.seen_port);
