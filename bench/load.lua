@@ -10,6 +10,7 @@
 --   LOAD_FIRST      the first number
 --   LOAD_KEYS       how many numbers are used before the first repeats; 0 for no limit
 --   LOAD_WRONG      the text that marks a response with status 200 as a failure; it may be empty
+--   LOAD_READS      a path; if it is set, nine requests in ten are `current` reads of it
 --   LOAD_REQUESTS   a file from `quorate bench --save-requests` for the same targets. If it is set,
 --                   each saved request is sent once, and running out of them counts as a failure.
 
@@ -74,6 +75,12 @@ function init(_)
    -- Requests differ only in their number, so the rest is built once.
    parts = split(method .. " " .. os.getenv("LOAD_PATH") .. " HTTP/1.1" .. headers
       .. "\r\n\r\n" .. body)
+   local read_path = os.getenv("LOAD_READS")
+   if read_path then
+      sent = 0
+      read_parts = split("GET " .. read_path .. " HTTP/1.1\r\nHost: " .. host
+         .. "\r\nQuorate-Read: current\r\nIdempotency-Key: read-number-{n}\r\n\r\n")
+   end
    failure_marker = os.getenv("LOAD_WRONG")
    if failure_marker ~= "" then
       response = function(status, _, response_body)
@@ -94,6 +101,10 @@ function request()
       return requests[(sent - 1) % #requests + 1]
    end
    number = number + step
+   if read_parts then
+      sent = sent + 1
+      if sent % 10 > 0 then return table.concat(read_parts, string.format("%.0f", number)) end
+   end
    local key = keys > 0 and first + (number - first) % keys or number
    return table.concat(parts, string.format("%.0f", key))
 end

@@ -9,15 +9,26 @@ app = flask.Flask(__name__)
 sqlite3.connect("notes.db").execute("create table if not exists notes (id integer primary key, at)")
 
 
+def newest(database: sqlite3.Connection) -> flask.Response:
+    rows = database.execute("select * from notes order by id desc limit 5").fetchall()
+    database.close()
+    return flask.jsonify(rows)
+
+
 @app.get("/")
 def add_note() -> flask.Response:
     """Writes a note, and returns the newest ones."""
     database = sqlite3.connect("notes.db")
     with database:
         database.execute("insert into notes (at) values (?)", [time.time()])
-    rows = database.execute("select * from notes order by id desc limit 5").fetchall()
-    database.close()
-    return flask.jsonify(rows)
+    return newest(database)
+
+
+@app.get("/slow")
+def read_slowly() -> flask.Response:
+    """Returns the newest notes. The wait stands for work on another core."""
+    time.sleep(0.02)
+    return newest(sqlite3.connect("notes.db"))
 
 
 @app.put("/kv/upload")

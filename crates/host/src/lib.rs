@@ -45,6 +45,7 @@
 //! | `layer2` | puts layer 2 in front of the instance, on a chain with sequencers |
 //! | `batch_answers` | describes the requests of a batch that the instance answers differently |
 //! | `read_host`, [`route`] | run a second instance for unordered reads; name its routes |
+//! | `read_batch` | lets that instance answer a batch of reads in parallel |
 //! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
@@ -80,6 +81,7 @@ mod own_program;
 mod pacing;
 pub mod program;
 mod progress;
+mod read_batch;
 mod read_host;
 mod replay_program;
 mod reset;

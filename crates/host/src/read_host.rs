@@ -8,6 +8,7 @@ use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
     pacing::{PAUSE_MAX, Pacing},
     program::{Program, ProgramPlan},
+    read_batch::{Answers, answer_all},
     route,
 };
 use quorate_ledger::Disk;
@@ -15,12 +16,11 @@ use quorate_replica::{
     answers::differing_answer,
     difference::{Difference, Parts},
     instance::CallLog as _,
-    reads::BODIES_BYTES_MAX,
 };
 use quorate_system::locked;
-use quorate_types::{Call, Index, Response};
+use quorate_types::{Call, Index};
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     io,
     sync::{
@@ -33,19 +33,15 @@ use std::{
 use tokio::{
     runtime::Builder,
     sync::{mpsc, watch},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
 use tracing::{info, warn};
 
 /// The code under which a read instance is switched off.
 pub const READ_ROUTE_WRITES: &str = "read-route-writes";
 
-const PARALLEL_READS: usize = 16;
 const JOBS_MAX: usize = 1_024;
 const DIFFERENCES_MAX: u8 = 2;
-
-/// Once a batch has run this long, other reads do not wait for it.
-const SLOW_BATCH: Duration = Duration::from_millis(250);
 const POLL_PERIOD: Duration = Duration::from_millis(20);
 
 /// The shortest and the longest pause before a failed read instance starts again.
@@ -126,8 +122,6 @@ impl InstanceMetrics {
         (self.first.differences.load(Relaxed) >= DIFFERENCES_MAX).then_some(reason)
     }
 }
-
-type Answers = Vec<Option<Response>>;
 
 /// Reports the answers when it is dropped, so that no batch stays without a reply.
 struct Reads {
@@ -334,31 +328,13 @@ impl<D: Disk> Follower<D> {
         // Some servers serve one connection at a time, so none stays open.
         running.client.disconnect();
         running.has_served = true;
-        let (mut calls, mut tasks, mut bytes) = (reads.calls.drain(..), VecDeque::new(), 0);
-        let slow_at = Instant::now() + SLOW_BATCH;
-        loop {
-            let room = if bytes < BODIES_BYTES_MAX { PARALLEL_READS - tasks.len() } else { 0 };
-            tasks.extend(calls.by_ref().take(room).map(|call| {
-                let is_allowed = route::is_read_path(&self.routes, &call.request.path);
-                let client = is_allowed.then(|| running.client.sibling(running.program));
-                tokio::spawn(timeout_at(
-                    reads.deadline,
-                    async move { client?.call(&call).await.ok() },
-                ))
-            }));
-            let Some(mut task) = tasks.pop_front() else { return };
-            let joined = match timeout_at(slow_at, &mut task).await {
-                Ok(joined) => joined,
-                Err(_) => {
-                    self.drop_reads();
-                    task.await
-                }
-            };
-            let answer =
-                joined.ok().and_then(Result::ok).flatten().filter(|_| bytes < BODIES_BYTES_MAX);
-            bytes += answer.as_ref().map_or(0, |it| it.body.len());
-            reads.answers.push(answer);
-        }
+        let is_allowed = |call: &Call| route::is_read_path(&self.routes, &call.request.path);
+        let calls = Vec::from_iter(reads.calls.drain(..).map(|call| (is_allowed(&call), call)));
+        let calls = calls.into_iter().map(|(is_allowed, call)| {
+            let client = is_allowed.then(|| running.client.sibling(running.program));
+            async move { client?.call(&call).await.ok() }
+        });
+        answer_all(calls, reads.deadline, &mut reads.answers, || _ = self.drop_reads()).await;
     }
 
     /// Lets gateways order the waiting reads and new ones. Returns whether reads were taken before.

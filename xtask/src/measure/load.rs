@@ -79,6 +79,8 @@ pub(super) struct Load {
     pub(super) rate: Option<u64>,
     /// Whether the requests are `current` reads. That needs `quorate bench`.
     pub(super) is_current: bool,
+    /// A path whose `current` reads replace nine requests in ten. That needs wrk.
+    pub(super) mixed_reads: Option<&'static str>,
 }
 
 /// The result of one run of a load generator.
@@ -113,6 +115,7 @@ impl Load {
             policy: None,
             rate: None,
             is_current: false,
+            mixed_reads: None,
         }
     }
 
@@ -125,6 +128,9 @@ impl Load {
     ) -> Result<Sample, String> {
         let mut command = match self.generator {
             Generator::Wrk => self.wrk(duration, quorate, dir)?,
+            _ if self.mixed_reads.is_some() => {
+                return Err("a mix of reads and writes needs wrk; install it".to_owned());
+            }
             Generator::Bench => self.bench(quorate),
             _ if self.keys > 0 => return Err("repeated keys need wrk; install it".to_owned()),
             Generator::Etcd => self.etcd()?,
@@ -163,7 +169,8 @@ impl Load {
             .env("LOAD_TYPE", self.request.media_type)
             .env("LOAD_FIRST", first.to_string())
             .env("LOAD_KEYS", self.keys.to_string())
-            .env("LOAD_WRONG", self.request.failure_marker);
+            .env("LOAD_WRONG", self.request.failure_marker)
+            .envs(self.mixed_reads.map(|path| ("LOAD_READS", path)));
         if self.policy.is_some() {
             // wrk cannot sign, so `quorate bench` signs the requests in advance.
             let (file, count) =

@@ -16,6 +16,7 @@ mod serial;
 mod session;
 mod signed;
 mod sites;
+mod workers;
 
 use super::{
     options::{Flag, Kind},
@@ -31,7 +32,7 @@ pub(super) struct Scenario {
     pub(super) run: fn(&mut Runner) -> Result<Report, String>,
 }
 
-pub(super) const SCENARIOS: [Scenario; 16] = [
+pub(super) const SCENARIOS: [Scenario; 17] = [
     compare::SCENARIO,
     profile::SCENARIO,
     faults::SCENARIO,
@@ -42,6 +43,7 @@ pub(super) const SCENARIOS: [Scenario; 16] = [
     groups::SCENARIO,
     programs::SCENARIO,
     serial::SCENARIO,
+    workers::SCENARIO,
     layer2::SCENARIO,
     layer2_restarts::SCENARIO,
     endurance::SCENARIO,

@@ -189,6 +189,14 @@ pub(super) fn fetch_json(node: &str, path: &str) -> Option<Value> {
     serde_json::from_str(&fetch(node, "GET", path, "")?).ok()
 }
 
+/// Returns the value of a metric, from a replica's operations listener.
+pub(super) fn metric(operations: &str, name: &str) -> Result<f64, String> {
+    let metrics = fetch(operations, "GET", "/metrics", "").unwrap_or_default();
+    let line = metrics.lines().find(|line| line.starts_with(name));
+    let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+    value.ok_or_else(|| format!("the replica reports no {name}"))
+}
+
 /// Sends one request, and returns the response's body, whatever its status.
 pub(super) fn fetch(node: &str, method: &str, path: &str, body: &str) -> Option<String> {
     let mut stream = TcpStream::connect(node).ok()?;

@@ -120,3 +120,58 @@ fn a_read_route_that_writes_is_found_and_switched_off_and_never_reaches_the_log(
     });
     user.line("audit --policy c/policy.txt --config c/r1/quorate.toml c/r0/data").exits(0);
 }
+
+/// A shop with four worker processes. It stores the time, random values and a secret of its start.
+const WORKERS: &str = r#"
+import http.server, os, random, sqlite3, sys, time, uuid
+
+SECRET = uuid.uuid4().hex
+sqlite3.connect("shop.db").execute("create table if not exists orders (text, at, drawn)")
+
+class Shop(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        orders = sqlite3.connect("shop.db", isolation_level=None)
+        if self.command == "POST":
+            text = f"{SECRET} {uuid.uuid4()} {random.random()} {time.time()}"
+            orders.execute("insert into orders values (?, julianday('now'), random())", [text])
+        body = repr(orders.execute("select * from orders").fetchall()).encode()
+        orders.close()
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_POST = do_GET
+
+server = http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), Shop)
+for _ in range(3):
+    if os.fork() == 0:
+        break
+server.serve_forever()
+"#;
+
+#[test]
+fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays() {
+    let (user, port, run) = (User::new(), free_ports().to_string(), run_line());
+    std::fs::create_dir(user.path("shop")).unwrap();
+    user.write("shop/shop.py", WORKERS);
+    user.write(
+        "requests",
+        "{\"method\": \"POST\", \"path\": \"/\"}\n{\"path\": \"/\"}\n".repeat(4),
+    );
+    let program = ["--run", &run, "--files", "shop", "--read-route", "/"];
+    let doctor = ["doctor", "determinism", "--replay", "requests", "--pause", "0"];
+    user.run(&[&doctor[..], &program].concat()).exits(0);
+
+    let mut orders = "[]".to_owned();
+    for options in [&program[..], &[]] {
+        let mut dev = Dev::start(&user, &[&["--dir", "c", "--port", &port], options].concat());
+        let url = gateway(&dev.event("ready"), 0);
+        assert_eq!(read(&user, "current", &url)["body"], orders);
+        for _ in 0..8 {
+            orders = user.line(&format!("curl -X POST {url}")).exits(0).stdout;
+        }
+        assert_eq!(read(&user, "current", &url)["body"], orders);
+        assert_eq!(dev.stop(), Some(0));
+    }
+    user.line("audit --policy c/policy.txt --config c/r1/quorate.toml c/r0/data").exits(0);
+}

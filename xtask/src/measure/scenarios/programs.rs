@@ -29,6 +29,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
+pub(super) const FILES: &str = "bench/programs";
 pub(super) const FLASK: &str = "exec gunicorn -b 127.0.0.1:$PORT notes:app";
 
 /// The folder of the programs, in an image too.
@@ -43,7 +44,7 @@ const PROGRAMS: [(&str, &str, &str); 4] = [
 ];
 
 fn run(runner: &mut Runner) -> Result<Report, String> {
-    let (sources, files) = (Path::new("bench/programs"), runner.dir.join("files").join(VOLUME));
+    let (sources, files) = (Path::new(FILES), runner.dir.join("files").join(VOLUME));
     fs::create_dir_all(&files).map_err(path_error(&files))?;
     for name in ["counter.mjs", "counter.py", "notes.py"] {
         fs::copy(sources.join(name), files.join(name)).map_err(path_error(sources))?;

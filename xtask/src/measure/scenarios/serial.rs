@@ -3,7 +3,7 @@
 
 use super::{
     Scenario, connections,
-    programs::{FLASK, start_alone},
+    programs::{FILES, FLASK, start_alone},
     rounds, seconds,
 };
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
         load::{Load, Request},
         options::{Flag, Kind},
         runner::{Report, Runner},
-        system::{System, fetch},
+        system::{System, metric},
         table::{Column, Table},
         usage::{Usage, threads},
     },
@@ -31,8 +31,6 @@ pub(super) const SCENARIO: Scenario = Scenario {
     ],
     run,
 };
-
-const FILES: &str = "bench/programs";
 
 /// Each program's name in the table, the tool that it needs, and the command that starts it.
 const PROGRAMS: [(&str, &str, &str); 2] =
@@ -114,11 +112,6 @@ fn pin(roots: &[u32], cores: &str) -> Result<(), String> {
 
 /// Returns how many requests the first replica's instance has executed, and in how many seconds.
 fn progress(cluster: &System) -> Result<[f64; 2], String> {
-    let metrics = fetch(&cluster.operations[0], "GET", "/metrics", "").unwrap_or_default();
-    let value = |name: &str| {
-        let line = metrics.lines().find(|line| line.starts_with(name));
-        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-        value.ok_or_else(|| format!("the replica reports no {name}"))
-    };
+    let value = |name| metric(&cluster.operations[0], name);
     Ok([value("quorate_copy_calls_total")?, value("quorate_replay_seconds")?])
 }
