@@ -68,6 +68,10 @@ const MODULES: &[(&str, &str)] = embedded! {
     "ruby/quorate_agreed.rb"
 };
 
+/// From edition 3 on, a traced program gets this file under the name of the one that it replaces.
+/// Earlier editions must find the same files as before, because programs can see them.
+const TRACED_DATABASES: &[(&str, &str)] = embedded! { "python/quorate_agreed/databases_traced.py" };
+
 /// The values that all instances of the service have in common.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct AgreedValues {
@@ -130,6 +134,13 @@ impl PreparedCommand {
         self.variables.push(("QUORATE_STARTS_MARKER", path_text(&seen.join(STARTS_MARKER))));
         Ok(self)
     }
+}
+
+/// Leaves SQLite's clock in Python to the tracer, which makes each new connection cheaper.
+pub(super) fn use_traced_databases(folder: &Path) -> io::Result<()> {
+    TRACED_DATABASES
+        .iter()
+        .try_for_each(|(path, text)| fs::write(folder.join(path.replace("_traced", "")), text))
 }
 
 /// Stops or resumes the counting of starts in a folder. A script that an unordered read starts must
@@ -352,7 +363,8 @@ mod tests {
             }
         }
         found.sort();
-        let mut embedded: Vec<_> = MODULES.iter().map(|(path, _)| PathBuf::from(path)).collect();
+        let mut embedded: Vec<_> =
+            MODULES.iter().chain(TRACED_DATABASES).map(|(path, _)| PathBuf::from(path)).collect();
         embedded.sort();
         assert_eq!(found, embedded);
     }

@@ -248,16 +248,19 @@ impl ProgramPlan {
             return Ok(PreparedCommand { command: line.to_owned(), variables: Vec::new() });
         };
         let seen = files::agreed(self.seen_home());
-        let mut prepared = agreed.prepare_seen_at(&files::agreed(&self.home), &seen, line)?;
+        let folder = files::agreed(&self.home);
+        let mut prepared = agreed.prepare_seen_at(&folder, &seen, line)?;
         if rules.edition > 0 {
             prepared.variables.push(("QUORATE_EDITION", rules.edition.to_string()));
         }
         if rules.has(Mechanism::Java) {
-            let folder = files::agreed(&self.home);
             prepared = prepared.with_java_agent(&folder, &seen).map_err(FilesError::at(&folder))?;
         }
         if rules.has(Mechanism::Trace) {
             prepared = prepared.under_tracer(&seen);
+            if rules.edition >= 3 {
+                agreed::use_traced_databases(&folder).map_err(FilesError::at(&folder))?;
+            }
         } else if rules.edition > 0 {
             let [folder, seen] = [&self.home, self.seen_home()].map(files::temporary);
             prepared = prepared.counting_starts(&folder, &seen).map_err(FilesError::at(&folder))?;

@@ -57,6 +57,7 @@ fn main() {
         reachable::the_operator_is_warned_of_each_port_that_the_tracer_does_not_close
         runtimes::javas_generators_and_sets_agree_and_repeat_nothing
         runtimes::gos_generators_maps_and_times_agree_or_the_operator_is_told
+        runtimes::pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on
         clock_file::the_clock_file_gives_the_tracers_times_without_its_stops
         clock_file::scribbling_over_the_clock_file_changes_only_the_programs_own_time
         answers::the_library_gives_the_tracers_attributes_after_random_file_operations

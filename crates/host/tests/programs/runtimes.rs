@@ -1,10 +1,10 @@
-//! The mechanisms that edit the runtimes of Java and Go.
+//! The mechanisms that edit the runtimes of Java and Go, and Python's module under the tracer.
 
 use crate::{
     site::Site,
     traced::{SOURCES, rules_with, run},
 };
-use quorate_host::program::{Mechanism, Notice};
+use quorate_host::program::{Mechanism, Notice, Preamble};
 use quorate_testing::skip;
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -77,4 +77,22 @@ pub(crate) fn gos_generators_maps_and_times_agree_or_the_operator_is_told() {
     let lines = run(&site, &rules, "./draws 0");
     assert_eq!(lines[15..], ["has-monotonic true"]);
     assert_eq!(site.plan().notices.all(), [Notice::GoUnedited].into());
+}
+
+pub(crate) fn pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on() {
+    const SCRIPT: &str = "import sqlite3
+database = sqlite3.connect(':memory:')
+print(*database.execute(\"select strftime('%s', 'now'), random(), randomblob(4)\").fetchone())
+own = database.execute('select distinct name from pragma_function_list where not builtin').fetchall()
+print(('strftime',) in own, ('random',) in own)";
+    let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
+    let site = Site::with_common_secret();
+    let output = |edition| {
+        let site = site.sibling_replica();
+        fs::write(site.path("shop/dates.py"), SCRIPT).unwrap();
+        run(&site, &Preamble { edition, ..rules.clone() }, "python3 dates.py")
+    };
+    let [old, new] = [2, 3].map(output);
+    assert!(new[0].starts_with("1763658123 "), "{new:?}");
+    assert_eq!([&*new[0], &new[1], &old[1]], [&old[0], "False True", "True True"]);
 }

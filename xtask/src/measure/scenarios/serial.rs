@@ -22,7 +22,7 @@ use std::{collections::BTreeSet, path::Path, process::Command};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "serial",
-    about: "the time per write of Flask and PHP with SQLite at one replica, and without Quorate",
+    about: "the time per write of Flask, Django and PHP with SQLite, at one replica and alone",
     flags: &[
         Flag::new("baseline", Kind::Text, "", "a second `quorate` binary to compare with"),
         connections("32"),
@@ -33,8 +33,11 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 /// Each program's name in the table, the tool that it needs, and the command that starts it.
-const PROGRAMS: [(&str, &str, &str); 2] =
-    [("Flask", "gunicorn", FLASK), ("PHP", "php", "exec php -q -S 127.0.0.1:$PORT notes.php")];
+const PROGRAMS: [(&str, &str, &str); 3] = [
+    ("Flask", "gunicorn", FLASK),
+    ("Django", "django-admin", "exec gunicorn -b 127.0.0.1:$PORT notes_django:app"),
+    ("PHP", "php", "exec php -q -S 127.0.0.1:$PORT notes.php"),
+];
 
 fn run(runner: &mut Runner) -> Result<Report, String> {
     let times = ["alone µs", "program µs", "guard µs", "host µs", "waits"];
