@@ -89,8 +89,9 @@ pub use sequenced::{Sequencer, SequencerGateway, SequencerPage, SequencerRespons
 pub use status::{
     AcceptedVersion, AnswerStatus, Audience, DeploymentStatus, DestinationStatus, DifferenceStatus,
     DivergentReplica, GroupGateways, InstanceStatus, LaneSummary, LastHead, Layer2Status,
-    LogStatus, OutboxStatus, PeerStatus, ProgramRules, ProgramWarning, SandboxGap, SandboxStatus,
-    SequencerDifference, SequencerInstance, SequencerReport, SequencerStatus, SiteStatus, Status,
+    LogStatus, OutboxStatus, PeerStatus, Problem, ProgramRules, ProgramWarning, SandboxGap,
+    SandboxStatus, SequencerDifference, SequencerInstance, SequencerReport, SequencerStatus,
+    SiteStatus, Status,
 };
 pub use tls::{Tls, TlsError, TlsFiles};
 pub use well_known::PUBLIC_URLS;

@@ -1,9 +1,11 @@
 //! The status of a replica, as `/status` serves it.
 
 mod audience;
+mod problems;
 mod sequencer;
 
 pub use audience::Audience;
+pub use problems::Problem;
 pub use sequencer::{SequencerDifference, SequencerInstance, SequencerReport};
 
 use serde::{Deserialize, Serialize};
@@ -41,6 +43,9 @@ pub struct Status {
     /// The reason's code, for `quorate explain`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason_code: Option<String>,
+    /// What the operator must fix, although the replica may be ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
     /// The engine's view.
     pub view: u64,
     /// The primary of that view.

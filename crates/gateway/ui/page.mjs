@@ -4,8 +4,8 @@ import { connect, moment } from "./checker.mjs";
 import { sequencerNames } from "./receipt.mjs";
 import {
   describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
-  describePrimary, describeProposal, describeSequencer, describeSiteQuorums, describeSites,
-  describeWaitingVersions, isByzantine, siteOf, splitDivergent,
+  describePrimary, describeProblems, describeProposal, describeReadiness, describeSequencer,
+  describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 import { NotVerified, parsePolicy, verifyCheckpoint } from "./verify.mjs";
 
@@ -109,8 +109,12 @@ function showStatus(status) {
   const facts = [origin, `epoch ${status.epoch ?? 0}`, engine, `service ${service}${keys}`];
   setText("subtitle", facts.join(" \u00b7 "));
   setText("version", `Quorate ${status.version}`);
-  setText("ready", status.ready ? "ready" : "not ready", status.ready ? "good" : "warn");
-  setText("reason", describeReadiness(status));
+  const problems = describeProblems(status);
+  byId("problems").hidden = problems.length === 0;
+  setText("problems", problems.join("\n"));
+  const readiness = describeReadiness(status);
+  setText("ready", readiness.figure, readiness.kind);
+  setText("reason", readiness.note);
   setText("view", String(status.view));
   setText("primary", describePrimary(status));
   setText("height", String(status.height));
@@ -130,12 +134,6 @@ function showStatus(status) {
   showDivergent(diverged);
   byId("silence").hidden = silent.length === 0;
   byId("silent").replaceChildren(...silent.map((line) => element("p", line, "warn")));
-}
-
-/** Says whether the replica is ready. If it is not, gives the reason and its code. */
-function describeReadiness({ ready, reason, reason_code: code }) {
-  if (ready) return "this replica can answer requests";
-  return `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
 }
 
 /** Shows each list of lines as a block, and hides the section if there are none. */

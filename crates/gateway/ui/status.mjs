@@ -38,8 +38,25 @@ export function describeInstance(id, { replica, copy, divergent }) {
   });
   const text = [...(ownState ? [ownState.replace("-", " ")] : []), ...reports].join(", ");
   if (ownState === "restoring") return { text, kind: "warn" };
-  const isHealthy = reports.length === 0 && (ownState ?? "in-step") === "in-step";
-  return { text: text || "agrees", kind: isHealthy ? "good" : "bad" };
+  // Only a request shows how a peer's instance responds, and an idle one may be dead.
+  if (!text) return { text: "unknown", kind: "" };
+  return { text, kind: reports.length === 0 && ownState === "in-step" ? "good" : "bad" };
+}
+
+/** Describes each problem of the member in one line, with the words of `quorate status`. */
+export const describeProblems = ({ problems = [] }) =>
+  problems.map(({ code, reason }) => `${reason} (quorate explain ${code})`);
+
+/** Says whether the replica is ready, as { figure, note, kind }. */
+export function describeReadiness({ ready, reason, reason_code: code, problems = [] }) {
+  if (!ready) {
+    const note = `${reason ?? "no reason given"}${code ? ` (quorate explain ${code})` : ""}`;
+    return { figure: "not ready", note, kind: "warn" };
+  }
+  if (problems.length === 0) {
+    return { figure: "ready", note: "this replica can answer requests", kind: "good" };
+  }
+  return { figure: "has a problem", note: "it is ready to order requests, but see above", kind: "bad" };
 }
 
 /** Describes a replica's lane. The list is empty if the engine has no lanes. */

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
   describeEvidence, describeGroups, describeInstance, describeLane, describeLayer2, describeMember,
-  describePrimary, describeProposal, describeSequencer, describeSiteQuorums, describeSites,
-  describeWaitingVersions, isByzantine, siteOf, splitDivergent,
+  describePrimary, describeProblems, describeProposal, describeReadiness, describeSequencer,
+  describeSiteQuorums, describeSites, describeWaitingVersions, isByzantine, siteOf, splitDivergent,
 } from "./status.mjs";
 
 const charge = { id: 3, evidence: { charge: "wrong-result" } };
@@ -15,11 +15,18 @@ test("a service inside the replicas has no instances", () => {
   assert.equal(describeInstance(0, { replica: 0, divergent: [charge] }), undefined);
 });
 
-test("an instance that gave the agreed responses is shown as healthy", () => {
+test("only the local instance is known to be healthy", () => {
   assert.deepEqual(describeInstance(0, status("in-step")), { text: "in step", kind: "good" });
-  const agrees = { text: "agrees", kind: "good" };
-  assert.deepEqual(describeInstance(1, status("in-step")), agrees);
-  assert.deepEqual(describeInstance(3, status("in-step", charge)), agrees);
+  const unknown = { text: "unknown", kind: "" };
+  assert.deepEqual(describeInstance(1, status("in-step")), unknown);
+  assert.deepEqual(describeInstance(3, status("in-step", charge)), unknown);
+});
+
+test("a ready replica with a problem does not look healthy", () => {
+  const troubled = { ready: true, problems: [{ code: "program-ended", reason: "it is stopped" }] };
+  assert.deepEqual(describeProblems(troubled), ["it is stopped (quorate explain program-ended)"]);
+  const kinds = [troubled, { ready: true }, { ready: false }].map(describeReadiness);
+  assert.deepEqual(kinds.map(({ kind }) => kind), ["bad", "good", "warn"]);
 });
 
 test("the local instance is shown with the state that its replica reports", () => {

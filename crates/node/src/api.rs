@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `current` | passes each call to the current epoch, and repeats it in the next |
 //! | `backend` | submits requests, and reports status and metrics |
+//! | `problems` | lists the faults of this member |
 //! | `members`, `policies` | follow proposals to change members; serve the policies of all groups |
 //! | `published` | reads proofs, exchanges, checkpoints and tiles from the log |
 //! | `deploy` | stores a new version of the service's program, and submits its acceptance |
@@ -24,6 +25,7 @@ pub(crate) mod deploy;
 mod members;
 pub(crate) mod outbox;
 mod policies;
+mod problems;
 pub(crate) mod published;
 pub(crate) mod router;
 pub(crate) mod sequencers;

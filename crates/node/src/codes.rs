@@ -438,6 +438,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "difference-unanswered":
         "Too few replicas answered, or the acceptance was not ordered in time. It is safe to run \
          `quorate accept-difference` again.";
+    "instance-not-serving":
+        "This member's instance of the service has not executed the whole log, because it is \
+         starting or replaying. The replica still answers with the other instances' responses. \
+         `quorate status` shows the progress. Restart no other member until it has finished.";
     "copy-silent": "A replica's service instance gave no response, but the others agreed on one.";
     "copy-fenced":
         "The state of this replica's service instance is unknown, and the configuration has no way \

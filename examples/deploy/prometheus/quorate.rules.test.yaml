@@ -1,4 +1,4 @@
-# Tests the alerts for sequencers and sites: promtool test rules quorate.rules.test.yaml
+# Tests the alerts for sequencers, sites and members' problems: promtool test rules quorate.rules.test.yaml
 # A check without `exp_alerts` expects no alert.
 rule_files:
   - quorate.rules.yaml
@@ -213,3 +213,16 @@ tests:
               summary: "r0 replayed its program with changed system files; see `quorate explain program-system-changed`"
       - alertname: QuorateSystemFilesChanged
         eval_time: 4m
+
+  - name: a dead program pages, and a replay does not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_problem{job="quorate",instance="r0",code="program-ended"}', values: 1x3}
+      - {series: 'quorate_problem{job="quorate",instance="r1",code="instance-not-serving"}', values: 1x3}
+    alert_rule_test:
+      - alertname: QuorateProgramFails
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, code: program-ended, severity: page}
+            exp_annotations:
+              summary: "r0: program-ended: the service's instance is not serving"

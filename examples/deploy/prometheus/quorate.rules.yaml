@@ -107,8 +107,15 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has a service instance that is out of step"
+          summary: "{{ $labels.instance }}: the service's instance is not serving"
           description: "It may never have started. `quorate status` says why."
+
+      - alert: QuorateProgramFails
+        expr: quorate_problem{code=~"program-.*"} == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $labels.code }}: the service's instance is not serving"
 
       - alert: QuorateReplayDiffers
         expr: quorate_replay_differs_entry > 0

@@ -135,6 +135,9 @@ fn text(status: &Status, groups: &[GroupSummary]) -> String {
     };
     let development = if status.development { ", development keys" } else { "" };
     line("replica", replica_text(status));
+    for problem in &status.problems {
+        line("PROBLEM", crate::members::printable(&problem.to_string()));
+    }
     line("origin", format!("{}{development}", status.origin));
     line("epoch", crate::status::epoch_text(status));
     line("engine", engine_text(status));

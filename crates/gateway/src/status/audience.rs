@@ -3,7 +3,7 @@
 //! A reason can quote a command line, a program's output or a client's request. So the public gets
 //! its code, and its text only if that is known to quote nothing.
 
-use super::{InstanceStatus, SequencerReport, Status};
+use super::{InstanceStatus, Problem, SequencerReport, Status};
 
 /// What the public reads instead of a reason.
 const OPERATORS_ONLY: &str =
@@ -38,7 +38,10 @@ impl Status {
         if audience != Audience::Public {
             return self;
         }
+        let detailed = self.instance.as_ref().and_then(Problem::of_instance);
         self.instance = self.instance.map(|instance| instance.in_public(&self.service));
+        self.problems.retain(|problem| Some(problem) != detailed.as_ref());
+        self.problems.splice(..0, self.instance.as_ref().and_then(Problem::of_instance));
         if let Some(log) = &mut self.log {
             hide(log.code.as_deref(), log.reason.as_mut());
         }
@@ -95,7 +98,7 @@ mod tests {
         let error = json!({ "code": "outbox-call-invalid", "reason": "SECRET" });
         let destination =
             json!({ "name": "bank", "listed": 1, "oldest_seconds": 0, "error": error });
-        let status: Status = from_value(json!({
+        let mut status: Status = from_value(json!({
             "replica": 0, "replicas": 4, "origin": "shop", "engine": "pbft", "service": "program",
             "fault_model": "bft", "development": false, "ready": true, "view": 0, "primary": 0,
             "height": 0, "lag": 0, "peers": [], "divergent": [], "version": "1",
@@ -104,10 +107,12 @@ mod tests {
             "outbox": { "destinations": [destination], "error": error },
         }))
         .unwrap();
+        status.problems.extend(status.instance.as_ref().and_then(Problem::of_instance));
         let [public, developers, operators] =
             [Audience::Public, Audience::Developers, Audience::Operators]
                 .map(|audience| json!(status.clone().shown_to(audience)));
-        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 5, 5]);
+        assert_eq!([&public, &developers, &operators].map(count_secrets), [0, 6, 6]);
+        assert_eq!(public["problems"][0]["code"], "program-ended");
         assert_eq!([&public["copy"]["code"], &public["copy"]["url"]], ["program-ended", "program"]);
     }
 

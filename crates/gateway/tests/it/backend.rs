@@ -243,6 +243,7 @@ pub(crate) fn status() -> Status {
         layer2: None,
         log: None,
         instance: None,
+        problems: Vec::new(),
         deployment: None,
         answers: None,
         version: "0.1.0".to_owned(),

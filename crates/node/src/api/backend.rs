@@ -326,7 +326,7 @@ impl Node {
         });
         let development = config.file().development;
         let (divergent, acknowledged) = self.status.divergent();
-
+        let instance = self.instance(audience);
         let operations_url = format!("http://{}", config.file().listen.operations);
         Status {
             replica: config.me().0,
@@ -355,7 +355,8 @@ impl Node {
             divergent,
             acknowledged,
             agreed_time_ahead_ms: ahead_ms(&latest),
-            instance: self.instance(audience),
+            problems: self.problems(instance.as_ref()),
+            instance,
             deployment: deploy::status(&self.deployments(), config.committee()),
             answers: self.answers(),
             log: self.log(),
@@ -377,7 +378,7 @@ impl Node {
         Some(store.system_changes(self.status.instance()?.version()))
     }
 
-    fn instance(&self, audience: Audience) -> Option<InstanceStatus> {
+    pub(super) fn instance(&self, audience: Audience) -> Option<InstanceStatus> {
         let names_paths = audience != Audience::Public;
         let instance = self.status.instance()?;
         let state = instance.state();
@@ -672,6 +673,7 @@ impl Node {
         metrics.gauge("agreed_time_ahead_seconds", help, ahead);
         self.write_site_metrics(&latest, &mut metrics);
         self.write_outbox_metrics(&mut metrics);
+        self.write_problem_metrics(&mut metrics);
         quorate_host::write_metrics(self.status.instance(), &mut metrics);
         let help = "The program's system files that have changed since its last checkpoint";
         metrics.gauge(

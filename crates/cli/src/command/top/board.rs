@@ -5,7 +5,7 @@ use crate::{
     status::{evidence_text, is_silent},
 };
 use quorate_client::Endpoint;
-use quorate_gateway::{LaneSummary, LastHead, Layer2Status, SiteStatus, Status};
+use quorate_gateway::{LaneSummary, LastHead, Layer2Status, Problem, SiteStatus, Status};
 use quorate_types::Committee;
 use serde::Serialize;
 use std::{
@@ -140,6 +140,7 @@ pub(super) struct Row {
 pub(super) struct ReplicaDetails {
     pub(super) ready: bool,
     pub(super) reason: Option<String>,
+    pub(super) problems: Vec<Problem>,
     pub(super) view: u64,
     pub(super) primary: u16,
     pub(super) height: u64,
@@ -394,7 +395,13 @@ fn failure_text(listener: &Listener) -> String {
 }
 
 fn details(status: &Status, rate: Option<f64>) -> ReplicaDetails {
+    let mut problems = status.problems.clone();
+    if problems.is_empty() {
+        // Earlier releases list none.
+        problems.extend(status.instance.as_ref().and_then(Problem::of_instance));
+    }
     ReplicaDetails {
+        problems,
         ready: status.ready,
         reason: status.reason.clone(),
         view: status.view,

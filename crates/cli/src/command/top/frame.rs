@@ -6,7 +6,7 @@ use crate::{
     status::{heights_text, lanes_text, leader_text},
 };
 use quorate_gateway::SiteStatus;
-use std::fmt::Write as _;
+use std::{collections::BTreeMap, fmt::Write as _};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Style {
@@ -38,6 +38,7 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     }
     let (style, text) = summary(snapshot);
     line(style, text);
+    problem_lines(snapshot).into_iter().for_each(|text| line(Style::Alarm, text));
     if !snapshot.sites.is_empty() {
         let are_well = snapshot.sites.iter().all(|site| has_quorum(site, snapshot));
         let sites: Vec<_> = snapshot.sites.iter().map(|site| site_text(site, snapshot)).collect();
@@ -60,8 +61,11 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     line(Style::Plain, String::new());
     line(Style::Heading, heading());
     for row in &snapshot.replicas {
-        let is_ready = row.details.as_ref().is_some_and(|details| details.ready);
-        line(if is_ready { Style::Plain } else { Style::Alarm }, replica_row(row, snapshot));
+        let is_well = |details: &ReplicaDetails| details.ready && details.problems.is_empty();
+        line(
+            if row.details.as_ref().is_some_and(is_well) { Style::Plain } else { Style::Alarm },
+            replica_row(row, snapshot),
+        );
     }
     line(Style::Plain, String::new());
     for Fork { size, replicas } in &snapshot.forks {
@@ -83,10 +87,29 @@ pub(super) fn render(snapshot: &ClusterSnapshot, width: usize, height: usize) ->
     lines
 }
 
+/// Returns a line for each kind of problem, with the first member's reason.
+fn problem_lines(snapshot: &ClusterSnapshot) -> Vec<String> {
+    let mut kinds = BTreeMap::new();
+    for row in &snapshot.replicas {
+        for problem in row.details.iter().flat_map(|details| &details.problems) {
+            kinds.entry(&problem.code).or_insert((problem, Vec::new())).1.extend(row.id);
+        }
+    }
+    kinds
+        .into_values()
+        .map(|(problem, ids)| format!("PROBLEM: {}: {problem}", names(&ids)))
+        .collect()
+}
+
 /// Returns the line about the whole cluster. It is an alarm if too few replicas are ready.
 fn summary(snapshot: &ClusterSnapshot) -> (Style, String) {
     let ClusterSnapshot { ready, members, linked, quorum, view, primary, height, .. } = *snapshot;
     let mut text = format!("{ready} of {members} ready");
+    let answering = snapshot.replicas.iter().filter_map(|row| row.details.as_ref());
+    let troubled = answering.filter(|details| !details.problems.is_empty()).count();
+    if troubled > 0 {
+        let _ = write!(text, ", {troubled} with a problem");
+    }
     if linked > 0 {
         let _ = write!(text, ", {linked} more connected (pass their URLs to poll them)");
     }

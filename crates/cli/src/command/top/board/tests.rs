@@ -47,6 +47,7 @@ fn status(id: u16) -> Status {
         layer2: None,
         log: None,
         instance: None,
+        problems: Vec::new(),
         deployment: None,
         answers: None,
         version: "0.1.0".to_owned(),
@@ -251,4 +252,21 @@ fn linked_replicas_without_a_url_are_not_shown_as_missing() {
     let expected = "1 of 4 ready, 2 more connected (pass their URLs to poll them)   view 2";
     assert!(line.text.starts_with(expected), "{line:?}");
     assert_eq!(line.style, Style::Plain, "there are enough replicas for a quorum");
+}
+
+#[test]
+fn a_dead_program_comes_before_the_table_also_at_an_earlier_release() {
+    let copy =
+        json!({ "url": "", "standing": "restoring", "code": "program-ended", "reason": "a\nb" });
+    let old = |id| Status { instance: serde_json::from_value(copy.clone()).unwrap(), ..status(id) };
+    let problems = Vec::from_iter(old(0).instance.as_ref().and_then(Problem::of_instance));
+    let mut fixture = Fixture::new();
+    fixture.record(0, 0, Ok(Status { problems, ..old(0) }));
+    fixture.record(1, 0, Ok(old(1)));
+    fixture.record(2, 0, Ok(status(2)));
+    let lines = render(&fixture.snapshot(10), 120, 3);
+    assert!(lines[1].text.starts_with("3 of 4 ready, 2 with a problem"), "{lines:?}");
+    let text =
+        "PROBLEM: r0, r1: program-ended: the service's instance is not serving: it is restoring; a";
+    assert_eq!(lines[2], Line { style: Style::Alarm, text: text.to_owned() });
 }

@@ -1,0 +1,37 @@
+//! Words each fault of a member once, for its status, its log, `top`, `/ui` and the alerts.
+
+use super::InstanceStatus;
+use serde::{Deserialize, Serialize};
+
+/// A fault of this member. Its reason begins with the words that the fault's alert has.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Problem {
+    /// The code, for `quorate explain` and for the metric `quorate_problem`.
+    pub code: String,
+    /// One line.
+    pub reason: String,
+    /// Whether the member could not replace another one, so that `status --check` fails.
+    pub fails_check: bool,
+}
+
+impl Problem {
+    /// Returns the problem of an instance that is not in step.
+    #[must_use]
+    pub fn of_instance(instance: &InstanceStatus) -> Option<Self> {
+        if instance.state == "in-step" {
+            return None;
+        }
+        let mut reason = format!("the service's instance is not serving: it is {}", instance.state);
+        if let Some(cause) = instance.reason.as_ref().and_then(|text| text.lines().next()) {
+            reason += &format!("; {cause}");
+        }
+        let code = instance.code.as_deref().unwrap_or("instance-not-serving").to_owned();
+        Some(Self { code, reason, fails_check: true })
+    }
+}
+
+impl std::fmt::Display for Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.code, self.reason)
+    }
+}
