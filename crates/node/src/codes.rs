@@ -438,6 +438,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "difference-unanswered":
         "Too few replicas answered, or the acceptance was not ordered in time. It is safe to run \
          `quorate accept-difference` again.";
+    "clock-wrong":
+        "This machine's clock is more than 2 s from the clocks of a quorum. The replica follows \
+         the log and answers requests, but does not vote, so it counts as one of the failures that \
+         the cluster can survive. Correct the clock, and restart no other member until then. The \
+         replica needs no restart. It sees the others' time only while requests are ordered.";
     "instance-not-serving":
         "This member's instance of the service has not executed the whole log, because it is \
          starting or replaying. The replica still answers with the other instances' responses. \

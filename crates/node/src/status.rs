@@ -278,6 +278,10 @@ impl NodeStatus {
         locked(&self.latest).replica.as_ref().map(|it| it.round_trip).unwrap_or_default()
     }
 
+    pub(crate) fn clock_error_ms(&self) -> Option<i64> {
+        locked(&self.latest).replica.as_ref()?.clock_error_ms
+    }
+
     pub(crate) fn latest(&self) -> LatestStatus {
         locked(&self.latest).clone()
     }

@@ -10,6 +10,7 @@
 //! |---|---|---|
 //! | `Demand` | `pipeline/demand` | the primary, the proposer, waiting requests and their timeouts |
 //! | `Distances` | `distance` | the links that are down, and the round trips to the peers |
+//! | `ClockWatch` | `clock` | the evidence that this replica's clock is wrong |
 //! | `Judge` | `pipeline/judge` | verdicts on proposals, and the window's reserve for outcomes |
 //! | `Voter` | `pipeline/order` | the engine, and whether this replica may vote |
 //! | `Log` | `pipeline/log` | decided slots, the replicated state, the Merkle log, certificates |
@@ -43,6 +44,7 @@
 mod assemble;
 pub mod bodies;
 pub mod checkpoints;
+mod clock;
 pub mod config;
 mod distance;
 pub mod epochs;

@@ -53,6 +53,9 @@ pub struct ReplicaStatus {
     pub round_trips: RoundTrips,
     /// The one of those that counts (rule `distant-timeouts`).
     pub round_trip: Duration,
+    /// How far its clock is ahead of a quorum's, if that is too far to vote. It is negative for a
+    /// clock that is behind.
+    pub clock_error_ms: Option<i64>,
 }
 
 impl ReplicaStatus {
@@ -90,6 +93,7 @@ impl ReplicaStatus {
             round_trip: distances.round_trip(),
             votes: facts.votes,
             is_between_epochs: false,
+            clock_error_ms: None,
             syncing: recovery.syncer().is_running(),
             first_start: recovery.missing_at_first_start(facts.votes),
             deployments: execution.map(|it| Deployments::of(it.state())).unwrap_or_default(),

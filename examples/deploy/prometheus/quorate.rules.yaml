@@ -183,6 +183,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees a sequencer without a standby"
 
+      - alert: QuorateClockWrong
+        expr: quorate_clock_error_seconds != 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: the clock is wrong, so this replica does not vote"
+
       - alert: QuorateTimeAhead
         expr: quorate_agreed_time_ahead_seconds > 60
         for: 1m

@@ -39,8 +39,8 @@ pub(crate) struct StatusCommand {
     /// A gateway, an operations listener, or a sequencer
     #[arg(default_value = "http://127.0.0.1:7400")]
     url: String,
-    /// Fail unless the member is ready, and its instance is in step. Wait for this before you
-    /// restart the next member
+    /// Fail unless the member is ready, votes, and has its instance in step. Wait for this before
+    /// you restart the next member
     #[arg(long)]
     check: bool,
 }

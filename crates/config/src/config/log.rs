@@ -12,7 +12,8 @@ const KEEP_BLOCKS_DEFAULT: u64 = 10_000;
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogTable {
-    /// How many days to keep them: 1 to 100,000.
+    /// How many days to keep them: 1 to 100,000. Both this clock and the newest entry's time must
+    /// be that much later, so an idle chain keeps them until its next entry.
     pub keep_days: Option<u64>,
     /// Their maximum total size, at least 64 KiB. The oldest are pruned first.
     pub keep_bytes: Option<u64>,

@@ -2,6 +2,7 @@
 
 use super::InstanceStatus;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// A fault of this member. Its reason begins with the words that the fault's alert has.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -27,6 +28,18 @@ impl Problem {
         }
         let code = instance.code.as_deref().unwrap_or("instance-not-serving").to_owned();
         Some(Self { code, reason, fails_check: true })
+    }
+
+    /// Returns the problem of a clock that is this far ahead of a quorum's, or behind it.
+    #[must_use]
+    pub fn of_clock(ahead_ms: i64) -> Self {
+        let seconds = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
+        let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
+        let reason = format!(
+            "the clock is wrong: it is about {seconds:.1} s {side} the others, so this replica \
+             does not vote"
+        );
+        Self { code: "clock-wrong".to_owned(), reason, fails_check: true }
     }
 }
 

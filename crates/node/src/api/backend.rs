@@ -168,7 +168,10 @@ impl Node {
             }
             ReplicaStatus {
                 failed_views: crate::status::readiness::FAILED_VIEWS_MAX.., ..
-            } => not_ready("several views in a row have ordered no request; the links may be full"),
+            } => not_ready(
+                "several views in a row have ordered no request; the links may be full, or the \
+                 members' clocks may differ by more than 2 s",
+            ),
             ReplicaStatus { primary: None, .. } => not_ready("a view change is in progress"),
             _ => not_ready("the replica is not caught up"),
         }

@@ -1,17 +1,46 @@
-//! Lists the faults of this member, for its status and its metrics.
+//! Lists the faults of this member, for its status, its metrics and its log.
 
 use super::backend::Node;
 use quorate_gateway::{Audience, InstanceStatus, Problem};
 use quorate_system::metrics::Exposition;
+use std::time::Duration;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+const LOG_PERIOD: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn problems(&self, instance: Option<&InstanceStatus>) -> Vec<Problem> {
-        Vec::from_iter(instance.and_then(Problem::of_instance))
+        let clock = self.status.clock_error_ms().map(Problem::of_clock);
+        [instance.and_then(Problem::of_instance), clock].into_iter().flatten().collect()
+    }
+
+    /// Logs when each problem begins and ends, except that of the instance, which has its own
+    /// messages. Never returns.
+    pub(crate) async fn log_problems(self) {
+        let mut logged = Vec::new();
+        loop {
+            sleep(LOG_PERIOD).await;
+            let problems = self.problems(None);
+            for Problem { code, reason, .. } in &problems {
+                if !logged.contains(code) {
+                    warn!(code, "{reason}");
+                }
+            }
+            let codes = Vec::from_iter(problems.into_iter().map(|problem| problem.code));
+            for ended in logged.iter().filter(|code| !codes.contains(code)) {
+                info!(problem = ended, "the problem has ended");
+            }
+            logged = codes;
+        }
     }
 
     pub(super) fn write_problem_metrics(&self, metrics: &mut Exposition) {
         let problems = self.problems(self.instance(Audience::Operators).as_ref());
         let samples = problems.iter().map(|problem| (problem.code.as_str(), 1));
         metrics.gauges("problem", "1 for each problem in the status", "code", samples);
+        let error_s = self.status.clock_error_ms().unwrap_or(0) as f64 / 1e3;
+        let help = "How far a wrong clock is ahead of the others, or 0";
+        metrics.gauge("clock_error_seconds", help, error_s);
     }
 }

@@ -73,6 +73,7 @@ impl RunningEpoch {
             let epoch = Self::assemble(config, lasting, beginning)?;
             tasks::spawn(epoch.node.clone().refuse_without_quorum());
             tasks::spawn(epoch.node.clone().log_first_start());
+            tasks::spawn(epoch.node.clone().log_problems());
             tasks::spawn(epoch.node.clone().follow_proposals());
             tasks::spawn(order_ticks(epoch.node.clone()));
             let Node(parts) = &epoch.node;

@@ -82,6 +82,7 @@ mod tests {
             failed_views: 0,
             votes: true,
             is_between_epochs: false,
+            clock_error_ms: None,
             syncing: false,
             first_start: None,
             deployments: Deployments::default(),

@@ -278,8 +278,11 @@ impl Pruner {
         let (reader, size) = (&self.reader, self.reader.size());
         let Some(saved) = self.saved[0] else { return Ok(0) };
         let mut wanted = 0;
+        let Some(newest) = size.checked_sub(1) else { return Ok(0) };
+        let end = Duration::from_millis(self.time(newest)?.0);
         if let Some(age) = self.age_max {
-            wanted = self.first_since(millis(since_epoch().saturating_sub(age)))?;
+            // Neither this clock nor the agreed time may delete anything alone.
+            wanted = self.first_since(millis(since_epoch().min(end).saturating_sub(age)))?;
         }
         if let Some(bytes) = self.bytes_max {
             let excess = reader.exchange_bytes()?.saturating_sub(bytes);
@@ -297,10 +300,7 @@ impl Pruner {
         if let Some(checkpoints) = &self.epoch.borrow().checkpoints {
             limit = limit.min(checkpoints.vouched());
         }
-        if !self.age_min.is_zero()
-            && let Some(newest) = size.checked_sub(1)
-        {
-            let end = Duration::from_millis(self.time(newest)?.0);
+        if !self.age_min.is_zero() {
             limit = limit.min(self.first_since(millis(end.saturating_sub(self.age_min)))?);
         }
         let seal = reader.seal_up_to(wanted.min(limit));

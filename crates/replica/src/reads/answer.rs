@@ -24,13 +24,14 @@ const PROBE_PATH: &str = "/.well-known/quorate/readyz";
 /// How many batches of one replica are held, and how many more the read instance works on.
 const PER_PEER_MAX: usize = 2 * IN_FLIGHT_MAX;
 
-/// Whether this is the request that a replica orders before it signs its first `current` read.
+/// Whether this is the request that a replica orders before it signs its first `current` read,
+/// or to test its clock.
 #[must_use]
 pub fn is_start_probe(request: &Request) -> bool {
     request.path == PROBE_PATH && *request == probe(request.salt)
 }
 
-fn probe(salt: Salt) -> Request {
+pub(crate) fn probe(salt: Salt) -> Request {
     let (method, path, query) = ("HEAD".to_owned(), PROBE_PATH.to_owned(), "?".to_owned());
     Request {
         method,

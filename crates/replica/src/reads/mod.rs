@@ -18,6 +18,7 @@ mod collect;
 mod message;
 
 pub use answer::is_start_probe;
+pub(crate) use answer::probe;
 pub use message::{ReadBatch, ReadInput, ReadMessage, ReadReply, ReadSubmission};
 
 use crate::{

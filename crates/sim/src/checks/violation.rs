@@ -34,7 +34,8 @@ pub enum Check {
     Running,
     /// After healing, all correct replicas recover, catch up and answer.
     Progress,
-    /// Without other faults, a Byzantine replica cannot get a correct leader replaced.
+    /// Without other faults, a Byzantine replica cannot get a correct leader replaced. Nothing
+    /// makes a replica find its good clock wrong.
     Blame,
     /// A replica in a site acts only on the quorums that the protocol requires.
     Sites,

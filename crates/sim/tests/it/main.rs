@@ -2,6 +2,7 @@
 
 mod bursts;
 mod calls;
+mod clocks;
 mod counters;
 mod crash_points;
 mod epochs;

@@ -8,8 +8,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          slot until the clocks catch up. Meanwhile services see that time, and a client's \
          signature must be dated within 300 s of it. `quorate curl --sign` and the client library \
          sign again with the agreed time once a quorum reports it. Other clients can read it from \
-         `Quorate-Time` (in milliseconds) in any verified response. Fix the time servers; nothing \
-         else is needed.";
+         `Quorate-Time` (in milliseconds) in any verified response. Correct the clocks. If \
+         most were ahead, no timer fires and nothing expires until they have caught up. Neither a \
+         restart nor a later backup changes that. Only `recover` from a backup before the error \
+         does, and it loses the requests since then.";
     "front-end":
         "An error response came without a proof, and not in Quorate's format. A load balancer, \
          reverse proxy or firewall in front of the gateway sent it, usually because it cannot \

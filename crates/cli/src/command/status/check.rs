@@ -17,6 +17,11 @@ pub(super) fn obstacle(status: &Value) -> Option<String> {
         if status["ready"] != true {
             return Some(format!("the replica is not ready: {}", text(&status["reason"])));
         }
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        if let Some(problem) = problems.find(|problem| problem["fails_check"] == true) {
+            return Some(format!("{} ({})", text(&problem["reason"]), text(&problem["code"])));
+        }
+        // Earlier releases list no problems.
         (&status["copy"], "standing")
     };
     if instance.is_null() || instance[state] == "in-step" {
@@ -38,6 +43,14 @@ mod tests {
         for state in ["in-step", "restoring", "stopped", "fenced"] {
             let status = json!({ "ready": true, "copy": { "standing": state } });
             assert_eq!(obstacle(&status).is_none(), state == "in-step");
+        }
+    }
+
+    #[test]
+    fn a_ready_replica_fails_only_for_a_problem_that_says_so() {
+        for fails in [true, false] {
+            let status = json!({ "ready": true, "problems": [{ "fails_check": fails }] });
+            assert_eq!(obstacle(&status).is_some(), fails);
         }
     }
 

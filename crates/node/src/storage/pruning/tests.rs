@@ -63,6 +63,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(table: LogTable, service: &str) -> Self {
+        Self::ending_at(millis(since_epoch()).0, table, service)
+    }
+
+    fn ending_at(now: u64, table: LogTable, service: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let example = quorate_config::ClusterPlan::example(folder.path());
         let plan = quorate_config::ClusterPlan { service: service.to_owned(), ..example };
@@ -73,7 +77,6 @@ impl Fixture {
         let config = Config::check(file, folder.path().to_owned()).unwrap();
         let disk = FileDisk::open(folder.path().join("log")).unwrap();
         let mut log = Log::open(disk, config.owner()).unwrap().log;
-        let now = millis(since_epoch()).0;
         for index in 0..ENTRIES {
             let time = if index < ENTRIES / 2 { now - 2 * DAY } else { now - 1000 };
             log.append(&[item(index, time)]).unwrap();
@@ -157,4 +160,11 @@ fn a_log_that_fresh_instances_replay_is_not_pruned_and_the_status_says_why() {
     let mut fixture = Fixture::new(table(Some(1), None), "http://127.0.0.1:900{i}");
     assert_eq!(fixture.prune([90, 95]), 0);
     assert_eq!(fixture.pruner.status().obstacle().unwrap().code, "log-needed");
+}
+
+#[test]
+fn neither_this_clock_nor_the_agreed_time_alone_makes_an_exchange_old() {
+    let now = millis(since_epoch()).0;
+    let pruned = |end| Fixture::ending_at(end, table(Some(1), None), "kv").prune([90, 95]);
+    assert_eq!([now - 365 * DAY, now + 365 * DAY].map(pruned), [50, 0]);
 }
