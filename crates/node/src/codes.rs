@@ -443,6 +443,14 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          the log and answers requests, but does not vote, so it counts as one of the failures that \
          the cluster can survive. Correct the clock, and restart no other member until then. The \
          replica needs no restart. It sees the others' time only while requests are ordered.";
+    "disk-stalled":
+        "A write to the data folder has not returned for 10 s, as on a frozen file system or a \
+         lost network volume. The replica cannot vote or answer, and is not ready. It continues by \
+         itself once the disk answers, and loses nothing. Restart no other member until then.";
+    "disk-unwritable":
+        "The data folder's disk is full or read-only, or the process has too many open files. The \
+         replica's log has the system's error. The replica tries again each second, and loses \
+         nothing. Restart no other member until it is ready again.";
     "instance-not-serving":
         "This member's instance of the service has not executed the whole log, because it is \
          starting or replaying. The replica still answers with the other instances' responses. \

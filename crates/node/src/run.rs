@@ -111,6 +111,8 @@ impl Running {
 
         let (lasting, votes) =
             Lasting::open(config, keys, coverage.clone(), replica_listener, fatal)?;
+        let testing = lasting.metrics.disk.test_when_idle(config.data());
+        testing.map_err(RunError::no_thread)?;
         let epoch =
             RunningEpoch::start(config, &lasting, Beginning { service, votes, previous: None })?;
         let (node, current) = watch::channel(epoch.node.clone());
@@ -192,7 +194,7 @@ impl Running {
     async fn store_chain(&self, next: &Config) -> Result<(), RunError> {
         let (log, metrics, chain) =
             (self.lasting.log.clone(), self.lasting.metrics.clone(), next.policies().clone());
-        let store = move || retry_while_full(&metrics.stuck, || log.lock().put_policies(&chain));
+        let store = move || retry_while_full(&metrics.disk, || log.lock().put_policies(&chain));
         tokio::task::spawn_blocking(store)
             .await
             .map_err(|error| RunError::new("panic", error))??;

@@ -17,9 +17,10 @@ pub(crate) mod readiness;
 use crate::{
     link::Links,
     status::{evidence::Evidence, reachability::Reachability, readiness::Readiness},
+    storage::disk_watch::DiskWatch,
 };
 use prometheus_client::metrics::counter::Counter;
-use quorate_gateway::{DivergentReplica, Timing};
+use quorate_gateway::{DivergentReplica, Problem, Timing};
 use quorate_host::{InstanceMetrics, InstanceState};
 use quorate_protocol::{Accusation, dqbft::LaneStatus};
 use quorate_replica::{Comparison, ReplicaStatus};
@@ -90,8 +91,7 @@ pub(crate) struct BarrierMetrics {
     pub(crate) records: AtomicU64,
     /// Microseconds spent writing and syncing.
     pub(crate) sync_us: AtomicU64,
-    /// 1 while the disk refuses writes.
-    pub(crate) stuck: AtomicU64,
+    pub(crate) disk: Arc<DiskWatch>,
 }
 
 /// The replica's counters.
@@ -286,8 +286,8 @@ impl NodeStatus {
         locked(&self.latest).clone()
     }
 
-    pub(crate) fn disk_takes_writes(&self) -> bool {
-        self.barrier.stuck.load(Relaxed) == 0
+    pub(crate) fn disk_problem(&self) -> Option<Problem> {
+        self.barrier.disk_problem()
     }
 
     /// Collects all metrics.
@@ -361,13 +361,21 @@ impl NodeMetrics {
 }
 
 impl BarrierMetrics {
+    fn disk_problem(&self) -> Option<Problem> {
+        if self.disk.is_full() {
+            return Some(Problem::of_full_disk());
+        }
+        self.disk.stalled_for(Instant::now()).map(Problem::of_stalled_disk)
+    }
+
     fn write(&self, out: &mut Exposition) {
         write_total(out, "wal_syncs", "Groups of records made durable", self.syncs.load(Relaxed));
         write_total(out, "wal_records", "Records made durable", self.records.load(Relaxed));
         let (help, micros) = ("Time spent writing and syncing", self.sync_us.load(Relaxed));
         out.gauge("wal_sync_microseconds", help, micros);
         out.counter("wal_sync_seconds_total", help, Duration::from_micros(micros).as_secs_f64());
-        out.gauge("wal_stuck", "1 while the disk refuses writes", self.stuck.load(Relaxed));
+        let help = "1 while the disk refuses writes, or does not answer";
+        out.gauge("wal_stuck", help, u8::from(self.disk_problem().is_some()));
     }
 }
 

@@ -86,7 +86,8 @@ groups:
         for: 10s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} cannot write: its disk is full or read-only"
+          summary: "{{ $labels.instance }}: the disk does not answer, or the disk is full, or read-only"
+          description: "`quorate status` says which."
 
       - alert: QuorateDiskFills
         expr: predict_linear(quorate_disk_free_bytes[6h], 7 * 86400) < 0

@@ -41,6 +41,20 @@ impl Problem {
         );
         Self { code: "clock-wrong".to_owned(), reason, fails_check: true }
     }
+
+    /// Returns the problem of a disk on which a write has waited this long.
+    #[must_use]
+    pub fn of_stalled_disk(waited: Duration) -> Self {
+        let reason = format!("the disk does not answer: a write has waited {} s", waited.as_secs());
+        Self { code: "disk-stalled".to_owned(), reason, fails_check: true }
+    }
+
+    /// Returns the problem of a disk that refuses writes.
+    #[must_use]
+    pub fn of_full_disk() -> Self {
+        let reason = "the disk is full, or read-only".to_owned();
+        Self { code: "disk-unwritable".to_owned(), reason, fails_check: true }
+    }
 }
 
 impl std::fmt::Display for Problem {

@@ -133,8 +133,8 @@ impl Node {
             return Some(refusal);
         }
         let not_ready = |reason: &str| Some(codes::NOT_READY.refusal(reason));
-        if !status.disk_takes_writes() {
-            return not_ready("the disk is full, or read-only");
+        if let Some(problem) = status.disk_problem() {
+            return not_ready(&problem.reason);
         }
         let Some(replica) = &latest.replica else {
             return not_ready("the replica is recovering");

@@ -12,7 +12,8 @@ const LOG_PERIOD: Duration = Duration::from_secs(1);
 impl Node {
     pub(super) fn problems(&self, instance: Option<&InstanceStatus>) -> Vec<Problem> {
         let clock = self.status.clock_error_ms().map(Problem::of_clock);
-        [instance.and_then(Problem::of_instance), clock].into_iter().flatten().collect()
+        let instance = instance.and_then(Problem::of_instance);
+        [instance, self.status.disk_problem(), clock].into_iter().flatten().collect()
     }
 
     /// Logs when each problem begins and ends, except that of the instance, which has its own

@@ -221,7 +221,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
                     Step::Rejoined => {
                         // The rejoined state must be durable before the replica votes again.
                         self.sync_log()?;
-                        retry_while_full(&self.shared.metrics.stuck, || self.wal.mark_rejoined())?;
+                        retry_while_full(&self.shared.metrics.disk, || self.wal.mark_rejoined())?;
                     }
                     Step::Persist { .. } | Step::Note { .. } | Step::Release(_) => {}
                 }
@@ -233,7 +233,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     fn sync(&mut self, records: u64) -> Result<(), WalError> {
         let started = Instant::now();
         let metrics = &self.shared.metrics;
-        retry_while_full(&metrics.stuck, || self.wal.sync())?;
+        retry_while_full(&metrics.disk, || self.wal.sync())?;
         let elapsed_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         metrics.syncs.fetch_add(1, Relaxed);
         metrics.records.fetch_add(records, Relaxed);
@@ -244,7 +244,7 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     /// Syncs the log of entries first, because only the write-ahead log can restore lost entries.
     fn forget(&mut self, below: Slot) -> Result<(), Failure> {
         self.sync_log()?;
-        Ok(retry_while_full(&self.shared.metrics.stuck, || self.wal.rotate(below))?)
+        Ok(retry_while_full(&self.shared.metrics.disk, || self.wal.rotate(below))?)
     }
 
     fn sync_log(&self) -> Result<(), Failure> {

@@ -134,7 +134,7 @@ impl Outlet {
             let reason = format!("the log has {size} entries, but the replica appends at {from}");
             return self.fatal.halt("log-gap", reason);
         }
-        if let Err(error) = retry_while_full(&self.metrics.stuck, || log.append(items)) {
+        if let Err(error) = retry_while_full(&self.metrics.disk, || log.append(items)) {
             self.fatal.halt(error.code(), error.to_string());
         }
         drop(log);
@@ -143,7 +143,7 @@ impl Outlet {
     }
 
     fn certify(&self, certificate: Arc<StableCertificate>) {
-        let stored = self.log.lock().put_certificate(&certificate);
+        let stored = self.metrics.disk.time(|| self.log.lock().put_certificate(&certificate));
         if let Err(error) = stored {
             // The next certificate covers this one's entries too.
             warn!(%error, code = error.code(), "a certificate was not stored");
@@ -265,7 +265,7 @@ impl barrier::Outlet<Action> for Outlet {
     }
 
     fn sync_log(&self) -> bool {
-        let synced = retry_while_full(&self.metrics.stuck, || self.log.sync());
+        let synced = retry_while_full(&self.metrics.disk, || self.log.sync());
         if let Err(error) = &synced {
             self.fatal.halt(error.code(), error.to_string());
         }

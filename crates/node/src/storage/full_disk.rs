@@ -3,12 +3,9 @@
 //! Meanwhile no effect is released and nothing is lost: each retry first truncates what the
 //! previous attempt left unfinished.
 
+use super::disk_watch::DiskWatch;
 use quorate_ledger::{DiskError, LogError, WalError};
-use std::{
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-    thread,
-    time::Duration,
-};
+use std::{thread, time::Duration};
 use tracing::{info, warn};
 
 /// The pause between two attempts.
@@ -32,21 +29,21 @@ impl DiskFailure for LogError {
     }
 }
 
-/// Retries `write` while it fails with a transient disk error. `stuck` is 1 meanwhile.
+/// Retries `write` while it fails with a transient disk error.
 pub(crate) fn retry_while_full<E: DiskFailure>(
-    stuck: &AtomicU64,
+    disk: &DiskWatch,
     mut write: impl FnMut() -> Result<(), E>,
 ) -> Result<(), E> {
     loop {
-        let result = write();
+        let result = disk.time(&mut write);
         let error = result.as_ref().err().and_then(DiskFailure::disk_error);
         let Some(full) = error.filter(|error| error.is_transient()) else {
-            if stuck.swap(0, Relaxed) == 1 && result.is_ok() {
+            if disk.set_full(false) && result.is_ok() {
                 info!("the disk takes writes again");
             }
             return result;
         };
-        if stuck.swap(1, Relaxed) == 0 {
+        if !disk.set_full(true) {
             warn!(error = %full, code = full.code(), "nothing can be written; waiting");
         }
         thread::sleep(PAUSE);
