@@ -632,8 +632,9 @@ fn listen_table(port: u16, host: &str) -> ListenTable {
     let address = match address {
         _ if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
         Some(address) if address.is_loopback() => address,
-        Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        _ => Ipv4Addr::UNSPECIFIED.into(),
+        Some(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        // A name may have either family, and this address takes both.
+        Some(IpAddr::V6(_)) | None => Ipv6Addr::UNSPECIFIED.into(),
     };
     // In a local cluster, this must match the members' `operations` URLs.
     let loopback = if address.is_loopback() { address } else { Ipv4Addr::LOCALHOST.into() };

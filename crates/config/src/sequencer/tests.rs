@@ -104,7 +104,7 @@ fn a_sequencer_of_organisations_agrees_with_the_replicas() {
     let (seal, tls) = config.load_keys().unwrap();
     assert_eq!((seal.public(), tls.public()), (replica.layer2()[1].key, keys[1]));
     let listen = [config.gateway, config.operations.unwrap(), config.link].map(|it| it.to_string());
-    assert_eq!(listen, ["0.0.0.0:7400", "127.0.0.1:7500", "0.0.0.0:7600"]);
+    assert_eq!(listen, ["[::]:7400", "127.0.0.1:7500", "[::]:7600"]);
     assert!(config.synced && config.thresholds.is_default() && config.is_exposed());
     assert!(config.program.is_none() && !config.data.exists());
     let first = SequencerConfig::load(&organisations.dir("x").join("quorate.toml")).unwrap();

@@ -43,6 +43,7 @@ use quorate_replica::{
 use quorate_system::{clock::wall_clock, locked};
 use quorate_types::{Index, Proven, Refusal, ReplicaId, Request, Salt, Tally};
 use std::{
+    collections::BTreeSet,
     ops::Deref,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
@@ -232,6 +233,9 @@ impl Node {
             return mismatch;
         }
         let members = self.config.members();
+        // A peer may have greeted this replica, although this one cannot reach it.
+        let down = self.links.states().filter(|link| !link.up).map(|link| link.peer);
+        let missing = BTreeSet::from_iter(missing.iter().copied().chain(down));
         let names = missing.iter().filter_map(|replica| members.get(replica.position()));
         let names: Vec<String> =
             names.map(|it| format!("{} ({} at {})", it.id, it.name, it.address)).collect();

@@ -5,6 +5,7 @@
 //! | `tls` | authenticates peers by TLS 1.3 with the members' raw public keys |
 //! | `settings` | compares the settings that must be equal at both ends |
 //! | `handshakes` | limits the handshakes in progress |
+//! | `connect` | tries all addresses of a peer's name |
 //! | `accept` | accepts connections at a link port |
 //! | `incoming` | reads the frames of accepted connections |
 //! | `blocked` | cuts links, as an injected fault |
@@ -27,6 +28,7 @@ mod accept;
 pub(crate) mod addresses;
 mod blocked;
 mod bulk;
+mod connect;
 mod directions;
 pub(crate) mod duplex;
 pub(crate) mod epochs;
@@ -417,16 +419,13 @@ async fn dial_timed(
     address: &str,
     connector: &Connector,
 ) -> io::Result<(TlsStream<TcpStream>, Duration)> {
-    let connecting = async {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        // Frames should wait in the send queue, which drops repeats, and not in the kernel.
-        #[cfg(target_os = "linux")]
-        socket2::SockRef::from(&stream).set_tcp_notsent_lowat(32 << 10)?;
-        connector.connect(stream).await
-    };
+    let stream = connect::connect(address).await?;
+    stream.set_nodelay(true)?;
+    // Frames should wait in the send queue, which drops repeats, and not in the kernel.
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(&stream).set_tcp_notsent_lowat(32 << 10)?;
     let too_slow = |_| io::Error::new(io::ErrorKind::TimedOut, "no handshake in time");
-    timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(too_slow)?
+    timeout(HANDSHAKE_TIMEOUT, connector.connect(stream)).await.map_err(too_slow)?
 }
 
 /// Sends the queue's frames until the link ends, and returns the cause.
