@@ -3,6 +3,9 @@
 //! The proof authenticates a response. TLS keeps requests confidential, and protects unsigned ones
 //! from tampering. The certificate can come from any authority.
 
+mod end_date;
+
+use crate::Problem;
 use quorate_types::{Digest, pem_text};
 use rustls::{
     ServerConfig,
@@ -16,7 +19,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError, RwLock},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 use thiserror::Error;
 use tokio::net::TcpStream;
@@ -60,6 +63,14 @@ pub enum TlsError {
         /// The error from rustls.
         source: rustls::Error,
     },
+    /// A new certificate has already expired, and ends no later than the one in use.
+    #[error("{}: it expired on {}", path.display(), httpdate::fmt_http_date(*end))]
+    Expired {
+        /// The certificate.
+        path: PathBuf,
+        /// Its end.
+        end: SystemTime,
+    },
 }
 
 impl TlsError {
@@ -69,6 +80,7 @@ impl TlsError {
             Self::Unreadable { .. } => "tls-unreadable",
             Self::Malformed { .. } => "tls-malformed",
             Self::Unusable { .. } => "tls-unusable",
+            Self::Expired { .. } => Problem::CERTIFICATE_EXPIRED,
         }
     }
 }
@@ -123,13 +135,38 @@ impl Tls {
         }
         *last_digest = digest;
         let certified = pem?.certified_key(&self.files)?;
+        // A refused file is never read again, so a wrong clock must not refuse a renewal.
+        if let Some(end) = end_of(&certified)
+            && end < SystemTime::now()
+            && self.end().is_none_or(|in_use| end <= in_use)
+        {
+            return Err(TlsError::Expired { path: self.files.certificate.clone(), end });
+        }
         *self.current.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certified);
         Ok(true)
     }
 
-    /// Reloads the files every `period` forever, and logs each change or failure.
+    /// Returns when the certificate in use ends, if that can be read.
+    pub fn end(&self) -> Option<SystemTime> {
+        end_of(&self.current.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the problem if that time has passed.
+    pub fn problem(&self) -> Option<Problem> {
+        self.end().filter(|end| *end < SystemTime::now()).map(Problem::of_expired_certificate)
+    }
+
+    /// Reloads the files every `period` forever, and logs each change, failure and expiry.
     pub async fn watch(self, period: Duration) {
+        let mut logged = None;
         loop {
+            let problem = self.problem();
+            if problem != logged
+                && let Some(Problem { code, reason, .. }) = &problem
+            {
+                tracing::warn!(code, "{reason}");
+            }
+            logged = problem;
             tokio::time::sleep(period).await;
             let tls = self.clone();
             match tokio::task::spawn_blocking(move || tls.reload()).await {
@@ -195,6 +232,10 @@ impl PemFiles {
         CertifiedKey::from_der(chain, key, &ring::default_provider())
             .map_err(|source| unusable(files, source))
     }
+}
+
+fn end_of(certified: &CertifiedKey) -> Option<SystemTime> {
+    end_date::end_date(certified.cert.first()?)
 }
 
 fn unusable(files: &TlsFiles, source: rustls::Error) -> TlsError {

@@ -491,6 +491,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
     "tls-malformed":
         "The gateway's certificate or its key is not PEM, or has the wrong contents. A running \
          replica keeps using its current certificate.";
+    "tls-expired":
+        "The gateway's certificate has ended, by this machine's clock, so clients refuse to \
+         connect. The replica still votes. Replace the files in `[tls]`, which needs no restart. A \
+         new file that has expired too is refused, unless it ends later than the one in use.";
     "tls-unusable":
         "The gateway's certificate and key do not match, or are of an unsupported kind. This \
          appears once during a renewal that replaces one file after the other, and is then \

@@ -110,7 +110,7 @@ impl Running {
         let coverage = Coverage { request, response };
 
         let (lasting, votes) =
-            Lasting::open(config, keys, coverage.clone(), replica_listener, fatal)?;
+            Lasting::open(config, keys, coverage.clone(), replica_listener, tls.clone(), fatal)?;
         let testing = lasting.metrics.disk.test_when_idle(config.data());
         testing.map_err(RunError::no_thread)?;
         let epoch =

@@ -226,3 +226,17 @@ tests:
           - exp_labels: {job: quorate, instance: r0, code: program-ended, severity: page}
             exp_annotations:
               summary: "r0: program-ended: the service's instance is not serving"
+
+  - name: a certificate is reported two weeks before its end, and a missing one is not
+    interval: 1m
+    input_series:
+      - {series: 'quorate_certificate_end_seconds{job="quorate",instance="r0"}', values: 1200000x2}
+      - {series: 'quorate_certificate_end_seconds{job="quorate",instance="r1"}', values: 1300000x2}
+      - {series: 'quorate_certificate_end_seconds{job="quorate",instance="r2"}', values: 0x2}
+    alert_rule_test:
+      - alertname: QuorateCertificateEnds
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: r0, severity: ticket}
+            exp_annotations:
+              summary: "r0: the gateway's certificate has less than 14 days left"

@@ -184,6 +184,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees a sequencer without a standby"
 
+      - alert: QuorateCertificateEnds
+        expr: quorate_certificate_end_seconds > 0 and quorate_certificate_end_seconds - time() < 14 * 86400
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }}: the gateway's certificate has less than 14 days left"
+
+      - alert: QuorateCertificateExpired
+        expr: quorate_problem{code="tls-expired"} == 1
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: the gateway's certificate has expired"
+
       - alert: QuorateClockWrong
         expr: quorate_clock_error_seconds != 0
         labels: {severity: page}

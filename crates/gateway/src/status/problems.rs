@@ -2,7 +2,7 @@
 
 use super::InstanceStatus;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// A fault of this member. Its reason begins with the words that the fault's alert has.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -16,6 +16,8 @@ pub struct Problem {
 }
 
 impl Problem {
+    pub(crate) const CERTIFICATE_EXPIRED: &str = "tls-expired";
+
     /// Returns the problem of an instance that is not in step.
     #[must_use]
     pub fn of_instance(instance: &InstanceStatus) -> Option<Self> {
@@ -54,6 +56,13 @@ impl Problem {
     pub fn of_full_disk() -> Self {
         let reason = "the disk is full, or read-only".to_owned();
         Self { code: "disk-unwritable".to_owned(), reason, fails_check: true }
+    }
+
+    /// Returns the problem of a gateway's certificate. The member's votes still count.
+    pub(crate) fn of_expired_certificate(end: SystemTime) -> Self {
+        let end = httpdate::fmt_http_date(end);
+        let reason = format!("the gateway's certificate has expired: it ended on {end}");
+        Self { code: Self::CERTIFICATE_EXPIRED.to_owned(), reason, fails_check: false }
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 /// Reads a file of `testdata/tls`: the self-signed certificates `one` and `two` for `shop.example`.
+/// Those named `ended-YEAR` have the key of `one`.
 fn fixture(name: &str) -> Vec<u8> {
     fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/tls").join(name)).unwrap()
 }
@@ -166,6 +167,23 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
     gateway.renew("one");
     assert!(gateway.tls.reload().unwrap());
     assert_eq!(gateway.presented().await, "one");
+}
+
+#[test]
+fn an_expired_certificate_is_named_and_replaces_only_one_that_ended_earlier() {
+    let folder = tempfile::tempdir().unwrap();
+    let [certificate, key] = ["cert.pem", "key.pem"].map(|name| folder.path().join(name));
+    let write = |name: &str| fs::write(&certificate, fixture(&format!("{name}.pem"))).unwrap();
+    fs::write(&key, fixture("one.key.pem")).unwrap();
+    write("ended-2020");
+    let tls = Tls::load(TlsFiles { certificate: certificate.clone(), key }).unwrap();
+    assert!(tls.problem().is_some_and(|problem| problem.reason.contains("2020")));
+    let steps = ["ended-2021", "ended-2020", "one", "ended-2021"].map(|name| {
+        write(name);
+        (tls.reload().map_err(|error| error.code()), tls.problem().is_some())
+    });
+    let refused = Err("tls-expired");
+    assert_eq!(steps, [(Ok(true), true), (refused, true), (Ok(true), false), (refused, false)]);
 }
 
 #[tokio::test]

@@ -83,6 +83,8 @@ pub(crate) struct NodeParts {
     /// The gateway's own counters, once it exists.
     pub(crate) counters: OnceLock<Counters>,
     pub(crate) disk_use: DiskUse,
+    /// The gateway's certificate.
+    pub(crate) tls: Option<quorate_gateway::Tls>,
     pub(crate) proposals: Mutex<Proposals>,
     pub(crate) router: Option<Router>,
     /// The extra request headers that proofs cover.

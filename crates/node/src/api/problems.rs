@@ -1,9 +1,9 @@
 //! Lists the faults of this member, for its status, its metrics and its log.
 
 use super::backend::Node;
-use quorate_gateway::{Audience, InstanceStatus, Problem};
+use quorate_gateway::{Audience, InstanceStatus, Problem, Tls};
 use quorate_system::metrics::Exposition;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -11,18 +11,23 @@ const LOG_PERIOD: Duration = Duration::from_secs(1);
 
 impl Node {
     pub(super) fn problems(&self, instance: Option<&InstanceStatus>) -> Vec<Problem> {
-        let clock = self.status.clock_error_ms().map(Problem::of_clock);
         let instance = instance.and_then(Problem::of_instance);
-        [instance, self.status.disk_problem(), clock].into_iter().flatten().collect()
+        let certificate = self.tls.as_ref().and_then(Tls::problem);
+        instance.into_iter().chain(self.problems_of_machine()).chain(certificate).collect()
     }
 
-    /// Logs when each problem begins and ends, except that of the instance, which has its own
-    /// messages. Never returns.
+    fn problems_of_machine(&self) -> impl Iterator<Item = Problem> {
+        let clock = self.status.clock_error_ms().map(Problem::of_clock);
+        self.status.disk_problem().into_iter().chain(clock)
+    }
+
+    /// Logs when a problem of the machine begins and ends. The instance and the certificate have
+    /// their own messages. Never returns.
     pub(crate) async fn log_problems(self) {
         let mut logged = Vec::new();
         loop {
             sleep(LOG_PERIOD).await;
-            let problems = self.problems(None);
+            let problems = Vec::from_iter(self.problems_of_machine());
             for Problem { code, reason, .. } in &problems {
                 if !logged.contains(code) {
                     warn!(code, "{reason}");
@@ -43,5 +48,8 @@ impl Node {
         let error_s = self.status.clock_error_ms().unwrap_or(0) as f64 / 1e3;
         let help = "How far a wrong clock is ahead of the others, or 0";
         metrics.gauge("clock_error_seconds", help, error_s);
+        let end = self.tls.as_ref().and_then(|tls| tls.end()?.duration_since(UNIX_EPOCH).ok());
+        let help = "The Unix time at which the gateway's certificate ends, or 0";
+        metrics.gauge("certificate_end_seconds", help, end.unwrap_or_default().as_secs());
     }
 }

@@ -149,6 +149,7 @@ impl RunningEpoch {
             aggregates: Default::default(),
             deliveries: Deliveries::new(config, keys.cosigner()),
             disk_use: DiskUse::of(config.data()),
+            tls: lasting.tls.clone(),
             covered: coverage.request.clone(),
             router: followed
                 .as_ref()

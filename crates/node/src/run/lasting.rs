@@ -23,6 +23,7 @@ use crate::{
 };
 use quorate_config::{Config, data::DataFolder};
 use quorate_crypto::{KeyLock, ReplicaKeys};
+use quorate_gateway::Tls;
 use quorate_host::{
     AnswerCallback, CallHistory, Host, InstanceSnapshots, LaterEpochs, ReadHost, ResetMethod,
     ServiceInstance, Unbatcher,
@@ -48,6 +49,7 @@ pub(super) struct Lasting {
     pub(super) host: Option<Arc<Host>>,
     pub(super) read_host: Option<Arc<ReadHost>>,
     pub(super) metrics: Arc<BarrierMetrics>,
+    pub(super) tls: Option<Tls>,
     /// Where the instance's answers go, for the slots after the one given.
     answers_to: watch::Sender<Option<(Slot, Arc<Inbox>)>>,
     epochs: LaterEpochs,
@@ -61,6 +63,7 @@ impl Lasting {
         (keys, lock): (ReplicaKeys, KeyLock),
         coverage: Coverage,
         link_listener: TcpListener,
+        tls: Option<Tls>,
         fatal: &Fatal,
     ) -> Result<(Self, Votes), RunError> {
         let OpenedLedger { wal, log, snapshots, recovered } = recovery::open(config)?;
@@ -100,6 +103,7 @@ impl Lasting {
             link_listener: link_listener
                 .into_std()
                 .map_err(|error| RunError::new("listen", error))?,
+            tls,
             _lock: lock,
         };
         Ok((lasting, (wal, recovered)))
