@@ -158,8 +158,8 @@ pub struct ConfigFile {
     /// refused; add one with `propose renew --public-url`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public_urls: Vec<String>,
-    /// The origins that CORS allows, such as `https://app.example`. With `*`, browsers send no
-    /// cookies, so pages get only what any client gets.
+    /// The origins that CORS allows, such as `https://app.example`. Their pages can use their
+    /// visitors' cookies. `*` allows all others, whose pages get only what any client gets.
     #[serde(default = "default_cors_origins")]
     pub cors_origins: Vec<String>,
     /// The user that runs the trusted counter. A replica that is not root uses `sudo`.

@@ -28,7 +28,7 @@ use quorate_proof::{
 };
 use quorate_system::locked;
 use quorate_types::{Refusal, Request, Salt};
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{borrow::Cow, collections::BTreeMap, sync::Mutex};
 
 /// The covered request headers whose values are lists.
 const LIST_HEADERS: [HeaderName; 4] = [ACCEPT, ACCEPT_LANGUAGE, IF_MATCH, IF_NONE_MATCH];
@@ -138,6 +138,7 @@ impl Admission {
             let detail = "only replicas may call this path of the service";
             return Err(codes::COPY_OWN_PATH.refusal(detail));
         }
+        let headers = &*without_foreign_cookies(headers);
         let mut request = Request {
             method: head.method.as_str().to_owned(),
             path: path.to_owned(),
@@ -360,6 +361,27 @@ fn joined_list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>,
     Ok(joined_fields(lines.into_iter()).remove(name.as_str()))
 }
 
+/// Drops the cookies that are not printable ASCII, unless the request is signed. Any site of the
+/// same domain can store one, and a refusal would then lock that browser out.
+fn without_foreign_cookies(headers: &HeaderMap) -> Cow<'_, HeaderMap> {
+    let lines = headers.get_all(COOKIE);
+    if lines.iter().all(|line| line.to_str().is_ok()) || headers.contains_key("signature") {
+        return Cow::Borrowed(headers);
+    }
+    let mut cleaned = headers.clone();
+    cleaned.remove(COOKIE);
+    for line in lines {
+        let cookies = line.as_bytes().split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+        let kept = Vec::from_iter(cookies.filter(|cookie| cookie.is_ascii() && !cookie.is_empty()));
+        if !kept.is_empty()
+            && let Ok(line) = HeaderValue::from_bytes(&kept.join(&b"; "[..]))
+        {
+            cleaned.append(COOKIE, line);
+        }
+    }
+    Cow::Owned(cleaned)
+}
+
 /// Joins the crumbs of an HTTP/2 cookie (RFC 9113, section 8.2.3).
 fn joined_cookie(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let crumbs = headers.get_all(COOKIE).iter().map(|crumb| ascii_value(&COOKIE, crumb));
@@ -380,4 +402,27 @@ fn target(head: &Parts) -> &str {
 fn refusal_for(fault: &RequestFault) -> Refusal {
     let (status, code) = (fault.status(), fault.code());
     Refusal { status, code, detail: fault.to_string(), retry_after_s: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_cookies_outside_ascii_are_dropped_and_none_of_a_signed_request() {
+        let kept = |lines: &[&str], other: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(other, HeaderValue::from_static("x"));
+            for line in lines {
+                headers.append(COOKIE, HeaderValue::from_bytes(line.as_bytes()).unwrap());
+            }
+            joined_cookie(&without_foreign_cookies(&headers)).map_err(|refusal| refusal.code)
+        };
+        let some = |text: &str| Ok(Some(text.to_owned()));
+        assert_eq!(kept(&["a=1;b=2"], "accept"), some("a=1;b=2"));
+        assert_eq!(kept(&["a=1; city=Z\u{fc}rich;b=2"], "accept"), some("a=1; b=2"));
+        assert_eq!(kept(&["\u{e9}=1", "b=2"], "accept"), some("b=2"));
+        assert_eq!(kept(&["\u{e9}=1"], "accept"), Ok(None));
+        assert_eq!(kept(&["\u{e9}=1"], "signature"), Err("field-value"));
+    }
 }

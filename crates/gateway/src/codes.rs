@@ -304,7 +304,8 @@ codes! {
     COPY_UNCOVERABLE = 502 "copy-uncoverable":
         "No proof can cover the response of the service instances: it has malformed headers or an \
          interim status, or imitates one of Quorate's own responses. This is a bug in the service. \
-         This response is ordered and proven.";
+         A header that is not ASCII is named in the replicas' logs (`header-not-ascii`). This \
+         response is ordered and proven.";
     COPY_TOO_LARGE = 502 "copy-too-large":
         "The response of the service instances exceeds `limits.body_bytes_max`, or the responses \
          of one slot exceed 48 MiB together (8 MiB if the chain's `rules` are 1). This response is \

@@ -25,7 +25,8 @@ pub struct GatewayConfig {
     /// The paths of the service that only the replica may call. Clients get 403.
     pub internal_paths: Vec<String>,
     /// The web origins whose pages may read responses. The default `*` allows all: a page gets
-    /// nothing that another client would not get, and its requests carry no cookies.
+    /// nothing that another client would not get, and its requests carry no cookies. Those of a
+    /// listed origin may.
     pub cors_origins: Vec<String>,
     /// The limits and timeouts.
     pub limits: Limits,

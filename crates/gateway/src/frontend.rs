@@ -76,7 +76,7 @@ impl Frontend {
         connection.pending_refusal.check(&head.uri)?;
         self.admission.check(head)?;
         if admission::is_preflight(head) {
-            return Ok(Some((self.writer.preflight(head.headers.get(ORIGIN)), Bytes::new())));
+            return Ok(Some((self.writer.preflight(&head.headers), Bytes::new())));
         }
         if head.uri.path() == PUBLIC_URLS
             && matches!(head.method, Method::GET | Method::HEAD)

@@ -40,6 +40,7 @@ pub mod codes;
 mod coding;
 pub mod config;
 mod connection;
+mod cors;
 #[doc(hidden)]
 pub mod cost;
 pub mod counters;

@@ -4,6 +4,7 @@ use crate::{
     backend::{ResourceBody, Timing},
     codes,
     config::GatewayConfig,
+    cors::Cors,
     sequenced::SequencerResponse,
     well_known::PREFIX,
 };
@@ -12,13 +13,12 @@ use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Response, StatusCode,
     header::{
-        ACCEPT_ENCODING, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
-        ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ALLOW,
-        CACHE_CONTROL, CONTENT_TYPE, LINK, ORIGIN, RETRY_AFTER, VARY, WWW_AUTHENTICATE,
+        ACCEPT_ENCODING, ACCESS_CONTROL_EXPOSE_HEADERS, ALLOW, CACHE_CONTROL, CONTENT_TYPE, LINK,
+        RETRY_AFTER, WWW_AUTHENTICATE,
     },
 };
 use quorate_proof::{
-    ChainRules, content_digest,
+    content_digest,
     read::{READ_PROOF, is_read_proof},
     response_content,
 };
@@ -233,14 +233,14 @@ impl ResponseWriter {
 
     /// Returns whether web pages from this origin may read responses.
     pub(crate) fn allows_origin(&self, origin: &HeaderValue) -> bool {
-        self.cors.origins.as_ref().is_none_or(|origins| origins.contains(origin))
+        self.cors.allows(origin)
     }
 
     /// Builds the response to a CORS preflight.
-    pub(crate) fn preflight(&self, origin: Option<&HeaderValue>) -> Response<()> {
+    pub(crate) fn preflight(&self, request: &HeaderMap) -> Response<()> {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::NO_CONTENT;
-        self.cors.write_preflight(response.headers_mut(), origin);
+        self.cors.write_preflight(response.headers_mut(), request);
         response
     }
 }
@@ -348,75 +348,6 @@ impl HeaderBuffer {
     }
 }
 
-/// The rules for web pages from other origins (CORS, in the Fetch standard).
-#[derive(Debug)]
-struct Cors {
-    /// The allowed origins. `None` allows all.
-    origins: Option<Vec<HeaderValue>>,
-    /// The request headers that a page may set.
-    allowed_headers: HeaderValue,
-    /// The response headers that a page may read.
-    exposed_headers: HeaderValue,
-}
-
-impl Cors {
-    fn new(config: &GatewayConfig) -> Self {
-        let own_request = "content-digest, prefer, quorate-read, signature, signature-input";
-        let settable = config.coverage.request_fields().filter(|&name| name != "cookie");
-        let readable = config.coverage.response_fields().filter(|&name| name != "set-cookie");
-        let own_response = "content-digest, date, link, preference-applied, quorate-epoch, \
-                            quorate-index, quorate-proof, quorate-salt, quorate-state, \
-                            quorate-time, retry-after, server-timing";
-        // For requests without cookies, browsers read the asterisk as "all other headers".
-        let wildcard = (config.chain > ChainRules::V1).then_some("*");
-        let allows_all = config.cors_origins.iter().any(|origin| origin == "*");
-        let origins = config.cors_origins.iter();
-        let origins = origins.filter_map(|origin| HeaderValue::from_str(origin).ok()).collect();
-        Self {
-            origins: (!allows_all).then_some(origins),
-            allowed_headers: header_list(settable.chain([own_request]).chain(wildcard)),
-            exposed_headers: header_list(readable.chain([own_response]).chain(wildcard)),
-        }
-    }
-
-    /// Adds the headers that let a page read the response.
-    fn write(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
-        if self.allow_origin(headers, origin) {
-            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, self.exposed_headers.clone());
-        }
-    }
-
-    /// Adds the headers that let a page send its request.
-    fn write_preflight(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) {
-        if self.allow_origin(headers, origin) {
-            let methods = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS";
-            headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(methods));
-            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, self.allowed_headers.clone());
-            headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
-        }
-    }
-
-    fn allow_origin(&self, headers: &mut HeaderMap, origin: Option<&HeaderValue>) -> bool {
-        let Some(origins) = &self.origins else {
-            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*"));
-            return true;
-        };
-        // The service's own `Vary` is covered by the proof, so it must not change.
-        headers.entry(VARY).or_insert_with(|| HeaderValue::from(ORIGIN));
-        let allowed = origin.filter(|origin| origins.contains(origin));
-        if let Some(origin) = allowed {
-            headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-        }
-        allowed.is_some()
-    }
-}
-
-/// Joins header names into one value. Covered names are tokens, so the value is valid.
-fn header_list<'a>(names: impl Iterator<Item = &'a str>) -> HeaderValue {
-    let names: Vec<_> = names.collect();
-    HeaderValue::try_from(names.join(", ")).unwrap_or(HeaderValue::from_static(""))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -460,18 +391,5 @@ mod tests {
         assert_eq!(response.status(), 429);
         assert_eq!(response.headers()[RETRY_AFTER], "1");
         assert!(!response.headers().contains_key(QUORATE_INDEX));
-    }
-
-    #[test]
-    fn only_configured_origins_may_read_responses() {
-        let mut config = GatewayConfig::new("shop.example");
-        config.cors_origins = vec!["https://a.example".to_owned()];
-        let writer = ResponseWriter::new(&config);
-        for (origin, allowed) in [("https://a.example", true), ("https://b.example", false)] {
-            let origin = HeaderValue::from_static(origin);
-            let response = writer.preflight(Some(&origin));
-            assert_eq!(response.headers().contains_key(ACCESS_CONTROL_ALLOW_ORIGIN), allowed);
-            assert_eq!(response.headers()[VARY], "origin");
-        }
     }
 }

@@ -347,6 +347,7 @@ impl ServiceInstance {
         if canonicalize && let Some(canonical) = json::canonical_json(&response.body) {
             response.body = canonical;
         }
+        crate::foreign_text::log_header_warnings(&response);
         response
     }
 

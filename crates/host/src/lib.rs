@@ -49,6 +49,7 @@
 //! | `sequencer_host` | runs a sequencer's instance; [`SequencerHost`] is its handle |
 //! | `instance`, `in_flight`, `connection` | send one call to the instance over HTTP |
 //! | `coding`, `json`, `git` | normalize compressed bodies, JSON and Git's responses |
+//! | `foreign_text` | names response headers that are not ASCII |
 //! | `body_rules` | replaces values that cannot agree, such as durations |
 //! | `listener` | lists listening sockets, which show a restart and an open port |
 //! | [`program`] | starts the instance in a sandbox, if the replica runs the program itself |
@@ -68,6 +69,7 @@ mod fake;
 mod fetch_wait;
 mod file_checks;
 mod findings;
+mod foreign_text;
 mod full_disk;
 mod git;
 mod history;
@@ -100,6 +102,7 @@ mod worker;
 pub use body_rules::{BodyRule, BodyRules};
 pub use checkpoint_status::{CheckpointStatus, Compared};
 pub use epochs::{LaterEpoch, LaterEpochs};
+pub use foreign_text::header_warnings;
 pub use full_disk::DiskMargin;
 pub use history::CallHistory;
 pub use instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance};

@@ -451,6 +451,11 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
         "The data folder's disk is full or read-only, or the process has too many open files. The \
          replica's log has the system's error. The replica tries again each second, and loses \
          nothing. Restart no other member until it is ready again.";
+    "header-not-ascii":
+        "The service set a response header whose value is not ASCII, and no proof can bind that. \
+         With Set-Cookie, Location, Content-Type, ETag, Cache-Control or a configured header, \
+         clients get 502 although the service has handled the request. Other headers are dropped. \
+         Percent-encode the value; in Content-Disposition, use `filename*=UTF-8''..`.";
     "instance-not-serving":
         "This member's instance of the service has not executed the whole log, because it is \
          starting or replaying. The replica still answers with the other instances' responses. \

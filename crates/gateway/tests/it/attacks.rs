@@ -159,7 +159,7 @@ async fn covered_headers_must_be_ascii_and_single_ones_must_not_repeat() {
             (twice("Cookie: a=b"), 400, "field-repeated"),
             (twice("Idempotency-Key: \"8e03978e-40d5-43e8-bc93\""), 400, "field-repeated"),
             (head("GET /a", "Accept: \u{fc}\r\n"), 400, "field-value"),
-            (head("GET /a", "Cookie: a=\u{2028}\r\n"), 400, "field-value"),
+            (head("GET /a", "Cookie: a=\u{2028}\r\nSignature: x\r\n"), 400, "field-value"),
             (head("GET /a", "Accept: a\r\n b\r\n"), 400, "header-folded"),
             (head("GET /a", "A: b\r\n\tc\r\n"), 400, "header-folded"),
             (head("GET /a", "Accept: a\0b\r\n"), 400, "head-malformed"),

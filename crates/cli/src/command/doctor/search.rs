@@ -154,6 +154,8 @@ impl Search<'_> {
             }
         }
         notes.extend(settings.drop_version_headers(&expected));
+        let warnings = expected.iter().flatten().flat_map(quorate_host::header_warnings);
+        notes.extend(std::collections::BTreeSet::from_iter(warnings));
         let untested = untested(&calls, &expected);
         if let Service::Managed(spec) = &mut settings.service {
             match checkpoints {
