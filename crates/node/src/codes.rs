@@ -358,6 +358,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          current folder. `init` and `deploy --config` take them only from --files. Without it, the \
          version has no files, so its command line can use only installed programs and those of \
          its root.";
+    "program-workers":
+        "Several processes of the program take requests, and the doctor saw responses that differ, \
+         or that change after a restart. Each instance lets another worker take a request, so what \
+         one keeps in memory is missing at the next. Run one worker, or keep that state in files.";
     "program-reachable":
         "The instance listens beyond the loopback, so other machines can read its data, and write \
          to it past the log. Later proofs would cover such a write. The mechanism `trace` prevents \

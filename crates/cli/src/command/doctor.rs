@@ -247,6 +247,7 @@ fn print_settings(last: &Attempt, is_amended: bool, console: &Console) {
 
 fn print_notes(last: &Attempt, has_requests: bool, console: &Console) {
     last.settings.warnings().iter().for_each(|it| console.warning(&it.code, &it.reason));
+    last.workers_warning().iter().for_each(|reason| console.warning("program-workers", reason));
     let rules = last.settings.spec().map(|it| it.rules()).unwrap_or_default();
     for runtime in
         last.seen.runtimes.iter().filter(|it| rules.has(Mechanism::Trace) && !rules.has(**it))

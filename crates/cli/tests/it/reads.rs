@@ -160,7 +160,8 @@ fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays() {
     );
     let program = ["--run", &run, "--files", "shop", "--read-route", "/"];
     let doctor = ["doctor", "determinism", "--replay", "requests", "--pause", "0"];
-    user.run(&[&doctor[..], &program].concat()).exits(0);
+    let checked = user.run(&[&doctor[..], &program].concat()).exits(0);
+    assert!(!checked.stderr.contains("program-workers"), "{checked:?}");
 
     let mut orders = "[]".to_owned();
     for options in [&program[..], &[]] {
@@ -174,4 +175,19 @@ fn a_program_with_several_workers_passes_the_doctor_serves_reads_and_replays() {
         assert_eq!(dev.stop(), Some(0));
     }
     user.line("audit --policy c/policy.txt --config c/r1/quorate.toml c/r0/data").exits(0);
+}
+
+#[test]
+fn the_doctor_warns_of_workers_that_keep_state_in_memory() {
+    let (user, run) = (User::new(), run_line());
+    std::fs::create_dir(user.path("shop")).unwrap();
+    let counting = WORKERS.replace("SECRET = ", "SEEN = []\nSECRET = ");
+    user.write(
+        "shop/shop.py",
+        counting.replace("body = ", "SEEN.append(1); body = b'x' * len(SEEN) #"),
+    );
+    user.write("requests", "{\"method\": \"POST\", \"path\": \"/\"}\n".repeat(12));
+    let doctor = ["doctor", "determinism", "--replay", "requests", "--pause", "0"];
+    let checked = user.run(&[&doctor[..], &["--run", &run, "--files", "shop"]].concat());
+    assert!(checked.stderr.contains("program-workers"), "{checked:?}");
 }

@@ -1,12 +1,19 @@
-//! Lets the doctor find a program's runtimes, and start it as slowly as a busy machine would.
+//! Lets the doctor find a program's runtimes and workers, and start it as slowly as a busy
+//! machine would.
 
-use super::{Mechanism, Program, ProgramError, descendants::process_tree, tracer};
+use super::{
+    Mechanism, Program, ProgramError,
+    descendants::{parent_of, process_tree},
+    tracer,
+};
+use crate::listener;
 use quorate_client::Endpoint;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     collections::BTreeSet,
     convert::Infallible,
     fs::{self, File},
+    os::unix::fs::MetadataExt as _,
     time::Duration,
 };
 use tokio::time::sleep;
@@ -26,6 +33,21 @@ impl Program {
             tracer::is_go(File::open(format!("/proc/{process}/exe")).ok()?).then_some(Mechanism::Go)
         };
         self.guard_id().into_iter().flat_map(process_tree).filter_map(runtime).collect()
+    }
+
+    /// Counts the processes that share the listener on this port, without those that started them.
+    #[must_use]
+    pub fn workers(&self, port: u16) -> usize {
+        let sockets = listener::list(listener::TCP, Some(port));
+        let listens = |process: &i32| {
+            let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten();
+            let mut files = descriptors.flatten().flat_map(|entry| entry.path().metadata());
+            files.any(|file| sockets.iter().any(|socket| socket.inode == file.ino()))
+        };
+        let all =
+            Vec::from_iter(self.guard_id().into_iter().flat_map(process_tree).filter(listens));
+        let parents = BTreeSet::from_iter(all.iter().copied().filter_map(parent_of));
+        all.iter().filter(|process| !parents.contains(process)).count()
     }
 
     /// Returns how long the last start took, without the copying of files and the configured wait.

@@ -83,7 +83,7 @@ pub(crate) fn pythons_sqlite_gets_its_time_from_the_tracer_from_edition_3_on() {
     const SCRIPT: &str = "import sqlite3
 database = sqlite3.connect(':memory:')
 print(*database.execute(\"select strftime('%s', 'now'), random(), randomblob(4)\").fetchone())
-own = database.execute('select distinct name from pragma_function_list where not builtin').fetchall()
+own = database.execute('select name from pragma_function_list where not builtin').fetchall()
 print(('strftime',) in own, ('random',) in own)";
     let Some(rules) = rules_with(&Mechanism::DEFAULT) else { return };
     let site = Site::with_common_secret();

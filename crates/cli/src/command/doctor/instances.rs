@@ -321,6 +321,7 @@ impl Instance {
         self.seen.runtimes = self.runtimes();
         if let Some(program) = &mut self.managed {
             self.seen.start = program.start_time();
+            self.seen.workers = program.workers(self.port);
             program.stop().await;
         }
         self.seen

@@ -55,6 +55,22 @@ pub(super) struct Attempt {
     has_paused: bool,
 }
 
+impl Attempt {
+    /// Returns a warning if the program has several workers, and may keep state in their memory.
+    pub(super) fn workers_warning(&self) -> Option<String> {
+        let forgets =
+            matches!(&self.checkpoints, Some(Err(problem)) if problem.code == "answers-differ");
+        let (workers, may_keep_state) = (self.seen.workers, forgets || !self.report.is_clean());
+        (workers > 1 && may_keep_state).then(|| {
+            format!(
+                "the program has several worker processes, and seems to keep state in memory; each \
+                 instance picks its own worker, so writes would get lost; run one worker instead \
+                 of {workers}, or keep that state in files"
+            )
+        })
+    }
+}
+
 pub(super) struct Search<'a> {
     pub(super) replay: &'a Replay,
     /// The length of the pause and of the delayed start.
@@ -149,8 +165,9 @@ impl Search<'_> {
                 checkpoints =
                     checkpoint::check(&launcher, (spec, &settings), &calls, &expected, &mut notes)
                         .await;
-                notes
-                    .push(format!("timers of more than {seconds} s were not checked; see --pause"));
+                let longer =
+                    if seconds > 0 { format!(" of more than {seconds} s") } else { String::new() };
+                notes.push(format!("timers{longer} were not checked; see --pause"));
             }
         }
         notes.extend(settings.drop_version_headers(&expected));

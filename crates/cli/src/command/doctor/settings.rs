@@ -35,6 +35,7 @@ pub(super) struct Observations {
     pub(super) start: Duration,
     pub(super) slowest_call: Duration,
     pub(super) runtimes: BTreeSet<Mechanism>,
+    pub(super) workers: usize,
 }
 
 impl Settings {
@@ -192,7 +193,7 @@ mod tests {
             };
             let [start, slowest_call] = [start_ms, call_ms].map(Duration::from_millis);
             let is_worth_a_retry =
-                settings.fit(&Observations { start, slowest_call, runtimes: [].into() });
+                settings.fit(&Observations { start, slowest_call, ..Default::default() });
             (settings.options().unwrap(), is_worth_a_retry)
         };
         assert_eq!(fitted(false, 900, 100), ("--run x".into(), false));
