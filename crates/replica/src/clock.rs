@@ -2,10 +2,14 @@
 //!
 //! A correct replica has compared each decided batch's time with its own clock. So a time far in
 //! this clock's future shows that it is behind. A time far in its past shows nothing, because the
-//! batch may have waited on a full link or at a Byzantine primary. This replica then orders a probe.
-//! Its batch was judged after the probe was made, however long either took to arrive.
+//! batch may have waited on a full link or at a Byzantine primary. This replica then orders probes.
+//! Their batch was judged after they were made, however long either took to arrive.
+//!
+//! Voters allow more age to a large request, to a request that is alone in its batch, and to a
+//! batch that a view change carries over. How much differs among them, so no such batch is
+//! evidence. That is why probes come in pairs.
 
-use crate::reads::probe;
+use crate::{config::Config, pipeline::batch::transfer_time, reads::probe};
 use quorate_proof::sha256;
 use quorate_types::{Batch, Digest, Item, Moment, Request, Salt, Time, UnixMillis};
 use std::{sync::Arc, time::Duration};
@@ -40,15 +44,18 @@ struct Finding {
 pub(crate) struct ClockWatch {
     skew_max: Duration,
     run: Option<Run>,
-    /// The last probe's salt, and the moment at which it was made.
+    probe_path: String,
+    /// The first salt of the last probes, and the moment at which they were made.
     probe: Option<(Salt, Moment)>,
     is_probe_due: bool,
     finding: Option<Finding>,
 }
 
 impl ClockWatch {
-    pub(crate) fn new(skew_max: Duration) -> Self {
-        Self { skew_max, run: None, probe: None, is_probe_due: false, finding: None }
+    pub(crate) fn new(config: &Config) -> Self {
+        let (skew_max, probe_path) =
+            (config.limits.clock_skew_max, config.clock_probe_path.clone());
+        Self { skew_max, probe_path, run: None, probe: None, is_probe_due: false, finding: None }
     }
 
     /// How far this clock is ahead of a quorum's, or behind it, if that is certainly too far.
@@ -56,31 +63,31 @@ impl ClockWatch {
         self.finding.as_ref().map(|finding| finding.ahead_ms)
     }
 
-    /// Takes a decided batch. `allow` moves a clock towards its time, as far as voters would.
-    pub(crate) fn on_decided(
-        &mut self,
-        at: Moment,
-        batch: &Batch,
-        allow: impl Fn(UnixMillis) -> UnixMillis,
-    ) {
-        let clock = allow(at.clock);
-        if batch.time.distance(clock) <= self.skew_max {
+    /// Forgets the probes, whose batch the new view may carry over.
+    pub(crate) fn on_view_change(&mut self) {
+        self.probe = None;
+    }
+
+    pub(crate) fn on_decided(&mut self, at: Moment, batch: &Batch) {
+        if batch.time.distance(at.clock) <= self.skew_max {
             (self.run, self.finding) = (None, None);
             return;
         }
-        let is_late = batch.time < clock;
+        let is_late = batch.time < at.clock;
         self.run.take_if(|run| run.is_late != is_late);
         let run = self.run.get_or_insert(Run { is_late, count: 0, since: at.now });
         run.count = run.count.saturating_add(1);
         let (is_long, has_lasted) = (run.count >= BATCHES_MIN, at.now.since(run.since) >= LATE_MIN);
         if !is_late {
             if is_long {
-                self.conclude(at, at.clock, batch.time);
+                self.conclude(at, batch.time);
             }
         } else if let Some((salt, made)) = self.probe
-            && has_probe(batch, salt)
+            && requests(batch).any(|request| request.salt == salt)
         {
-            self.conclude(made, allow(made.clock), batch.time);
+            if has_no_allowance(batch) {
+                self.conclude(made, batch.time);
+            }
         } else {
             let has_paused =
                 self.probe.is_none_or(|(_, made)| at.now.since(made.now) >= PROBE_PAUSE);
@@ -88,22 +95,22 @@ impl ClockWatch {
         }
     }
 
-    fn conclude(&mut self, at: Moment, clock: UnixMillis, decided: UnixMillis) {
-        let ahead_ms = difference(clock, decided);
-        let is_certain = clock.distance(decided) > self.skew_max.saturating_add(TOLERANCE);
+    fn conclude(&mut self, at: Moment, decided: UnixMillis) {
+        let ahead_ms = difference(at.clock, decided);
+        let is_certain = at.clock.distance(decided) > self.skew_max.saturating_add(TOLERANCE);
         self.finding = is_certain.then_some(Finding { ahead_ms, at });
     }
 
-    /// Returns a request to order, if one is due. Peers know the nonce, but not the moment.
-    pub(crate) fn take_probe(&mut self, at: Moment, nonce: &Digest) -> Option<Arc<Request>> {
+    /// Returns two requests to order, if they are due. Peers know the nonce, but not the moment.
+    pub(crate) fn take_probes(&mut self, at: Moment, nonce: &Digest) -> Option<[Arc<Request>; 2]> {
         if !std::mem::take(&mut self.is_probe_due) {
             return None;
         }
         let moment = [at.now.0.to_be_bytes(), at.clock.0.to_be_bytes()].concat();
         let hash = sha256(&[b"quorate-clock-probe/1", &nonce.0[..], &moment].concat());
-        let salt = Salt(*hash.0.first_chunk()?);
-        self.probe = Some((salt, at));
-        Some(Arc::new(probe(salt)))
+        let salts = [Salt(*hash.0.first_chunk()?), Salt(*hash.0.last_chunk()?)];
+        self.probe = Some((salts[0], at));
+        Some(salts.map(|salt| Arc::new(Request { path: self.probe_path.clone(), ..probe(salt) })))
     }
 
     /// Ends a finding that is old, or that a step of the clock has outdated.
@@ -116,17 +123,26 @@ impl ClockWatch {
             age >= FINDING_LIFETIME || left <= self.skew_max
         });
     }
+
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.finding.is_none() || self.run.is_some(), "a timely batch ends a finding");
+    }
 }
 
 fn difference(one: UnixMillis, other: UnixMillis) -> i64 {
     one.0.wrapping_sub(other.0).cast_signed()
 }
 
-fn has_probe(batch: &Batch, salt: Salt) -> bool {
-    batch
-        .items
-        .iter()
-        .any(|item| matches!(item, Item::Request(asked) if asked.request.salt == salt))
+fn requests(batch: &Batch) -> impl Iterator<Item = &Request> {
+    batch.items.iter().filter_map(|item| match item {
+        Item::Request(asked) => Some(&*asked.request),
+        _ => None,
+    })
+}
+
+fn has_no_allowance(batch: &Batch) -> bool {
+    let is_small = |request: &Request| transfer_time(request.bytes(), 0).is_zero();
+    batch.items.len() > 1 && requests(batch).all(is_small)
 }
 
 #[cfg(test)]
@@ -144,7 +160,7 @@ mod tests {
 
     impl Member {
         fn new(error_ms: i64) -> Self {
-            Self { watch: ClockWatch::new(Duration::from_secs(2)), elapsed_ms: 0, error_ms }
+            Self { watch: ClockWatch::new(&crate::tests::config()), elapsed_ms: 0, error_ms }
         }
 
         fn moment(&self) -> Moment {
@@ -153,22 +169,22 @@ mod tests {
             Moment { now, clock }
         }
 
-        /// A primary dates a batch `shift_ms` from the true time, and it takes `delay_ms` to arrive.
-        /// Returns the probe that follows.
-        fn decide(&mut self, items: Vec<Item>, shift_ms: i64, delay_ms: i64) -> Option<Item> {
+        /// A primary dates a batch `shift_ms` from the true time. It arrives after `delay_ms`.
+        /// Returns the probes that follow.
+        fn decide(&mut self, items: Vec<Item>, shift_ms: i64, delay_ms: i64) -> Vec<Item> {
             let time = UnixMillis((START_MS + self.elapsed_ms + shift_ms).cast_unsigned());
             self.elapsed_ms += delay_ms;
-            self.watch.on_decided(self.moment(), &Batch { time, items }, |clock| clock);
-            let request = self.watch.take_probe(self.moment(), &Digest::ZERO)?;
-            Some(Item::Request(Asked { request, since: Index(0) }))
+            self.watch.on_decided(self.moment(), &Batch { time, items });
+            let probes = self.watch.take_probes(self.moment(), &Digest::ZERO).into_iter().flatten();
+            probes.map(|request| Item::Request(Asked { request, since: Index(0) })).collect()
         }
 
-        /// Decides ten batches, each with the previous one's probe. Returns the number of probes.
+        /// Decides ten batches, each with the previous one's probes. Returns the number of pairs.
         fn run(&mut self, shift_ms: i64, delay_ms: i64) -> usize {
-            let (mut next, mut probes) = (None, 0);
+            let (mut next, mut probes) = (Vec::new(), 0);
             for _ in 0..10 {
-                next = self.decide(Vec::from_iter(next), shift_ms, delay_ms);
-                probes += usize::from(next.is_some());
+                next = self.decide(next, shift_ms, delay_ms);
+                probes += next.len() / 2;
             }
             probes
         }
@@ -196,6 +212,24 @@ mod tests {
                 member.run(shift_ms, delay_ms);
                 assert_eq!(member.watch.error_ms(), None, "{error_ms} {shift_ms} {delay_ms}");
             }
+        }
+    }
+
+    #[test]
+    fn a_batch_that_voters_may_have_let_be_older_is_no_evidence() {
+        let large = Request { body: vec![0; 1 << 20].into(), ..probe(Salt([0; 16])) };
+        let large = Item::Request(Asked { request: Arc::new(large), since: Index(0) });
+        for case in ["alone", "large", "view change", "none of these"] {
+            let mut member = Member::new(0);
+            let mut probes = (0..3).map(|_| member.decide(Vec::new(), 0, 3_000)).last().unwrap();
+            match case {
+                "alone" => probes.truncate(1),
+                "large" => probes.push(large.clone()),
+                "view change" => member.watch.on_view_change(),
+                _ => {}
+            }
+            member.decide(probes, -9_000, 0);
+            assert_eq!(member.watch.error_ms().is_some(), case == "none of these", "{case}");
         }
     }
 

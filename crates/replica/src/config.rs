@@ -51,6 +51,8 @@ pub struct Config {
     /// Whether the members created their files separately. A replica without a vote log may then be
     /// at its first start.
     pub bootstrap: bool,
+    /// The path of the `HEAD` requests with which this replica tests its clock.
+    pub clock_probe_path: String,
     /// The engine's window: how many slots above the stable slot a replica may vote on.
     pub window: u64,
     /// Bounds and delays.

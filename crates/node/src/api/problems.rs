@@ -17,7 +17,12 @@ impl Node {
     }
 
     fn problems_of_machine(&self) -> impl Iterator<Item = Problem> {
-        let clock = self.status.clock_error_ms().map(Problem::of_clock);
+        let clock = self.status.clock_error_ms().map(|ahead_ms| {
+            // CometBFT accepts older blocks after each failed round. So a clock that is ahead only
+            // slows it down, and a proposer could feign one.
+            let fails_check = ahead_ms < 0 || self.cometbft.is_none();
+            Problem { fails_check, ..Problem::of_clock(ahead_ms) }
+        });
         self.status.disk_problem().into_iter().chain(clock)
     }
 

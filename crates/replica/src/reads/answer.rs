@@ -19,7 +19,8 @@ use quorate_types::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-const PROBE_PATH: &str = "/.well-known/quorate/readyz";
+/// The path of the requests that [`is_start_probe`] recognises.
+pub const PROBE_PATH: &str = "/.well-known/quorate/readyz";
 
 /// How many batches of one replica are held, and how many more the read instance works on.
 const PER_PEER_MAX: usize = 2 * IN_FLIGHT_MAX;

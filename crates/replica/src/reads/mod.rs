@@ -17,8 +17,8 @@ mod budget;
 mod collect;
 mod message;
 
-pub use answer::is_start_probe;
 pub(crate) use answer::probe;
+pub use answer::{PROBE_PATH, is_start_probe};
 pub use message::{ReadBatch, ReadInput, ReadMessage, ReadReply, ReadSubmission};
 
 use crate::{

@@ -108,7 +108,7 @@ fn a_primary_that_flaps_its_link_gets_requests_once_per_timeout_and_is_suspected
     let facts = Facts { log: &log, unreachable: &BTreeSet::new(), votes: true };
     let (mut demand, primary) = (Demand::new(config.clone()), ReplicaId(0));
     demand.enter(Time(0), View(0), primary, primary, true, &mut Effects::new());
-    demand.submit_own(Time(0), Arc::new(put(1, "a", "v")), facts, &mut Effects::new());
+    demand.submit_own(Time(0), [Arc::new(put(1, "a", "v"))], facts, &mut Effects::new());
     let steps = [(1, true), (2, true), (3, true), (4, false), (5, false), (6, false)];
     let steps = steps.map(|(quarters, flaps)| {
         let (now, mut out) = (Time(0).plus(config.limits.request_timeout * quarters / 4), vec![]);

@@ -64,7 +64,7 @@ fn cosigner(replica: u16) -> Cosigner {
     Cosigner::mac(keyring(), ReplicaId(replica))
 }
 
-fn config() -> Config {
+pub(crate) fn config() -> Config {
     Config {
         me: ReplicaId(0),
         committee: committee(),
@@ -84,6 +84,7 @@ fn config() -> Config {
         has_collectors: false,
         has_counters: false,
         bootstrap: false,
+        clock_probe_path: crate::reads::PROBE_PATH.to_owned(),
         window: 16,
         limits: Limits { replay_window: 8, replay_signed_max: 2, ..Limits::default() },
     }
