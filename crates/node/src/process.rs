@@ -2,23 +2,15 @@
 
 pub(crate) mod descriptors;
 
-use crate::error::{RunError, fatal::Fatal};
+use crate::{
+    error::{RunError, fatal::Fatal},
+    link::listen::listen,
+};
 use quorate_config::is_development_name;
 use quorate_gateway::{SandboxStatus, Tls, TlsFiles};
 use quorate_system::signals::end_signal;
-use std::{
-    io::Read as _,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    thread,
-    time::Duration,
-};
-use tokio::{
-    net::{TcpListener, TcpSocket},
-    runtime::Runtime,
-    sync::watch,
-    task::JoinHandle,
-    time::timeout,
-};
+use std::{io::Read as _, net::SocketAddr, thread, time::Duration};
+use tokio::{net::TcpListener, runtime::Runtime, sync::watch, task::JoinHandle, time::timeout};
 use tracing::{info, warn};
 
 /// The time that listeners get beyond their grace period, and the disk for its last writes.
@@ -26,9 +18,6 @@ pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How often the files of the TLS certificate are checked for changes.
 const CERTIFICATE_PERIOD: Duration = Duration::from_secs(2);
-
-/// How many connections may wait to be accepted.
-const BACKLOG: u32 = 1_024;
 
 /// Why a replica or a sequencer has stopped without an error.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -95,28 +84,8 @@ pub(crate) fn run_until_stopped<R>(
     ended
 }
 
-/// Replaces `[::]` with `0.0.0.0` if the kernel has no IPv6.
-pub(crate) fn supported(address: SocketAddr) -> SocketAddr {
-    if address.ip() == Ipv6Addr::UNSPECIFIED && TcpSocket::new_v6().is_err() {
-        return (Ipv4Addr::UNSPECIFIED, address.port()).into();
-    }
-    address
-}
-
-/// Listens on an address. `[::]` takes both families, whatever the system's default is.
-async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    if address.ip() != Ipv6Addr::UNSPECIFIED {
-        return TcpListener::bind(address).await;
-    }
-    let socket = TcpSocket::new_v6()?;
-    socket2::SockRef::from(&socket).set_only_v6(false)?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, RunError> {
-    listen(supported(address)).await.map_err(|error| match error.kind() {
+    listen(address).await.map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => {
             let (port, ip) = (address.port(), address.ip());
             let remedy = "stop the process that uses it, or change `[listen]`";
@@ -189,17 +158,5 @@ fn end_with_parent(stop: watch::Sender<bool>) -> Result<(), RunError> {
 fn use_small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
         warn!(%error, "huge pages stay in use, which takes more memory");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_unspecified_address_of_ipv6_also_takes_ipv4() {
-        let listener = bind((Ipv6Addr::UNSPECIFIED, 0).into()).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        assert!(tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok());
     }
 }

@@ -7,8 +7,10 @@
 //! | `epoch` | tells when the epoch has begun, and when it has ended |
 //! | `evidence` | stores evidence against other replicas |
 //! | `disk_use` | measures the data folder and the free space |
+//! | `disk_watch` | notices a disk that is full, or does not answer |
 
 pub(crate) mod disk_use;
+pub(crate) mod disk_watch;
 mod epoch;
 pub(crate) mod evidence;
 pub(crate) mod reachability;
@@ -16,8 +18,9 @@ pub(crate) mod readiness;
 
 use crate::{
     link::Links,
-    status::{evidence::Evidence, reachability::Reachability, readiness::Readiness},
-    storage::disk_watch::DiskWatch,
+    status::{
+        disk_watch::DiskWatch, evidence::Evidence, reachability::Reachability, readiness::Readiness,
+    },
 };
 use prometheus_client::metrics::counter::Counter;
 use quorate_gateway::{DivergentReplica, Problem, Timing};
@@ -284,6 +287,10 @@ impl NodeStatus {
 
     pub(crate) fn latest(&self) -> LatestStatus {
         locked(&self.latest).clone()
+    }
+
+    pub(crate) fn is_disk_stalled(&self) -> bool {
+        self.barrier.disk.stalled_for(Instant::now()).is_some()
     }
 
     pub(crate) fn disk_problem(&self) -> Option<Problem> {

@@ -8,14 +8,12 @@
 //! | `keys` | loads and locks keys |
 //! | `log_writer` | shares the log between threads |
 //! | `full_disk` | retries a write until the disk accepts it |
-//! | `disk_watch` | notices a disk that is full, or does not answer |
 //! | `snapshots` | saves snapshots on a thread of its own |
 //! | `pruning` | drops old exchanges from the log |
 //! | `backup` | copies the certified data out of a data folder, and into a new one |
 //! | `sequencer_backup` | does the same with a sequencer's final data |
 
 pub mod backup;
-pub(crate) mod disk_watch;
 pub(crate) mod full_disk;
 pub(crate) mod keys;
 pub(crate) mod log_writer;

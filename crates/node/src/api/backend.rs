@@ -31,7 +31,7 @@ use quorate_gateway::{
 };
 use quorate_host::{
     InstanceState, READ_ROUTE_WRITES,
-    program::{SystemChanges, versions::ProgramVersions},
+    program::{ProgramPlan, SystemChanges, versions::ProgramVersions},
     route,
 };
 use quorate_proof::{GroupId, ReadKind, idempotency};
@@ -382,8 +382,13 @@ impl Node {
         .shown_to(audience)
     }
 
+    /// Returns the program's plan, unless reading its files could hang the page that says why.
+    fn readable_program(&self) -> Option<&ProgramPlan> {
+        if self.status.is_disk_stalled() { None } else { self.config.program() }
+    }
+
     fn system_changes(&self) -> Option<SystemChanges> {
-        let store = ProgramVersions::beside(&self.config.program()?.home);
+        let store = ProgramVersions::beside(&self.readable_program()?.home);
         Some(store.system_changes(self.status.instance()?.version()))
     }
 
@@ -405,7 +410,7 @@ impl Node {
         if let (Some(reason), Some(changes), Some(_)) = (&mut reason, &changes, &difference) {
             *reason += &format!("\nThe likely cause: {}", changes.reason);
         }
-        let mut rules = self.config.program().map(|plan| {
+        let mut rules = self.readable_program().map(|plan| {
             let (store, version) = (ProgramVersions::beside(&plan.home), instance.version());
             let mut rules = store.status(version, audience);
             rules.checkpoint_entries =

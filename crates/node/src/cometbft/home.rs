@@ -282,7 +282,7 @@ fn peers(config: &Config) -> io::Result<Vec<String>> {
 }
 
 fn configuration(config: &Config) -> io::Result<String> {
-    let link = crate::process::supported(config.file().listen.replica);
+    let link = crate::link::listen::supported(config.file().listen.replica);
     let listen = SocketAddr::new(link.ip(), port(link.port())?);
     let peers = peers(config)?.join(",");
     // After a silent proposer the votes arrive at once, so the vote timeouts are short. They grow a

@@ -34,7 +34,7 @@ async fn race<S: Send + 'static, F: Future<Output = io::Result<S>> + Send + 'sta
             () = sleep(HEAD_START), if waiting.len() > 0 => continue,
         };
         let Some(ended) = ended else {
-            // The log repeats an error only if its text changes, and resolvers rotate their answers.
+            // The log repeats an error only if its text changes, and resolvers rotate addresses.
             failures.sort();
             return Err(io::Error::other(format!("no connection: {}", failures.join("; "))));
         };

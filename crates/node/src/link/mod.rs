@@ -6,6 +6,7 @@
 //! | `settings` | compares the settings that must be equal at both ends |
 //! | `handshakes` | limits the handshakes in progress |
 //! | `connect` | tries all addresses of a peer's name |
+//! | `listen` | opens a port for both address families |
 //! | `accept` | accepts connections at a link port |
 //! | `incoming` | reads the frames of accepted connections |
 //! | `blocked` | cuts links, as an injected fault |
@@ -37,6 +38,7 @@ pub(crate) mod frame;
 mod handshakes;
 mod incoming;
 mod learners;
+pub(crate) mod listen;
 mod queue;
 mod settings;
 mod takeovers;

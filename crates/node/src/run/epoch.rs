@@ -127,6 +127,7 @@ impl RunningEpoch {
         let PeerServices { links, faults, carrier, pages, secret, server } =
             start_links(config, lasting, &inbox, &status)?;
         let (cometbft, health) = start_cometbft(config, keys, &inbox, &carrier, log)?.unzip();
+        let outgoing = lasting.connections.outgoing;
         let node = Node(Arc::new(NodeParts {
             config: config.clone(),
             policy: Arc::new(config.policy().clone()),
@@ -151,9 +152,7 @@ impl RunningEpoch {
             disk_use: DiskUse::of(config.data()),
             tls: lasting.tls.clone(),
             covered: coverage.request.clone(),
-            router: followed
-                .as_ref()
-                .and_then(|it| Router::start(it, lasting.connections.outgoing)),
+            router: followed.as_ref().and_then(|groups| Router::start(groups, outgoing)),
             followed,
             rounds: crate::other_groups::rounds(config)?,
         }));

@@ -3,7 +3,7 @@
 //! Meanwhile no effect is released and nothing is lost: each retry first truncates what the
 //! previous attempt left unfinished.
 
-use super::disk_watch::DiskWatch;
+use crate::status::disk_watch::DiskWatch;
 use quorate_ledger::{DiskError, LogError, WalError};
 use std::{thread, time::Duration};
 use tracing::{info, warn};

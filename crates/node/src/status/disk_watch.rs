@@ -52,7 +52,7 @@ impl DiskWatch {
     }
 
     /// Records whether the disk refuses writes. Returns whether it did before.
-    pub(super) fn set_full(&self, is_full: bool) -> bool {
+    pub(crate) fn set_full(&self, is_full: bool) -> bool {
         self.is_full.swap(is_full, Relaxed)
     }
 
