@@ -1,6 +1,6 @@
 //! The rules for web pages from other origins (CORS, in the Fetch standard).
 //!
-//! A page of a listed origin may send its visitor's cookies. `*` allows all other pages without them.
+//! A page of a listed origin may send its visitor's cookies. `*` allows all others without them.
 
 use crate::GatewayConfig;
 use http::{

@@ -57,7 +57,8 @@ pub(crate) struct Proxy {
     /// Another value of `Host` (`host:port`) with which clients may reach the proxy
     #[arg(long, value_name = "AUTHORITY")]
     alias: Vec<String>,
-    /// A web origin whose pages may send cross-origin requests to the proxy; `*` allows all
+    /// A web origin whose pages may call the proxy, with the cookies that their browser has for
+    /// its host; `*` allows all others, without cookies
     #[arg(long, value_name = "ORIGIN")]
     origin: Vec<String>,
     /// Reject a response whose agreed time is more than this many seconds ago

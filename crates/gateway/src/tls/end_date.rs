@@ -21,7 +21,7 @@ pub(super) fn end_date(mut certificate: &[u8]) -> Option<SystemTime> {
     parse_time(tag, text)
 }
 
-/// Takes the tag and the content of the next element.
+/// Takes the tag and the value of the next element.
 fn take<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let &[tag, first] = rest.split_off(..2)? else { return None };
     let length = match usize::from(first) {
@@ -94,7 +94,7 @@ mod tests {
         }
 
         #[test]
-        fn damage_causes_no_panic_and_a_truncated_certificate_has_no_end(at in 0..200_usize, byte: u8) {
+        fn damage_causes_no_panic_and_a_fragment_has_no_end(at in 0..200_usize, byte: u8) {
             let mut bytes = certificate();
             prop_assert_eq!(end_date(&bytes[..at]), None);
             bytes[at] = byte;
