@@ -22,7 +22,7 @@ const BATCHES_MIN: u32 = 3;
 
 /// How long late batches must keep arriving. After an outage, they arrive all at once.
 const LATE_MIN: Duration = Duration::from_secs(2);
-const PROBE_PAUSE: Duration = Duration::from_secs(20);
+const PROBE_PAUSE: Duration = Duration::from_secs(10);
 
 /// An idle replica cannot see that the other clocks were corrected, so findings expire.
 const FINDING_LIFETIME: Duration = Duration::from_secs(60);
@@ -70,8 +70,8 @@ impl ClockWatch {
 
     pub(crate) fn on_decided(&mut self, at: Moment, batch: &Batch) {
         if batch.time.distance(at.clock) <= self.skew_max {
-            (self.run, self.finding) = (None, None);
-            return;
+            self.run = None;
+            return self.end_finding();
         }
         let is_late = batch.time < at.clock;
         self.run.take_if(|run| run.is_late != is_late);
@@ -115,13 +115,21 @@ impl ClockWatch {
 
     /// Ends a finding that is old, or that a step of the clock has outdated.
     pub(crate) fn tick(&mut self, at: Moment) {
-        self.finding.take_if(|Finding { ahead_ms, at: found }| {
-            let age = at.now.since(found.now);
-            let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-            let step_ms = difference(at.clock, found.clock).saturating_sub(age_ms);
-            let left = Duration::from_millis(ahead_ms.saturating_add(step_ms).unsigned_abs());
-            age >= FINDING_LIFETIME || left <= self.skew_max
-        });
+        let Some(Finding { ahead_ms, at: found }) = self.finding else { return };
+        let age = at.now.since(found.now);
+        let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+        let step_ms = difference(at.clock, found.clock).saturating_sub(age_ms);
+        let left = Duration::from_millis(ahead_ms.saturating_add(step_ms).unsigned_abs());
+        if age >= FINDING_LIFETIME || left <= self.skew_max {
+            self.end_finding();
+        }
+    }
+
+    /// A clock that was wrong may soon be wrong again, so the next probes need no pause.
+    fn end_finding(&mut self) {
+        if self.finding.take().is_some() {
+            self.probe = None;
+        }
     }
 
     pub(crate) fn check_invariants(&self) {
@@ -201,6 +209,16 @@ mod tests {
         for (error_ms, found, probes) in [(2_600, 2_600, 1), (-3_000, -2_600, 0)] {
             let mut member = Member::new(error_ms);
             assert_eq!((member.run(0, 400), member.error_after(0)), (probes, Some(found)));
+        }
+    }
+
+    #[test]
+    fn a_clock_that_goes_wrong_again_is_found_as_quickly() {
+        let mut member = Member::new(0);
+        for error_ms in [3_000, 0, 3_000] {
+            member.error_ms = error_ms;
+            member.run(0, 400);
+            assert_eq!(member.error_after(0).unwrap_or(0), error_ms);
         }
     }
 
