@@ -4,6 +4,8 @@ use super::InstanceStatus;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime};
 
+const OUTPUT_CHARS_MAX: usize = 200;
+
 /// A fault of this member. Its reason begins with the words that the fault's alert has.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Problem {
@@ -25,8 +27,14 @@ impl Problem {
             return None;
         }
         let mut reason = format!("the service's instance is not serving: it is {}", instance.state);
-        if let Some(cause) = instance.reason.as_ref().and_then(|text| text.lines().next()) {
+        let mut lines = instance.reason.iter().flat_map(|text| text.lines());
+        if let Some(cause) = lines.next() {
             reason += &format!("; {cause}");
+            // The program's output follows, and usually ends with its error.
+            if cause.ends_with(':') {
+                reason.push(' ');
+                reason.extend(lines.last().unwrap_or("none").trim().chars().take(OUTPUT_CHARS_MAX));
+            }
         }
         let code = instance.code.as_deref().unwrap_or("instance-not-serving").to_owned();
         Some(Self { code, reason, fails_check: true })

@@ -256,8 +256,9 @@ fn linked_replicas_without_a_url_are_not_shown_as_missing() {
 
 #[test]
 fn a_dead_program_comes_before_the_table_also_at_an_earlier_release() {
-    let copy =
-        json!({ "url": "", "standing": "restoring", "code": "program-ended", "reason": "a\nb" });
+    let copy = json!({
+        "url": "", "standing": "restoring", "code": "program-ended", "reason": "a:\nb\nc",
+    });
     let old = |id| Status { instance: serde_json::from_value(copy.clone()).unwrap(), ..status(id) };
     let problems = Vec::from_iter(old(0).instance.as_ref().and_then(Problem::of_instance));
     let mut fixture = Fixture::new();
@@ -266,7 +267,7 @@ fn a_dead_program_comes_before_the_table_also_at_an_earlier_release() {
     fixture.record(2, 0, Ok(status(2)));
     let lines = render(&fixture.snapshot(10), 120, 3);
     assert!(lines[1].text.starts_with("3 of 4 ready, 2 with a problem"), "{lines:?}");
-    let text =
-        "PROBLEM: r0, r1: program-ended: the service's instance is not serving: it is restoring; a";
+    let text = "PROBLEM: r0, r1: program-ended: the service's instance is not serving: \
+                it is restoring; a: c";
     assert_eq!(lines[2], Line { style: Style::Alarm, text: text.to_owned() });
 }
