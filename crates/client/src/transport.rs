@@ -253,6 +253,10 @@ fn build_request(
     let mut builder = http::Request::builder().method(request.method.as_str()).uri(uri);
     for (name, value) in &request.fields {
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| unwritable(&error))?;
+        // A gateway would execute the request without that cookie, and its proof would not match.
+        if name == http::header::COOKIE && !value.is_ascii() {
+            return Err(unwritable(&"a cookie is not ASCII; percent-encode it"));
+        }
         let value = HeaderValue::from_str(value).map_err(|error| unwritable(&error))?;
         builder = builder.header(name, value);
     }
@@ -285,4 +289,25 @@ pub(crate) fn root_cause(error: &dyn Error) -> String {
         innermost = inner;
     }
     innermost.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cookie_outside_ascii_is_not_sent() {
+        let endpoint = Endpoint::parse("127.0.0.1:1").unwrap();
+        let is_written = |cookie: &str| {
+            let request = SentRequest {
+                method: "GET".to_owned(),
+                path: "/".to_owned(),
+                query: "?".to_owned(),
+                fields: vec![("Cookie".to_owned(), cookie.to_owned())],
+                body: Bytes::new(),
+            };
+            build_request(&endpoint, &request).is_ok()
+        };
+        assert_eq!(["a=b", "a=\u{e9}"].map(is_written), [true, false]);
+    }
 }

@@ -11,6 +11,7 @@ use crate::{
     integrity::{Digests, client_signature},
     internal_paths::may_reach_internal_path,
     limits::{HOPS, ROUTER_BYTES, ROUTER_LINES},
+    response::ProofPreference,
     well_known::{PREFIX, READY},
 };
 use bytes::Bytes;
@@ -361,11 +362,15 @@ fn joined_list(headers: &HeaderMap, name: &HeaderName) -> Result<Option<String>,
     Ok(joined_fields(lines.into_iter()).remove(name.as_str()))
 }
 
-/// Drops the cookies that are not printable ASCII, unless the request is signed. Any site of the
-/// same domain can store one, and a refusal would then lock that browser out.
+/// Drops the cookies that are not printable ASCII. Any site of the same domain can store one, and a
+/// refusal would then lock that browser out. A request that is signed or asks for a proof is still
+/// refused, because its client would reject the response after the request has taken effect.
 fn without_foreign_cookies(headers: &HeaderMap) -> Cow<'_, HeaderMap> {
     let lines = headers.get_all(COOKIE);
-    if lines.iter().all(|line| line.to_str().is_ok()) || headers.contains_key("signature") {
+    if lines.iter().all(|line| line.to_str().is_ok())
+        || headers.contains_key("signature")
+        || ProofPreference::from_headers(headers).is_some_and(|form| form != ProofPreference::None)
+    {
         return Cow::Borrowed(headers);
     }
     let mut cleaned = headers.clone();
@@ -409,10 +414,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_cookies_outside_ascii_are_dropped_and_none_of_a_signed_request() {
+    fn only_the_cookies_outside_ascii_are_dropped_and_none_of_a_client_that_verifies() {
         let kept = |lines: &[&str], other: &'static str| {
             let mut headers = HeaderMap::new();
-            headers.insert(other, HeaderValue::from_static("x"));
+            headers.insert(other, HeaderValue::from_static("proof=inline"));
             for line in lines {
                 headers.append(COOKIE, HeaderValue::from_bytes(line.as_bytes()).unwrap());
             }
@@ -424,5 +429,6 @@ mod tests {
         assert_eq!(kept(&["\u{e9}=1", "b=2"], "accept"), some("b=2"));
         assert_eq!(kept(&["\u{e9}=1"], "accept"), Ok(None));
         assert_eq!(kept(&["\u{e9}=1"], "signature"), Err("field-value"));
+        assert_eq!(kept(&["\u{e9}=1"], "prefer"), Err("field-value"));
     }
 }

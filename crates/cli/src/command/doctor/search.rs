@@ -172,6 +172,7 @@ impl Search<'_> {
         }
         notes.extend(settings.drop_version_headers(&expected));
         let warnings = expected.iter().flatten().flat_map(quorate_host::header_warnings);
+        let warnings = warnings.map(|text| format!("warning: {text} (header-not-ascii)"));
         notes.extend(std::collections::BTreeSet::from_iter(warnings));
         let untested = untested(&calls, &expected);
         if let Service::Managed(spec) = &mut settings.service {
