@@ -61,13 +61,14 @@ impl Attempt {
         let forgets =
             matches!(&self.checkpoints, Some(Err(problem)) if problem.code == "answers-differ");
         let (workers, may_keep_state) = (self.seen.workers, forgets || !self.report.is_clean());
-        (workers > 1 && may_keep_state).then(|| {
-            format!(
-                "the program has several worker processes, and seems to keep state in memory; each \
-                 instance picks its own worker, so writes would get lost; run one worker instead \
-                 of {workers}, or keep that state in files"
-            )
-        })
+        if workers < 2 || !may_keep_state {
+            return None;
+        }
+        Some(format!(
+            "the program has several worker processes, and seems to keep state in memory; each \
+             instance picks its own worker, so writes would get lost; run one worker instead \
+             of {workers}, or keep that state in files"
+        ))
     }
 }
 
