@@ -3,13 +3,16 @@
 //! A correct replica has compared each decided batch's time with its own clock. So a time far in
 //! this clock's future shows that it is behind. A time far in its past shows nothing, because the
 //! batch may have waited on a full link or at a Byzantine primary. This replica then orders probes.
-//! Their batch was judged after they were made, however long either took to arrive.
+//! Their batch was judged after they were made, however long either took to arrive. With lanes,
+//! voters judge the time of a slot that names the batch by its digest. Nobody else can foresee the
+//! probes' salts, so no primary can propose that slot in advance.
 //!
 //! Voters allow more age to a large request, to a request that is alone in its batch, and to a
 //! batch that a view change carries over. How much differs among them, so no such batch is
 //! evidence. That is why probes come in pairs.
 
 use crate::{config::Config, pipeline::batch::transfer_time, reads::probe};
+use quorate_crypto::VoteSigner;
 use quorate_proof::sha256;
 use quorate_types::{Batch, Digest, Item, Moment, Request, Salt, Time, UnixMillis};
 use std::{sync::Arc, time::Duration};
@@ -43,6 +46,8 @@ struct Finding {
 /// Compares this replica's clock with the times of decided batches.
 pub(crate) struct ClockWatch {
     skew_max: Duration,
+    /// The secret behind the probes' salts. Its signatures never leave this replica.
+    signer: VoteSigner,
     run: Option<Run>,
     probe_path: String,
     /// The first salt of the last probes, and the moment at which they were made.
@@ -52,10 +57,18 @@ pub(crate) struct ClockWatch {
 }
 
 impl ClockWatch {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, signer: VoteSigner) -> Self {
         let (skew_max, probe_path) =
             (config.limits.clock_skew_max, config.clock_probe_path.clone());
-        Self { skew_max, probe_path, run: None, probe: None, is_probe_due: false, finding: None }
+        Self {
+            skew_max,
+            signer,
+            probe_path,
+            run: None,
+            probe: None,
+            is_probe_due: false,
+            finding: None,
+        }
     }
 
     /// How far this clock is ahead of a quorum's, or behind it, if that is certainly too far.
@@ -101,13 +114,14 @@ impl ClockWatch {
         self.finding = is_certain.then_some(Finding { ahead_ms, at });
     }
 
-    /// Returns two requests to order, if they are due. Peers know the nonce, but not the moment.
+    /// Returns two requests to order, if they are due.
     pub(crate) fn take_probes(&mut self, at: Moment, nonce: &Digest) -> Option<[Arc<Request>; 2]> {
         if !std::mem::take(&mut self.is_probe_due) {
             return None;
         }
         let moment = [at.now.0.to_be_bytes(), at.clock.0.to_be_bytes()].concat();
-        let hash = sha256(&[b"quorate-clock-probe/1", &nonce.0[..], &moment].concat());
+        let secret = self.signer.sign(&[b"quorate-clock-probe/1", &nonce.0[..], &moment].concat());
+        let hash = sha256(&secret.0);
         let salts = [Salt(*hash.0.first_chunk()?), Salt(*hash.0.last_chunk()?)];
         self.probe = Some((salts[0], at));
         Some(salts.map(|salt| Arc::new(Request { path: self.probe_path.clone(), ..probe(salt) })))
@@ -156,7 +170,8 @@ fn has_no_allowance(batch: &Batch) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_types::{Asked, Index};
+    use crate::tests::{config, keyring};
+    use quorate_types::{Asked, Index, ReplicaId};
 
     const START_MS: i64 = 1 << 40;
 
@@ -168,7 +183,12 @@ mod tests {
 
     impl Member {
         fn new(error_ms: i64) -> Self {
-            Self { watch: ClockWatch::new(&crate::tests::config()), elapsed_ms: 0, error_ms }
+            Self::with_key_of(ReplicaId(0), error_ms)
+        }
+
+        fn with_key_of(replica: ReplicaId, error_ms: i64) -> Self {
+            let signer = VoteSigner::Mac { keyring: keyring(), replica };
+            Self { watch: ClockWatch::new(&config(), signer), elapsed_ms: 0, error_ms }
         }
 
         fn moment(&self) -> Moment {
@@ -248,6 +268,20 @@ mod tests {
             }
             member.decide(probes, -9_000, 0);
             assert_eq!(member.watch.error_ms().is_some(), case == "none of these", "{case}");
+        }
+    }
+
+    #[test]
+    fn a_primary_that_foresees_the_moment_of_the_probes_cannot_date_their_batch_in_advance() {
+        let probes = |member: &mut Member| {
+            (0..3).map(|_| member.decide(Vec::new(), 0, 3_000)).last().unwrap()
+        };
+        for (key, is_blamed) in [(0, true), (1, false)] {
+            let foreseen = probes(&mut Member::with_key_of(ReplicaId(key), 0));
+            let mut member = Member::new(0);
+            probes(&mut member);
+            member.decide(foreseen, -9_000, 0);
+            assert_eq!(member.watch.error_ms().is_some(), is_blamed, "with the key of r{key}");
         }
     }
 

@@ -46,7 +46,7 @@ fn committee() -> Committee {
     Committee::new(4, FaultModel::Bft).unwrap()
 }
 
-fn keyring() -> MacKeyring {
+pub(crate) fn keyring() -> MacKeyring {
     MacKeyring::new(7)
 }
 
