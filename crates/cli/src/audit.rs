@@ -6,6 +6,7 @@
 //! | [`folder`], [`overlay`] | read a data folder without changing it |
 //! | [`archive`] | reads the files of `quorate archive` |
 //! | [`walk`] | checks each entry |
+//! | [`exchanges`] | checks the exchange that is stored beside an entry |
 //! | [`tiles`] | compares the Merkle tree with the published tiles |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
 //! | [`program`] | starts that instance, in each version that the log names |
@@ -15,6 +16,7 @@
 
 pub(crate) mod archive;
 mod differences;
+pub(crate) mod exchanges;
 pub(crate) mod folder;
 mod overlay;
 mod program;
@@ -23,16 +25,15 @@ pub(crate) mod sequencer;
 pub(crate) mod source;
 mod tiles;
 pub(crate) mod upstream;
-pub(crate) mod walk;
+mod walk;
 
 pub(crate) use overlay::Overlay;
 
 use crate::{Console, Failure};
 use folder::DataFolder;
 use indicatif::ProgressBar;
-use quorate_config::{AnswerRules, is_external};
 use quorate_ledger::{DiskError, FileDisk, Owner};
-use quorate_node::backup::{BackupError, Contents, Folders};
+use quorate_node::backup::Folders;
 use quorate_proof::{ChainRules, Coverage, PolicyChain, RequestRules};
 use quorate_replica::{ExecutionRules, epochs::EpochRules};
 use quorate_service::Services;
@@ -75,7 +76,7 @@ impl Finding {
         Self { index: None, code: code.into(), reason: reason.to_string() }
     }
 
-    fn at(index: u64, code: &'static str, reason: impl std::fmt::Display) -> Self {
+    pub(crate) fn at(index: u64, code: &'static str, reason: impl std::fmt::Display) -> Self {
         Self { index: Some(Index(index)), ..Self::new(code, reason) }
     }
 
@@ -99,6 +100,12 @@ impl AuditError {
 impl From<Finding> for AuditError {
     fn from(finding: Finding) -> Self {
         Self::Finding(finding)
+    }
+}
+
+impl From<Finding> for Failure {
+    fn from(finding: Finding) -> Self {
+        finding.failure()
     }
 }
 
@@ -136,17 +143,6 @@ pub(crate) async fn audit_folder(
         Err(AuditError::Failed(failure)) => Err(failure),
         Err(AuditError::Finding(finding)) => Err(finding.failure()),
     }
-}
-
-/// Checks what no audit without an instance does, and returns what a backup offers to a recovery.
-pub(crate) fn read_contents(
-    from: &Folders<Overlay>,
-    policies: &PolicyChain,
-    service: &str,
-) -> Result<Contents, BackupError> {
-    let answers = AnswerRules::from_policy(policies.first().text()).unwrap_or_default();
-    let rules = execution_rules(policies, UnixMillis(0), answers.coverage());
-    Contents::read(from, policies, is_external(service).then_some(&rules))
 }
 
 /// Opens the log and the snapshots of a data folder or a backup without changing them.

@@ -63,6 +63,8 @@ mod setup;
 mod sites;
 #[cfg(target_os = "linux")]
 mod status;
+#[cfg(all(test, target_os = "linux"))]
+mod stored_logs;
 mod tolerance;
 mod trust;
 mod verdict;

@@ -105,6 +105,35 @@ pub(super) fn witnessed(policies: &PolicyChain, certificate: &StableCertificate)
     }
 }
 
+/// Consecutive requests whose exchanges are missing.
+#[derive(Default)]
+struct Gap {
+    first: u64,
+    count: u64,
+}
+
+impl Gap {
+    fn add(&mut self, index: u64) {
+        if self.count == 0 {
+            self.first = index;
+        }
+        self.count += 1;
+    }
+
+    /// Refuses a single missing exchange after entry `from`. Pruning removes long ranges.
+    fn close(&mut self, from: u64) -> Result<(), Finding> {
+        let Self { first, count } = std::mem::take(self);
+        if count != 1 || first <= from {
+            return Ok(());
+        }
+        let reason = format!(
+            "its exchange is missing; use another replica's archive, or --from {}",
+            first + 1
+        );
+        Err(Finding::at(first, "audit-exchange", reason))
+    }
+}
+
 /// Audits an archive, starting at entry `from`.
 pub(crate) async fn audit(
     policies: &PolicyChain,
@@ -131,6 +160,7 @@ pub(crate) async fn audit(
     walk.start_after(open(*first)?.start_frontier().clone());
     let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
     bar.set_position(first.first);
+    let mut gap = Gap::default();
     for part in &files.parts {
         let archived = open(*part)?;
         let (mut in_slot, mut engine) = (false, None);
@@ -148,6 +178,9 @@ pub(crate) async fn audit(
             if lacks_exchange(&item) {
                 // The replica that wrote the file had fetched this entry without its exchange.
                 walk.skip_exchanges(index + 1)?;
+                gap.add(index);
+            } else if item.exchange.is_some() {
+                gap.close(from)?;
             }
             walk.check_entry(item.entry, item.exchange).await?;
             bar.inc(1);
@@ -156,6 +189,7 @@ pub(crate) async fn audit(
         walk.close_slot(Some(head), engine)?;
         walk.discard_tiles();
     }
+    gap.close(from)?;
     bar.finish_and_clear();
     let summary = walk.finish()?;
     let count = files.parts.len();

@@ -15,6 +15,7 @@ use crate::{
 use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
+use quorate_node::backup::Contents;
 use quorate_proof::{Policy, PolicyChain, Strict, Witnessed, verify_stable};
 use quorate_replica::Snapshot;
 use quorate_types::{Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate};
@@ -38,6 +39,8 @@ pub(crate) struct DataFolder {
     checked_early: Option<AuditResult<Option<Head>>>,
     /// The service, if the folder is a backup or is next to its replica's configuration.
     pub(crate) service: Option<String>,
+    /// The number of certified entries, according to a backup's manifest.
+    pub(crate) listed_size: Option<u64>,
 }
 
 /// Reads `service` from the configuration next to this log's data folder. Without it, the audit
@@ -79,6 +82,7 @@ impl DataFolder {
                         snapshot: None,
                         checked_early: None,
                         service: configured_service(log),
+                        listed_size: None,
                     });
                 }
                 Err(LogError::Foreign { found, .. }) if found.replica > owner.replica => {
@@ -96,13 +100,7 @@ impl DataFolder {
         policies: &PolicyChain,
     ) -> Result<BackupStates, Failure> {
         let service = self.service.as_deref().unwrap_or_default();
-        let read = || {
-            super::read_contents(
-                &super::open_read_only(dir, self.reader.owner())?,
-                policies,
-                service,
-            )
-        };
+        let read = || Contents::read(&super::open_read_only(dir, self.reader.owner())?, policies);
         let contents = read().map_err(|error| crate::backup::failure(&error))?;
         Ok(BackupStates::new(dir, contents, service))
     }
@@ -124,6 +122,11 @@ impl DataFolder {
                 certificate.head.size
             );
             return Err(Finding::at(size, "audit-truncated", reason).into());
+        }
+        if let Some(listed) = self.listed_size.filter(|listed| *listed != certificate.head.size) {
+            let size = certificate.head.size;
+            let reason = format!("the manifest lists {listed} entries, and {size} are certified");
+            return Err(Finding::new("backup-damaged", reason).into());
         }
         self.uncertified = size - certificate.head.size;
         Ok(witnessed(policies, &certificate))

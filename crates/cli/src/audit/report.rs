@@ -75,7 +75,7 @@ impl AuditReport {
             slots: summary.slots,
             heads_checked: summary.heads,
             tiles_checked: summary.tiles,
-            exchanges_checked: summary.exchanges,
+            exchanges_checked: summary.checked.exchanges,
             entries: summary.kinds,
             state: summary.state.map(|state| digest_value(&state)),
             re_executed: summary.not_executed.is_none()

@@ -2,6 +2,7 @@
 
 use super::{
     AuditResult, Finding, Replayer, differences,
+    exchanges::{ExchangeCheck, ExchangeCounts},
     source::{LogSource, SlotProof},
     tiles::TileChecker,
     upstream::FreshInstance,
@@ -11,7 +12,7 @@ use quorate_config::AnswerRules;
 use quorate_groups::Rounds;
 use quorate_proof::{
     Coverage, Entry, EntryKind, Frontier, Policy, PolicyChain, Strict, digest_value, engine_digest,
-    exchange_base, exchange_digest, receipt::layer_members, verify_proof_text,
+    receipt::layer_members, verify_proof_text,
 };
 use quorate_replica::{Execution, ExecutionRules, acceptance::Acceptances};
 use quorate_rollup::Layered;
@@ -44,6 +45,7 @@ pub(super) struct LogWalk<'a> {
     service: Option<Box<dyn Service>>,
     frontier: Frontier,
     tiles: TileChecker,
+    exchanges: ExchangeCheck<'a>,
     /// The roots that heads claim for sizes not reached yet, each with the entry that it proves.
     expected_roots: BTreeMap<u64, (Digest, u64)>,
     /// The last checked entry, which belongs to the open slot.
@@ -72,7 +74,7 @@ pub(super) struct WalkSummary {
     pub(super) slots: u64,
     pub(super) heads: u64,
     pub(super) tiles: u64,
-    pub(super) exchanges: u64,
+    pub(super) checked: ExchangeCounts,
     pub(super) kinds: BTreeMap<&'static str, u64>,
     pub(super) state: Option<Digest>,
     /// The reason why exchanges were not checked against their entries.
@@ -132,6 +134,7 @@ impl<'a> LogWalk<'a> {
             service,
             frontier: Frontier::new(),
             tiles: TileChecker::default(),
+            exchanges: ExchangeCheck::new(policies),
             expected_roots: BTreeMap::from([(head.size, (head.root, head.size - 1))]),
             last: None,
             slot: Vec::new(),
@@ -189,8 +192,11 @@ impl<'a> LogWalk<'a> {
 
     /// Returns whether the walk needs the exchange of this entry.
     pub(super) fn wants_exchange(&self, index: u64, entry: &str) -> bool {
-        index >= self.summary.from.max(self.exchanges_from)
-            && entry.starts_with("quorate-exchange/1\n")
+        self.has_exchange_of(index) && entry.starts_with("quorate-exchange/1\n")
+    }
+
+    fn has_exchange_of(&self, index: u64) -> bool {
+        index >= self.summary.from.max(self.exchanges_from) && self.summary.withheld.is_none()
     }
 
     /// Notes that the source does not publish exchanges.
@@ -230,15 +236,11 @@ impl<'a> LogWalk<'a> {
         let entry = Entry::parse(&text)
             .map_err(|error| Finding::at(index, error.code(), "it is not an entry"))?;
         self.check_order(&entry)?;
-        let wanted = self.wants_exchange(index, &text) && self.summary.withheld.is_none();
-        if let (true, EntryKind::Exchange(digest)) = (wanted, entry.kind) {
-            let exchange = exchange
-                .as_ref()
-                .ok_or_else(|| Finding::at(index, "audit-exchange", "its exchange is missing"))?;
-            check_exchange(self.policies.covering(index + 1), &digest, exchange)
-                .map_err(|reason| Finding::at(index, "audit-exchange", reason))?;
-            self.summary.exchanges += 1;
-            self.acceptances.read(Index(index), exchange);
+        if self.has_exchange_of(index) {
+            self.exchanges.check(&entry, exchange.as_ref())?;
+            if let Some(exchange) = &exchange {
+                self.acceptances.read(Index(index), exchange);
+            }
         }
         let leaf = entry.leaf();
         self.frontier.push(leaf);
@@ -430,43 +432,12 @@ impl<'a> LogWalk<'a> {
 
     /// Fails if the instance gave a different response that operators have not accepted.
     pub(super) fn finish(mut self) -> AuditResult<WalkSummary> {
+        self.summary.checked = self.exchanges.finish()?;
         if let (Some(instance), None) = (&self.instance, &self.summary.withheld) {
             instance.finish(&mut self.summary)?;
         }
         let acceptances = differences::notes(&self.acceptances);
         Ok(WalkSummary { tiles: self.tiles.compared, acceptances, ..self.summary })
-    }
-}
-
-/// Checks that `digest` is the digest of this exchange, and that the policy's group owns it.
-pub(crate) fn check_exchange(
-    policy: &Policy,
-    digest: &Digest,
-    exchange: &Exchange,
-) -> Result<(), String> {
-    let Exchange { request, response } = exchange;
-    if let Some(shard) = policy.shard()
-        && ![quorate_types::DEPLOY_PATH, quorate_replica::acceptance::ACCEPT_PATH]
-            .contains(&&*request.path)
-        && !quorate_replica::reads::is_start_probe(request)
-        && quorate_replica::outbox::OutboxRequest::parse(request).is_none()
-        && quorate_replica::epochs::Approvals::in_request(request).is_none()
-        && !shard
-            .rule
-            .tenant(&request.path, &request.fields)
-            .is_some_and(|it| shard.group.owns(&it))
-    {
-        return Err(format!("{} does not own the request's tenant", shard.group));
-    }
-    let coverage = match response.field("quorate-covers") {
-        Some(value) => Coverage::parse(value).map_err(|error| error.to_string())?,
-        None => Coverage::default(),
-    };
-    let base = exchange_base(&policy.origin().name, request, response, &coverage)
-        .map_err(|error| error.to_string())?;
-    match exchange_digest(&request.salt, &base) == *digest {
-        true => Ok(()),
-        false => Err("the exchange does not match its entry's digest".to_owned()),
     }
 }
 

@@ -97,7 +97,7 @@ fn attempt(
     let from = audit::open_read_only(&config.data(), config.owner())?;
     let copied = backup::copy(&from, &to, config.policies())?;
     let copy = audit::open_read_only(dir, to.owner)?;
-    let contents = audit::read_contents(&copy, config.policies(), &config.file().service)?;
+    let contents = Contents::read(&copy, config.policies())?;
 
     let had_signatures = states.iter().any(|open| !open.signatures.0.is_empty());
     let is_signed =

@@ -243,7 +243,8 @@ impl Audit {
             })?;
             let mut folder = DataFolder::open(PathBuf::from(path), policy.first())?;
             if let Some(manifest) = manifest {
-                folder.service = Some(manifest.service);
+                (folder.service, folder.listed_size) =
+                    (Some(manifest.service), Some(manifest.size));
             }
             return Ok((policy, LogSource::Folder(Box::new(folder))));
         }

@@ -170,8 +170,7 @@ impl Recover {
                 chain.first_index()
             ));
         }
-        let contents =
-            audit::read_contents(&from, &chain, &old.file().service).map_err(unreadable)?;
+        let contents = backup::Contents::read(&from, &chain).map_err(unreadable)?;
         contents.check_reach(None).map_err(unreadable)?;
         let states = BackupStates::new(&self.from, contents, &old.file().service);
         let state = match &self.trust_state {

@@ -105,8 +105,7 @@ impl Restore {
         let failed = |error: backup::BackupError| failure(&error);
         let from =
             audit::open_read_only(&self.backup, owner).map_err(|error| failed(error.into()))?;
-        let contents = audit::read_contents(&from, config.policies(), &config.file().service)
-            .map_err(failed)?;
+        let contents = backup::Contents::read(&from, config.policies()).map_err(failed)?;
         if self.keep_votes {
             return backup::extend(config, &from).map_err(failed);
         }

@@ -113,14 +113,18 @@ impl ExecutionRules {
     pub fn is_valid_exchange(&self, item: &LogItem) -> bool {
         let Ok(entry) = Entry::parse(&item.entry) else { return false };
         match (entry.kind, &item.exchange) {
-            (EntryKind::Exchange(digest), Some(Exchange { request, response })) => {
-                let base = self.headers().base(&self.authority, request, response);
-                self.covers_all(request, response)
-                    && base.is_ok_and(|base| exchange_digest(&request.salt, &base) == digest)
-            }
+            (EntryKind::Exchange(digest), Some(exchange)) => self.proves(&digest, exchange),
             (EntryKind::Exchange(_), None) | (_, Some(_)) => false,
             (_, None) => true,
         }
+    }
+
+    /// Like [`Self::is_valid_exchange`], for the digest in an entry.
+    #[must_use]
+    pub fn proves(&self, digest: &Digest, Exchange { request, response }: &Exchange) -> bool {
+        let base = self.headers().base(&self.authority, request, response);
+        self.covers_all(request, response)
+            && base.is_ok_and(|base| exchange_digest(&request.salt, &base) == *digest)
     }
 
     /// Whether a proof covers all of a request and its response.

@@ -1,7 +1,6 @@
 use super::*;
 use quorate_config::ClusterPlan;
 use quorate_crypto::ReplicaKeys;
-use quorate_ledger::FileDisk;
 use quorate_replica::checkpoints::signatures::{StateSignatures, statement};
 use std::{fs, path::PathBuf};
 
@@ -72,44 +71,4 @@ fn a_state_with_too_few_signers_needs_trust_and_must_fit_the_log() {
     assert!(states.check_fit(&file, Some(UnixMillis(1))).is_err());
     states.contents.size = 8;
     assert!(states.check_fit(&file, Some(file.time)).is_err());
-}
-
-#[test]
-fn a_header_that_no_entry_covers_is_refused_although_the_root_is_equal() {
-    let home = tempfile::tempdir().unwrap();
-    let archive =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored/program-0.3.0/cluster.tar.xz");
-    let mut tar = std::process::Command::new("tar");
-    assert!(
-        tar.args(["--no-same-owner", "-xJf", archive])
-            .current_dir(&home)
-            .status()
-            .unwrap()
-            .success()
-    );
-    let config = Config::load(&home.path().join("cluster/r0/quorate.toml")).unwrap();
-    let source = audit::open_read_only(&config.data(), config.owner()).unwrap();
-    let reader = Log::open(source.log, source.owner).unwrap().log.reader();
-    for header in ["", "first-answer", "x-price"] {
-        let mut items = reader.verified_items().unwrap();
-        let exchange = items.iter_mut().find_map(|item| item.exchange.as_mut()).unwrap();
-        let added = (header.to_owned(), "1".to_owned());
-        match header {
-            "first-answer" => exchange.response.fields.push(added),
-            "x-price" => std::sync::Arc::make_mut(&mut exchange.request).fields.push(added),
-            _ => {}
-        }
-        let backup = tempfile::tempdir().unwrap();
-        let [disk, _] =
-            ["log", "snapshots"].map(|name| FileDisk::open(backup.path().join(name)).unwrap());
-        let mut log = Log::open(disk, source.owner).unwrap().log;
-        log.append(&items).unwrap();
-        log.put_certificate(&reader.certificate_within().unwrap().unwrap()).unwrap();
-        log.sync().unwrap();
-        let from = audit::open_read_only(backup.path(), source.owner).unwrap();
-        let code = audit::read_contents(&from, config.policies(), "program")
-            .err()
-            .map(|error| error.code());
-        assert_eq!(code, (!header.is_empty()).then_some("backup-not-certified"), "{header}");
-    }
 }

@@ -3,15 +3,20 @@
 use super::{PolicyFile, print_unverified};
 use crate::{
     Console, Exit, Failure,
-    audit::{archive::ArchiveFiles, walk::check_exchange},
+    audit::{Finding, archive::ArchiveFiles, exchanges::ExchangeCheck},
 };
-use quorate_proof::{Entry, EntryKind, Policy, PolicyChain};
+use quorate_ledger::archive::ArchivePart;
+use quorate_proof::{Entry, PolicyChain, RequestRules, state_digest};
+use quorate_replica::{Signatures, entries::lacks_exchange, signatures::record_of};
 use quorate_types::{Exchange, Index, LogItem};
 use serde_json::json;
 use std::path::Path;
 
-/// Checks every proof and exchange of an archive. With `entry`, it checks only the file that holds
-/// this entry, and prints the entry.
+const SIGNER_UNPROVEN: &str = "note: no signer is shown, because this chain's entries do not name \
+    signers; that needs an archive with all earlier requests";
+
+/// Checks every proof and exchange of an archive. With `entry`, it checks and prints only this
+/// entry.
 pub(super) fn run(
     console: &Console,
     policy: &PolicyFile,
@@ -30,13 +35,13 @@ pub(super) fn run(
         let summary = verify(&files, &chain, entry)?;
         Ok((files, summary))
     });
-    let (files, Summary { entries, exchanges, shown }) =
+    let (files, Summary { entries, exchanges, shown, proves_signer }) =
         result.inspect_err(|failure| print_unverified(console, failure))?;
     let (Some(first), Some(last)) = (files.parts.first(), files.parts.last()) else {
         return Err(Failure::usage("audit-folder", "the archive contains no file"));
     };
     match (entry, shown) {
-        (Some(index), Some(exchange)) => show(console, index, exchange.as_ref()),
+        (Some(index), Some(exchange)) => show(console, index, exchange.as_ref(), proves_signer),
         (Some(index), None) => {
             let message = format!("the archive holds entries {} to {}", first.first, last.end - 1);
             return Err(Failure::usage("archive-incomplete", message)
@@ -65,6 +70,8 @@ struct Summary {
     exchanges: u64,
     /// `Some` if the requested entry was found. The inner value is its exchange, if it has one.
     shown: Option<Option<Exchange>>,
+    /// Whether it is certain who has signed the requests, if anybody.
+    proves_signer: bool,
 }
 
 fn verify(
@@ -72,44 +79,92 @@ fn verify(
     chain: &PolicyChain,
     entry: Option<u64>,
 ) -> Result<Summary, Failure> {
-    let mut summary = Summary::default();
-    let is_selected = |index: u64| entry.is_none_or(|entry| entry == index);
-    for part in &files.parts {
-        if entry.is_some_and(|entry| !(part.first..part.end).contains(&entry)) {
-            continue;
-        }
+    let names_signers = RequestRules::of_policy(chain.first().text()) != RequestRules::None;
+    let is_whole = files.parts.first().is_some_and(|part| part.first == 0);
+    let parts = needed_parts(&files.parts, entry, is_whole && !names_signers);
+    let mut next = parts.first().map_or(0, |part| part.first);
+    let mut history = SignatureHistory::starting_at(next);
+    let (mut summary, mut exchanges) = (Summary::default(), ExchangeCheck::new(chain));
+    for part in parts {
         let archived = files.open(*part, chain)?;
         for (index, item) in (part.first..).zip(archived.items()) {
             let item = item.map_err(|error| files.failure(&error))?;
-            if !is_selected(index) {
+            // Files of several replicas may overlap.
+            if index < next {
                 continue;
             }
-            summary.entries += 1;
-            summary.exchanges += u64::from(check(chain.covering(index + 1), index, &item)?);
-            if entry.is_some() {
+            next = index + 1;
+            let logged = Entry::parse(&item.entry)
+                .map_err(|error| Finding::at(index, error.code(), &error))?;
+            if entry.is_none_or(|entry| entry == index) {
+                exchanges.check(&logged, item.exchange.as_ref())?;
+                summary.entries += 1;
+            }
+            history.add(&logged, &item)?;
+            if entry == Some(index) {
                 summary.shown = Some(item.exchange);
             }
         }
     }
-    Ok(summary)
+    summary.exchanges = exchanges.finish()?.exchanges;
+    Ok(Summary { proves_signer: history.finish()? || names_signers, ..summary })
 }
 
-/// Checks an item's exchange against its proven entry. Returns whether it has an exchange.
-fn check(policy: &Policy, index: u64, item: &LogItem) -> Result<bool, Failure> {
-    let not_verified = |code, reason: &dyn std::fmt::Display| {
-        Failure::not_verified(code, format_args!("entry {index}: {reason}"))
-    };
-    let entry = Entry::parse(&item.entry).map_err(|error| not_verified(error.code(), &error))?;
-    let EntryKind::Exchange(digest) = entry.kind else { return Ok(false) };
-    let exchange = item.exchange.as_ref();
-    let exchange =
-        exchange.ok_or_else(|| not_verified("audit-exchange", &"its exchange is missing"))?;
-    check_exchange(policy, &digest, exchange)
-        .map_err(|error| not_verified("audit-exchange", &error))?;
-    Ok(true)
+/// Returns all files, or those that prove one entry.
+fn needed_parts(parts: &[ArchivePart], entry: Option<u64>, with_earlier: bool) -> &[ArchivePart] {
+    let Some(entry) = entry else { return parts };
+    match parts.iter().position(|part| (part.first..part.end).contains(&entry)) {
+        Some(holding) if with_earlier => &parts[..=holding],
+        Some(holding) => &parts[holding..=holding],
+        None => &[],
+    }
 }
 
-fn show(console: &Console, index: u64, exchange: Option<&Exchange>) {
+/// The running hash of the clients' signatures, which each slot's state root covers. Nothing else
+/// proves the signers of a chain without request rules.
+struct SignatureHistory {
+    /// `None` if a request is missing.
+    hash: Option<Signatures>,
+    /// The last entry, unless a state root has confirmed the hash after it.
+    unconfirmed: Option<Index>,
+}
+
+impl SignatureHistory {
+    fn starting_at(first: u64) -> Self {
+        Self { hash: (first == 0).then_some(Signatures::NONE), unconfirmed: None }
+    }
+
+    fn add(&mut self, entry: &Entry, item: &LogItem) -> Result<(), Finding> {
+        self.unconfirmed = Some(entry.index);
+        if lacks_exchange(item) {
+            self.hash = None;
+        }
+        let Some(hash) = &mut self.hash else { return Ok(()) };
+        let request = item.exchange.as_ref().map(|exchange| &exchange.request);
+        if let Some(signature) = request.and_then(|request| request.signature.as_ref()) {
+            hash.add(entry.index, signature);
+        }
+        let Some(opening) = &item.opening else { return Ok(()) };
+        if state_digest(&record_of(entry, opening, *hash)) != entry.state {
+            let reason = "the signatures up to it are not those that its state root covers";
+            return Err(Finding::at(entry.index.0, "audit-exchange", reason));
+        }
+        self.unconfirmed = None;
+        Ok(())
+    }
+
+    /// Returns whether all signatures are confirmed.
+    fn finish(&self) -> Result<bool, Finding> {
+        match (self.hash, self.unconfirmed) {
+            (Some(_), Some(last)) => {
+                Err(Finding::at(last.0, "audit-exchange", "its slot's opening is missing"))
+            }
+            (hash, _) => Ok(hash.is_some()),
+        }
+    }
+}
+
+fn show(console: &Console, index: u64, exchange: Option<&Exchange>, proves_signer: bool) {
     let Some(exchange) = exchange else {
         let json = json!({ "verified": true, "index": index });
         return console.result(&json, format_args!("verified: entry {index} holds no exchange"));
@@ -117,6 +172,11 @@ fn show(console: &Console, index: u64, exchange: Option<&Exchange>) {
     if console.is_json() {
         let mut shown = quorate_node::exchange_json(Index(index), exchange);
         shown["verified"] = true.into();
+        if !proves_signer {
+            shown["request"]["signature"].take();
+            shown["signer_unproven"] = true.into();
+            console.note(SIGNER_UNPROVEN);
+        }
         console.json(&shown);
         return;
     }
@@ -136,11 +196,10 @@ fn show(console: &Console, index: u64, exchange: Option<&Exchange>) {
 mod tests {
     use super::*;
     use crate::console::OutputFormat;
-    use quorate_ledger::archive::ArchivePart;
 
     #[test]
     fn an_entry_without_an_exchange_is_shown_in_json() {
-        let lines = crate::console::tests::json_lines(|console| show(console, 0, None));
+        let lines = crate::console::tests::json_lines(|console| show(console, 0, None, true));
         assert_eq!(lines, [json!({ "verified": true, "index": 0 })]);
     }
 

@@ -3,7 +3,7 @@
 use super::{BackupError, Folders, items::ItemCheck, last_usable, newest_snapshot, with_stored};
 use quorate_ledger::{Disk, Log};
 use quorate_proof::{ChainRules, Policy, PolicyChain};
-use quorate_replica::{ExecutionRules, checkpoints::PackedState, deploy};
+use quorate_replica::{checkpoints::PackedState, deploy};
 use quorate_types::{Digest, Index};
 
 /// What a backup's log and snapshot offer.
@@ -22,14 +22,8 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Reads a backup, and checks its log as a copy would. An instance replays exchanges as they
-    /// are stored, so under `instance_rules` they must hold nothing that their entries do not
-    /// cover.
-    pub fn read<D: Disk>(
-        from: &Folders<D>,
-        known: &PolicyChain,
-        instance_rules: Option<&ExecutionRules>,
-    ) -> Result<Self, BackupError> {
+    /// Reads a backup, and checks its log as a copy would. Only an audit checks its exchanges.
+    pub fn read<D: Disk>(from: &Folders<D>, known: &PolicyChain) -> Result<Self, BackupError> {
         let reader = Log::open(from.log.clone(), from.owner)?.log.reader();
         let policies = with_stored(known, &from.log)?;
         let size = last_usable(&reader, &policies, &from.log)?.head.size;
@@ -39,13 +33,6 @@ impl Contents {
         for (index, item) in (first..size).zip(reader.items(Index(first))?) {
             let item = item?;
             check.add(&item)?;
-            if item.exchange.is_some()
-                && instance_rules.is_some_and(|rules| !rules.is_valid_exchange(&item))
-            {
-                return Err(BackupError::NotCertified(format!(
-                    "entry {index} does not cover all of its exchange"
-                )));
-            }
             let version = item.exchange.and_then(|exchange| deploy::decided(rules, &exchange));
             deployed.extend(version.map(|version| (Index(index), version)));
         }

@@ -1,0 +1,40 @@
+//! Logs that are forged with more care than one edit takes.
+
+use super::Unpacked;
+use quorate_crypto::{Role, SecretKey};
+use quorate_proof::{signature_base, signature_params};
+use quorate_types::{ClientSignature, Request, Signature};
+use std::{fs, sync::Arc};
+
+fn sign(request: &mut Request, authority: &str) {
+    let secret = SecretKey::from_seed(Role::Client, &[7; 32]);
+    let (key, signature) = (secret.public(), Signature([0; 64]));
+    let mut signed = ClientSignature { key, params: signature_params(1, &key), signature };
+    signed.signature = secret.sign(signature_base(request, authority, &signed).unwrap().as_bytes());
+    request.signature = Some(signed);
+}
+
+#[test]
+fn a_chain_whose_entries_name_no_signer_shows_one_only_with_all_earlier_requests() {
+    const POLICY: &str = "cluster/policy.txt";
+    let home = Unpacked::new("stored/format-2/cluster.tar.xz");
+    let mut log = home.read(POLICY, "cluster/r0/data");
+    let is_keyed = |request: &Request| request.field("idempotency-key").is_some();
+    let mut exchanges = log.items.iter().map(|item| item.exchange.as_ref());
+    let keyed = exchanges.rposition(|exchange| exchange.is_some_and(|one| is_keyed(&one.request)));
+    let (keyed, size) = (keyed.unwrap(), log.items.len() as u64);
+    let line = format!("verify --policy ~/{POLICY} --archive ~/archive --entry {keyed}");
+    let bounds = [0, log.certificates[0].head.size, size];
+    home.write_archive(&log, &bounds).unwrap();
+    assert_eq!(home.run(&line).unwrap().get("signer_unproven"), None);
+
+    let request = Arc::make_mut(&mut log.items[keyed].exchange.as_mut().unwrap().request);
+    sign(request, &home.policies(POLICY).first().origin().name);
+    home.write_archive(&log, &bounds).unwrap();
+    assert_eq!(home.run(&line).unwrap_err().code, "audit-exchange");
+
+    let first = quorate_ledger::archive::ArchivePart { first: 0, end: bounds[1] };
+    fs::remove_file(home.path(&format!("archive/{first}"))).unwrap();
+    let shown = home.run(&line).unwrap();
+    assert!(shown["request"]["signature"].is_null() && shown["signer_unproven"] == true, "{shown}");
+}
