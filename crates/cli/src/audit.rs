@@ -7,6 +7,8 @@
 //! | [`archive`] | reads the files of `quorate archive` |
 //! | [`walk`] | checks each entry |
 //! | [`exchanges`] | checks the exchange that is stored beside an entry |
+//! | [`signatures`] | verifies the signatures in those exchanges |
+//! | [`replay`] | replays the log through the replicas' code, and compares the state roots |
 //! | [`tiles`] | compares the Merkle tree with the published tiles |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
 //! | [`program`] | starts that instance, in each version that the log names |
@@ -20,8 +22,10 @@ pub(crate) mod exchanges;
 pub(crate) mod folder;
 mod overlay;
 mod program;
+mod replay;
 pub(crate) mod report;
 pub(crate) mod sequencer;
+mod signatures;
 pub(crate) mod source;
 mod tiles;
 pub(crate) mod upstream;
@@ -182,7 +186,10 @@ pub(crate) async fn audit(
     let bar = console.progress_bar(certified.head.size, PROGRESS_TEMPLATE);
     walk.skip_exchanges(source.pruned())?;
     while walk.next_index() < certified.head.size {
-        check_bundle(source, &mut walk, policies, certified.head.size, &bar).await?;
+        let checked = check_bundle(source, &mut walk, policies, certified.head.size, &bar).await;
+        if let Err(error) = checked {
+            return Err(walk.first_defect(error));
+        }
     }
     bar.finish_and_clear();
     let summary = walk.finish()?;

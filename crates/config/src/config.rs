@@ -26,6 +26,7 @@ mod sites;
 
 pub use crate::error::ConfigError;
 pub use bounds::PORT_STEP;
+pub use bounds::body_bytes_max;
 pub use counter::counter_lock_path;
 pub use development::{is_development_name, is_public_development};
 pub use epochs::MembershipConfig;

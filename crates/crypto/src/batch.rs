@@ -88,6 +88,35 @@ pub(crate) fn verify_each(
     }
 }
 
+/// A signature with its key and its message.
+#[derive(Clone, Debug)]
+pub struct SignedMessage {
+    /// The signer.
+    pub key: PublicKey,
+    /// What it has signed.
+    pub bytes: Vec<u8>,
+    /// Its signature.
+    pub signature: Signature,
+}
+
+/// Returns the position of the first signature that a replica would refuse.
+#[must_use]
+pub fn first_forged(messages: &[SignedMessage]) -> Option<usize> {
+    let signed: Vec<SignedBytes<'_>> = messages
+        .iter()
+        .map(|one| SignedBytes {
+            signature: &one.signature,
+            key: one.key,
+            voter: None,
+            bytes: &one.bytes,
+        })
+        .collect();
+    if signed.len() >= BATCH_SIZE_MIN && verify_all(&signed) == Some(true) {
+        return None;
+    }
+    signed.iter().position(|one| !verify_single(&one.key, one.bytes, one.signature))
+}
+
 /// The random coefficients of one batch: SHA-256 over a fresh secret seed and a counter.
 ///
 /// Each batch makes one system call, up front, so no call can fail midway. A coefficient that an

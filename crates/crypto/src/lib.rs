@@ -39,6 +39,7 @@ pub mod signer;
 pub mod verifier;
 pub mod verify;
 
+pub use batch::{SignedMessage, first_forged};
 pub use claim::{Claim, Claims};
 pub use counter::{Counter, CounterKeys};
 pub use domain::Domain;

@@ -2,6 +2,7 @@
 
 use super::{AuditError, AuditResult, Finding, Replayer, report, walk::LogWalk};
 use crate::{Console, Exit, Failure};
+use indicatif::ProgressBar;
 use quorate_ledger::{
     FileDisk,
     archive::{self, ArchiveError, ArchivePart, ArchiveReader},
@@ -160,9 +161,26 @@ pub(crate) async fn audit(
     walk.start_after(open(*first)?.start_frontier().clone());
     let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
     bar.set_position(first.first);
+    if let Err(error) = check_files(files, &mut walk, policies, from, &bar).await {
+        return Err(walk.first_defect(error));
+    }
+    bar.finish_and_clear();
+    let summary = walk.finish()?;
+    let count = files.parts.len();
+    let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
+    Ok(report::AuditReport::new(policies, &certified, summary, notes, started.elapsed()))
+}
+
+async fn check_files(
+    files: &ArchiveFiles,
+    walk: &mut LogWalk<'_>,
+    policies: &PolicyChain,
+    from: u64,
+    bar: &ProgressBar,
+) -> AuditResult<()> {
     let mut gap = Gap::default();
     for part in &files.parts {
-        let archived = open(*part)?;
+        let archived = files.open(*part, policies).map_err(to_audit_error)?;
         let (mut in_slot, mut engine) = (false, None);
         for (index, item) in (part.first..).zip(archived.items()) {
             let item = item.map_err(|error| to_audit_error(files.failure(&error)))?;
@@ -189,10 +207,5 @@ pub(crate) async fn audit(
         walk.close_slot(Some(head), engine)?;
         walk.discard_tiles();
     }
-    gap.close(from)?;
-    bar.finish_and_clear();
-    let summary = walk.finish()?;
-    let count = files.parts.len();
-    let notes = vec![format!("{count} files of an archive; archives have no tiles to check")];
-    Ok(report::AuditReport::new(policies, &certified, summary, notes, started.elapsed()))
+    Ok(gap.close(from)?)
 }

@@ -54,17 +54,25 @@ impl Differences {
 
     /// Fails with the first difference that is not accepted.
     pub(super) fn check_all_accepted(&self) -> AuditResult<()> {
-        let Some((Difference { entry, parts, detail, .. }, _)) = self.pending.first() else {
-            return Ok(());
-        };
+        let Some((difference, _)) = self.pending.first() else { return Ok(()) };
         // A failed instance says nothing about the log.
-        if *parts == Parts::NO_ANSWER {
-            let message = format!("entry {entry}: {detail}");
+        if difference.parts == Parts::NO_ANSWER {
+            let message = format!("entry {}: {}", difference.entry, difference.detail);
             return Err(Failure::failed("audit-upstream", message).into());
         }
-        let reason = format!("the fresh instance answers differently from the log: {detail}");
-        Err(Finding::at(entry.0, "audit-upstream-differs", reason).into())
+        Err(finding(difference).into())
     }
+
+    /// Returns the first response from this entry on that differs.
+    pub(super) fn first_since(&self, first: Index) -> Option<Finding> {
+        let mut differences = self.pending.iter().map(|(difference, _)| difference);
+        differences.find(|one| one.entry >= first && one.parts != Parts::NO_ANSWER).map(finding)
+    }
+}
+
+fn finding(Difference { entry, detail, .. }: &Difference) -> Finding {
+    let reason = format!("the fresh instance answers differently from the log: {detail}");
+    Finding::at(entry.0, "audit-upstream-differs", reason)
 }
 
 /// Describes the acceptances in a log, as notes for the report.

@@ -1,6 +1,8 @@
 //! Checks stored exchanges. Every reader of a log, a backup or an archive uses this one check.
 
-use super::Finding;
+use super::{Finding, signatures::SignatureQueue};
+use quorate_config::MembershipConfig;
+use quorate_crypto::{Claim, Claims as _, Domain, SignedMessage};
 use quorate_proof::{Coverage, Entry, EntryKind, Policy, PolicyChain};
 use quorate_replica::{
     ExecutionRules, acceptance::ACCEPT_PATH, epochs::Approvals, outbox::OutboxRequest,
@@ -8,10 +10,12 @@ use quorate_replica::{
 };
 use quorate_types::{DEPLOY_PATH, Exchange, Request, UnixMillis};
 
-/// Checks that exchanges hold exactly what their entries prove.
+/// Checks that exchanges hold exactly what their entries prove, and that their signatures are
+/// valid. A signature may be of any age, because a late request is logged with its refusal.
 pub(crate) struct ExchangeCheck<'a> {
     policies: &'a PolicyChain,
     rules: ExecutionRules,
+    signatures: SignatureQueue,
     checked: ExchangeCounts,
 }
 
@@ -19,15 +23,24 @@ pub(crate) struct ExchangeCheck<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ExchangeCounts {
     pub(crate) exchanges: u64,
+    /// The clients' signatures.
+    pub(crate) signatures: u64,
+    /// The operators' acceptances of versions whose keys the chain does not state.
+    pub(crate) unchecked_acceptances: u64,
 }
 
 impl<'a> ExchangeCheck<'a> {
     pub(crate) fn new(policies: &'a PolicyChain) -> Self {
         let rules = super::execution_rules(policies, UnixMillis(0), Coverage::default());
-        Self { policies, rules, checked: ExchangeCounts::default() }
+        Self {
+            policies,
+            rules,
+            signatures: SignatureQueue::default(),
+            checked: ExchangeCounts::default(),
+        }
     }
 
-    /// Checks what is stored beside an entry.
+    /// Checks what is stored beside an entry. Only a later call may find its signature invalid.
     pub(crate) fn check(
         &mut self,
         entry: &Entry,
@@ -54,11 +67,51 @@ impl<'a> ExchangeCheck<'a> {
             return Err(invalid(&format_args!("{group} does not own the request's tenant")));
         }
         self.checked.exchanges += 1;
+        self.check_claims(index, policy, &exchange.request)
+    }
+
+    /// Checks what a replica checks before it orders a request.
+    fn check_claims(
+        &mut self,
+        index: u64,
+        policy: &Policy,
+        request: &Request,
+    ) -> Result<(), Finding> {
+        if request.signature.is_none() && request.path != DEPLOY_PATH {
+            return Ok(());
+        }
+        let mut claims = Vec::new();
+        request.claims(&Domain::of(policy), &mut claims);
+        for claim in claims {
+            let (key, bytes, signature) = match claim {
+                Claim::Client { key, bytes, signature } => {
+                    self.checked.signatures += 1;
+                    (Some(key), bytes, signature)
+                }
+                Claim::Vote { signer, bytes, signature } => {
+                    (MembershipConfig::vote_key(self.policies, policy, signer), bytes, signature)
+                }
+                _ => {
+                    return Err(Finding::at(
+                        index,
+                        "audit-signature",
+                        "its signature is malformed",
+                    ));
+                }
+            };
+            match key {
+                Some(key) => {
+                    self.signatures.push(index, SignedMessage { key, bytes, signature })?
+                }
+                None => self.checked.unchecked_acceptances += 1,
+            }
+        }
         Ok(())
     }
 
+    /// Verifies the remaining signatures.
     pub(crate) fn finish(&mut self) -> Result<ExchangeCounts, Finding> {
-        Ok(self.checked)
+        self.signatures.finish().map(|()| self.checked)
     }
 }
 
@@ -71,4 +124,33 @@ fn is_owned(policy: &Policy, request: &Request) -> bool {
         || is_start_probe(request)
         || OutboxRequest::parse(request).is_some()
         || Approvals::in_request(request).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stored_logs::Unpacked;
+    use quorate_config::Config;
+    use quorate_crypto::{ReplicaKeys, acceptance_statement};
+    use quorate_types::{Acceptance, Digest, ReplicaId, Salt, Signature};
+
+    #[test]
+    fn an_acceptance_of_a_version_is_verified_if_the_chain_states_its_key() {
+        let home = Unpacked::new("stored/epochs-0.5.0/cluster.tar.xz");
+        let config = Config::load(&home.path("cluster/r0/quorate.toml")).unwrap();
+        let signer = ReplicaKeys::read(&config.keys()).unwrap().vote_signer();
+        let unchecked = |chain: &PolicyChain, policy: &Policy, replica: ReplicaId| {
+            let (version, signature) = (Digest::ZERO, Signature([0; 64]));
+            let mut signed = Acceptance { replica, deployment: 1, version, serial: 1, signature };
+            signed.signature = signer.sign(&acceptance_statement(&Domain::of(policy), &signed));
+            let mut check = ExchangeCheck::new(chain);
+            check.check_claims(1, policy, &signed.into_request(Salt([0; 16]))).unwrap();
+            check.finish().map(|counts| counts.unchecked_acceptances).ok()
+        };
+        let (chain, other) = (config.policies(), ReplicaId(2));
+        assert_eq!(unchecked(chain, chain.newest(), config.me()), Some(0));
+        assert_eq!(unchecked(chain, chain.newest(), other), None);
+        assert_eq!(unchecked(chain, chain.first(), other), None);
+        assert_eq!(unchecked(&chain.up_to(1), chain.first(), other), Some(1));
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::walk::WalkSummary;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_proof::{PolicyChain, Witnessed, digest_value};
+use quorate_proof::{PolicyChain, Witnessed, digest_value, receipt::layer_members};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -24,8 +24,12 @@ pub(crate) struct AuditReport {
     heads_checked: u64,
     tiles_checked: u64,
     exchanges_checked: u64,
+    /// The clients' signatures.
+    signatures_checked: u64,
     entries: BTreeMap<&'static str, u64>,
     state: Option<String>,
+    /// Whether the replicas' part of every slot was replayed, with or without the service.
+    state_roots_checked: bool,
     re_executed: bool,
     /// The fresh service instance that executed the requests.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -62,6 +66,9 @@ impl AuditReport {
                     .to_owned(),
             );
         }
+        notes.extend(unchecked_signatures(policies, &summary));
+        let not_executed =
+            if summary.executed_by.is_none() { &summary.not_executed } else { &None };
         Self {
             verified: true,
             epoch_ended,
@@ -76,12 +83,14 @@ impl AuditReport {
             heads_checked: summary.heads,
             tiles_checked: summary.tiles,
             exchanges_checked: summary.checked.exchanges,
+            signatures_checked: summary.checked.signatures,
+            state_roots_checked: summary.has_replayed,
             entries: summary.kinds,
             state: summary.state.map(|state| digest_value(&state)),
             re_executed: summary.not_executed.is_none()
                 || summary.executed_by.is_some() && summary.executed_through.is_none(),
             re_executed_through: summary.executed_through,
-            not_re_executed: summary.not_executed.filter(|_| summary.executed_by.is_none()),
+            not_re_executed: not_executed.as_ref().map(ToString::to_string),
             re_executed_by: summary.executed_by,
             accepted_differences: Some(summary.accepted_differences).filter(|count| *count > 0),
             notes: [notes, summary.acceptances].concat(),
@@ -104,13 +113,14 @@ impl AuditReport {
         };
         let development = if self.development { " (development keys)" } else { "" };
         let mut text = format!(
-            "audited: {} entries in {} slots, {} heads, {} tiles, {} exchanges; newest head by {} \
-             of {} replicas; {executed}{development}",
+            "audited: {} entries in {} slots, {} heads, {} tiles, {} exchanges, {} clients' \
+             signatures; newest head by {} of {} replicas; {executed}{development}",
             self.size - self.from,
             self.slots,
             self.heads_checked,
             self.tiles_checked,
             self.exchanges_checked,
+            self.signatures_checked,
             self.signers,
             self.replicas,
         );
@@ -120,4 +130,21 @@ impl AuditReport {
         }
         text
     }
+}
+
+/// Names the signatures in the checked exchanges that the audit could not verify.
+fn unchecked_signatures(policies: &PolicyChain, summary: &WalkSummary) -> Vec<String> {
+    let mut notes = Vec::new();
+    let count = summary.checked.unchecked_acceptances;
+    if count > 0 {
+        notes.push(format!(
+            "the signatures of {count} acceptances of versions are not checked, because the policy \
+             lacks the operators' vote keys"
+        ));
+    }
+    let has_layer2 = layer_members(policies.first().text()).is_ok_and(|all| !all.is_empty());
+    if has_layer2 && summary.not_executed.is_some() && summary.executed_by.is_none() {
+        notes.push("only an execution checks the signatures in the sequencers' batches".to_owned());
+    }
+    notes
 }

@@ -1,7 +1,7 @@
 //! Replays the log on a fresh instance of an HTTP program.
 
 use super::{
-    AuditResult,
+    AuditResult, Finding,
     differences::Differences,
     program::{OwnedProgram, failed},
     walk::WalkSummary,
@@ -39,6 +39,8 @@ pub(crate) struct FreshInstance {
     missing: Option<Digest>,
     /// The agreed time of the last entry.
     slot_time: Option<UnixMillis>,
+    /// The first entry with that time.
+    slot_start: Index,
     differences: Differences,
     /// The first entry that was not executed, and why. No later one is executed either.
     ended: Option<(Index, String)>,
@@ -123,6 +125,7 @@ impl FreshInstance {
             decided: None,
             missing: None,
             slot_time: None,
+            slot_start: Index(0),
             differences: Differences::new(policies),
             ended: None,
             owned: None,
@@ -149,6 +152,11 @@ impl FreshInstance {
         summary.executed_through = self.ended.as_ref().map(|(index, _)| index.0.saturating_sub(1));
         summary.accepted_differences = self.differences.accepted;
         Ok(())
+    }
+
+    /// Returns the first difference in the newest slot.
+    pub(super) fn difference_in_slot(&self) -> Option<Finding> {
+        self.differences.first_since(self.slot_start)
     }
 
     /// Replays an entry's request and compares the response. Skips requests that the cluster's
@@ -189,6 +197,9 @@ impl FreshInstance {
     /// Precedes every entry. If a slot has ended, it follows that slot's deployment or checkpoint.
     pub(super) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
         let ended = self.slot_time.replace(entry.time).filter(|time| *time != entry.time);
+        if ended.is_some() {
+            self.slot_start = entry.index;
+        }
         let (Some(ended), None) = (ended, &self.ended) else { return Ok(()) };
         let switch = self.layer2.as_mut().and_then(|layer2| layer2.end_slot(ended));
         let version = switch.as_ref().and_then(|switch| switch.version).or(self.decided.take());

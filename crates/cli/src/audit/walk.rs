@@ -1,48 +1,25 @@
 //! Checks a log entry by entry.
 
 use super::{
-    AuditResult, Finding, Replayer, differences,
+    AuditError, AuditResult, Finding, Replayer, differences,
     exchanges::{ExchangeCheck, ExchangeCounts},
+    replay::{NotExecuted, StateReplay},
     source::{LogSource, SlotProof},
     tiles::TileChecker,
     upstream::FreshInstance,
 };
 use crate::Failure;
-use quorate_config::AnswerRules;
-use quorate_groups::Rounds;
-use quorate_proof::{
-    Coverage, Entry, EntryKind, Frontier, Policy, PolicyChain, Strict, digest_value, engine_digest,
-    receipt::layer_members, verify_proof_text,
-};
-use quorate_replica::{Execution, ExecutionRules, acceptance::Acceptances};
-use quorate_rollup::Layered;
-use quorate_service::{Elsewhere, Service, Services};
+use quorate_config::PROGRAM_SERVICE;
+use quorate_proof::{Entry, EntryKind, Frontier, PolicyChain, Strict, verify_proof_text};
+use quorate_replica::acceptance::Acceptances;
+use quorate_service::Services;
 use quorate_types::{Digest, Exchange, Head, Index, LogItem};
 use std::collections::BTreeMap;
-
-/// The start of the report's reason for not executing a pruned log.
-const PRUNED_PREFIX: &str = "requests and answers before entry";
-
-/// The report's reason for not executing the log of an HTTP program without an instance.
-const NEEDS_INSTANCE: &str =
-    "the service is an HTTP program; --config or --upstream executes it again";
-
-/// Wraps the service in layer 2 if the policy names sequencers, as the replicas do.
-fn with_layer2(service: Box<dyn Service>, policy: &Policy) -> Result<Box<dyn Service>, Failure> {
-    let sequencers = layer_members(policy.text())
-        .map_err(|error| Failure::not_verified(error.code(), &error))?;
-    Ok(match sequencers.is_empty() {
-        true => service,
-        false => Box::new(Layered::new(service, sequencers, policy.clone().into())),
-    })
-}
 
 /// An audit in progress. All entries before [`Self::next_index`] have been checked.
 pub(super) struct LogWalk<'a> {
     policies: &'a PolicyChain,
     head: Head,
-    /// The service, until the first entry starts the execution.
-    service: Option<Box<dyn Service>>,
     frontier: Frontier,
     tiles: TileChecker,
     exchanges: ExchangeCheck<'a>,
@@ -50,19 +27,12 @@ pub(super) struct LogWalk<'a> {
     expected_roots: BTreeMap<u64, (Digest, u64)>,
     /// The last checked entry, which belongs to the open slot.
     last: Option<Entry>,
-    slot: Vec<LogItem>,
-    execution: Option<Execution>,
-    /// The name of the service, if it is only a guess.
-    guessed_service: Option<String>,
-    /// If the service is a guess: the execution as an HTTP program, for as long as the log fits.
-    as_program: Option<Execution>,
+    replay: StateReplay<'a>,
     /// The instance that replays the log, for as long as no request is missing.
     instance: Option<Box<FreshInstance>>,
     acceptances: Acceptances,
     /// The first entry whose exchange the source keeps.
     exchanges_from: u64,
-    /// Whether the engine is known to have no state of its own.
-    is_stateless: bool,
     summary: WalkSummary,
 }
 
@@ -80,7 +50,9 @@ pub(super) struct WalkSummary {
     /// The reason why exchanges were not checked against their entries.
     pub(super) withheld: Option<String>,
     /// The reason why the requests were not executed again.
-    pub(super) not_executed: Option<String>,
+    pub(super) not_executed: Option<NotExecuted>,
+    /// Whether every slot's state root was recomputed.
+    pub(super) has_replayed: bool,
     /// The fresh service instance that executed the requests again.
     pub(super) executed_by: Option<String>,
     /// The last entry that it covered, if it stopped before the log's end.
@@ -102,50 +74,29 @@ impl<'a> LogWalk<'a> {
     ) -> Result<Self, Failure> {
         let (service, instance) = match replayer {
             Replayer::Service(service) => (service, None),
-            Replayer::Instance(instance) => (Some(instance.url().to_owned()), Some(instance)),
+            Replayer::Instance(instance) => (Some(PROGRAM_SERVICE.to_owned()), Some(instance)),
         };
-        let service = policies.first().ordering_part().map(|_| Rounds::NAME.to_owned()).or(service);
-        let name = service.as_deref().unwrap_or_else(|| services.first());
-        let guessed_service = service.is_none().then(|| name.to_owned());
-        let service = match policies.first().ordering_part().map(Rounds::of) {
-            Some(Ok(rounds)) => Some(Box::new(rounds) as Box<dyn Service>),
-            Some(Err(error)) => return Err(Failure::failed("config-groups", error)),
-            None => services
-                .make(name)
-                .map(|service| with_layer2(service, policies.first()))
-                .transpose()?,
-        };
+        let mut replay = StateReplay::new(policies, services, service)?;
         if from >= head.size {
             let message = format!("the log has {} entries, so there is no entry {from}", head.size);
             return Err(Failure::usage("audit-from", message));
         }
-        let not_executed = if from > 1 {
-            Some(format!("the state before entry {from} is not known"))
-        } else if name == quorate_config::PROGRAM_SERVICE || name.contains("://") {
-            Some(NEEDS_INSTANCE.to_owned())
-        } else if service.is_none() {
-            Some(format!("this program has no service `{name}`"))
-        } else {
-            None
-        };
+        if from > 1 {
+            replay.stop(NotExecuted::LateStart(from));
+        }
         Ok(Self {
             policies,
             head,
-            service,
             frontier: Frontier::new(),
             tiles: TileChecker::default(),
             exchanges: ExchangeCheck::new(policies),
             expected_roots: BTreeMap::from([(head.size, (head.root, head.size - 1))]),
             last: None,
-            slot: Vec::new(),
-            execution: None,
-            guessed_service,
-            as_program: None,
+            replay,
             instance,
             acceptances: Acceptances::of_chain(policies),
             exchanges_from: 0,
-            is_stateless: false,
-            summary: WalkSummary { from, not_executed, ..WalkSummary::default() },
+            summary: WalkSummary { from, ..WalkSummary::default() },
         })
     }
 
@@ -159,7 +110,10 @@ impl<'a> LogWalk<'a> {
     pub(super) fn skip_exchanges(&mut self, below: u64) -> Result<(), Failure> {
         // An instance cannot skip requests. `--config` has other uses, so without `--upstream` the
         // audit continues, and reports that nothing was executed.
-        if let Some(instance) = self.instance.take_if(|_| below > 0).filter(|it| it.is_external()) {
+        if below > 0
+            && let Some(instance) = self.instance.take()
+            && instance.is_external()
+        {
             let url = instance.url();
             let message =
                 format!("{url} cannot start at entry {below}: the earlier requests were pruned");
@@ -167,16 +121,7 @@ impl<'a> LogWalk<'a> {
         }
         if below > self.exchanges_from.max(self.summary.from) {
             self.exchanges_from = below;
-            // A gateway reveals the pruned range gradually, so this reason may replace itself. It
-            // also replaces the advice to use an instance, which cannot replay a pruned log either.
-            let is_outdated = |it: &str| it.starts_with(PRUNED_PREFIX) || it == NEEDS_INSTANCE;
-            if self.summary.not_executed.as_deref().is_none_or(is_outdated) {
-                let reason =
-                    format!("{PRUNED_PREFIX} {below} were pruned; an archive may have them");
-                self.summary.not_executed = Some(reason);
-            }
-            self.execution = None;
-            self.slot.clear();
+            self.replay.stop(NotExecuted::Pruned(below));
         }
         Ok(())
     }
@@ -202,10 +147,7 @@ impl<'a> LogWalk<'a> {
     /// Notes that the source does not publish exchanges.
     pub(super) fn mark_exchanges_withheld(&mut self, reason: &str) {
         self.summary.withheld = Some(reason.to_owned());
-        // An instance cannot replay requests that the audit does not get.
-        self.summary.not_executed.take_if(|it| it == NEEDS_INSTANCE);
-        self.summary.not_executed.get_or_insert_with(|| reason.to_owned());
-        self.execution = None;
+        self.replay.stop(NotExecuted::Withheld(reason.to_owned()));
     }
 
     /// Returns whether the open slot ends before this entry. The entries of a slot share one time.
@@ -221,8 +163,7 @@ impl<'a> LogWalk<'a> {
 
     /// Returns the last entry of the open slot, if executing the slot needs the engine's digest.
     pub(super) fn wants_engine_digest(&self) -> Option<u64> {
-        let executes = self.execution.is_some() && self.summary.not_executed.is_none();
-        self.last.map(|last| last.index.0).filter(|_| executes && !self.is_stateless)
+        if self.replay.wants_engine_digest() { self.last.map(|last| last.index.0) } else { None }
     }
 
     /// Checks the next entry. If its exchange is available, checks that too, and replays it on the
@@ -253,9 +194,7 @@ impl<'a> LogWalk<'a> {
         if let (Some(instance), Some(exchange)) = (&mut self.instance, &exchange) {
             instance.replay(&entry, exchange).await?;
         }
-        if self.summary.not_executed.is_none() {
-            self.slot.push(LogItem { entry: text, exchange, opening: None });
-        }
+        self.replay.push(LogItem { entry: text, exchange, opening: None });
         Ok(())
     }
 
@@ -312,16 +251,14 @@ impl<'a> LogWalk<'a> {
         engine: Option<Digest>,
     ) -> Result<(), Finding> {
         let Some(last) = self.last else { return Ok(()) };
-        // An engine without state never gains one. An end slot has none under any engine.
-        let stateless = engine_digest(&self.policies.covering(self.next_index()).digest(), "");
-        let has_state = engine.filter(|engine| *engine != stateless).is_some();
-        self.is_stateless |= self.wants_engine_digest().is_some()
-            && !has_state
-            && !matches!(last.kind, EntryKind::Policy(_));
         if let Some(end) = self.policies.end_of(last.epoch) {
             self.expect_head(&end.certificate.head, last.index.0)?;
         }
-        self.execute(&last, engine)?;
+        if let Err(diverged) = self.replay.close_slot(&last, engine) {
+            // A response that differs changes the state root, and says more than that does.
+            let difference = self.instance.as_deref().and_then(FreshInstance::difference_in_slot);
+            return Err(difference.unwrap_or(diverged));
+        }
         if let Some(proof) = proof {
             let head = match proof {
                 SlotProof::Text(text) => {
@@ -371,68 +308,28 @@ impl<'a> LogWalk<'a> {
         Err(Finding::at(entry, "audit-root", reason))
     }
 
-    /// Executes the open slot again.
-    fn execute(&mut self, last: &Entry, engine: Option<Digest>) -> Result<(), Finding> {
-        let items = std::mem::take(&mut self.slot);
-        if self.summary.not_executed.is_some() {
-            return Ok(());
-        }
-        if last.index.0 == 0 {
-            return self.check_genesis(last);
-        }
-        let Some(execution) = &mut self.execution else { return Ok(()) };
-        self.as_program.take_if(|as_program| as_program.replay_slot_with(&items, engine).is_err());
-        let Err(diverged) = execution.replay_slot_with(&items, engine) else { return Ok(()) };
-        if self.as_program.is_some() {
-            (self.summary.not_executed, self.execution) = (Some(NEEDS_INSTANCE.to_owned()), None);
-            return Ok(());
-        }
-        let mut reason = diverged.reason;
-        if let Some(name) = &self.guessed_service {
-            reason += &format!(" (assuming the service `{name}`; use --service to choose another)");
-        }
-        Err(Finding::at(diverged.index.0, "audit-state", reason))
-    }
-
-    /// Creates the state before the first slot, and compares the first entry with it.
-    fn check_genesis(&mut self, genesis: &Entry) -> Result<(), Finding> {
-        let Some(service) = self.service.take() else { return Ok(()) };
-        let (request, response) = service.coverage();
-        let rules =
-            super::execution_rules(self.policies, genesis.time, Coverage { request, response });
-        let execution = Execution::genesis(service, rules);
-        let expected = execution.genesis_entry();
-        if expected != *genesis {
-            let reason = format!(
-                "the state root before the first request is {}, not {}",
-                digest_value(&expected.state),
-                digest_value(&genesis.state)
-            );
-            return Err(Finding::at(0, "audit-state", reason));
-        }
-        self.execution = Some(execution);
-        if self.guessed_service.is_some() {
-            let coverage = AnswerRules::from_policy(self.policies.first().text())
-                .unwrap_or_default()
-                .coverage();
-            let rules = ExecutionRules {
-                has_instances: true,
-                ..super::execution_rules(self.policies, genesis.time, coverage)
-            };
-            self.as_program = Some(Execution::genesis(Box::new(Elsewhere::default()), rules));
-        }
-        Ok(())
-    }
-
     /// Compares the rebuilt tiles with those that the source publishes.
     pub(super) async fn compare_tiles(&mut self, source: &mut LogSource) -> AuditResult<()> {
         let at_end = self.next_index() == self.head.size;
         self.tiles.compare(source, at_end).await
     }
 
+    /// Returns the first defect, given the error that has ended the walk. Signatures are verified
+    /// later than the rest of their entries.
+    pub(super) fn first_defect(mut self, error: AuditError) -> AuditError {
+        match (error, self.exchanges.finish()) {
+            (AuditError::Finding(found), Err(earlier)) if found.code != earlier.code => {
+                earlier.into()
+            }
+            (error, _) => error,
+        }
+    }
+
     /// Fails if the instance gave a different response that operators have not accepted.
     pub(super) fn finish(mut self) -> AuditResult<WalkSummary> {
         self.summary.checked = self.exchanges.finish()?;
+        self.summary.not_executed = self.replay.not_executed();
+        self.summary.has_replayed = self.replay.is_running();
         if let (Some(instance), None) = (&self.instance, &self.summary.withheld) {
             instance.finish(&mut self.summary)?;
         }
@@ -464,10 +361,10 @@ mod tests {
         let policy =
             PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
-        let replayer = Replayer::Service(Some(quorate_config::PROGRAM_SERVICE.to_owned()));
+        let replayer = Replayer::Service(Some(PROGRAM_SERVICE.to_owned()));
         let mut walk = LogWalk::new(&policy, head, 0, &services, replayer).unwrap();
         walk.mark_exchanges_withheld("not published");
-        assert_eq!(walk.finish().unwrap().not_executed.unwrap(), "not published");
+        assert_eq!(walk.finish().unwrap().not_executed.unwrap().to_string(), "not published");
     }
 
     #[test]
@@ -479,11 +376,10 @@ mod tests {
             let replayer = Replayer::Service(Some(service.to_owned()));
             let mut walk = LogWalk::new(&policy, head, from, &services, replayer).unwrap();
             walk.skip_exchanges(pruned).unwrap();
-            walk.finish().unwrap().not_executed.unwrap()
+            walk.finish().unwrap().not_executed.unwrap().to_string()
         };
-        // With `--config`, the service is the URL of the instance that the audit started.
-        for service in [quorate_config::PROGRAM_SERVICE, "http://127.0.0.1:9000"] {
-            assert_eq!(reason(service, 0, 0), NEEDS_INSTANCE);
+        for service in [PROGRAM_SERVICE, "http://127.0.0.1:9000"] {
+            assert_eq!(reason(service, 0, 0), NotExecuted::NeedsInstance.to_string());
             assert_eq!(
                 reason(service, 0, 40),
                 "requests and answers before entry 40 were pruned; an archive may have them"

@@ -184,7 +184,7 @@ fn no_edit_of_a_manifest_changes_a_verdict() {
         let path = home.path(&format!("{service}/backup/manifest.json"));
         let honest: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         let expected = home.run(&line).unwrap();
-        for member in honest.as_object().unwrap().keys().filter(|member| *member != "service") {
+        for member in honest.as_object().unwrap().keys() {
             for value in [Value::from(1), "kv".into(), "program".into(), "other".into()] {
                 let mut manifest = honest.clone();
                 manifest[member] = value;

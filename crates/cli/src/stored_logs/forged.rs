@@ -1,9 +1,10 @@
 //! Logs that are forged with more care than one edit takes.
 
 use super::Unpacked;
+use crate::audit::exchanges::ExchangeCheck;
 use quorate_crypto::{Role, SecretKey};
-use quorate_proof::{signature_base, signature_params};
-use quorate_types::{ClientSignature, Request, Signature};
+use quorate_proof::{Entry, signature_base, signature_params};
+use quorate_types::{ClientSignature, Exchange, Request, Signature};
 use std::{fs, sync::Arc};
 
 fn sign(request: &mut Request, authority: &str) {
@@ -37,4 +38,33 @@ fn a_chain_whose_entries_name_no_signer_shows_one_only_with_all_earlier_requests
     fs::remove_file(home.path(&format!("archive/{first}"))).unwrap();
     let shown = home.run(&line).unwrap();
     assert!(shown["request"]["signature"].is_null() && shown["signer_unproven"] == true, "{shown}");
+}
+
+#[test]
+fn a_signature_that_its_signer_never_made_is_refused_without_any_state_root() {
+    let home = Unpacked::new("stored/audited-0.6.0.tar.xz");
+    let mut log = home.read("kv/policy.txt", "kv/backup");
+    let (policies, entry) = (home.policies("kv/policy.txt"), Entry::parse(&log.items[1].entry));
+    let (entry, exchange) = (entry.unwrap(), log.items[1].exchange.as_mut().unwrap());
+    let count = |exchange: &Exchange| {
+        let mut check = ExchangeCheck::new(&policies);
+        let counts = check.check(&entry, Some(exchange)).and_then(|()| check.finish());
+        counts.map(|counts| counts.signatures).map_err(|finding| finding.code)
+    };
+    assert_eq!(count(exchange), Ok(1));
+    Arc::make_mut(&mut exchange.request).signature.as_mut().unwrap().signature = Signature([0; 64]);
+    assert_eq!(count(exchange), Err("audit-signature".into()));
+
+    home.write(&log, "kv/backup").unwrap();
+    let failure = home.run("audit --policy ~/kv/policy.txt ~/kv/backup").unwrap_err();
+    assert_eq!(failure.code, "audit-signature", "it precedes the wrong state root");
+}
+
+#[test]
+fn the_state_roots_of_a_programs_log_are_checked_without_an_instance() {
+    let home = Unpacked::new("stored/audited-0.6.0.tar.xz");
+    let report = home.run("audit --policy ~/program/policy.txt ~/program/backup").unwrap();
+    assert!(report["state_roots_checked"] == true && report["re_executed"] == false, "{report}");
+    let as_program = home.run("audit --policy ~/kv/policy.txt --service program ~/kv/backup");
+    assert_eq!(as_program.unwrap_err().code, "audit-state");
 }

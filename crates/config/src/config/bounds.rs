@@ -57,8 +57,9 @@ pub(super) fn check_cometbft_ports(file: &ConfigFile) -> Result<(), ConfigError>
 }
 
 /// Returns the largest body that the cluster can carry.
-fn body_bytes_max(file: &ConfigFile) -> usize {
-    match file.rules {
+#[must_use]
+pub fn body_bytes_max(rules: u32) -> usize {
+    match rules {
         // With `rules = 1`, slots and links have no room for more.
         1 => 4 << 20,
         _ => BODY_BYTES_MAX,
@@ -84,7 +85,11 @@ pub(super) fn check_bounds(file: &ConfigFile) -> Result<(), ConfigError> {
         ("copy.snapshot_entries", file.instance.snapshot_entries, 1..=1 << 40),
         ("copy.snapshot_bytes_max", to_u64(file.instance.snapshot_bytes_max), 1..=1 << 30),
         ("genesis_ms", file.genesis_ms, 1..=1 << 50),
-        ("limits.body_bytes_max", to_u64(limits.body_bytes_max), 0..=to_u64(body_bytes_max(file))),
+        (
+            "limits.body_bytes_max",
+            to_u64(limits.body_bytes_max),
+            0..=to_u64(body_bytes_max(file.rules)),
+        ),
         ("limits.head_bytes_max", to_u64(limits.head_bytes_max), 1024..=48 << 10),
         ("limits.header_lines_max", to_u64(limits.header_lines_max), 8..=to_u64(HEADER_LINES_MAX)),
         ("limits.header_timeout_ms", limits.header_timeout_ms, 100..=600_000),

@@ -3,7 +3,7 @@
 use super::{
     Config, ConfigError, ConfigFile, Layer2Membership, halves::Half, public_urls, read_text,
 };
-use crate::member::{Member, MemberFile, parse_members};
+use crate::member::{Member, MemberFile, parse_key, parse_members};
 use quorate_groups::{draw::Seed, votes_line};
 use quorate_host::{LaterEpoch, LaterEpochs};
 use quorate_proof::{
@@ -11,7 +11,7 @@ use quorate_proof::{
     PublicUrl, Strict, Successor, epochs::LostGroups,
 };
 use quorate_replica::epochs::committee_of;
-use quorate_types::{Epoch, Index, PublicKey};
+use quorate_types::{Epoch, Index, PublicKey, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -68,6 +68,16 @@ impl MembershipConfig {
         toml::from_str(&successor.config).map_err(|error| {
             refused(format!("this release cannot read its config: {}", error.message()))
         })
+    }
+
+    /// Returns a member's vote key in an epoch. A chain without any change states none.
+    #[must_use]
+    pub fn vote_key(chain: &PolicyChain, policy: &Policy, member: ReplicaId) -> Option<PublicKey> {
+        let members = match chain.successors().find(|next| next.policy == policy.text()) {
+            Some(own) => Self::of(own).ok()?.members,
+            None => Self::of(chain.successors().next()?).ok()?.previous,
+        };
+        parse_key(&members.iter().find(|listed| listed.id == member.0)?.vote)
     }
 
     /// Reads the configs of a chain, from epoch 1 on.

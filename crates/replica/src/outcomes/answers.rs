@@ -119,6 +119,15 @@ pub fn was_called(chain: ChainRules, exchange: &Exchange) -> bool {
     !(problem && not_executed.any(|own| equals_error(&exchange.request, answer, own)))
 }
 
+/// Whether the response to a new request claims that it repeats another, or that the replicas
+/// refused the request. [`admit`] lets no instance claim that, but early releases of rules V1 did.
+pub(crate) fn hides_call(chain: ChainRules, exchange: &Exchange) -> bool {
+    let is_honest = is_unanswered(&exchange.response)
+        || acceptance::is_recorded(exchange)
+        || approval::is_own_answer(exchange);
+    chain >= ChainRules::V2 && !is_honest && !was_called(chain, exchange)
+}
+
 /// Whether a logged answer says that too few instances answered.
 #[must_use]
 pub fn is_unanswered(answer: &Response) -> bool {

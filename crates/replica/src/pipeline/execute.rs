@@ -463,15 +463,27 @@ impl Execution {
     /// afterwards.
     pub fn replay_slot(&mut self, items: &[LogItem]) -> Result<Executed, Diverged> {
         let opening = items.last().and_then(|item| item.opening);
-        self.replay_slot_with(items, opening.map(|opening| opening.engine))
+        self.replay_items(items, opening.map(|opening| opening.engine), |_| true)
     }
 
     /// Like [`Self::replay_slot`], with the hash of the engine's state after the slot. The hash is
-    /// accepted only if it leads to the state that the entries name.
-    pub fn replay_slot_with(
+    /// accepted only if it leads to the state that the entries name. It also refuses a response of
+    /// the instances that would keep an audit's instance from executing its request.
+    pub fn audit_slot(
         &mut self,
         items: &[LogItem],
         engine: Option<Digest>,
+    ) -> Result<Executed, Diverged> {
+        let chain = self.rules.version;
+        self.replay_items(items, engine, |exchange| !answers::hides_call(chain, exchange))
+    }
+
+    /// `may_be_given` judges each response that only the instances can have given.
+    fn replay_items(
+        &mut self,
+        items: &[LogItem],
+        engine: Option<Digest>,
+        may_be_given: impl Fn(&Exchange) -> bool,
     ) -> Result<Executed, Diverged> {
         let start = self.record.next_index;
         let fail = |at: Index, reason: &str| Diverged { index: at, reason: reason.to_owned() };
@@ -506,6 +518,13 @@ impl Execution {
                     };
                     let request = &exchange.request;
                     results.push(self.apply(request, time, &mut answers, &mut fresh));
+                    let is_given = matches!(&answers, Answers::Given(left) if left.len() == 0);
+                    if is_given && !may_be_given(exchange) {
+                        return Err(fail(
+                            at,
+                            "its request is new, but its response says otherwise",
+                        ));
+                    }
                 }
                 (EntryKind::Rejoin(_), None) => self.add_entry(entry.kind, &mut fresh),
                 // `finish` adds these, and `agrees` checks their positions.

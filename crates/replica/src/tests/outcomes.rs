@@ -311,6 +311,34 @@ fn a_slot_calls_the_instances_only_for_new_requests() {
 }
 
 #[test]
+fn an_audit_refuses_an_answer_that_hides_a_new_request_from_its_instance() {
+    use crate::pipeline::execute::{key_reused, replay_table_full, signature_outside_window};
+    let begin = || {
+        let rules = ExecutionRules::from(&config());
+        let rules = ExecutionRules { has_instances: true, version: ChainRules::V2, ..rules };
+        Execution::genesis(Box::new(quorate_service::Elsewhere::default()), rules)
+    };
+    let request = put(1, "a", "1");
+    let passes = |answer: Response| {
+        let mut execution = begin();
+        let (mut recorder, _) = recorder(&execution);
+        let slot = ordered(&execution, std::slice::from_ref(&request));
+        let items = recorder.record(execution.execute_answered(&slot, vec![answer])).items;
+        assert!(begin().replay_slot(&items).is_ok(), "the forger has recomputed the roots");
+        begin().audit_slot(&items, None).is_ok()
+    };
+    let repeated = Response::new(200).with_field("first-answer", "1");
+    for hiding in [repeated, key_reused(), signature_outside_window(), replay_table_full()] {
+        assert!(!passes(hiding.clone()), "{hiding:?}");
+    }
+    let rules = ExecutionRules::from(&config());
+    for agreed in [Agreed::Silent, Agreed::Disagree] {
+        assert!(passes(answers::no_agreement_error(&rules, &request, agreed).unwrap()));
+    }
+    assert!(passes(Response::new(200)));
+}
+
+#[test]
 fn a_log_of_agreed_answers_leads_to_the_same_state_and_no_other_answers_do() {
     let mut execution = with_instances();
     let (mut recorder, _) = recorder(&execution);

@@ -177,6 +177,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
     "audit-exchange":
         "An entry's request and response are missing, or do not match the entry. They were \
          changed after agreement, on purpose or by a disk fault. Audit another replica's log.";
+    "audit-signature":
+        "A logged request has an invalid signature, which no correct replica would have ordered. \
+         Audit another replica's log. If that has the same entry, a quorum has written in somebody \
+         else's name; keep the log as evidence.";
     "audit-state":
         "Executing the requests again gives a different state root or response than the log has. \
          Check that the audit uses the same service and version as the cluster did. If it does, a \
