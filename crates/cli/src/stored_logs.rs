@@ -12,7 +12,7 @@ use crate::{
 };
 use clap::{FromArgMatches as _, Subcommand as _};
 use quorate_ledger::{FileDisk, Log, LogError, Owner, archive};
-use quorate_proof::{PolicyChain, Strict};
+use quorate_proof::PolicyChain;
 use quorate_types::{LogItem, ReplicaId, Slot, StableCertificate};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process};
@@ -53,7 +53,7 @@ impl Unpacked {
     }
 
     pub(crate) fn policies(&self, policy: &str) -> PolicyChain {
-        PolicyChain::parse(&fs::read_to_string(self.path(policy)).unwrap(), &Strict).unwrap()
+        crate::policies::read(&self.path(policy)).unwrap().chains()[0].clone()
     }
 
     /// Reads the log in a data folder or a backup of r0.

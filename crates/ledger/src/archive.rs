@@ -15,7 +15,7 @@ use crate::{
     log::{ENTRY_BYTES_MAX, EXCHANGE_BYTES_MAX, LogError, LogReader},
 };
 use borsh::{BorshDeserialize, BorshSerialize};
-use quorate_proof::{Frontier, PolicyChain, Strict, leaf_hash, verify_stable};
+use quorate_proof::{Frontier, PolicyChain, Strict, epochs::SavedProofError, leaf_hash};
 use quorate_types::{Chain, Index, LogItem, ReplicaId, StableCertificate, Wire};
 use std::fmt;
 
@@ -105,6 +105,14 @@ pub enum ArchiveError {
         /// The check that failed.
         reason: String,
     },
+    /// The keys of an epoch have certified a file after that epoch's end.
+    #[error("{file}: {source}")]
+    Ended {
+        /// The file.
+        file: String,
+        /// The end.
+        source: SavedProofError,
+    },
     /// The archive has a gap.
     #[error("no file holds the entries from {first} to {last}")]
     Missing {
@@ -126,6 +134,7 @@ impl ArchiveError {
             Self::Foreign { .. } => "archive-foreign",
             Self::Version { .. } => "unknown-format",
             Self::NotCertified { .. } => "archive-not-certified",
+            Self::Ended { source, .. } => source.code(),
             Self::Missing { .. } => "archive-incomplete",
         }
     }
@@ -255,17 +264,16 @@ pub struct ArchiveReader<D> {
 impl<D: Disk> ArchiveReader<D> {
     /// Opens a file, and verifies that a quorum certified its end.
     pub fn open(disk: D, part: ArchivePart, policies: &PolicyChain) -> Result<Self, ArchiveError> {
-        let verify =
-            |it: &StableCertificate| verify_stable(policies.certifying(it.head.size), &Strict, it);
+        let verify = |end: &StableCertificate| policies.verify_stored(&Strict, end).map(drop);
         Self::open_with(disk, part, policies.first().origin().chain, verify)
     }
 
     /// Like [`Self::open`], but checks the certificate with `verify`.
-    pub fn open_with<E: fmt::Display>(
+    pub fn open_with(
         disk: D,
         part: ArchivePart,
         expected: Chain,
-        verify: impl FnOnce(&StableCertificate) -> Result<(), E>,
+        verify: impl FnOnce(&StableCertificate) -> Result<(), SavedProofError>,
     ) -> Result<Self, ArchiveError> {
         let file = part.to_string();
         let damaged =
@@ -293,11 +301,14 @@ impl<D: Disk> ArchiveReader<D> {
         if (start_frontier.size(), certificate.head.size) != (part.first, part.end) {
             return Err(damaged("its name does not match its entries"));
         }
-        verify(certificate).map_err(|error| ArchiveError::NotCertified {
-            file: file.clone(),
-            reason: format!("{error}; with groups, each group needs its own folder"),
-        })?;
-        Ok(Self { disk, part, file, offset, description })
+        match verify(certificate) {
+            Ok(()) => Ok(Self { disk, part, file, offset, description }),
+            Err(source @ SavedProofError::Ended(_)) => Err(ArchiveError::Ended { file, source }),
+            Err(error) => {
+                let reason = format!("{error}; with groups, each group needs its own folder");
+                Err(ArchiveError::NotCertified { file, reason })
+            }
+        }
     }
 
     /// Returns the certificate for the file's end.

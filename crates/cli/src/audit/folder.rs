@@ -16,7 +16,7 @@ use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
 use quorate_node::backup::Contents;
-use quorate_proof::{Policy, PolicyChain, Strict, Witnessed, verify_stable};
+use quorate_proof::{Policy, PolicyChain, Strict, Witnessed};
 use quorate_replica::Snapshot;
 use quorate_types::{Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate};
 use std::{
@@ -283,8 +283,10 @@ fn check_certificate(
     certificate: &StableCertificate,
     index: u64,
 ) -> AuditResult<()> {
-    verify_stable(policies.certifying(certificate.head.size), &Strict, certificate)
-        .map_err(|error| Finding::at(index, error.code(), &error).into())
+    match policies.verify_stored(&Strict, certificate) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Finding::at(index, error.code(), &error).into()),
+    }
 }
 
 /// Turns damage into a finding, and an I/O error into a failure.

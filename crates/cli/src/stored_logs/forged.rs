@@ -2,6 +2,7 @@
 
 use super::Unpacked;
 use crate::audit::exchanges::ExchangeCheck;
+use quorate_config::Config;
 use quorate_crypto::{Role, SecretKey};
 use quorate_proof::{Entry, signature_base, signature_params};
 use quorate_types::{ClientSignature, Exchange, Request, Signature};
@@ -67,4 +68,27 @@ fn the_state_roots_of_a_programs_log_are_checked_without_an_instance() {
     assert!(report["state_roots_checked"] == true && report["re_executed"] == false, "{report}");
     let as_program = home.run("audit --policy ~/kv/policy.txt --service program ~/kv/backup");
     assert_eq!(as_program.unwrap_err().code, "audit-state");
+}
+
+#[test]
+fn an_archive_of_an_ended_epoch_passes_and_says_so() {
+    for (name, replica) in [("epochs-0.5.0", "cluster/r0"), ("split-0.5.0", "cluster/r0")] {
+        let home = Unpacked::new(&format!("stored/{name}/cluster.tar.xz"));
+        let config = Config::load(&home.path(&format!("{replica}/quorate.toml"))).unwrap();
+        fs::write(home.path("chain.txt"), config.policies().text()).unwrap();
+        let log = home.read("chain.txt", &format!("{replica}/data"));
+        let end = config.policies().proofs().next().unwrap().certificate.head.size;
+        let last = log.certificates.last().unwrap().head.size;
+        let early = log.certificates[0].head.size;
+        for (bounds, ended) in
+            [(&[0, early][..], true), (&[0, end], true), (&[0, end, last], false)]
+        {
+            home.write_archive(&log, bounds).unwrap();
+            let group = config.policy().group().map(|group| format!(" --group {group}"));
+            let options = format!("--policy ~/chain.txt{}", group.unwrap_or_default());
+            let verdict = home.run(&format!("verify {options} --archive ~/archive")).unwrap();
+            assert_eq!(verdict["ended"], ended, "{name} {bounds:?}");
+            home.run(&format!("audit {options} ~/archive")).unwrap();
+        }
+    }
 }

@@ -19,7 +19,7 @@ fn log() -> Log<MemoryDisk> {
 }
 
 fn read(disk: &MemoryDisk, part: ArchivePart) -> Result<Vec<LogItem>, ArchiveError> {
-    let verify = |_: &StableCertificate| Ok::<_, String>(());
+    let verify = |_: &StableCertificate| Ok(());
     ArchiveReader::open_with(disk.clone(), part, owner().chain, verify)?.items().collect()
 }
 

@@ -29,7 +29,7 @@ use quorate_host::program::{FilesError, states::StateFile, versions::ProgramVers
 use quorate_ledger::{
     Disk, DiskError, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots,
 };
-use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict, verify_stable};
+use quorate_proof::{GroupId, PolicyChain, PolicyTree, Strict};
 use quorate_replica::Snapshot;
 use quorate_system::files::Staging;
 use quorate_types::{Head, Index, LogItem, Opening, Slot, StableCertificate};
@@ -204,8 +204,7 @@ pub fn newest_certificate<D: Disk>(
 ) -> Result<StableCertificate, BackupError> {
     let certificate = reader.certificate_within()?.ok_or(BackupError::Uncertified)?;
     let wrong = |error: &dyn ToString| BackupError::NotCertified(error.to_string());
-    verify_stable(policies.certifying(certificate.head.size), &Strict, &certificate)
-        .map_err(|error| wrong(&error))?;
+    policies.verify_stored(&Strict, &certificate).map_err(|error| wrong(&error))?;
     match reader.root(certificate.head.size)? {
         Some(root) if root == certificate.head.root => Ok(certificate),
         _ => Err(wrong(&"its entries do not lead to the certified root")),

@@ -12,9 +12,9 @@ use crate::{
     text::byte_sequence_text,
     verify,
     verify::single_header,
-    verify_read,
+    verify_read, verify_stable,
 };
-use quorate_types::{EntryFacts, Epoch, Index, UnixMillis};
+use quorate_types::{EntryFacts, Epoch, Index, StableCertificate, UnixMillis};
 use thiserror::Error;
 
 /// The last entry of an epoch.
@@ -24,6 +24,12 @@ pub struct EpochEnd {
     pub index: Index,
     /// Its agreed time.
     pub time: UnixMillis,
+}
+
+impl EpochEnd {
+    fn of(end: &StableCertificate) -> Self {
+        Self { index: Index(end.head.size.saturating_sub(1)), time: end.record.time }
+    }
 }
 
 /// What [`verify_saved`] has found.
@@ -165,9 +171,30 @@ impl PolicyChain {
         }
     }
 
+    /// Verifies a stored certificate under the policy of its own epoch, which may have ended since.
+    /// Returns that end, if there is one.
+    ///
+    /// # Errors
+    /// If the certificate is invalid, is dated after that end, or contradicts its head.
+    pub fn verify_stored(
+        &self,
+        check: &impl SignatureCheck,
+        certificate: &StableCertificate,
+    ) -> Result<Option<EpochEnd>, SavedProofError> {
+        let (head, policy) = (certificate.head, self.certifying(certificate.head.size));
+        verify_stable(policy, check, certificate)?;
+        let mut ends = self.proofs().map(|proof| &proof.certificate);
+        if let Some(end) = ends.find(|end| end.head.size == head.size && end.head != head) {
+            return Err(SavedProofError::Ended(EpochEnd::of(end)));
+        }
+        match self.end_of_policy(policy) {
+            Some(end) if certificate.record.time > end.time => Err(SavedProofError::Ended(end)),
+            end => Ok(end),
+        }
+    }
+
     fn end_of_policy(&self, policy: &Policy) -> Option<EpochEnd> {
-        let end = &self.end_of(MembershipLine::epoch_of(policy).ok()?)?.certificate;
-        Some(EpochEnd { index: Index(end.head.size.saturating_sub(1)), time: end.record.time })
+        Some(EpochEnd::of(&self.end_of(MembershipLine::epoch_of(policy).ok()?)?.certificate))
     }
 
     /// The newest policy that has removed none of a soft receipt's signers.

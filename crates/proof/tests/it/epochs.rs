@@ -388,3 +388,32 @@ fn site_vectors() -> [(String, String); 2] {
         },
     )
 }
+
+#[test]
+fn a_stored_certificate_counts_only_up_to_the_end_of_its_epoch() {
+    let changed = |known: &PolicyChain, epoch: u64, size: u64, later_ms: u64| {
+        let mut certificate = known.end_of(Epoch(epoch)).unwrap().certificate.clone();
+        let mut entry = Entry::parse(&certificate.last_entry).unwrap();
+        let record = &mut certificate.record;
+        (record.next_index, record.time) = (Index(size), UnixMillis(record.time.0 + later_ms));
+        (entry.index, entry.time, entry.state) =
+            (Index(size - 1), record.time, state_digest(record));
+        let mut frontier = Frontier::new();
+        (1..size).for_each(|_| frontier.push(Digest::ZERO));
+        certificate.path = frontier.append(&[entry.leaf()]).swap_remove(0);
+        (certificate.head, certificate.last_entry) =
+            (Head { size, root: frontier.root() }, entry.text());
+        cosign(&members(Epoch(epoch)), &mut certificate, &[0, 1, 3]);
+        let end = known.verify_stored(&Strict, &certificate);
+        end.map(|end| end.map(|end| end.index.0)).map_err(|error| error.code())
+    };
+    let known = chain(&["a", "b"]);
+    assert_eq!(changed(&known, 1, 15, 0), Ok(Some(19)));
+    assert_eq!(changed(&known, 1, 15, 1), Err("epoch-ended"));
+    assert_eq!(changed(&known, 1, 20, 0), Err("epoch-ended"), "another head of the end's size");
+    assert!(changed(&known, 1, 21, 0).is_err());
+    for known in [known, recovered()] {
+        assert_eq!(changed(&known, 0, 5, 0), Ok(Some(9)));
+        assert!(known.proofs().all(|end| known.verify_stored(&Strict, &end.certificate).is_ok()));
+    }
+}

@@ -1,15 +1,15 @@
 //! `quorate verify --archive`: checks the files that `quorate archive` or a replica wrote.
 
-use super::{PolicyFile, print_unverified};
+use super::{ENDED, PolicyFile, print_unverified};
 use crate::{
     Console, Exit, Failure,
     audit::{Finding, archive::ArchiveFiles, exchanges::ExchangeCheck},
 };
 use quorate_ledger::archive::ArchivePart;
-use quorate_proof::{Entry, PolicyChain, RequestRules, state_digest};
+use quorate_proof::{Entry, PolicyChain, RequestRules, Strict, leaf_hash, state_digest};
 use quorate_replica::{Signatures, entries::lacks_exchange, signatures::record_of};
-use quorate_types::{Exchange, Index, LogItem};
-use serde_json::json;
+use quorate_types::{Exchange, Head, Index, LogItem};
+use serde_json::{Value, json};
 use std::path::Path;
 
 const SIGNER_UNPROVEN: &str = "note: no signer is shown, because this chain's entries do not name \
@@ -35,32 +35,43 @@ pub(super) fn run(
         let summary = verify(&files, &chain, entry)?;
         Ok((files, summary))
     });
-    let (files, Summary { entries, exchanges, shown, proves_signer }) =
+    let (files, Summary { entries, exchanges, shown, proves_signer, ended }) =
         result.inspect_err(|failure| print_unverified(console, failure))?;
     let (Some(first), Some(last)) = (files.parts.first(), files.parts.last()) else {
         return Err(Failure::usage("audit-folder", "the archive contains no file"));
     };
-    match (entry, shown) {
-        (Some(index), Some(exchange)) => show(console, index, exchange.as_ref(), proves_signer),
+    let (mut json, text) = match (entry, shown) {
+        (Some(index), Some(exchange)) => describe(index, exchange.as_ref()),
         (Some(index), None) => {
             let message = format!("the archive holds entries {} to {}", first.first, last.end - 1);
             return Err(Failure::usage("archive-incomplete", message)
                 .hint(format!("entry {index} may be in another replica's archive")));
         }
-        (None, _) if console.is_json() => console.json(&json!({
-            "verified": true,
-            "origin": chain.covering(last.end).origin_text(),
-            "first": first.first,
-            "end": last.end,
-            "files": files.parts.len(),
-            "exchanges": exchanges,
-        })),
-        (None, _) => console.line(format_args!(
-            "verified: {entries} entries starting at {}, {exchanges} exchanges, files: {}",
-            first.first,
-            files.parts.len()
-        )),
+        (None, _) => {
+            let (origin, count) = (chain.covering(last.end).origin_text(), files.parts.len());
+            let json = json!({
+                "origin": origin,
+                "first": first.first,
+                "end": last.end,
+                "files": count,
+                "exchanges": exchanges,
+            });
+            let start = first.first;
+            let counts = format!("{exchanges} exchanges, files: {count}");
+            (json, format!("{entries} entries starting at {start}, {counts}"))
+        }
+    };
+    (json["verified"], json["ended"]) = (true.into(), ended.into());
+    if !proves_signer && json.get("request").is_some() {
+        (json["request"]["signature"], json["signer_unproven"]) = (Value::Null, true.into());
+        if console.is_json() {
+            console.note(SIGNER_UNPROVEN);
+        }
     }
+    if ended {
+        console.note(format_args!("note: {ENDED}"));
+    }
+    console.result(&json, format_args!("verified: {text}"));
     Ok(Exit::Done)
 }
 
@@ -72,6 +83,8 @@ struct Summary {
     shown: Option<Option<Exchange>>,
     /// Whether it is certain who has signed the requests, if anybody.
     proves_signer: bool,
+    /// Whether the epoch of the last file's signers has ended.
+    ended: bool,
 }
 
 fn verify(
@@ -85,12 +98,15 @@ fn verify(
     let mut next = parts.first().map_or(0, |part| part.first);
     let mut history = SignatureHistory::starting_at(next);
     let (mut summary, mut exchanges) = (Summary::default(), ExchangeCheck::new(chain));
+    let mut previous: Option<Head> = None;
     for part in parts {
         let archived = files.open(*part, chain)?;
+        let mut frontier = archived.start_frontier().clone();
         for (index, item) in (part.first..).zip(archived.items()) {
             let item = item.map_err(|error| files.failure(&error))?;
             // Files of several replicas may overlap.
             if index < next {
+                frontier.push(leaf_hash(item.entry.as_bytes()));
                 continue;
             }
             next = index + 1;
@@ -105,6 +121,14 @@ fn verify(
                 summary.shown = Some(item.exchange);
             }
         }
+        // Thus the newest keys vouch for the earlier files too.
+        if let Some(head) = previous.replace(archived.certificate().head)
+            && head.root != frontier.root()
+        {
+            let reason = format!("{part} continues another log than the file before it");
+            return Err(Finding::at(head.size, "audit-fork", reason).into());
+        }
+        summary.ended = matches!(chain.verify_stored(&Strict, archived.certificate()), Ok(Some(_)));
     }
     summary.exchanges = exchanges.finish()?.exchanges;
     Ok(Summary { proves_signer: history.finish()? || names_signers, ..summary })
@@ -164,32 +188,21 @@ impl SignatureHistory {
     }
 }
 
-fn show(console: &Console, index: u64, exchange: Option<&Exchange>, proves_signer: bool) {
-    let Some(exchange) = exchange else {
-        let json = json!({ "verified": true, "index": index });
-        return console.result(&json, format_args!("verified: entry {index} holds no exchange"));
+/// Describes an entry, as JSON and as text.
+fn describe(index: u64, exchange: Option<&Exchange>) -> (Value, String) {
+    let Some(exchange @ Exchange { request, response }) = exchange else {
+        return (json!({ "index": index }), format!("entry {index} holds no exchange"));
     };
-    if console.is_json() {
-        let mut shown = quorate_node::exchange_json(Index(index), exchange);
-        shown["verified"] = true.into();
-        if !proves_signer {
-            shown["request"]["signature"].take();
-            shown["signer_unproven"] = true.into();
-            console.note(SIGNER_UNPROVEN);
-        }
-        console.json(&shown);
-        return;
-    }
-    let Exchange { request, response } = exchange;
     let query = if request.query == "?" { "" } else { &request.query };
-    console.line(format_args!(
-        "verified: entry {index}: {} {}{query}: {}, {} bytes\n{}",
+    let text = format!(
+        "entry {index}: {} {}{query}: {}, {} bytes\n{}",
         request.method,
         request.path,
         response.status,
         response.body.len(),
         String::from_utf8_lossy(&response.body)
-    ));
+    );
+    (quorate_node::exchange_json(Index(index), exchange), text)
 }
 
 #[cfg(test)]
@@ -199,8 +212,10 @@ mod tests {
 
     #[test]
     fn an_entry_without_an_exchange_is_shown_in_json() {
-        let lines = crate::console::tests::json_lines(|console| show(console, 0, None, true));
-        assert_eq!(lines, [json!({ "verified": true, "index": 0 })]);
+        let home = crate::stored_logs::Unpacked::new("stored/audited-0.6.0.tar.xz");
+        home.write_archive(&home.read("kv/policy.txt", "kv/backup"), &[0, 4]).unwrap();
+        let shown = home.run("verify --policy ~/kv/policy.txt --archive ~/archive --entry 0");
+        assert_eq!(shown.unwrap(), json!({ "verified": true, "index": 0, "ended": false }));
     }
 
     #[test]
