@@ -274,5 +274,6 @@ async fn close_slot(
         Some(last) => source.engine_digest(last).await?,
         None => None,
     };
+    walk.skip_exchanges(source.pruned())?;
     Ok(walk.close_slot(proof, engine)?)
 }

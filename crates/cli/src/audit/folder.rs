@@ -24,6 +24,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// A running replica replaces the log's mark file, which can make an attempt fail.
+const OPEN_ATTEMPTS: u32 = 3;
+
 /// A folder's log and newest snapshot. The folder is never modified.
 pub(crate) struct DataFolder {
     pub(super) disk: FileDisk,
@@ -31,8 +34,6 @@ pub(crate) struct DataFolder {
     /// The snapshots, if the folder has any.
     snapshots: Option<Snapshots<Overlay>>,
     torn_bytes: u64,
-    /// The first entry with an exchange, if pruning was noticed after the folder was opened.
-    pruned: u64,
     uncertified: u64,
     /// The slot of the snapshot that was checked.
     snapshot: Option<Slot>,
@@ -77,7 +78,6 @@ impl DataFolder {
                         reader: opened.log.reader(),
                         snapshots: open_snapshots(log, owner)?,
                         torn_bytes: opened.truncated_bytes,
-                        pruned: 0,
                         uncertified: 0,
                         snapshot: None,
                         checked_early: None,
@@ -193,7 +193,7 @@ impl DataFolder {
 
     /// Returns the first entry whose exchange is kept.
     pub(super) fn pruned(&self) -> u64 {
-        self.pruned.max(self.reader.pruned_below())
+        self.reader.pruned_below()
     }
 
     /// Reads the wanted exchanges of a range of entries.
@@ -210,27 +210,47 @@ impl DataFolder {
     }
 
     fn exchange(&mut self, index: u64) -> AuditResult<Option<Exchange>> {
-        match self.reader.exchange(Index(index)) {
-            // A running replica may have pruned it since the folder was opened.
-            Err(error @ LogError::Corrupt { .. }) => {
-                let disk = FileDisk::open(self.disk.path()).and_then(Overlay::new);
-                let reopened = disk.ok().and_then(|disk| Log::open(disk, self.reader.owner()).ok());
-                self.pruned = reopened.map_or(0, |opened| opened.log.reader().pruned_below());
-                if index < self.pruned { Ok(None) } else { Err(log_error(error)) }
+        Ok(self.read(|reader| reader.exchange(Index(index)))?.flatten())
+    }
+
+    /// Reads something that a running replica may have pruned since the log was opened. Freed space
+    /// looks like damage, so only what the newest log still keeps can be a finding.
+    fn read<T>(
+        &mut self,
+        read: impl Fn(&LogReader<Overlay>) -> Result<T, LogError>,
+    ) -> AuditResult<T> {
+        loop {
+            match read(&self.reader) {
+                Err(LogError::Corrupt { .. }) if self.follow_pruning() => {}
+                result => return result.map_err(log_error),
             }
-            read => Ok(read.map_err(log_error)?.flatten()),
+        }
+    }
+
+    /// Opens the log again. Returns whether more of it is pruned now.
+    fn follow_pruning(&mut self) -> bool {
+        let open = |_| {
+            let disk = FileDisk::open(self.disk.path()).and_then(Overlay::new).ok()?;
+            Some(Log::open(disk, self.reader.owner()).ok()?.log.reader())
+        };
+        match (0..OPEN_ATTEMPTS).find_map(open) {
+            Some(reader) if reader.pruned_below() > self.pruned() => {
+                self.reader = reader;
+                true
+            }
+            _ => false,
         }
     }
 
     /// Returns the digest of the engine's state after the slot that ends with entry `last`.
-    pub(super) fn engine_digest(&self, last: u64) -> AuditResult<Option<Digest>> {
-        let item = self.reader.item(Index(last)).map_err(log_error)?;
+    pub(super) fn engine_digest(&mut self, last: u64) -> AuditResult<Option<Digest>> {
+        let item = self.read(|reader| reader.item(Index(last)))?;
         Ok(item.and_then(|item| item.opening).map(|opening| opening.engine))
     }
 
     /// Returns the certified head that covers the slot that ends with entry `last`.
-    pub(super) fn proof(&self, policies: &PolicyChain, last: u64) -> AuditResult<SlotProof> {
-        let certificate = self.reader.certificate_covering(Index(last)).map_err(log_error)?;
+    pub(super) fn proof(&mut self, policies: &PolicyChain, last: u64) -> AuditResult<SlotProof> {
+        let certificate = self.read(|reader| reader.certificate_covering(Index(last)))?;
         let certificate = certificate
             .ok_or_else(|| Finding::at(last, "audit-head", "no certified head covers it"))?;
         check_certificate(policies, &certificate, last)?;
@@ -317,5 +337,52 @@ mod tests {
         let configuration = "service = \"program\"\n[copy]\nrun = \"flask run\"\n";
         std::fs::write(home.path().join("quorate.toml"), configuration).unwrap();
         assert_eq!(configured_service(&log).as_deref(), Some("program"));
+    }
+
+    const POLICY: &str = "cluster/policy.txt";
+
+    /// Opens a folder with 907 entries, lets `change` alter its log, and only then audits it.
+    async fn audit_after(change: impl FnOnce(&Path, Log<FileDisk>)) -> AuditResult<String> {
+        let home = crate::stored_logs::Unpacked::new("stored/format-2/cluster.tar.xz");
+        let (dir, policies) = (home.path("cluster/r0/data"), home.policies(POLICY));
+        let folder = DataFolder::open(dir.clone(), policies.first()).unwrap();
+        let log = Log::open(FileDisk::open(dir.join("log")).unwrap(), folder.reader.owner());
+        change(&dir.join("log"), log.unwrap().log);
+        let mut source = crate::audit::source::LogSource::Folder(Box::new(folder));
+        let console = crate::Console::new(crate::console::OutputFormat::Json);
+        let (services, replayer) = (Default::default(), crate::audit::Replayer::Service(None));
+        let report = crate::audit::audit(&policies, &mut source, 0, &services, replayer, &console);
+        Ok(report.await?.text())
+    }
+
+    fn prune_most(log: &mut Log<FileDisk>) -> u64 {
+        let size = log.reader().certificate_covering(Index(800)).unwrap().unwrap().head.size;
+        log.put_seal(quorate_ledger::Seal { size, signatures: Digest::ZERO }).unwrap();
+        log.sync().unwrap();
+        assert_eq!(log.prune_point().prune(size).unwrap(), size);
+        let reclaimer = log.reclaimer();
+        while reclaimer.free().unwrap() {}
+        size
+    }
+
+    #[tokio::test]
+    async fn pruning_during_an_audit_is_no_damage() {
+        let mut pruned = 0;
+        let text = audit_after(|_, mut log| pruned = prune_most(&mut log)).await.unwrap();
+        assert!(text.contains(&format!("before entry {pruned} were pruned")), "{text}");
+    }
+
+    #[tokio::test]
+    async fn a_damaged_certificate_that_pruning_has_kept_is_a_finding() {
+        let damage = |dir: &Path, mut log| {
+            prune_most(&mut log);
+            let path = dir.join("log-certificates");
+            let mut bytes = std::fs::read(&path).unwrap();
+            let position = bytes.len() - 2_000;
+            bytes[position] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        };
+        let Err(AuditError::Finding(finding)) = audit_after(damage).await else { panic!() };
+        assert_eq!(finding.code, "corrupt-log");
     }
 }
