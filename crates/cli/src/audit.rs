@@ -12,6 +12,7 @@
 //! | [`tiles`] | compares the Merkle tree with the published tiles |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
 //! | [`program`] | starts that instance, in each version that the log names |
+//! | [`outsider`] | prepares that program from a backup alone |
 //! | [`differences`] | collects that instance's differences from the log, and their acceptances |
 //! | [`report`] | prints the result |
 //! | [`sequencer`] | checks a sequencer's folder, which has no log |
@@ -20,6 +21,7 @@ pub(crate) mod archive;
 mod differences;
 pub(crate) mod exchanges;
 pub(crate) mod folder;
+pub(crate) mod outsider;
 mod overlay;
 mod program;
 mod replay;

@@ -2,6 +2,7 @@
 
 mod edits;
 mod forged;
+mod outsider;
 
 use crate::{
     Failure, Program,

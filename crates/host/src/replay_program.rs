@@ -1,10 +1,11 @@
 //! Runs a program with checkpoints for a tool, without a replica.
 
 use crate::{
-    DiskMargin, InstanceProblem,
+    DiskMargin, InstanceProblem, Unbatcher,
     program::{
         FilesError, Program, ProgramPlan, SaveAttempts,
         kept_layer::KeptLayer,
+        states::StateFile,
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
@@ -26,6 +27,8 @@ pub struct ReplayProgram {
     deployed: Option<Digest>,
     /// The auditor's own store, and that of the audited folder.
     sources: [Option<ProgramVersions>; 2],
+    /// Why the audited folder could not supply the newest version.
+    refusal: Option<String>,
 }
 
 fn problem(error: FilesError) -> InstanceProblem {
@@ -45,16 +48,40 @@ fn problem_of_tool(loss: StateLoss) -> InstanceProblem {
 impl ReplayProgram {
     /// Stores the program's files, without starting it.
     pub fn new(plan: ProgramPlan) -> Result<Self, InstanceProblem> {
-        let versions = ProgramVersions::beside(&plan.home);
+        let start = ProgramVersions::beside(&plan.home).start_point(&plan).map_err(problem)?;
+        Ok(Self::at(start, plan))
+    }
 
-        Ok(Self {
-            start: versions.start_point(&plan).map_err(problem)?,
-            plan,
-            versions,
-            process: None,
-            deployed: None,
-            sources: [None, None],
-        })
+    fn at(start: StartPoint, plan: ProgramPlan) -> Self {
+        let (versions, sources) = (ProgramVersions::beside(&plan.home), [None, None]);
+        Self { start, plan, versions, process: None, deployed: None, sources, refusal: None }
+    }
+
+    /// Takes every version from an audited store, and begins with `version`. With a `state`, which
+    /// must name that version, it begins from there.
+    pub fn of_audited(
+        plan: ProgramPlan,
+        audited: ProgramVersions,
+        version: Digest,
+        state: Option<&StateFile>,
+    ) -> Result<Self, InstanceProblem> {
+        let sources = [None, Some(audited)];
+        let mut program = Self { sources, ..Self::at(StartPoint::genesis(version), plan) };
+        program.deploy(version)?;
+        if let Some(state) = state {
+            program.versions.install(state).map_err(problem)?;
+            program.start = program.versions.start_point(&program.plan).map_err(problem)?;
+        }
+        Ok(program)
+    }
+
+    /// Returns layer 2 to the state from which the program begins.
+    pub fn resume_layer(&self, layer2: &mut Unbatcher) -> Result<(), InstanceProblem> {
+        let Some(kept) = self.start.read_layer().map_err(problem)? else { return Ok(()) };
+        if layer2.resume(&kept, self.start.next) {
+            return Ok(());
+        }
+        Err(StateLoss::Load("the state's layer is damaged".to_owned()).problem())
     }
 
     /// Takes later versions from the replica with this plan, or else from an audited store.
@@ -77,16 +104,20 @@ impl ReplayProgram {
         {
             self.versions.copy_version(own, &version).map_err(problem)?;
         }
-        // Through an unhashed part, the audited party would choose the code that checks it.
         if let Some(audited) = audited {
-            self.versions.copy_if_fully_hashed(audited, &version).map_err(problem)?;
+            self.refusal = self.versions.copy_hashed_parts(audited, &version).map_err(problem)?;
         }
         Ok(())
     }
 
-    /// Returns the version that would run now, if it is missing.
-    pub fn missing_version(&self) -> Option<Digest> {
-        Some(self.start.version).filter(|version| !self.versions.is_complete(version))
+    /// Names the version that would run now, with the reason, if it is missing.
+    pub fn missing_version(&self) -> Option<String> {
+        let version = self.start.version;
+        if self.versions.is_complete(&version) {
+            return None;
+        }
+        let reason = self.refusal.as_ref().map(|reason| format!(" ({reason})"));
+        Some(format!("{version}{}", reason.unwrap_or_default()))
     }
 
     /// Returns the process, unless it must be started first.

@@ -61,5 +61,8 @@ pub use run::{Ended, RunOptions, run};
 pub use sequencer::run_sequencer;
 pub use status::evidence::{EvidenceFile, evidence_in};
 pub use storage::{
-    backup, notes::changed_settings, replay_settings::ReplaySettings, sequencer_backup,
+    backup,
+    notes::changed_settings,
+    replay_settings::{ProgramWaits, ReplaySettings},
+    sequencer_backup,
 };

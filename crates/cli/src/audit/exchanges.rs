@@ -3,7 +3,7 @@
 use super::{Finding, signatures::SignatureQueue};
 use quorate_config::MembershipConfig;
 use quorate_crypto::{Claim, Claims as _, Domain, SignedMessage};
-use quorate_proof::{Coverage, Entry, EntryKind, Policy, PolicyChain};
+use quorate_proof::{Coverage, Entry, EntryKind, Policy, PolicyChain, passing::FIRST_ANSWER};
 use quorate_replica::{
     ExecutionRules, acceptance::ACCEPT_PATH, epochs::Approvals, outbox::OutboxRequest,
     reads::is_start_probe,
@@ -25,6 +25,8 @@ pub(crate) struct ExchangeCounts {
     pub(crate) exchanges: u64,
     /// The clients' signatures.
     pub(crate) signatures: u64,
+    /// The responses that say that they repeat an earlier one. Only a replay can confirm that.
+    pub(crate) repeated: u64,
     /// The operators' acceptances of versions whose keys the chain does not state.
     pub(crate) unchecked_acceptances: u64,
 }
@@ -67,6 +69,7 @@ impl<'a> ExchangeCheck<'a> {
             return Err(invalid(&format_args!("{group} does not own the request's tenant")));
         }
         self.checked.exchanges += 1;
+        self.checked.repeated += u64::from(exchange.response.field(FIRST_ANSWER).is_some());
         self.check_claims(index, policy, &exchange.request)
     }
 

@@ -16,9 +16,11 @@ use quorate_ledger::{
     Disk as _, FileDisk, Log, LogError, LogReader, Owner, SnapshotError, Snapshots, TileKind,
 };
 use quorate_node::backup::Contents;
-use quorate_proof::{Policy, PolicyChain, Strict, Witnessed};
+use quorate_proof::{Entry, Policy, PolicyChain, Strict, Witnessed};
 use quorate_replica::Snapshot;
-use quorate_types::{Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate};
+use quorate_types::{
+    Digest, Exchange, Head, Index, ReplicaId, Slot, StableCertificate, UnixMillis,
+};
 use std::{
     ops::Range,
     path::{Path, PathBuf},
@@ -103,6 +105,13 @@ impl DataFolder {
         let read = || Contents::read(&super::open_read_only(dir, self.reader.owner())?, policies);
         let contents = read().map_err(|error| crate::backup::failure(&error))?;
         Ok(BackupStates::new(dir, contents, service))
+    }
+
+    /// Returns the time of the first entry, which the audit verifies later.
+    pub(super) fn genesis_time(&self) -> Result<UnixMillis, Failure> {
+        let text = self.reader.entry(Index(0)).map_err(|error| log_error(error).failure())?;
+        let entry = Entry::parse(&text.unwrap_or_default());
+        Ok(entry.map_err(|error| Finding::at(0, error.code(), "it is not an entry"))?.time)
     }
 
     /// Returns the newest certified head.

@@ -21,11 +21,22 @@ pub(super) struct OwnedProgram {
     /// The attempts at the first request after a start.
     pub(super) retries: Option<Retries>,
     start_timeout: Duration,
-    secret: PathBuf,
+    /// What to report if a start lacks its secret.
+    no_secret: Failure,
     _folder: TemporaryFolder,
 }
 
-struct TemporaryFolder(PathBuf);
+pub(super) struct TemporaryFolder(PathBuf);
+
+impl TemporaryFolder {
+    pub(super) fn create() -> Result<Self, Failure> {
+        create_temp_folder("quorate-audit").map(Self)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
 
 impl Drop for TemporaryFolder {
     fn drop(&mut self) {
@@ -40,7 +51,7 @@ impl OwnedProgram {
         audited: &Path,
         console: &Console,
     ) -> Result<Option<Self>, Failure> {
-        let folder = TemporaryFolder(create_temp_folder("quorate-audit")?);
+        let folder = TemporaryFolder::create()?;
         let (Some(mut plan), Some(replica)) =
             (config.program_plan(folder.0.join("program")), config.program())
         else {
@@ -52,13 +63,21 @@ impl OwnedProgram {
         program
             .follow(replica, stores.into_iter().find(|store| store.path().is_dir()))
             .map_err(failed)?;
-        Ok(Some(Self {
-            program,
-            retries: None,
-            start_timeout: replica.start_timeout,
-            secret: config.keys().join("common.key"),
-            _folder: folder,
-        }))
+        let secret = config.keys().join("common.key");
+        let message =
+            format!("the program needs {}, and the secrets of earlier epochs", secret.display());
+        let no_secret = Failure::failed(AgreedError::NoSecretYet.code(), message)
+            .hint("use the configuration and the keys of a replica that has run");
+        Ok(Some(Self::new(program, folder, replica.start_timeout, no_secret)))
+    }
+
+    pub(super) fn new(
+        program: ReplayProgram,
+        folder: TemporaryFolder,
+        start_timeout: Duration,
+        no_secret: Failure,
+    ) -> Self {
+        Self { program, retries: None, start_timeout, no_secret, _folder: folder }
     }
 
     /// Starts the program unless it runs. Only a call does so, because a version may have been
@@ -70,12 +89,7 @@ impl OwnedProgram {
         self.retries = Some(Retries::new(self.start_timeout));
         match self.program.restart().await {
             Err(problem) if problem.reason == AgreedError::NoSecretYet.to_string() => {
-                let message = format!(
-                    "the program needs {}, and the secrets of earlier epochs",
-                    self.secret.display()
-                );
-                Err(Failure::failed(problem.code, message)
-                    .hint("use the configuration and the keys of a replica that has run"))
+                Err(self.no_secret.clone())
             }
             started => started.map(Some).map_err(failed),
         }

@@ -1,6 +1,6 @@
 //! The report of an audit that found nothing wrong.
 
-use super::walk::WalkSummary;
+use super::{upstream::Beginning, walk::WalkSummary};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use quorate_proof::{PolicyChain, Witnessed, digest_value, receipt::layer_members};
 use serde::Serialize;
@@ -34,6 +34,12 @@ pub(crate) struct AuditReport {
     /// The fresh service instance that executed the requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     re_executed_by: Option<String>,
+    /// The first version of the program, if the audited backup has supplied it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first_version: Option<String>,
+    /// The first entry that the instance executed, if it began from a signed state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    re_executed_from: Option<u64>,
     /// The last entry that it covered, if it stopped before the log's end.
     #[serde(skip_serializing_if = "Option::is_none")]
     re_executed_through: Option<u64>,
@@ -66,7 +72,13 @@ impl AuditReport {
                     .to_owned(),
             );
         }
-        notes.extend(unchecked_signatures(policies, &summary));
+        notes.extend(unchecked(policies, &summary));
+        notes.extend(summary.beginning.map(describe));
+        let (first_version, re_executed_from) = match summary.beginning {
+            Some(Beginning::FirstVersion(version)) => (Some(version.to_string()), None),
+            Some(Beginning::SignedState(next)) => (None, Some(next.0)),
+            None => (None, None),
+        };
         let not_executed =
             if summary.executed_by.is_none() { &summary.not_executed } else { &None };
         Self {
@@ -89,6 +101,8 @@ impl AuditReport {
             state: summary.state.map(|state| digest_value(&state)),
             re_executed: summary.not_executed.is_none()
                 || summary.executed_by.is_some() && summary.executed_through.is_none(),
+            first_version,
+            re_executed_from,
             re_executed_through: summary.executed_through,
             not_re_executed: not_executed.as_ref().map(ToString::to_string),
             re_executed_by: summary.executed_by,
@@ -132,8 +146,21 @@ impl AuditReport {
     }
 }
 
-/// Names the signatures in the checked exchanges that the audit could not verify.
-fn unchecked_signatures(policies: &PolicyChain, summary: &WalkSummary) -> Vec<String> {
+fn describe(beginning: Beginning) -> String {
+    match beginning {
+        Beginning::FirstVersion(version) => format!(
+            "no entry names the first version, {version}; compare it with \
+             `copy.rules.first_version` in the status of f + 1 gateways"
+        ),
+        Beginning::SignedState(next) => format!(
+            "the log is pruned, so the execution began at entry {next}, from a state that f + 1 \
+             members have signed"
+        ),
+    }
+}
+
+/// Names what the audit could not verify in the exchanges that it has checked.
+fn unchecked(policies: &PolicyChain, summary: &WalkSummary) -> Vec<String> {
     let mut notes = Vec::new();
     let count = summary.checked.unchecked_acceptances;
     if count > 0 {
@@ -141,6 +168,10 @@ fn unchecked_signatures(policies: &PolicyChain, summary: &WalkSummary) -> Vec<St
             "the signatures of {count} acceptances of versions are not checked, because the policy \
              lacks the operators' vote keys"
         ));
+    }
+    let count = summary.checked.repeated;
+    if count > 0 && !summary.has_replayed {
+        notes.push(format!("only the whole log can confirm {count} responses with First-Answer"));
     }
     let has_layer2 = layer_members(policies.first().text()).is_ok_and(|all| !all.is_empty());
     if has_layer2 && summary.not_executed.is_some() && summary.executed_by.is_none() {

@@ -8,8 +8,7 @@ use super::{
 };
 use crate::{Console, Failure, arguments::parse_instance_url, files::load_config_for_log};
 use quorate_client::Endpoint;
-use quorate_config::MembershipConfig;
-use quorate_config::{AnswerRules, Config};
+use quorate_config::{AnswerRules, Config, MembershipConfig, PROGRAM_SERVICE};
 use quorate_host::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance, Unbatcher};
 use quorate_proof::Successor;
 use quorate_proof::{ChainRules, Entry, PolicyChain};
@@ -36,7 +35,7 @@ pub(crate) struct FreshInstance {
     /// Without a layer 2, the version that the current slot has decided.
     decided: Option<Digest>,
     /// The version that would execute the next request, if the audit cannot run it.
-    missing: Option<Digest>,
+    missing: Option<String>,
     /// The agreed time of the last entry.
     slot_time: Option<UnixMillis>,
     /// The first entry with that time.
@@ -46,6 +45,16 @@ pub(crate) struct FreshInstance {
     ended: Option<(Index, String)>,
     /// The program, if the audit started it.
     owned: Option<OwnedProgram>,
+    /// What an outside auditor's program begins with. It must execute everything from there.
+    beginning: Option<Beginning>,
+}
+
+/// What an execution of a backup takes from that backup.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Beginning {
+    FirstVersion(Digest),
+    /// The state before this entry.
+    SignedState(Index),
 }
 
 impl FreshInstance {
@@ -62,7 +71,8 @@ impl FreshInstance {
             return Err(Failure::usage("audit-upstream", message));
         }
         let config = config.map(|path| load_cluster_config(path, policies)).transpose()?;
-        Self::connect(parsed.endpoint, url.to_owned(), config.as_ref(), policies)
+        let rules = configured(Self::call_rules(policies)?, config.as_ref());
+        Ok(Self::connect(parsed.endpoint, url.to_owned(), rules, policies))
     }
 
     /// Uses a replica's program, which it starts in the same way as that replica does.
@@ -81,42 +91,54 @@ impl FreshInstance {
             return Err(Failure::usage("audit-upstream", message)
                 .hint("start a fresh instance of the service, and pass its URL with --upstream"));
         };
-        let name = quorate_config::PROGRAM_SERVICE.to_owned();
-        let instance = Self::connect(instance.endpoint.clone(), name, Some(&config), policies)?;
+        let rules = configured(Self::call_rules(policies)?, Some(&config));
+        let name = PROGRAM_SERVICE.to_owned();
+        let instance = Self::connect(instance.endpoint.clone(), name, rules, policies);
         Ok(Self { owned: Some(owned), ..instance })
     }
 
-    fn connect(
-        endpoint: Endpoint,
-        url: String,
-        config: Option<&Config>,
+    /// Uses a program from the audited backup.
+    pub(super) fn of_backup(
+        owned: OwnedProgram,
+        beginning: Beginning,
+        rules: CallRules,
         policies: &PolicyChain,
     ) -> Result<Self, Failure> {
-        let invalid = |error: &dyn std::fmt::Display| Failure::usage("policy-answers", error);
-        let answers =
-            AnswerRules::from_policy(policies.first().text()).map_err(|error| invalid(&error))?;
-        let chain = ChainRules::of_policy(policies.first().text()).unwrap_or_default();
-        let body_max = config.map(|config| config.file().limits.body_bytes_max);
-        let configured = config.and_then(Config::instance_rules).map(|rules| rules.call_timeout);
-        let rules = CallRules {
-            authority: policies.first().origin().name.clone(),
-            epochs: config.map(|it| it.later_epochs().clone()).unwrap_or_default(),
-            public_urls: config.map(|it| it.public_urls().to_vec()).unwrap_or_default(),
+        // Each start of the program replaces this address.
+        let placeholder = parse_instance_url("http://127.0.0.1:1")?.endpoint;
+        let mut instance = Self::connect(placeholder, PROGRAM_SERVICE.to_owned(), rules, policies);
+        if let Some(layer2) = &mut instance.layer2 {
+            owned.program.resume_layer(layer2).map_err(failed)?;
+        }
+        let missing = owned.program.missing_version();
+        Ok(Self { missing, owned: Some(owned), beginning: Some(beginning), ..instance })
+    }
+
+    /// Returns the rules for calling an instance, as far as the policy defines them.
+    pub(super) fn call_rules(policies: &PolicyChain) -> Result<CallRules, Failure> {
+        let first = policies.first();
+        let answers = AnswerRules::from_policy(first.text())
+            .map_err(|error| Failure::usage("policy-answers", error))?;
+        let chain = ChainRules::of_policy(first.text()).unwrap_or_default();
+        Ok(CallRules {
+            authority: first.origin().name.clone(),
+            epochs: Default::default(),
+            public_urls: Vec::new(),
             chain,
             coverage: answers.coverage(),
             volatile: answers.volatile_fields.into_iter().collect(),
             canonical_json: answers.canonical_json,
-            body_max: body_max.unwrap_or(Limits::of(chain).body_max),
-            call_timeout: CALL_TIMEOUT.max(configured.unwrap_or_default() * REPLAY_TIMEOUT_FACTOR),
-            reserved_paths: config
-                .and_then(|it| it.instance())
-                .map(|it| it.reserved_paths.clone())
-                .unwrap_or_default(),
-            hardening: quorate_proof::Hardening::of_policy(policies.first().text()),
-        };
+            body_max: Limits::of(chain).body_max,
+            call_timeout: CALL_TIMEOUT,
+            reserved_paths: Vec::new(),
+            hardening: quorate_proof::Hardening::of_policy(first.text()),
+        })
+    }
+
+    fn connect(endpoint: Endpoint, url: String, rules: CallRules, policies: &PolicyChain) -> Self {
         let instance = ServiceInstance::new(endpoint, rules.clone());
         let layer2 = Unbatcher::of(policies, &rules);
-        Ok(Self {
+        Self {
             url,
             policies: policies.clone(),
             layer2,
@@ -129,12 +151,21 @@ impl FreshInstance {
             differences: Differences::new(policies),
             ended: None,
             owned: None,
-        })
+            beginning: None,
+        }
     }
 
-    /// Returns whether the operator started the instance, rather than the audit.
-    pub(crate) fn is_external(&self) -> bool {
-        self.owned.is_none()
+    /// Returns the first entry that the instance needs.
+    pub(super) fn first_entry(&self) -> Index {
+        match self.beginning {
+            Some(Beginning::SignedState(next)) => next,
+            _ => Index(0),
+        }
+    }
+
+    /// Returns whether the audit is pointless without the instance.
+    pub(super) fn is_required(&self) -> bool {
+        self.owned.is_none() || self.beginning.is_some()
     }
 
     pub(super) fn url(&self) -> &str {
@@ -145,6 +176,11 @@ impl FreshInstance {
     /// accepted.
     pub(super) fn finish(&self, summary: &mut WalkSummary) -> AuditResult<()> {
         self.differences.check_all_accepted()?;
+        if let (Some(_), Some((index, reason))) = (self.beginning, &self.ended) {
+            let message = format!("the execution has stopped at entry {index}, which {reason}");
+            return Err(Failure::failed("audit-incomplete", message).into());
+        }
+        summary.beginning = self.beginning;
         summary.executed_by = Some(match &self.ended {
             Some((index, reason)) => format!("{}, up to entry {index}, which {reason}", self.url),
             None => self.url.clone(),
@@ -163,6 +199,9 @@ impl FreshInstance {
     /// instances did not execute.
     pub(super) async fn replay(&mut self, entry: &Entry, exchange: &Exchange) -> AuditResult<()> {
         self.differences.observe(entry.index, exchange);
+        if entry.index < self.first_entry() {
+            return Ok(());
+        }
         match &mut self.layer2 {
             // The version takes over at its record, which a later slot executes.
             Some(layer2) => layer2.scan(entry.index, exchange),
@@ -196,6 +235,9 @@ impl FreshInstance {
 
     /// Precedes every entry. If a slot has ended, it follows that slot's deployment or checkpoint.
     pub(super) async fn begin_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
+        if entry.index < self.first_entry() {
+            return Ok(());
+        }
         let ended = self.slot_time.replace(entry.time).filter(|time| *time != entry.time);
         if ended.is_some() {
             self.slot_start = entry.index;
@@ -204,7 +246,7 @@ impl FreshInstance {
         let switch = self.layer2.as_mut().and_then(|layer2| layer2.end_slot(ended));
         let version = switch.as_ref().and_then(|switch| switch.version).or(self.decided.take());
         let Some(OwnedProgram { program, .. }) = &mut self.owned else {
-            self.missing = version.or(self.missing);
+            self.missing = version.map(|version| version.to_string()).or(self.missing.take());
             return Ok(());
         };
         let (time, position) = match switch {
@@ -245,7 +287,7 @@ impl FreshInstance {
         let call = Call { index: entry.index, time: entry.time, seed, request };
         let batch = self.layer2.as_mut().map(|layer2| layer2.begin(&call));
         if batch.as_ref().is_none_or(|batch| batch.next_call().is_some()) {
-            if let Some(version) = self.missing {
+            if let Some(version) = &self.missing {
                 self.ended = Some((entry.index, format!("needs the missing version {version}")));
                 return Ok(None);
             }
@@ -280,6 +322,20 @@ impl FreshInstance {
         let rules = quorate_replica::ExecutionRules { body_max: self.rules.body_max, ..rules };
         let answer = differing_answer(&rules, answer, exchange);
         Ok(answer.map(|answer| Difference::between(entry.index, exchange, &answer)))
+    }
+}
+
+/// Adds what a replica's configuration says about calls.
+fn configured(rules: CallRules, config: Option<&Config>) -> CallRules {
+    let Some(config) = config else { return rules };
+    let timeout = config.instance_rules().map(|own| own.call_timeout).unwrap_or_default();
+    CallRules {
+        epochs: config.later_epochs().clone(),
+        public_urls: config.public_urls().to_vec(),
+        body_max: config.file().limits.body_bytes_max,
+        call_timeout: rules.call_timeout.max(timeout * REPLAY_TIMEOUT_FACTOR),
+        reserved_paths: config.instance().map(|own| own.reserved_paths.clone()).unwrap_or_default(),
+        ..rules
     }
 }
 

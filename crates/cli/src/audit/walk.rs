@@ -6,7 +6,7 @@ use super::{
     replay::{NotExecuted, StateReplay},
     source::{LogSource, SlotProof},
     tiles::TileChecker,
-    upstream::FreshInstance,
+    upstream::{Beginning, FreshInstance},
 };
 use crate::Failure;
 use quorate_config::PROGRAM_SERVICE;
@@ -55,6 +55,8 @@ pub(super) struct WalkSummary {
     pub(super) has_replayed: bool,
     /// The fresh service instance that executed the requests again.
     pub(super) executed_by: Option<String>,
+    /// What it took from the audited backup.
+    pub(super) beginning: Option<Beginning>,
     /// The last entry that it covered, if it stopped before the log's end.
     pub(super) executed_through: Option<u64>,
     /// How many of its responses have a difference that a quorum of operators accepted.
@@ -108,11 +110,10 @@ impl<'a> LogWalk<'a> {
     /// Notes that the exchanges before entry `below` were pruned. Nothing can be executed then,
     /// because all later state depends on them.
     pub(super) fn skip_exchanges(&mut self, below: u64) -> Result<(), Failure> {
-        // An instance cannot skip requests. `--config` has other uses, so without `--upstream` the
+        // An instance cannot skip requests. `--config` has other uses, so with that alone the
         // audit continues, and reports that nothing was executed.
-        if below > 0
-            && let Some(instance) = self.instance.take()
-            && instance.is_external()
+        if let Some(instance) = self.instance.take_if(|instance| below > instance.first_entry().0)
+            && instance.is_required()
         {
             let url = instance.url();
             let message =

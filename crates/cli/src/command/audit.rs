@@ -6,6 +6,7 @@ use crate::{
     audit::{
         AuditError, AuditResult, Replayer, archive, audit,
         folder::DataFolder,
+        outsider::Outsider,
         report,
         sequencer::{SequencerFolder, SequencerReport},
         source::LogSource,
@@ -28,9 +29,10 @@ use std::path::{Path, PathBuf};
     quorate audit --policy policy.txt --from 100000 http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --upstream http://127.0.0.1:9004 http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --config r0/quorate.toml r0/data\n  \
+    quorate audit --policy policy.txt --secret common.key backup\n  \
     quorate audit --policy policy.txt archive\n  \
     quorate audit --policy policy.txt sequencer/data\n\n\
-    Checks the newest head, every slot's head, every tile, and every exchange against its\n\
+    Checks every head, tile and client's signature, and every exchange against its\n\
     entry. Executes all requests again and compares the state roots, in a folder also those of\n\
     the newest snapshot. Only development gateways publish requests and responses; otherwise an\n\
     operator must audit a data folder or a backup to execute them again. The audit stops at the\n\
@@ -58,13 +60,26 @@ pub(crate) struct Audit {
     /// sequencer's backup needs that sequencer's quorate.toml
     #[arg(long, value_name = "FILE", conflicts_with = "service")]
     config: Option<PathBuf>,
+    /// For a program's backup: copies of each common.key of a member. The audit then executes the
+    /// backup's own versions, needs no quorate.toml, and fails unless it has executed everything
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    #[arg(conflicts_with_all = ["service", "upstream", "config", "from"])]
+    secret: Option<Vec<PathBuf>>,
     /// A gateway, a data folder, a backup, or files from `quorate archive`
-    #[arg(value_name = "URL or DIR")]
+    #[arg(value_name = "URL or DIR", required_unless_present = "secret", default_value = "")]
+    #[arg(hide_default_value = true)]
     source: String,
 }
 
 impl Audit {
-    pub(crate) fn run(self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+    pub(crate) fn run(mut self, program: &Program, console: &Console) -> Result<Exit, Failure> {
+        if let Some(secrets) = &mut self.secret {
+            // The list of secrets has taken the argument that follows it.
+            if self.source.is_empty() {
+                self.source = secrets.pop().unwrap_or_default().to_string_lossy().into_owned();
+            }
+            self.check_is_backup()?;
+        }
         let audited = match SequencerFolder::find(Path::new(&self.source), self.config.as_deref())?
         {
             Some(folder) => {
@@ -101,6 +116,15 @@ impl Audit {
                 Err(failure.hint(format!("{advice}`quorate explain {code}` has details")))
             }
         }
+    }
+
+    fn check_is_backup(&self) -> Result<(), Failure> {
+        let path = Path::new(&self.source);
+        if Manifest::exists_in(path) && path.join("log").is_dir() {
+            return Ok(());
+        }
+        Err(Failure::usage("audit-folder", format_args!("{} is no replica's backup", self.source))
+            .hint("use `--secret FILE.. BACKUP`, with a folder from `quorate snapshot`"))
     }
 
     /// Describes the machine's files that have changed since the replica's program used them.
@@ -151,7 +175,14 @@ impl Audit {
             console
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
-        let replayer = self.replayer(&policies, console)?;
+        let replayer = match (&self.secret, &source) {
+            (Some(secrets), LogSource::Folder(log)) => {
+                let backup = Path::new(&self.source);
+                let outsider = Outsider { backup, secrets, policies: &policies };
+                Replayer::Instance(Box::new(outsider.instance(log, console)?))
+            }
+            _ => self.replayer(&policies, console)?,
+        };
         let result = audit(&policies, &mut source, self.from, services, replayer, console).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
             self.check_is_one_group(policy).await?;

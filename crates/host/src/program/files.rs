@@ -38,7 +38,7 @@ const BYTES_MAX: u64 = 1 << 30;
 const PREVIOUS_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Large folders that programs only read. They are linked instead of copied.
-const LINKED: [&str; 2] = ["node_modules", ".git"];
+pub(super) const LINKED: [&str; 2] = ["node_modules", ".git"];
 
 /// The file that marks a Python virtual environment.
 pub(super) const VENV_MARKER: &str = "pyvenv.cfg";

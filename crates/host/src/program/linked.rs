@@ -12,7 +12,7 @@ use super::{
 use quorate_proof::sha256;
 use quorate_types::Digest;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs, io,
     os::unix::fs::{MetadataExt as _, symlink},
@@ -205,6 +205,14 @@ impl LinkedFiles {
         })
     }
 
+    /// Drops every entry that the version's hash does not cover.
+    pub(super) fn keep_hashed(&mut self) -> io::Result<()> {
+        let names = self.hashed().map(|entry| entry.map(|(name, _)| name.to_owned()));
+        let hashed = names.collect::<io::Result<BTreeSet<_>>>()?;
+        self.entries.retain(|name, _| hashed.contains(name));
+        Ok(())
+    }
+
     /// Returns a value that changes when any original does.
     pub(super) fn stamp(&self) -> Digest {
         self.entries.iter().fold(Digest::ZERO, |stamp, (name, entry)| {
@@ -286,6 +294,12 @@ pub(super) fn relink(files: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Points all of a version's outward links at the folder beside it, even if that lacks their target.
+pub(super) fn confine(files: &Path) -> io::Result<()> {
+    let folder = folder_of(&files.canonicalize()?);
+    outward_links(files)?.iter().try_for_each(|name| replace_link(files, name, &folder.join(name)))
 }
 
 /// Gives a stored version's broken links the targets that they have in a new copy of its files.

@@ -43,6 +43,7 @@ mod first;
 mod inputs;
 mod retire;
 mod rules;
+mod untrusted;
 
 pub use backup::CopiedVersions;
 pub(super) use damage::{STATE_DAMAGED, shows_damage};
@@ -128,7 +129,7 @@ pub(crate) struct StartPoint {
 }
 
 impl StartPoint {
-    fn genesis(version: Digest) -> Self {
+    pub(crate) fn genesis(version: Digest) -> Self {
         Self { next: FIRST_INDEX, version, time: None, kept: None }
     }
 

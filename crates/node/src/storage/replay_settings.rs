@@ -26,15 +26,29 @@ const FILE: &str = "replay.toml";
 /// The settings that a replay applies to old requests, and that no policy fixes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ReplaySettings {
-    checkpoint_entries: Option<u64>,
+    /// The interval of checkpoints, unless a version has its own.
+    pub checkpoint_entries: Option<u64>,
     /// Whether the program gets agreed time and randomness.
-    has_shares: bool,
+    pub has_shares: bool,
     /// The runtime profile of the first version, if the replica runs the program.
     profile: Option<Preamble>,
     /// Each public URL, with the first entry in which it counts.
     urls: Vec<(String, u64)>,
     /// In a backup: the hash of the program's first common secret.
     pub secret: Option<String>,
+    /// In a backup: how its replica waited for the program.
+    pub waits: Option<ProgramWaits>,
+}
+
+/// The settings of `[copy]` with these names. An auditor needs them to start the program.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[expect(missing_docs, reason = "the configuration's reference describes them")]
+pub struct ProgramWaits {
+    pub ready_output: Option<String>,
+    pub start_wait_ms: Option<u64>,
+    pub start_timeout_ms: u64,
+    pub save_timeout_ms: Option<u64>,
+    pub call_timeout_ms: u64,
 }
 
 impl ReplaySettings {
@@ -50,6 +64,7 @@ impl ReplaySettings {
             urls: urls.iter().map(describe).collect(),
             profile: config.program().map(|plan| plan.rules()),
             secret: None,
+            waits: None,
         }
     }
 
@@ -75,7 +90,16 @@ impl ReplaySettings {
             let noted =
                 Self::read(&config.data()).ok().flatten().unwrap_or_else(|| Self::of(config));
             let secret = config.program().and_then(|_| CommonSecret::read(&config.keys()).ok());
-            Self { secret: secret.map(|secret| secret.hash().to_string()), ..noted }.write(backup);
+            let (secret, table) =
+                (secret.map(|secret| secret.hash().to_string()), &config.file().instance);
+            let waits = ProgramWaits {
+                ready_output: table.ready_output.clone(),
+                start_wait_ms: table.start_wait_ms,
+                start_timeout_ms: table.start_timeout_ms,
+                save_timeout_ms: table.save_timeout_ms,
+                call_timeout_ms: table.call_timeout_ms,
+            };
+            Self { secret, waits: Some(waits), ..noted }.write(backup);
         }
     }
 
@@ -95,7 +119,8 @@ impl ReplaySettings {
 
     /// Checks that a configuration replays a log as these settings do.
     pub fn check<D: Disk>(&self, config: &Config, log: &LogReader<D>) -> Result<(), RunError> {
-        let now = Self { secret: self.secret.clone(), ..Self::of(config) };
+        let now =
+            Self { secret: self.secret.clone(), waits: self.waits.clone(), ..Self::of(config) };
         if config.instance().is_none() || now == *self {
             return Ok(());
         }
@@ -149,9 +174,13 @@ impl ReplaySettings {
         })
     }
 
+    /// Returns each public URL, with the first entry in which it counts.
+    pub fn urls(&self) -> impl Iterator<Item = (PublicUrl, Index)> {
+        self.urls.iter().filter_map(|(url, first)| Some((PublicUrl::parse(url)?, Index(*first))))
+    }
+
     fn url_chooser(&self) -> impl Fn(&Request, Index) -> Option<PublicUrl> {
-        let parse = |(url, first): &(String, u64)| Some((PublicUrl::parse(url)?, Index(*first)));
-        let (urls, firsts): (Vec<_>, Vec<_>) = self.urls.iter().filter_map(parse).unzip();
+        let (urls, firsts): (Vec<_>, Vec<_>) = self.urls().unzip();
         move |request, index| {
             let first_use =
                 |url: &PublicUrl| firsts.get(urls.iter().position(|other| other == url)?).copied();

@@ -225,6 +225,10 @@ pub(super) const ALL: &[(&str, &str)] = table! {
          state; `deploy --again` rescues the service, but that part of its log never replays. With \
          --upstream, the audit takes no checkpoints, so it also differs if one reset the \
          program's memory.";
+    "audit-incomplete":
+        "With --secret, an audit must execute every request, and could not. The message says why. \
+         The rest of the log has passed, but the later responses are not confirmed. Ask for a \
+         backup that has every version, with its root and its variables.";
     "audit-from":
         "The audit cannot start at this entry. Either --from is beyond the end of the log, or a \
          fresh instance would have to start after the first request. Lower --from, or audit a log \

@@ -1,7 +1,7 @@
 //! A container image runs as it was built, and reaches nothing outside.
 
 use super::Fixture;
-use crate::running::gateway;
+use crate::{binary::User, running::gateway};
 use std::fs;
 
 /// Writes `1.tar` and `2.tar` as `docker save` does. Their `/tmp` links to where the folder
@@ -55,4 +55,13 @@ fn an_image_keeps_its_volume_and_its_variables_across_updates_and_in_a_backup() 
     let audit =
         "audit --output json --policy cluster/policy.txt --config cluster/r1/quorate.toml backup";
     assert_eq!(run(audit).exits(0).json()["re_executed"], true);
+
+    let outsider = User::new();
+    let files = "backup cluster/policy.txt cluster/r2/keys/common.key";
+    fixture.shell(&format!("cp -a {files} {}", outsider.path("")));
+    let audit =
+        ["audit", "--output=json", "--policy=policy.txt", "--secret", "common.key", "backup"];
+    let report = outsider.run(&audit).exits(0).json();
+    let first = fixture.status(0).unwrap()["copy"]["rules"]["first_version"].take();
+    assert_eq!((&report["re_executed"], &report["first_version"]), (&true.into(), &first));
 }

@@ -52,6 +52,10 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
         members.status(0)["log"]["kept_from"].as_u64() > Some(1)
     });
     assert!(members.operate(0, "snapshot backup").exits(0).stdout.contains("signed by"));
+    let audit =
+        "audit --output json --policy cluster/policy.txt --secret cluster/r0/keys/common.key";
+    let report = user.line(&format!("{audit} backup")).exits(0).json();
+    assert!(report["re_executed"] == true && report["re_executed_from"].is_u64(), "{report}");
     for folder in 0..4 {
         members.kill(folder);
         fs::rename(
@@ -84,6 +88,8 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     assert_eq!(count(&members, 4), answered + 1);
     // The new members sign the state again.
     assert!(members.operate(5, "snapshot later").exits(0).stdout.contains("signed by"));
+    let audit = audit.replace("cluster/policy.txt", "cluster/r5/policy.txt");
+    assert_eq!(user.line(&format!("{audit} later")).exits(0).json()["re_executed"], true);
 
     // Without an interval, peers must still supply the state that the pruned log needs.
     set_interval(&members, 0);

@@ -100,26 +100,6 @@ impl ProgramVersions {
         Ok(versions.len())
     }
 
-    /// Copies a version from a store that nobody trusts, if its hash covers all of it.
-    pub(crate) fn copy_if_fully_hashed(
-        &self,
-        source: &Self,
-        version: &Digest,
-    ) -> Result<(), FilesError> {
-        if self.contains(version) || !source.unhashed_parts(version).is_empty() {
-            return self.copy_inputs(source, version);
-        }
-        let (to, files) = (self.folder(version), self.folder(version).join("files"));
-        // The copy is checked too, because the source may change meanwhile.
-        if copy_version(&source.folder(version), &to, version).is_err()
-            || !self.unhashed_parts(version).is_empty()
-            || linked::folder_of(&files).exists()
-        {
-            remove(&to)?;
-        }
-        self.copy_inputs(source, version)
-    }
-
     fn copy_kept(&self, to: &Self) -> Result<Option<Position>, FilesError> {
         for _ in 0..ATTEMPTS_MAX {
             let newest = self.newest();
@@ -140,8 +120,18 @@ impl ProgramVersions {
 }
 
 fn copy_version(from: &Path, to: &Path, version: &Digest) -> io::Result<()> {
-    let (original, files) = (from.join("files"), to.join("files"));
-    copy_all(&original, &files)?;
+    copy_own_parts(from, to)?;
+    let [original, linked] = [from, to].map(|folder| linked::folder_of(&folder.join("files")));
+    if original.exists() {
+        copy_all(&original, &linked)?;
+    }
+    check_hash(to, version)
+}
+
+/// Copies a version without what its files link to.
+pub(super) fn copy_own_parts(from: &Path, to: &Path) -> io::Result<()> {
+    let files = to.join("files");
+    copy_all(&from.join("files"), &files)?;
     // No hash covers compiled files, and Python may run them instead of their sources.
     let entries = list_entries(&files, true)?.into_iter().map(|entry| files.join(entry));
     for folder in entries.chain([files.clone()]).filter(|path| !path.is_symlink()) {
@@ -150,13 +140,14 @@ fn copy_version(from: &Path, to: &Path, version: &Digest) -> io::Result<()> {
             fs::remove_dir_all(cache)?;
         }
     }
-    if linked::folder_of(&original).exists() {
-        copy_all(&linked::folder_of(&original), &linked::folder_of(&files))?;
-    }
     // These must not stay links, whose targets could change after the check.
     fs::copy(from.join("line"), to.join("line"))?;
-    ignore_not_found(fs::copy(from.join(READY_FILE), to.join(READY_FILE)).map(drop))?;
-    match version_digest(&fs::read_to_string(to.join("line"))?, &files, &files)? == *version {
+    ignore_not_found(fs::copy(from.join(READY_FILE), to.join(READY_FILE)).map(drop))
+}
+
+pub(super) fn check_hash(folder: &Path, version: &Digest) -> io::Result<()> {
+    let files = folder.join("files");
+    match version_digest(&fs::read_to_string(folder.join("line"))?, &files, &files)? == *version {
         true => Ok(()),
         false => Err(io::Error::other("the version's files changed after its deployment")),
     }
@@ -205,20 +196,5 @@ mod tests {
         assert_eq!(copy.stored_readiness(&version), (Some("up".to_owned()), None));
         fs::write(source.folder(&version).join("files/added"), "").unwrap();
         assert!(source.copy_to(&other).unwrap_err().to_string().contains("changed after"));
-    }
-
-    #[test]
-    fn an_untrusted_store_supplies_only_what_a_hash_covers() {
-        let folder = tempfile::tempdir().unwrap();
-        let [source, copy] = ["a", "b"].map(|name| store(folder.path(), name));
-        let files = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("/usr", files.path().join("venv")).unwrap();
-        let (linked, _) = source.add("run", Some(files.path())).unwrap();
-        let [plain, changed] = ["one", "two"].map(|line| source.add(line, None).unwrap().0);
-        fs::write(source.folder(&changed).join("files/added"), "").unwrap();
-        for version in [plain, changed, linked, Digest::ZERO] {
-            copy.copy_if_fully_hashed(&source, &version).unwrap();
-        }
-        assert_eq!(copy.all(), [plain]);
     }
 }

@@ -1,0 +1,215 @@
+//! Prepares the execution of a backup for an auditor who has only the program's secrets.
+//!
+//! The backup's supplier chooses the first version and `replay.toml`. The responses must be equal
+//! under whatever it chooses, and the report names that version.
+
+use super::{
+    folder::DataFolder,
+    program::{OwnedProgram, TemporaryFolder},
+    upstream::{Beginning, FreshInstance},
+};
+use crate::{Console, Failure, notices::notice_board};
+use quorate_config::MembershipConfig;
+use quorate_crypto::CommonSecret;
+use quorate_host::{
+    CallRules, LaterEpoch, LaterEpochs, REPLAY_TIMEOUT_FACTOR, ReplayProgram,
+    agreed::AgreedValues,
+    program::{Mechanism, Preamble, ProgramPlan, Readiness, Saving},
+};
+use quorate_node::{ProgramWaits, ReplaySettings, backup::versions_in};
+use quorate_proof::PolicyChain;
+use quorate_replica::epochs::committee_of;
+use quorate_types::Digest;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+/// The least time that a program gets to start or to save, and the most that a backup can ask for.
+const WAIT_MIN: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(3_600);
+
+/// What an outside auditor has.
+pub(crate) struct Outsider<'a> {
+    pub(crate) backup: &'a Path,
+    pub(crate) secrets: &'a [PathBuf],
+    pub(crate) policies: &'a PolicyChain,
+}
+
+impl Outsider<'_> {
+    /// Returns an instance that executes the backup's log, from a signed state if that is pruned.
+    pub(crate) fn instance(
+        &self,
+        log: &DataFolder,
+        console: &Console,
+    ) -> Result<FreshInstance, Failure> {
+        let (settings, store) = (self.settings()?, versions_in(self.backup));
+        let states = log.backup_states(self.backup, self.policies)?;
+        let state = if states.contents.is_whole() { None } else { states.proven()? };
+        let first = state.as_ref().map(|state| state.version).or_else(|| store.stored_first());
+        let first = first.ok_or_else(|| self.lacks("versions/first"))?;
+
+        let folder = TemporaryFolder::create()?;
+        let secrets = self.store_secrets(&settings, &folder.path().join("secrets"))?;
+        let epochs = later_epochs(self.policies, &settings, &secrets)?;
+        let waits = settings.waits.clone().unwrap_or_default();
+        let mut plan = self.plan(first, &waits, folder.path(), console);
+        plan.checkpoint_entries = settings.checkpoint_entries;
+        if settings.has_shares {
+            let agreed = AgreedValues::at_genesis(secrets.folder_of(None), log.genesis_time()?.0);
+            plan.agreed = Some(AgreedValues { epochs: epochs.clone(), ..agreed });
+        }
+        let start_timeout = plan.start_timeout;
+        let program = ReplayProgram::of_audited(plan, store, first, state.as_ref())
+            .map_err(super::program::failed)?;
+        let owned = OwnedProgram::new(program, folder, start_timeout, secrets.lack());
+
+        let beginning = match &state {
+            Some(file) => Beginning::SignedState(file.state.next),
+            None => Beginning::FirstVersion(first),
+        };
+        let rules = FreshInstance::call_rules(self.policies)?;
+        let call_timeout = bounded(waits.call_timeout_ms, Duration::ZERO) * REPLAY_TIMEOUT_FACTOR;
+        let rules = CallRules {
+            epochs,
+            public_urls: settings.urls().map(|(url, _)| url).collect(),
+            body_max: quorate_config::body_bytes_max(rules.chain.number()),
+            call_timeout: rules.call_timeout.max(call_timeout),
+            ..rules
+        };
+        FreshInstance::of_backup(owned, beginning, rules, self.policies)
+    }
+
+    fn settings(&self) -> Result<ReplaySettings, Failure> {
+        let noted = ReplaySettings::read(self.backup);
+        noted
+            .map_err(|error| Failure::not_verified("backup-damaged", error))?
+            .ok_or_else(|| self.lacks("replay.toml"))
+    }
+
+    fn lacks(&self, file: &str) -> Failure {
+        Failure::usage("audit-folder", format_args!("{} has no {file}", self.backup.display()))
+            .hint("--secret needs a program's backup, from `quorate snapshot` of 0.6.0 or later")
+    }
+
+    /// Copies each secret into a folder that is named after its hash.
+    fn store_secrets(&self, settings: &ReplaySettings, root: &Path) -> Result<Secrets, Failure> {
+        let configs = membership_configs(self.policies)?;
+        let mut named: Vec<String> = configs.into_iter().filter_map(|later| later.secret).collect();
+        named.splice(..0, settings.secret.clone());
+        named.dedup();
+        for path in self.secrets {
+            let unusable = |error: quorate_crypto::KeyError| Failure::usage(error.code(), error);
+            let secret = CommonSecret::read_file(path.clone()).map_err(unusable)?;
+            let hash = secret.hash().to_string();
+            if named.is_empty() {
+                named.push(hash.clone());
+            } else if !named.contains(&hash) {
+                let message = format!("{} is no secret of this backup's chain", path.display());
+                return Err(Failure::usage("agreed-secret", message));
+            }
+            let folder = root.join(hash);
+            if !folder.exists() {
+                fs::create_dir_all(&folder).map_err(|error| Failure::file(&folder, &error))?;
+                secret.create(&folder).map_err(unusable)?;
+            }
+        }
+        Ok(Secrets { root: root.to_owned(), named })
+    }
+
+    /// Returns how to run the program. It must read neither the secrets nor the logged responses.
+    fn plan(
+        &self,
+        first: Digest,
+        waits: &ProgramWaits,
+        own: &Path,
+        console: &Console,
+    ) -> ProgramPlan {
+        let line = versions_in(self.backup).folder(&first).join("line");
+        let command = fs::read_to_string(line).unwrap_or_default();
+        let closed = [self.backup.to_owned(), own.join("secrets")];
+        let wait = bounded(waits.start_wait_ms.unwrap_or(0), Duration::ZERO);
+        let timeout = bounded(waits.save_timeout_ms.unwrap_or(0), WAIT_MIN);
+        ProgramPlan {
+            notices: notice_board(Preamble::of(&command).has(Mechanism::Trace), console),
+            command,
+            number: 0,
+            files: None,
+            root: None,
+            env_file: None,
+            inherits: None,
+            home: own.join("program"),
+            closed: [&closed, self.secrets].concat(),
+            secret_folders: Default::default(),
+            closed_ports: Vec::new(),
+            gate_port: None,
+            system: None,
+            exceptions: Default::default(),
+            variables: Vec::new(),
+            agreed: None,
+            start_timeout: bounded(waits.start_timeout_ms, WAIT_MIN),
+            saving: Saving { timeout, keep_killed: None },
+            readiness: Readiness { output: waits.ready_output.clone(), wait },
+            checkpoint_entries: None,
+        }
+    }
+}
+
+fn bounded(milliseconds: u64, least: Duration) -> Duration {
+    Duration::from_millis(milliseconds).clamp(least, WAIT_MAX)
+}
+
+fn membership_configs(policies: &PolicyChain) -> Result<Vec<MembershipConfig>, Failure> {
+    MembershipConfig::all(policies).map_err(|error| Failure::usage(error.code(), error))
+}
+
+/// The auditor's copies of the common secrets.
+struct Secrets {
+    root: PathBuf,
+    /// The hashes of the chain's secrets, oldest first.
+    named: Vec<String>,
+}
+
+impl Secrets {
+    /// Returns the folder of the secret with this hash, or else of the first one.
+    fn folder_of(&self, hash: Option<&String>) -> PathBuf {
+        self.root.join(hash.or(self.named.first()).map_or("first", String::as_str))
+    }
+
+    /// Returns the failure for a start without the secret that it needs.
+    fn lack(&self) -> Failure {
+        let mut numbers = (1..).zip(&self.named);
+        let lacking = numbers.find(|(_, hash)| !self.root.join(hash).exists());
+        let (number, count) = (lacking.map_or(1, |(number, _)| number), self.named.len().max(1));
+        let message =
+            format!("the program needs a missing secret, such as number {number} of {count}");
+        Failure::usage("agreed-secret", message)
+            .hint("pass each common.key from a member's keys/ and keys/secret-*/ with --secret")
+    }
+}
+
+fn later_epochs(
+    policies: &PolicyChain,
+    settings: &ReplaySettings,
+    secrets: &Secrets,
+) -> Result<LaterEpochs, Failure> {
+    let listed =
+        policies.later().zip(membership_configs(policies)?).map(|((first, policy), config)| {
+            LaterEpoch {
+                first,
+                policy: policy.clone(),
+                quorum: committee_of(policy).map_or(usize::MAX, |committee| committee.quorum_min()),
+                new_urls: settings
+                    .urls()
+                    .filter(|(_, since)| *since == first)
+                    .map(|(url, _)| url)
+                    .collect(),
+                secret_dir: secrets.folder_of(config.secret.as_ref()),
+                restarts: config.restarts,
+            }
+        });
+    let epochs = LaterEpochs::default();
+    epochs.set(listed.collect());
+    Ok(epochs)
+}

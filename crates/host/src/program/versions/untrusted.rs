@@ -1,0 +1,126 @@
+//! Takes versions from a store that nobody trusts. Through a part that no hash covers, the audited
+//! party would choose the code that checks it. A version's readiness runs no code.
+
+use super::{
+    ProgramVersions,
+    backup::{check_hash, copy_own_parts},
+    remove,
+};
+use crate::program::{
+    FilesError,
+    files::LINKED,
+    linked::{self, LinkedFiles},
+};
+use quorate_types::Digest;
+use std::{io, path::Path};
+
+impl ProgramVersions {
+    /// Copies what a version's hash covers, if that is all that it needs. Returns why not, if so.
+    pub(crate) fn copy_hashed_parts(
+        &self,
+        source: &Self,
+        version: &Digest,
+    ) -> Result<Option<String>, FilesError> {
+        if !self.contains(version) {
+            if !source.contains(version) {
+                return Ok(Some("the audited folder lacks it".to_owned()));
+            }
+            let to = self.folder(version);
+            if let Err(error) = self.copy_untrusted(&source.folder(version), version) {
+                return remove(&to).map(|()| Some(error.to_string()));
+            }
+        }
+        self.copy_inputs(source, version)?;
+        let missing = self.missing_inputs(version);
+        Ok(missing.first().map(|(option, hash)| format!("the file {hash} of {option} is missing")))
+    }
+
+    /// Only the copy is checked, because the source may change meanwhile.
+    fn copy_untrusted(&self, from: &Path, version: &Digest) -> io::Result<()> {
+        let to = self.folder(version);
+        copy_own_parts(from, &to)?;
+        let (original, files) = (from.join("files"), to.join("files"));
+        let links = linked::outward_links(&files)?;
+        let is_contained = self.rules_of(version).is_some_and(|rules| rules.contained);
+        let is_optional =
+            |link: &Path| is_contained && LINKED.iter().any(|name| link.ends_with(name));
+        if let Some(link) = links.iter().find(|link| !is_optional(link)) {
+            return Err(io::Error::other(format!(
+                "its hash does not cover {link:?}; deploy such dependencies in a root or an image"
+            )));
+        }
+        if !links.is_empty() {
+            let mut linked = LinkedFiles::find(&original, &original)?;
+            linked.keep_hashed()?;
+            linked.write(&files)?;
+            linked::confine(&files)?;
+        }
+        check_hash(&to, version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::program::Preamble;
+    use std::fs;
+
+    /// Stores a version with these files, and lets `change` alter it. Returns the copy's folder, or
+    /// why there is none.
+    fn copy(home: &Path, names: &[&str], change: fn(&Path)) -> Result<std::path::PathBuf, String> {
+        let [source, copy] = ["a/program", "b/program"].map(|name| home.join(name));
+        let [source, copy] = [source, copy].map(|folder| ProgramVersions::beside(&folder));
+        for path in names.iter().map(|name| home.join("app").join(name)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, "true").unwrap();
+        }
+        let command = Preamble { contained: true, ..Preamble::default() }.join("run");
+        let (version, _) = source.add(&command, Some(&home.join("app"))).unwrap();
+        source.set_readiness(&version, Some("up".to_owned()), None).unwrap();
+        fs::remove_dir_all(home.join("app")).unwrap();
+        change(&source.folder(&version));
+        let refusal = copy.copy_hashed_parts(&source, &version).unwrap();
+        assert_eq!(copy.contains(&version), refusal.is_none());
+        refusal.map_or_else(|| Ok(copy.folder(&version)), Err)
+    }
+
+    #[test]
+    fn packages_and_readiness_are_copied_without_what_no_hash_covers() {
+        let home = tempfile::tempdir().unwrap();
+        let names = ["app.js", "node_modules/a/index.js", "node_modules/.bin/a", ".git/HEAD"];
+        let folder = copy(home.path(), &names, |_| {}).unwrap();
+        fs::remove_dir_all(home.path().join("a")).unwrap();
+        let found = names.map(|name| folder.join("files").join(name).exists());
+        assert_eq!(found, [true, true, false, false]);
+        assert!(folder.join("ready").exists());
+    }
+
+    #[test]
+    fn a_link_of_the_supplier_leads_nowhere_else() {
+        let home = tempfile::tempdir().unwrap();
+        let redirect = |version: &Path| {
+            fs::remove_file(version.join("files/.git")).unwrap();
+            std::os::unix::fs::symlink("/usr", version.join("files/.git")).unwrap();
+        };
+        let folder = copy(home.path(), &[".git/HEAD"], redirect).unwrap();
+        assert!(!folder.join("files/.git").exists());
+    }
+
+    #[test]
+    fn a_virtual_environment_and_a_changed_file_are_refused() {
+        type Case = (&'static str, fn(&Path), &'static str);
+        let cases: [Case; 3] = [
+            ("env/pyvenv.cfg", |_| {}, "in a root"),
+            ("app.js", |version| fs::write(version.join("files/added"), "").unwrap(), "changed"),
+            (
+                "node_modules/a.js",
+                |version| fs::write(version.join("files.linked/node_modules/a.js"), "").unwrap(),
+                "changed",
+            ),
+        ];
+        for (name, change, expected) in cases {
+            let reason = copy(tempfile::tempdir().unwrap().path(), &[name], change).unwrap_err();
+            assert!(reason.contains(expected), "{name}: {reason}");
+        }
+    }
+}
