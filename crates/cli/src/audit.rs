@@ -9,6 +9,7 @@
 //! | [`exchanges`] | checks the exchange that is stored beside an entry |
 //! | [`signatures`] | verifies the signatures in those exchanges |
 //! | [`replay`] | replays the log through the replicas' code, and compares the state roots |
+//! | [`since`] | compares the log with an earlier head |
 //! | [`tiles`] | compares the Merkle tree with the published tiles |
 //! | [`upstream`] | executes all requests again on a fresh service instance |
 //! | [`program`] | starts that instance, in each version that the log names |
@@ -28,6 +29,7 @@ mod replay;
 pub(crate) mod report;
 pub(crate) mod sequencer;
 mod signatures;
+pub(crate) mod since;
 pub(crate) mod source;
 mod tiles;
 pub(crate) mod upstream;
@@ -44,6 +46,7 @@ use quorate_proof::{ChainRules, Coverage, PolicyChain, RequestRules};
 use quorate_replica::{ExecutionRules, epochs::EpochRules};
 use quorate_service::Services;
 use quorate_types::{Index, UnixMillis};
+use since::EarlierHead;
 use source::{Exchanges, LogSource};
 use std::{borrow::Cow, path::Path, time::Instant};
 use upstream::FreshInstance;
@@ -121,6 +124,14 @@ impl From<Failure> for AuditError {
     }
 }
 
+/// What an audit covers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Scope {
+    /// The first entry to check.
+    pub(crate) from: u64,
+    pub(crate) since: Option<EarlierHead>,
+}
+
 /// The service that executes the logged requests again.
 pub(crate) enum Replayer {
     /// A built-in service: the named one, or else the one that the source names.
@@ -142,7 +153,7 @@ pub(crate) async fn audit_folder(
             LogSource::Folder(Box::new(DataFolder::open(dir.to_owned(), policies.first())?));
         let policies = &source.extended(policies.clone()).await?;
         let replayer = Replayer::Service(service.map(str::to_owned));
-        audit(policies, &mut source, 0, services, replayer, console).await
+        audit(policies, &mut source, Scope::default(), services, replayer, console).await
     };
     match audited.await {
         Ok(_) => Ok(()),
@@ -164,11 +175,11 @@ pub(crate) fn open_read_only(dir: &Path, owner: Owner) -> Result<Folders<Overlay
     Ok(Folders { log: open("log")?, snapshots: open("snapshots")?, owner })
 }
 
-/// Audits the log of a source, starting at entry `from`.
+/// Audits the log of a source.
 pub(crate) async fn audit(
     policies: &PolicyChain,
     source: &mut LogSource,
-    from: u64,
+    scope: Scope,
     services: &Services,
     replayer: Replayer,
     console: &Console,
@@ -181,7 +192,7 @@ pub(crate) async fn audit(
         Replayer::Service(None) => Replayer::Service(source.service().await),
         chosen => chosen,
     };
-    let mut walk = LogWalk::new(policies, certified.head, from, services, replayer)?;
+    let mut walk = LogWalk::new(policies, certified.head, scope, services, replayer)?;
     if let Some(head) = source.snapshot_head(policies)? {
         walk.expect_head(&head, head.size.saturating_sub(1))?;
     }

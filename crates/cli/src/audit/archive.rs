@@ -1,6 +1,6 @@
 //! Audits an archive: the self-verifying files that `quorate archive` or a replica wrote.
 
-use super::{AuditError, AuditResult, Finding, Replayer, report, walk::LogWalk};
+use super::{AuditError, AuditResult, Finding, Replayer, Scope, report, walk::LogWalk};
 use crate::{Console, Exit, Failure};
 use indicatif::ProgressBar;
 use quorate_ledger::{
@@ -135,11 +135,11 @@ impl Gap {
     }
 }
 
-/// Audits an archive, starting at entry `from`.
+/// Audits an archive.
 pub(crate) async fn audit(
     policies: &PolicyChain,
     files: &ArchiveFiles,
-    from: u64,
+    scope: Scope,
     services: &Services,
     replayer: Replayer,
     console: &Console,
@@ -152,12 +152,13 @@ pub(crate) async fn audit(
     };
     let open = |part| files.open(part, policies).map_err(to_audit_error);
     let certified = witnessed(policies, open(*last)?.certificate());
-    let from = from.max(first.first);
+    let from = scope.from.max(first.first);
     if from > 1 && matches!(replayer, Replayer::Instance(_)) {
         let message = format!("an instance cannot start at entry {from}");
         return Err(Failure::usage("audit-from", message).into());
     }
-    let mut walk = LogWalk::new(policies, certified.head, from, services, replayer)?;
+    let mut walk =
+        LogWalk::new(policies, certified.head, Scope { from, ..scope }, services, replayer)?;
     walk.start_after(open(*first)?.start_frontier().clone());
     let bar = console.progress_bar(certified.head.size, super::PROGRESS_TEMPLATE);
     bar.set_position(first.first);

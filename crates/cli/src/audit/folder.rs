@@ -360,7 +360,9 @@ mod tests {
         let mut source = crate::audit::source::LogSource::Folder(Box::new(folder));
         let console = crate::Console::new(crate::console::OutputFormat::Json);
         let (services, replayer) = (Default::default(), crate::audit::Replayer::Service(None));
-        let report = crate::audit::audit(&policies, &mut source, 0, &services, replayer, &console);
+        let scope = Default::default();
+        let report =
+            crate::audit::audit(&policies, &mut source, scope, &services, replayer, &console);
         Ok(report.await?.text())
     }
 

@@ -2,7 +2,7 @@
 
 use super::{upstream::Beginning, walk::WalkSummary};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use quorate_proof::{PolicyChain, Witnessed, digest_value, receipt::layer_members};
+use quorate_proof::{MembershipLine, PolicyChain, Witnessed, digest_value, receipt::layer_members};
 use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,6 +17,11 @@ pub(crate) struct AuditReport {
     development: bool,
     size: u64,
     root: String,
+    /// The epoch whose members have signed that root.
+    epoch: u64,
+    /// The size of the earlier head that the log continues.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    since: Option<u64>,
     signers: usize,
     replicas: usize,
     from: u64,
@@ -72,6 +77,10 @@ impl AuditReport {
                     .to_owned(),
             );
         }
+        let since = summary.since.map(|since| since.head.size);
+        notes.extend(
+            since.map(|size| format!("the log continues the earlier head of {size} entries")),
+        );
         notes.extend(unchecked(policies, &summary));
         notes.extend(summary.beginning.map(describe));
         let (first_version, re_executed_from) = match summary.beginning {
@@ -88,6 +97,9 @@ impl AuditReport {
             development: policy.is_development(),
             size: certified.head.size,
             root: STANDARD.encode(certified.head.root.0),
+            epoch: MembershipLine::epoch_of(policies.certifying(certified.head.size))
+                .map_or(0, |epoch| epoch.0),
+            since,
             signers: certified.signers,
             replicas: certified.replicas,
             from: summary.from,

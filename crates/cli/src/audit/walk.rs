@@ -1,9 +1,10 @@
 //! Checks a log entry by entry.
 
 use super::{
-    AuditError, AuditResult, Finding, Replayer, differences,
+    AuditError, AuditResult, Finding, Replayer, Scope, differences,
     exchanges::{ExchangeCheck, ExchangeCounts},
     replay::{NotExecuted, StateReplay},
+    since::EarlierHead,
     source::{LogSource, SlotProof},
     tiles::TileChecker,
     upstream::{Beginning, FreshInstance},
@@ -41,6 +42,7 @@ pub(super) struct LogWalk<'a> {
 pub(super) struct WalkSummary {
     /// The first entry that was checked.
     pub(super) from: u64,
+    pub(super) since: Option<EarlierHead>,
     pub(super) slots: u64,
     pub(super) heads: u64,
     pub(super) tiles: u64,
@@ -66,11 +68,11 @@ pub(super) struct WalkSummary {
 }
 
 impl<'a> LogWalk<'a> {
-    /// Starts to audit a log with a verified head, at entry `from`.
+    /// Starts to audit a log with a verified head.
     pub(super) fn new(
         policies: &'a PolicyChain,
         head: Head,
-        from: u64,
+        Scope { from, since }: Scope,
         services: &Services,
         replayer: Replayer,
     ) -> Result<Self, Failure> {
@@ -98,13 +100,20 @@ impl<'a> LogWalk<'a> {
             instance,
             acceptances: Acceptances::of_chain(policies),
             exchanges_from: 0,
-            summary: WalkSummary { from, ..WalkSummary::default() },
+            summary: WalkSummary { from, since, ..WalkSummary::default() },
         })
     }
 
     /// Starts after the entries that `frontier` covers, instead of at the first entry.
     pub(super) fn start_after(&mut self, frontier: Frontier) {
         self.frontier = frontier;
+        self.observe_size();
+    }
+
+    fn observe_size(&mut self) {
+        if let Some(since) = &mut self.summary.since {
+            since.observe(&self.frontier);
+        }
     }
 
     /// Notes that the exchanges before entry `below` were pruned. Nothing can be executed then,
@@ -186,6 +195,7 @@ impl<'a> LogWalk<'a> {
         }
         let leaf = entry.leaf();
         self.frontier.push(leaf);
+        self.observe_size();
         self.tiles.push(leaf);
         *self.summary.kinds.entry(entry.kind.word()).or_default() += 1;
         self.last = Some(entry);
@@ -329,6 +339,9 @@ impl<'a> LogWalk<'a> {
     /// Fails if the instance gave a different response that operators have not accepted.
     pub(super) fn finish(mut self) -> AuditResult<WalkSummary> {
         self.summary.checked = self.exchanges.finish()?;
+        if let Some(since) = &self.summary.since {
+            since.judge(self.head.size, self.policies)?;
+        }
         self.summary.not_executed = self.replay.not_executed();
         self.summary.has_replayed = self.replay.is_running();
         if let (Some(instance), None) = (&self.instance, &self.summary.withheld) {
@@ -350,7 +363,7 @@ mod tests {
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
         let instance = FreshInstance::new("http://127.0.0.1:9000", None, &policy).unwrap();
         let replayer = Replayer::Instance(Box::new(instance));
-        let mut walk = LogWalk::new(&policy, head, 0, &services, replayer).unwrap();
+        let mut walk = LogWalk::new(&policy, head, Scope::default(), &services, replayer).unwrap();
         // A gateway reports no pruning until it is asked for an exchange.
         assert_eq!(walk.skip_exchanges(0), Ok(()));
         assert_eq!(walk.skip_exchanges(32).unwrap_err().code, "audit-from");
@@ -363,7 +376,7 @@ mod tests {
             PolicyChain::parse(include_str!("../../testdata/example/policy.txt"), &Strict).unwrap();
         let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
         let replayer = Replayer::Service(Some(PROGRAM_SERVICE.to_owned()));
-        let mut walk = LogWalk::new(&policy, head, 0, &services, replayer).unwrap();
+        let mut walk = LogWalk::new(&policy, head, Scope::default(), &services, replayer).unwrap();
         walk.mark_exchanges_withheld("not published");
         assert_eq!(walk.finish().unwrap().not_executed.unwrap().to_string(), "not published");
     }
@@ -375,7 +388,8 @@ mod tests {
         let reason = |service: &str, from, pruned| {
             let (head, services) = (Head { size: 100, root: Digest::ZERO }, Services::default());
             let replayer = Replayer::Service(Some(service.to_owned()));
-            let mut walk = LogWalk::new(&policy, head, from, &services, replayer).unwrap();
+            let scope = Scope { from, since: None };
+            let mut walk = LogWalk::new(&policy, head, scope, &services, replayer).unwrap();
             walk.skip_exchanges(pruned).unwrap();
             walk.finish().unwrap().not_executed.unwrap().to_string()
         };

@@ -4,11 +4,12 @@ use crate::{
     Console, Exit, Failure, Program,
     arguments::parse_url,
     audit::{
-        AuditError, AuditResult, Replayer, archive, audit,
+        AuditError, AuditResult, Replayer, Scope, archive, audit,
         folder::DataFolder,
         outsider::Outsider,
         report,
         sequencer::{SequencerFolder, SequencerReport},
+        since::EarlierHead,
         source::LogSource,
         upstream::FreshInstance,
     },
@@ -27,6 +28,7 @@ use std::path::{Path, PathBuf};
     quorate audit --policy policy.txt http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --output json cluster/r0/data\n  \
     quorate audit --policy policy.txt --from 100000 http://127.0.0.1:7400\n  \
+    quorate audit --policy policy.txt --since yesterday.json http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --upstream http://127.0.0.1:9004 http://127.0.0.1:7400\n  \
     quorate audit --policy policy.txt --config r0/quorate.toml r0/data\n  \
     quorate audit --policy policy.txt --secret common.key backup\n  \
@@ -48,6 +50,10 @@ pub(crate) struct Audit {
     /// is executed again, because the state before this entry is unknown
     #[arg(long, value_name = "N", default_value_t = 0)]
     from: u64,
+    /// An earlier `log/checkpoint`, or the JSON report of an earlier audit. The log must continue
+    /// that head
+    #[arg(long, value_name = "FILE")]
+    since: Option<PathBuf>,
     /// The service that executes the requests again [default: the one that the gateway or folder
     /// names, or else the default of `dev`]
     #[arg(long, value_name = "S")]
@@ -140,8 +146,12 @@ impl Audit {
         folder: SequencerFolder,
         program: &Program,
     ) -> AuditResult<SequencerReport> {
-        if self.from > 0 || self.service.is_some() || self.upstream.is_some() {
-            let message = "--from, --service and --upstream need a log";
+        if self.from > 0
+            || self.since.is_some()
+            || self.service.is_some()
+            || self.upstream.is_some()
+        {
+            let message = "--from, --since, --service and --upstream need a log";
             return Err(Failure::usage("audit-folder", message).hint(files::NO_LOG_HINT).into());
         }
         folder.audit(self.policy_for_files()?.newest().clone(), program.services())
@@ -160,8 +170,8 @@ impl Audit {
         {
             let mut policies = self.policy_for_files()?;
             files.add_policies(&mut policies)?;
-            let replayer = self.replayer(&policies, console)?;
-            return archive::audit(&policies, &files, self.from, services, replayer, console).await;
+            let (scope, replayer) = (self.scope(&policies)?, self.replayer(&policies, console)?);
+            return archive::audit(&policies, &files, scope, services, replayer, console).await;
         }
         let (trusted, mut source) = self.open_source().await?;
         let policies = source.extended(trusted).await?;
@@ -175,6 +185,7 @@ impl Audit {
             console
                 .note(format_args!("note: this audits only {group}; each group has its own log"));
         }
+        let scope = self.scope(&policies)?;
         let replayer = match (&self.secret, &source) {
             (Some(secrets), LogSource::Folder(log)) => {
                 let backup = Path::new(&self.source);
@@ -183,7 +194,7 @@ impl Audit {
             }
             _ => self.replayer(&policies, console)?,
         };
-        let result = audit(&policies, &mut source, self.from, services, replayer, console).await;
+        let result = audit(&policies, &mut source, scope, services, replayer, console).await;
         if result.is_err() && policy.group().is_some() && matches!(source, LogSource::Gateway(_)) {
             self.check_is_one_group(policy).await?;
         }
@@ -221,6 +232,11 @@ impl Audit {
     fn other_group(&self) -> Failure {
         Failure::usage("group-needed", format!("{} answers for another group", self.source))
             .hint("audit the URL of one of the group's gateways, not that of a load balancer")
+    }
+
+    fn scope(&self, policies: &PolicyChain) -> Result<Scope, Failure> {
+        let since = self.since.as_ref().map(|file| EarlierHead::read(file, policies));
+        Ok(Scope { from: self.from, since: since.transpose()? })
     }
 
     /// Chooses the service or instance that executes the requests again.

@@ -229,6 +229,13 @@ pub(super) const ALL: &[(&str, &str)] = table! {
         "With --secret, an audit must execute every request, and could not. The message says why. \
          The rest of the log has passed, but the later responses are not confirmed. Ask for a \
          backup that has every version, with its root and its variables.";
+    "audit-rollback":
+        "The log does not continue the head in --since. If it is only shorter, this replica or \
+         backup may lag, so audit another. If the message names a recovery, that has dropped \
+         entries. Otherwise a quorum has discarded certified history; keep both heads as evidence.";
+    "audit-since":
+        "The audit cannot use the file in --since. It must hold a signed `log/checkpoint` of this \
+         log, or the JSON report of an audit that has passed. An archive must begin before it.";
     "audit-from":
         "The audit cannot start at this entry. Either --from is beyond the end of the log, or a \
          fresh instance would have to start after the first request. Lower --from, or audit a log \

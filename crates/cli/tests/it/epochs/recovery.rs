@@ -5,9 +5,11 @@ use super::*;
 const PRUNING: &str = "[snapshots]\nevery_bytes = 65536\ninstall_lag = 10\n\
                        [log]\nkeep_bytes = 65536\nkeep_entries = 10\n";
 
+const AUDIT: &str = "audit --output json --policy";
+const SECRET: &str = "--secret cluster/r0/keys/common.key";
+
 fn recover(members: &Consortium<'_>, folder: u16, options: &str) -> Run {
-    let sources =
-        format!("--from backup --config {} --secret cluster/r0/keys/common.key", config(0));
+    let sources = format!("--from backup --config {} {SECRET}", config(0));
     let all = new_files("member.toml");
     members.run_with(
         &format!("recover {sources} --member {all} --dir cluster/r{folder}{options}"),
@@ -52,10 +54,11 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
         members.status(0)["log"]["kept_from"].as_u64() > Some(1)
     });
     assert!(members.operate(0, "snapshot backup").exits(0).stdout.contains("signed by"));
-    let audit =
-        "audit --output json --policy cluster/policy.txt --secret cluster/r0/keys/common.key";
-    let report = user.line(&format!("{audit} backup")).exits(0).json();
+    let report = user.line(&format!("{AUDIT} cluster/policy.txt {SECRET} backup")).exits(0).json();
     assert!(report["re_executed"] == true && report["re_executed_from"].is_u64(), "{report}");
+    user.line(&format!("curl {}/dropped", members.url(0))).exits(0);
+    let last = user.line(&format!("{AUDIT} cluster/policy.txt {}", members.url(0))).exits(0);
+    user.write("last.json", last.stdout);
     for folder in 0..4 {
         members.kill(folder);
         fs::rename(
@@ -88,8 +91,10 @@ fn a_program_gains_checkpoints_is_pruned_and_continues_from_one_backup() {
     assert_eq!(count(&members, 4), answered + 1);
     // The new members sign the state again.
     assert!(members.operate(5, "snapshot later").exits(0).stdout.contains("signed by"));
-    let audit = audit.replace("cluster/policy.txt", "cluster/r5/policy.txt");
-    assert_eq!(user.line(&format!("{audit} later")).exits(0).json()["re_executed"], true);
+    let audit = format!("{AUDIT} cluster/r5/policy.txt {SECRET} later");
+    assert_eq!(user.line(&audit).exits(0).json()["re_executed"], true);
+    let rollback = user.line(&format!("{audit} --since last.json")).exits(3).stdout;
+    assert!(rollback.contains(&format!("has dropped entries {} to", report["size"])), "{rollback}");
 
     // Without an interval, peers must still supply the state that the pruned log needs.
     set_interval(&members, 0);
