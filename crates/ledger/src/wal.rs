@@ -170,6 +170,7 @@ pub struct Wal<D> {
 struct Segment {
     number: u64,
     highest_slot: Option<Slot>,
+    lowest_slot: Option<Slot>,
     has_slotless: bool,
     /// The `below` argument of the rotation that closed the segment.
     closed_at: Option<Slot>,
@@ -177,11 +178,12 @@ struct Segment {
 
 impl Segment {
     fn new(number: u64) -> Self {
-        Self { number, highest_slot: None, has_slotless: false, closed_at: None }
+        Self { number, highest_slot: None, lowest_slot: None, has_slotless: false, closed_at: None }
     }
 
     fn track_slot(&mut self, slot: Option<Slot>) {
         self.highest_slot = self.highest_slot.max(slot);
+        self.lowest_slot = self.lowest_slot.into_iter().chain(slot).min();
         self.has_slotless |= slot.is_none();
     }
 
@@ -329,6 +331,12 @@ impl<D: Disk> Wal<D> {
         self.group.extend_from_slice(payload);
         self.active.track_slot(slot);
         Ok(())
+    }
+
+    /// Returns the lowest slot of which the files still hold a record.
+    #[must_use]
+    pub fn lowest_slot(&self) -> Option<Slot> {
+        self.closed.iter().chain([&self.active]).filter_map(|segment| segment.lowest_slot).min()
     }
 
     /// Returns whether any appended records still need a [`Self::sync`].

@@ -15,6 +15,7 @@
 //! | `sites` | reports the sites, and waits for their certificates |
 //! | `outbox` | delivers the service's calls to other services |
 //! | `ticks` | orders ticks while forced requests of layer 2 wait |
+//! | `probes` | orders probes until a quiet replica can erase its overdue requests |
 
 pub(crate) mod acceptance;
 pub(crate) mod aggregates;
@@ -25,6 +26,7 @@ pub(crate) mod deploy;
 mod members;
 pub(crate) mod outbox;
 mod policies;
+pub(crate) mod probes;
 mod problems;
 pub(crate) mod published;
 pub(crate) mod router;

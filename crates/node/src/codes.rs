@@ -534,6 +534,10 @@ pub const EXPLANATIONS: &[(&str, &str)] = table! {
          deployment again. If one request crashes all instances, the service is down for that \
          long. If the program keeps all its state in files, use `--checkpoint-entries N` with \
          `quorate init` or `quorate deploy`. `quorate doctor determinism` tests that.";
+    "log-kept":
+        "The log exceeds `log.keep_days` or `log.keep_bytes`, because retries, lagging replicas or \
+         a restart may still need it. This is no fault. If requests must be gone by a deadline, \
+         set `log.erase_after_days`.";
     "log-needed":
         "`[log]` limits how long requests and responses are kept, but nothing is pruned: a fresh \
          instance of an external service replays the log from its beginning. `quorate archive` \

@@ -53,6 +53,8 @@ pub(crate) enum Notice {
     RoundTrip { peer: ReplicaId, time: Duration },
     /// A handshake has shown what a member's release can do.
     PeerRelease { peer: ReplicaId, tolerates_queues: bool },
+    /// The pruner waits for a snapshot.
+    WantSnapshot,
     /// A gateway no longer waits.
     Abandon(Ticket),
     /// The responses of this replica's service instance to a slot's calls.

@@ -48,7 +48,7 @@ pub(crate) struct NodeStatus {
     pub(crate) epoch: epoch::EpochProgress,
     pub(crate) metrics: NodeMetrics,
     pub(crate) reachability: Reachability,
-    barrier: Arc<BarrierMetrics>,
+    pub(crate) barrier: Arc<BarrierMetrics>,
     executed: Mutex<VecDeque<ExecutedAt>>,
     /// The status of this replica's service instance, if it has one.
     instance: Option<Arc<InstanceMetrics>>,
@@ -94,6 +94,8 @@ pub(crate) struct BarrierMetrics {
     pub(crate) records: AtomicU64,
     /// Microseconds spent writing and syncing.
     pub(crate) sync_us: AtomicU64,
+    /// The lowest slot in the write-ahead log at its last rotation, or else at its start.
+    pub(crate) lowest_slot: AtomicU64,
     pub(crate) disk: Arc<DiskWatch>,
 }
 

@@ -94,6 +94,8 @@ pub enum Input<P: Protocol> {
     Read(ReadInput),
     /// The driver repeats this twice per second while a change of members is open.
     Approve(Stance),
+    /// The next executed slot should become a snapshot, however little was written.
+    WantSnapshot,
 }
 
 /// What the disk held at start.

@@ -40,7 +40,7 @@ impl<'a> Consortium<'a> {
         consortium
     }
 
-    fn launch(&mut self, folder: u16) {
+    pub(crate) fn launch(&mut self, folder: u16) {
         self.running.insert(folder, Spawned::replica(self.user, folder));
     }
 

@@ -199,6 +199,36 @@ fn a_cluster_in_format_2_starts_with_all_its_data() {
 }
 
 #[test]
+fn an_idle_cluster_erases_its_old_requests_also_at_a_replica_that_was_away() {
+    let Unpacked { user, dir, first_port, _lock } = &unpack("format-2");
+    let has_marker = |folder: u16| {
+        let mut grep = Command::new("grep");
+        let data = user.path(&format!("cluster/r{folder}/data"));
+        grep.args(["-rqs", "8e03978e-40d5-43e8-bc93-6894a57f9324", &data])
+            .status()
+            .unwrap()
+            .success()
+    };
+    for folder in 0..4 {
+        let name = format!("cluster/r{folder}/quorate.toml");
+        let text = fs::read_to_string(user.path(&name)).unwrap();
+        user.write(&name, text + "\n[log]\nerase_after_days = 1\n");
+        assert!(has_marker(folder));
+    }
+    let mut members = Consortium::start(user, *first_port, &[0, 1, 2]);
+    wait_for("the erasure", || !(0..3).any(has_marker));
+    members.launch(3);
+    wait_for("the erasure at r3", || !has_marker(3));
+
+    members.kill(0);
+    let read = user.run(&["curl", "--policy", POLICY, &format!("{}/kv/keyed", members.url(3))]);
+    assert_eq!(read.exits(0).stdout, "once");
+    let saved = ["request", "response"].map(|name| format!("--{name}={dir}/{name}.http"));
+    user.run(&["verify", "--policy", &format!("{dir}/policy.txt"), &saved[0], &saved[1]]).exits(0);
+    assert!(audit(user, "cluster/r3/data")["not_re_executed"].to_string().contains("were pruned"));
+}
+
+#[test]
 fn a_cluster_in_format_3_starts_with_all_its_data() {
     let (user, _) = check_format(3);
     // This log is pruned. Only its archive has all exchanges, once the newest ones are added.

@@ -10,7 +10,7 @@ const OPERATORS_ONLY: &str =
     "the reason is in this member's log, and in the status on its operations listener";
 
 /// The codes whose reasons consist only of our own words, numbers and names of headers.
-const PUBLIC_REASONS: [&str; 2] = ["replay-differs", "log-needed"];
+const PUBLIC_REASONS: [&str; 3] = ["replay-differs", "log-needed", "log-kept"];
 
 /// The readers of a status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -30,6 +30,7 @@ use std::sync::{
 const PRUNED: &str = "log-pruned";
 const PRUNED_TEMPORARY: &str = "log-pruned.new";
 pub(super) const SEALS: &str = "log-seals";
+const SEALS_TEMPORARY: &str = "log-seals.new";
 
 const PRUNED_BYTES_MAX: usize = 256;
 const SEAL_BYTES: usize = 8 + Digest::SIZE;
@@ -206,6 +207,26 @@ impl<D: Disk> Log<D> {
         push_frame(&mut bytes, seals.len() as u64, b"seal", &seal.to_wire());
         shared.disk.append(SEALS, &bytes)?;
         seals.push(seal);
+        Ok(())
+    }
+
+    /// Like [`Self::put_seal`], but also before stored seals. It rewrites all of them.
+    pub fn insert_seal(&mut self, seal: Seal) -> Result<(), LogError> {
+        self.shared.check_not_failed()?;
+        let mut seals = self.shared.seals().clone();
+        let Err(position) = seals.binary_search_by_key(&seal.size, |stored| stored.size) else {
+            return Ok(());
+        };
+        if seal.size > self.size() {
+            return Ok(());
+        }
+        seals.insert(position, seal);
+        let mut bytes = Header::new(FileKind::Seals, self.shared.owner).to_bytes().to_vec();
+        for (number, seal) in (0..).zip(&seals) {
+            push_frame(&mut bytes, number, b"seal", &seal.to_wire());
+        }
+        self.shared.replace_file(SEALS_TEMPORARY, SEALS, &bytes)?;
+        *self.shared.seals.write().unwrap_or_else(PoisonError::into_inner) = seals;
         Ok(())
     }
 

@@ -186,6 +186,22 @@ fn a_torn_seal_is_skipped() {
 }
 
 #[test]
+fn a_seal_between_others_lets_the_log_be_pruned_there() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Log::open(FileDisk::open(dir.path()).unwrap(), owner()).unwrap().log;
+    let mut log = open();
+    log.append(&Vec::from_iter((0..10).map(item))).unwrap();
+    [2, 8].into_iter().for_each(|size| log.put_seal(seal(size)).unwrap());
+    [5, 5, 11].into_iter().for_each(|size| log.insert_seal(seal(size)).unwrap());
+    log.put_seal(seal(9)).unwrap();
+    log.sync().unwrap();
+    assert_eq!(log.prune_point().prune(7).unwrap(), 5);
+    let reader = open().reader();
+    let sizes = std::iter::successors(reader.seal_after(0), |last| reader.seal_after(last.size));
+    assert_eq!(Vec::from_iter(sizes), [2, 5, 8, 9].map(seal));
+}
+
+#[test]
 fn pruning_frees_space_on_a_file_disk() {
     use std::os::unix::fs::MetadataExt as _;
     let dir = tempfile::tempdir().unwrap();

@@ -442,7 +442,7 @@ impl Node {
     }
 
     fn log(&self) -> Option<LogStatus> {
-        let (kept_from, obstacle) = (self.published.pruned(), self.pruning.obstacle());
+        let (kept_from, obstacle) = (self.published.pruned(), self.pruning.reason());
         if kept_from == 0 && !self.config.file().log.has_limit() {
             return None;
         }

@@ -85,6 +85,7 @@ impl<A: Send + 'static, O: Outlet<A>> Barrier<A, O> {
         let shared =
             Arc::new(Shared { waiting, wake: Condvar::new(), has_room: Condvar::new(), metrics });
         let worker = Worker { wal, shared: Arc::clone(&shared), outlet: Arc::clone(&outlet) };
+        worker.note_lowest_slot(Slot(0));
         let thread = thread::Builder::new().name("wal".into()).spawn(move || worker.run())?;
         Ok(Self { shared, outlet, thread: Some(thread) })
     }
@@ -244,7 +245,14 @@ impl<A, O: Outlet<A>, D: Disk> Worker<A, O, D> {
     /// Syncs the log of entries first, because only the write-ahead log can restore lost entries.
     fn forget(&mut self, below: Slot) -> Result<(), Failure> {
         self.sync_log()?;
-        Ok(retry_while_full(&self.shared.metrics.disk, || self.wal.rotate(below))?)
+        retry_while_full(&self.shared.metrics.disk, || self.wal.rotate(below))?;
+        self.note_lowest_slot(below);
+        Ok(())
+    }
+
+    /// Later records have at least the slot `below`.
+    fn note_lowest_slot(&self, below: Slot) {
+        self.shared.metrics.lowest_slot.store(self.wal.lowest_slot().unwrap_or(below).0, Relaxed);
     }
 
     fn sync_log(&self) -> Result<(), Failure> {

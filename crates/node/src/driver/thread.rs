@@ -127,6 +127,7 @@ impl Driver {
                         self.feed(Input::Approve(stance));
                     }
 
+                    Notice::WantSnapshot => self.feed(Input::WantSnapshot),
                     Notice::Abandon(ticket) => self.feed(Input::Abandon(ticket)),
                     Notice::Attested { request, answer } => {
                         self.feed(Input::Attested { request, answer });

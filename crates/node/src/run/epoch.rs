@@ -10,6 +10,7 @@ use crate::{
         backend::{Node, NodeParts},
         base_server,
         outbox::Deliveries,
+        probes::order_probes,
         published::PublishedLog,
         router::Router,
         sequencers::SequencerPoller,
@@ -76,6 +77,7 @@ impl RunningEpoch {
             tasks::spawn(epoch.node.clone().log_problems());
             tasks::spawn(epoch.node.clone().follow_proposals());
             tasks::spawn(order_ticks(epoch.node.clone()));
+            tasks::spawn(order_probes(epoch.node.clone()));
             let Node(parts) = &epoch.node;
             if let Some(deliveries) = parts.deliveries.clone() {
                 tasks::spawn(deliveries.run(epoch.node.clone()));

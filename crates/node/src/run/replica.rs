@@ -2,7 +2,7 @@
 
 use crate::{
     counter::CounterProcess, driver::fault_filter::FaultFilter, error::RunError,
-    peers::faults::Faults,
+    peers::faults::Faults, storage::pruning::probe_path,
 };
 use quorate_config::Config;
 use quorate_crypto::{CounterKeys, Domain, Membership, ReplicaKeys, counter::CounterBackend as _};
@@ -63,12 +63,6 @@ pub(super) fn replica_config(config: &Config, coverage: Coverage) -> quorate_rep
         EngineKind::CometBft => (COMETBFT_GATHER, COMETBFT_GATHER),
         _ => (defaults.gather_max, defaults.linger),
     };
-    // With layer 2, a request outside that prefix would be forced on the sequencers.
-    let clock_probe_path = if config.layer2().is_empty() {
-        quorate_replica::reads::PROBE_PATH.to_owned()
-    } else {
-        format!("{}clock", quorate_rollup::message::PREFIX)
-    };
     quorate_replica::Config {
         me: config.me(),
         committee: config.committee(),
@@ -88,7 +82,7 @@ pub(super) fn replica_config(config: &Config, coverage: Coverage) -> quorate_rep
         has_collectors: config.engine().collects_cosignatures(config.committee().n()),
         has_counters: config.engine().has_counters(),
         bootstrap: config.file().bootstrap,
-        clock_probe_path,
+        clock_probe_path: probe_path(config),
         window: ordering.window,
         limits: quorate_replica::Limits {
             body_max: config.file().limits.body_bytes_max,

@@ -10,71 +10,40 @@
 //! | `quorate snapshot` and `restore` | a backup holds the kept exchanges and the snapshot |
 //! | `quorate audit`, or a client that requests an old exchange | the archive |
 //!
+//! `log.erase_after_days` overrides what lagging replicas and retries would keep ([`erasure`]).
+//!
 //! Pruning runs in small steps, on the thread that saves snapshots.
 
+mod erasure;
+mod limits;
+mod status;
+
+pub(crate) use erasure::{Errand, probe_path};
+pub(crate) use status::PruningStatus;
+
 use crate::{peers::checkpoints::Checkpoints, storage::log_writer::LogWriter};
+use erasure::{Deadline, Overdue};
+use limits::{KeepLimits, Needed};
 use quorate_config::Config;
 use quorate_ledger::{
     DiskError, FileDisk, LogError, LogReader,
     archive::{self, ArchiveError, ArchiveReader},
 };
-use quorate_proof::{Entry, PolicyChain};
-use quorate_replica::{Limits, Snapshot, entries::is_stripped, replay::SIGNED_KEPT};
-use quorate_system::{clock::since_epoch, locked};
-use quorate_types::{FaultModel, Index, UnixMillis};
+use quorate_proof::PolicyChain;
+use quorate_replica::{Snapshot, entries::is_stripped};
+use quorate_system::clock::wall_clock;
+use quorate_types::{FaultModel, Index};
+use status::Obstacle;
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::info;
 
-/// How often the pruner checks for exchanges that have become too old.
-const PERIOD: Duration = Duration::from_secs(60);
-
-/// How long to wait after an obstacle, such as a full disk under the archive.
-const PAUSE: Duration = Duration::from_secs(10);
-
-/// The reason why less is pruned than `[log]` configures.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Obstacle {
-    /// A stable code that `quorate explain` knows.
-    pub(crate) code: &'static str,
-    /// One sentence.
-    pub(crate) reason: String,
-}
-
-/// The current obstacle, for `status` and metrics.
-#[derive(Debug, Default)]
-pub(crate) struct PruningStatus {
-    obstacle: Mutex<Option<Obstacle>>,
-    /// The first index after the last split whose other half is known to run.
-    released: Mutex<Index>,
-}
-
-impl PruningStatus {
-    pub(crate) fn release(&self, split: Index) {
-        *locked(&self.released) = split;
-    }
-
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        locked(&self.obstacle).clone()
-    }
-
-    /// Sets or clears the obstacle, and logs a change.
-    fn set(&self, obstacle: Option<Obstacle>) {
-        let mut current = locked(&self.obstacle);
-        if *current == obstacle {
-            return;
-        }
-        match &obstacle {
-            Some(Obstacle { code, reason }) => warn!(code, "the log is not pruned: {reason}"),
-            None => info!("the log is pruned again"),
-        }
-        *current = obstacle;
-    }
-}
+/// How often the pruner checks for exchanges that have become too old, or tries again.
+const PERIOD: Duration = Duration::from_secs(10);
 
 /// What the pruner needs of the current epoch.
 pub(crate) struct PrunedEpoch {
@@ -93,18 +62,17 @@ impl PrunedEpoch {
 pub(crate) struct Pruner {
     log: Arc<LogWriter>,
     reader: LogReader<FileDisk>,
-    /// The limits in `[log]`.
-    age_max: Option<Duration>,
-    bytes_max: Option<u64>,
-    /// This many entries and this much agreed time at the log's end are kept despite the limits.
-    entries_min: u64,
-    age_min: Duration,
+    /// `None` without any limit, or if the log can never be pruned.
+    limits: Option<KeepLimits>,
+    deadline: Option<Deadline>,
     archive: Option<PathBuf>,
     epoch: watch::Receiver<PrunedEpoch>,
     writer: String,
     status: Arc<PruningStatus>,
     /// The sizes of the log at the two newest snapshots, the older one first.
     saved: [Option<u64>; 2],
+    /// Whether no step has followed the newer one yet.
+    has_new_snapshot: bool,
     /// The time of the next step.
     next: Instant,
 }
@@ -119,33 +87,23 @@ impl Pruner {
         epoch: watch::Receiver<PrunedEpoch>,
     ) -> Self {
         let status = Arc::new(PruningStatus::default());
-        let table = &config.file().log;
-        let replay_window = Limits::of(config.rules()).replay_window;
-        let lag = config.file().snapshots.install_lag;
-        let (entries, age_min) = match table.keep_entries {
-            Some(few) if few < replay_window => (few, Duration::ZERO),
-            entries => (entries.unwrap_or(replay_window), SIGNED_KEPT),
-        };
-        let mut age_max = table.keep_days.map(|days| Duration::from_secs(days * 24 * 60 * 60));
-        let mut bytes_max = table.keep_bytes;
-        if table.has_limit() && config.instance().is_some() && epoch.borrow().checkpoints.is_none()
-        {
-            (age_max, bytes_max) = (None, None);
+        let mut limits = config.file().log.has_limit().then(|| KeepLimits::of(config));
+        if limits.is_some() && config.instance().is_some() && epoch.borrow().checkpoints.is_none() {
+            limits = None;
             let reason = "a fresh instance of the service replays the log from its beginning";
-            status.set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
+            status.set(Some(log_needed(reason.to_owned())));
         }
         Self {
             log: Arc::clone(log),
             reader: reader.clone(),
-            age_max,
-            bytes_max,
-            entries_min: entries.max(lag),
-            age_min,
+            limits,
+            deadline: Deadline::of(config),
             archive: config.archive(),
             epoch,
             writer: config.owner().replica.to_string(),
             status,
             saved: [None, newest.map(|snapshot| snapshot.frontier.size())],
+            has_new_snapshot: false,
             next: Instant::now(),
         }
     }
@@ -157,7 +115,7 @@ impl Pruner {
     /// Records that a snapshot was saved at this size of the log.
     pub(crate) fn saved(&mut self, size: u64) {
         self.saved = [self.saved[1], Some(size)];
-        self.next = Instant::now();
+        (self.has_new_snapshot, self.next) = (true, Instant::now());
     }
 
     /// Does one step of pruning, if one is due.
@@ -171,11 +129,10 @@ impl Pruner {
         }
         match self.advance() {
             Ok(true) => {}
-            Ok(false) if self.status.obstacle().is_some() => self.next = now + PAUSE,
             Ok(false) => self.next = now + PERIOD,
             Err(ArchiveError::Log(error @ LogError::FsyncFailed { .. })) => return Err(error),
             Err(error) => {
-                self.next = now + PAUSE;
+                self.next = now + PERIOD;
                 self.status.set(Some(self.obstacle(&error)));
             }
         }
@@ -183,7 +140,7 @@ impl Pruner {
     }
 
     /// Does one step. Returns whether more work remains.
-    fn advance(&self) -> Result<bool, ArchiveError> {
+    fn advance(&mut self) -> Result<bool, ArchiveError> {
         if self.log.free()? {
             return Ok(true);
         }
@@ -192,20 +149,19 @@ impl Pruner {
             self.log.prune(fetched)?;
             return Ok(true);
         }
-        let wanted = self.wanted()?;
+        let Some((wanted, overdue)) = self.wanted()? else { return Ok(false) };
         if wanted <= pruned {
-            self.report_overdue_checkpoint();
+            self.status.set(self.missing_checkpoint(&overdue).map(log_needed));
             return Ok(false);
         }
         let policies = self.epoch.borrow().policies.clone();
         let split = policies
             .split_index()
             .filter(|_| policies.newest().origin().model == FaultModel::Hybrid);
-        if split.is_some_and(|it| it.0 > pruned && it > *locked(&self.status.released)) {
+        if split.is_some_and(|it| it.0 > pruned && it > self.status.released()) {
             let reason =
-                "the other half of the split has certified nothing yet, and may need this log"
-                    .to_owned();
-            self.status.set(Some(Obstacle { code: "log-needed", reason }));
+                "the other half of the split has certified nothing yet, and may need this log";
+            self.status.set(Some(log_needed(reason.to_owned())));
             return Ok(false);
         }
         let (archived, wrote) = self.archive(pruned, wanted)?;
@@ -217,28 +173,24 @@ impl Pruner {
         Ok(below > pruned || wrote)
     }
 
-    /// Reports an obstacle if instances with different checkpoints keep the log from being pruned.
-    fn report_overdue_checkpoint(&self) {
-        let has_limit = self.age_max.is_some() || self.bytes_max.is_some();
-        let Some(checkpoints) = self.epoch.borrow().checkpoints.clone().filter(|_| has_limit)
-        else {
-            return;
-        };
+    /// Says so if the program's checkpoints keep the log from being pruned.
+    fn missing_checkpoint(&self, overdue: &Overdue) -> Option<String> {
+        let checkpoints = self.epoch.borrow().checkpoints.clone()?;
         if checkpoints.are_off() {
             let reason = "the program has no checkpoints, so a restart replays its requests; add \
                           them with `quorate deploy --checkpoint-entries N`";
-            return self
-                .status
-                .set(Some(Obstacle { code: "log-needed", reason: reason.to_owned() }));
+            return Some(reason.to_owned());
         }
-        let since = checkpoints.overdue_since(self.reader.pruned_below(), self.reader.size());
-        self.status.set(since.map(|since| Obstacle {
-            code: "log-needed",
-            reason: format!(
+        let (pruned, size) = (self.reader.pruned_below(), self.reader.size());
+        if let Some(since) = checkpoints.overdue_since(pruned, size) {
+            return Some(format!(
                 "the instances need the requests since entry {since}: no later checkpoint is the \
                  same at enough replicas"
-            ),
-        }));
+            ));
+        }
+        let reason = "requests are past `log.erase_after_days`, but the program has no later \
+                      checkpoint; take one with `quorate deploy --again`";
+        overdue.lacks_checkpoint.then(|| reason.to_owned())
     }
 
     /// Describes an error for the operator.
@@ -273,57 +225,25 @@ impl Pruner {
         Ok(None)
     }
 
-    /// Returns the index below which exchanges exceed the limits and are no longer needed.
-    fn wanted(&self) -> Result<u64, LogError> {
-        let (reader, size) = (&self.reader, self.reader.size());
-        let Some(saved) = self.saved[0] else { return Ok(0) };
-        let mut wanted = 0;
-        let Some(newest) = size.checked_sub(1) else { return Ok(0) };
-        let end = Duration::from_millis(self.time(newest)?.0);
-        if let Some(age) = self.age_max {
-            // Neither this clock nor the agreed time may delete anything alone.
-            wanted = self.first_since(millis(since_epoch().min(end).saturating_sub(age)))?;
+    /// Returns the seal up to which the log should be pruned, and what is overdue.
+    fn wanted(&mut self) -> Result<Option<(u64, Overdue)>, LogError> {
+        let Some(limits) = &self.limits else { return Ok(None) };
+        let checkpoints = self.epoch.borrow().checkpoints.clone();
+        let vouched = checkpoints.map_or(u64::MAX, |checkpoints| checkpoints.vouched());
+        let (reader, needed) =
+            (&self.reader, Needed { saved: self.saved[0].unwrap_or(0), vouched });
+        let (wanted, bound) = limits.wanted(reader, wall_clock(), needed)?;
+        self.status.set_bound(bound);
+        let Some(deadline) = &self.deadline else { return Ok(Some((wanted, Overdue::default()))) };
+        let overdue = deadline.overdue(reader, wall_clock(), needed)?;
+        self.status.set_errand(overdue.errand, std::mem::take(&mut self.has_new_snapshot));
+        if overdue.below > wanted.max(reader.pruned_below())
+            && let Some(seal) = erasure::missing_seal(reader, overdue.below)?
+        {
+            self.log.lock().insert_seal(seal)?;
         }
-        if let Some(bytes) = self.bytes_max {
-            let excess = reader.exchange_bytes()?.saturating_sub(bytes);
-            if excess > 0 {
-                let last = reader.index_reaching_bytes(Index(reader.pruned_below()), excess)?;
-                // The log is pruned only at seals, so this takes the first seal that frees enough.
-                let seal = reader.seal_after(last.0).map_or(size, |seal| seal.size);
-                wanted = wanted.max(seal);
-            }
-        }
-        if wanted == 0 {
-            return Ok(0);
-        }
-        let mut limit = saved.min(size.saturating_sub(self.entries_min));
-        if let Some(checkpoints) = &self.epoch.borrow().checkpoints {
-            limit = limit.min(checkpoints.vouched());
-        }
-        if !self.age_min.is_zero() {
-            limit = limit.min(self.first_since(millis(end.saturating_sub(self.age_min)))?);
-        }
-        let seal = reader.seal_up_to(wanted.min(limit));
-        Ok(seal.map_or(0, |seal| seal.size))
-    }
-
-    /// Finds the first entry that is not older than `time`. The entries' times ascend.
-    fn first_since(&self, time: UnixMillis) -> Result<u64, LogError> {
-        let (mut low, mut high) = (self.reader.pruned_below(), self.reader.size());
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if self.time(middle)? >= time {
-                high = middle;
-            } else {
-                low = middle + 1;
-            }
-        }
-        Ok(low)
-    }
-
-    fn time(&self, index: u64) -> Result<UnixMillis, LogError> {
-        let entry = self.reader.entry(Index(index))?;
-        Ok(entry.and_then(|text| Entry::parse(&text).ok()).map_or(UnixMillis(0), |it| it.time))
+        let erased = reader.seal_up_to(overdue.below).map_or(0, |seal| seal.size);
+        Ok(Some((wanted.max(erased), overdue)))
     }
 
     /// Writes one more file of the archive, if it ends before `wanted`. Returns where the archive
@@ -350,8 +270,8 @@ impl Pruner {
     }
 }
 
-fn millis(time: Duration) -> UnixMillis {
-    UnixMillis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+fn log_needed(reason: String) -> Obstacle {
+    Obstacle { code: "log-needed", reason }
 }
 
 #[cfg(test)]

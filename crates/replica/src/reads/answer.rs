@@ -26,13 +26,15 @@ pub const PROBE_PATH: &str = "/.well-known/quorate/readyz";
 const PER_PEER_MAX: usize = 2 * IN_FLIGHT_MAX;
 
 /// Whether this is the request that a replica orders before it signs its first `current` read,
-/// or to test its clock.
+/// to test its clock, or to erase old requests.
 #[must_use]
 pub fn is_start_probe(request: &Request) -> bool {
     request.path == PROBE_PATH && *request == probe(request.salt)
 }
 
-pub(crate) fn probe(salt: Salt) -> Request {
+/// Returns such a request.
+#[must_use]
+pub fn probe(salt: Salt) -> Request {
     let (method, path, query) = ("HEAD".to_owned(), PROBE_PATH.to_owned(), "?".to_owned());
     Request {
         method,

@@ -17,8 +17,7 @@ mod budget;
 mod collect;
 mod message;
 
-pub(crate) use answer::probe;
-pub use answer::{PROBE_PATH, is_start_probe};
+pub use answer::{PROBE_PATH, is_start_probe, probe};
 pub use message::{ReadBatch, ReadInput, ReadMessage, ReadReply, ReadSubmission};
 
 use crate::{

@@ -73,6 +73,11 @@ impl Snapshots {
         assert!(self.candidates.iter().is_sorted_by_key(|it| it.slot), "candidates are in order");
     }
 
+    /// Makes the next executed slot a candidate.
+    pub(super) fn want(&mut self) {
+        self.bytes_since_candidate = u64::MAX;
+    }
+
     /// Sets the state aside if enough was written since the last candidate.
     pub(crate) fn on_executed(&mut self, recorded: &Recorded, log: &Log) {
         let exchanges = recorded.items.iter().filter_map(|item| item.exchange.as_ref());

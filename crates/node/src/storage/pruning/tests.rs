@@ -1,10 +1,11 @@
 use super::*;
 use quorate_config::LogTable;
 use quorate_ledger::{Log, Seal, archive::parts};
-use quorate_proof::EntryKind;
+use quorate_proof::{Entry, EntryKind, state_digest};
+use quorate_replica::{Signatures, reads::probe, signatures::record_of};
 use quorate_types::{
     Cosignature, Digest, Epoch, Exchange, Head, LogItem, Opening, Request, Response, Salt, Slot,
-    StableCertificate, StateRecord,
+    StableCertificate, StateRecord, UnixMillis,
 };
 use std::fs;
 
@@ -29,6 +30,8 @@ fn item(index: u64, time: u64) -> LogItem {
     let exchange = Exchange { request: Arc::new(request), response: Response::new(204) };
     let slot = Slot(index / 10);
     let opening = Opening { slot, service: digest, table: digest, engine: digest };
+    let entry =
+        Entry { state: state_digest(&record_of(&entry, &opening, Signatures::NONE)), ..entry };
     LogItem {
         entry: entry.text(),
         exchange: (index > 0).then_some(exchange),
@@ -63,10 +66,20 @@ struct Fixture {
 
 impl Fixture {
     fn new(table: LogTable, service: &str) -> Self {
-        Self::ending_at(millis(since_epoch()).0, table, service)
+        Self::ending_at(wall_clock().0, table, service)
     }
 
     fn ending_at(now: u64, table: LogTable, service: &str) -> Self {
+        let time = |index| if index < ENTRIES / 2 { now - 2 * DAY } else { now - 1000 };
+        Self::of_items(|index| item(index, time(index)), 10, table, service)
+    }
+
+    fn of_items(
+        item: impl Fn(u64) -> LogItem,
+        sealed: u64,
+        table: LogTable,
+        service: &str,
+    ) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let example = quorate_config::ClusterPlan::example(folder.path());
         let plan = quorate_config::ClusterPlan { service: service.to_owned(), ..example };
@@ -78,11 +91,10 @@ impl Fixture {
         let disk = FileDisk::open(folder.path().join("log")).unwrap();
         let mut log = Log::open(disk, config.owner()).unwrap().log;
         for index in 0..ENTRIES {
-            let time = if index < ENTRIES / 2 { now - 2 * DAY } else { now - 1000 };
-            log.append(&[item(index, time)]).unwrap();
-            if index % 10 == 9 {
+            log.append(&[item(index)]).unwrap();
+            if index % sealed == sealed - 1 {
                 let size = index + 1;
-                log.put_seal(Seal { size, signatures: Digest([1; 32]) }).unwrap();
+                log.put_seal(Seal { size, signatures: Signatures::NONE.digest() }).unwrap();
                 assert!(log.put_certificate(&certificate(size)).unwrap());
             }
         }
@@ -164,7 +176,70 @@ fn a_log_that_fresh_instances_replay_is_not_pruned_and_the_status_says_why() {
 
 #[test]
 fn neither_this_clock_nor_the_agreed_time_alone_makes_an_exchange_old() {
-    let now = millis(since_epoch()).0;
+    let now = wall_clock().0;
     let pruned = |end| Fixture::ending_at(end, table(Some(1), None), "kv").prune([90, 95]);
     assert_eq!([now - 365 * DAY, now + 365 * DAY].map(pruned), [50, 0]);
+}
+
+#[test]
+fn the_status_names_what_keeps_more_than_the_limits_allow_without_an_alert() {
+    let reason = |table, saved| {
+        let mut fixture = Fixture::new(table, "kv");
+        fixture.prune(saved);
+        assert_eq!(fixture.pruner.status().obstacle(), None);
+        fixture.pruner.status().reason().map(|kept| kept.reason).unwrap_or_default()
+    };
+    let production = LogTable { keep_entries: None, ..table(Some(1), None) };
+    assert!(reason(production, [0, 0]).contains("retries"));
+    assert!(reason(table(Some(1), None), [20, 90]).contains("second newest snapshot"));
+    assert_eq!(reason(table(Some(1), None), [90, 95]), "");
+}
+
+/// A log whose only seal is at its end, and whose entries have these ages in days, by their index.
+fn erasing(age: impl Fn(u64) -> u64, is_probe: bool) -> Fixture {
+    let now = wall_clock().0;
+    let aged = |index| {
+        let mut item = item(index, now - age(index) * DAY);
+        if is_probe && let Some(exchange) = &mut item.exchange {
+            exchange.request = Arc::new(probe(Salt([0; 16])));
+        }
+        item
+    };
+    Fixture::of_items(
+        aged,
+        ENTRIES,
+        LogTable { erase_after_days: Some(5), ..LogTable::default() },
+        "kv",
+    )
+}
+
+#[test]
+fn a_deadline_erases_exactly_the_overdue_requests_once_two_snapshots_follow_them() {
+    let mut fixture = erasing(|index| [9, 6, 4, 0, 0][index as usize / 20], false);
+    let mut errand = Errand { lacks_time: false, lacks_snapshot: true, last_slot: Some(Slot(3)) };
+    assert_eq!((fixture.prune([0, 100]), fixture.pruner.status().errand()), (0, errand));
+    errand.lacks_snapshot = false;
+    assert_eq!((fixture.prune([100, 100]), fixture.pruner.status().errand()), (40, errand));
+}
+
+#[test]
+fn this_clock_alone_erases_nothing_and_asks_for_a_probe_unless_only_probes_are_overdue() {
+    for is_probe in [false, true] {
+        let mut fixture = erasing(|_| 6, is_probe);
+        assert_eq!(fixture.prune([100, 100]), 0);
+        let errand = Errand { lacks_time: !is_probe, ..Errand::default() };
+        assert_eq!(fixture.pruner.status().errand(), errand);
+    }
+}
+
+#[test]
+fn a_program_keeps_overdue_requests_after_its_checkpoint() {
+    let fixture = erasing(|index| if index < 40 { 6 } else { 0 }, false);
+    let overdue = |vouched| {
+        let (deadline, needed) = (fixture.pruner.deadline.as_ref(), Needed { saved: 100, vouched });
+        let overdue =
+            deadline.unwrap().overdue(&fixture.pruner.reader, wall_clock(), needed).unwrap();
+        (overdue.below, overdue.lacks_checkpoint)
+    };
+    assert_eq!([20, 60].map(overdue), [(20, true), (40, false)]);
 }
