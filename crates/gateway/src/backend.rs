@@ -42,6 +42,11 @@ pub trait Backend: Clone + Send + Sync + 'static {
         resource: Resource,
     ) -> impl Future<Output = Result<ResourceBody, Refusal>> + Send;
 
+    /// Completes once [`Resource::Checkpoint`] has more than this many entries, which may be never.
+    fn wait_for_head(&self, _size: u64) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Returns when the program's last restart for a checkpoint or a deployment ended, or when it
     /// will at the latest. A request's timeout counts from then.
     fn switch_end(&self) -> Option<std::time::Instant> {

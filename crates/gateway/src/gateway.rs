@@ -21,6 +21,9 @@ use tokio::time::timeout;
 /// A request that gateways have passed on this often is going round in circles.
 const HOPS_MAX: u8 = 3;
 
+/// How long a client waits for a larger head. Front ends often allow 30 s.
+const HEAD_WAIT_MAX: Duration = Duration::from_secs(25);
+
 /// An HTTP gateway in front of one replica.
 pub type Gateway<B> = Listener<ReplicaHandler<B>>;
 
@@ -50,6 +53,14 @@ impl<B: Backend> Handler for ReplicaHandler<B> {
                         GroupId::parse(name)
                             .ok_or_else(|| codes::NOT_FOUND.refusal("there is no such group"))?,
                     );
+                }
+                if resource == Resource::Checkpoint
+                    && let Some(size) = well_known::awaited_size(call.head.uri.query())?
+                {
+                    tokio::select! {
+                        _ = timeout(HEAD_WAIT_MAX, self.backend.wait_for_head(size)) => {}
+                        _ = call.stopping.wait() => {}
+                    }
                 }
                 let fetched = timeout(call.limits.certify_timeout(), self.backend.fetch(resource));
                 let silent = |_| codes::NOT_READY.refusal("the replica does not respond");

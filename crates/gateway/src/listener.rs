@@ -21,7 +21,7 @@ use quorate_proof::PublicUrl;
 use quorate_system::locked;
 use quorate_types::{self as types, Refusal};
 use std::sync::Arc;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::SetOnce};
 
 /// Produces the response to a request whose head the listener has admitted.
 pub(crate) trait Handler: Send + Sync + 'static {
@@ -59,6 +59,8 @@ pub(crate) struct Call<'a> {
     pub(crate) origin: Option<&'a HeaderValue>,
     pub(crate) writer: &'a ResponseWriter,
     pub(crate) limits: &'a Limits,
+    /// Set once the listener shuts down.
+    pub(crate) stopping: &'a SetOnce<()>,
 }
 
 /// An HTTP server for clients. A clone is a handle to the same server.
@@ -67,6 +69,7 @@ pub struct Listener<H>(Arc<Shared<H>>);
 struct Shared<H> {
     handler: H,
     frontend: Frontend,
+    stopping: SetOnce<()>,
 }
 
 impl<H> Clone for Listener<H> {
@@ -78,7 +81,8 @@ impl<H> Clone for Listener<H> {
 #[expect(private_bounds, reason = "only this crate has handlers")]
 impl<H: Handler> Listener<H> {
     pub(crate) fn with_handler(config: &GatewayConfig, handler: H) -> Result<Self, ConfigError> {
-        Ok(Self(Arc::new(Shared { handler, frontend: Frontend::new(config, H::HEADER_FILTER)? })))
+        let frontend = Frontend::new(config, H::HEADER_FILTER)?;
+        Ok(Self(Arc::new(Shared { handler, frontend, stopping: SetOnce::new() })))
     }
 
     /// Replaces the public URLs, which grow when members change.
@@ -94,11 +98,7 @@ impl<H: Handler> Listener<H> {
     /// Serves HTTP/1.1 and HTTP/2 (with prior knowledge) until `shutdown` completes. It then stops
     /// accepting connections, and gives open requests a grace period.
     pub async fn serve(&self, socket: TcpListener, shutdown: impl Future<Output = ()> + Send) {
-        self.0
-            .frontend
-            .server(Arc::new(self.clone()), None)
-            .serve(socket, Box::pin(shutdown))
-            .await;
+        self.serve_until(socket, None, Box::pin(shutdown)).await;
     }
 
     /// Like [`Self::serve`], but only over TLS. The handshake chooses between HTTP/1.1 and HTTP/2.
@@ -108,11 +108,20 @@ impl<H: Handler> Listener<H> {
         tls: Tls,
         shutdown: impl Future<Output = ()> + Send,
     ) {
-        self.0
-            .frontend
-            .server(Arc::new(self.clone()), Some(tls))
-            .serve(socket, Box::pin(shutdown))
-            .await;
+        self.serve_until(socket, Some(tls), Box::pin(shutdown)).await;
+    }
+
+    async fn serve_until(
+        &self,
+        socket: TcpListener,
+        tls: Option<Tls>,
+        shutdown: BoxFuture<'_, ()>,
+    ) {
+        let stop = async {
+            shutdown.await;
+            let _ = self.0.stopping.set(());
+        };
+        self.0.frontend.server(Arc::new(self.clone()), tls).serve(socket, Box::pin(stop)).await;
     }
 
     async fn handle(
@@ -121,13 +130,14 @@ impl<H: Handler> Listener<H> {
         head: &Parts,
         body: &mut Incoming,
     ) -> Result<(Reply, Option<InFlightRequest>), Refusal> {
-        let Shared { handler, frontend } = &*self.0;
+        let Shared { handler, frontend, stopping } = &*self.0;
         if let Some(reply) = frontend.check_head(connection, head)? {
             return Ok((reply, None));
         }
         let in_flight = connection.start_request()?;
         let origin = head.headers.get(ORIGIN);
-        let call = Call { head, origin, writer: &frontend.writer, limits: &frontend.limits };
+        let call =
+            Call { head, origin, writer: &frontend.writer, limits: &frontend.limits, stopping };
         handler.check(call)?;
         if let Some(path) = head.uri.path().strip_prefix(well_known::PREFIX) {
             return Ok((handler.page(call, path).await?, Some(in_flight)));

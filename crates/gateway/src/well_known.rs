@@ -9,7 +9,7 @@
 //! | `engine/N` | the engine's part of the state after entry N, if it has one |
 //! | `public-urls` | the service's public URLs, which `frontend` serves |
 //! | `status`, `readyz` | this replica's status and readiness |
-//! | `log/checkpoint` | its newest certified head |
+//! | `log/checkpoint` | its newest certified head; with `?after=SIZE`, it first waits for a larger one |
 //! | `log/tile/L/K[.p/W]` | hashes, as C2SP tlog-tiles |
 //! | `log/tile/entries/K[.p/W]` | entries |
 
@@ -69,6 +69,14 @@ impl Page {
         let Self::Resource(resource) = self else { return false };
         matches!(resource, Resource::Tile { width: 256, .. } | Resource::Entries { width: 256, .. })
     }
+}
+
+/// Returns the size in the query `after=SIZE`, if there is one.
+pub(crate) fn awaited_size(query: Option<&str>) -> Result<Option<u64>, Refusal> {
+    let mut parameters = query.unwrap_or_default().split('&');
+    let Some(text) = parameters.find_map(|one| one.strip_prefix("after=")) else { return Ok(None) };
+    let malformed = || codes::READ_MALFORMED.refusal("`after` must be a number of entries");
+    parse_number(text).map(Some).ok_or_else(malformed)
 }
 
 fn parse_index(text: &str) -> Option<Index> {

@@ -39,6 +39,7 @@ use std::{
     },
     time::{Duration, Instant},
 };
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 /// The status and metrics that the driver publishes after each round.
@@ -49,6 +50,8 @@ pub(crate) struct NodeStatus {
     pub(crate) metrics: NodeMetrics,
     pub(crate) reachability: Reachability,
     pub(crate) barrier: Arc<BarrierMetrics>,
+    /// The size of the newest head whose certificate is in the log.
+    pub(crate) stored_size: watch::Sender<u64>,
     executed: Mutex<VecDeque<ExecutedAt>>,
     /// The status of this replica's service instance, if it has one.
     instance: Option<Arc<InstanceMetrics>>,
@@ -132,6 +135,7 @@ impl NodeStatus {
             metrics: NodeMetrics::default(),
             reachability,
             barrier,
+            stored_size: watch::Sender::new(0),
             executed: Mutex::default(),
             instance,
             divergent_instances: Mutex::default(),
@@ -240,6 +244,7 @@ impl NodeStatus {
     /// Publishes the certificate from the disk, until a newer one arrives.
     pub(crate) fn recovered(&self, certificate: Option<&StableCertificate>) {
         locked(&self.latest).certificate = certificate.cloned();
+        self.stored_size.send_replace(certificate.map_or(0, |stored| stored.head.size));
     }
 
     /// Publishes a certificate.

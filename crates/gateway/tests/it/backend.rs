@@ -189,6 +189,12 @@ impl Backend for MockReplicas {
         }
     }
 
+    async fn wait_for_head(&self, size: u64) {
+        while self.0.state.lock().unwrap().log.size() <= size {
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    }
+
     async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         self.0.state.lock().unwrap().fetched.push(resource);
         match resource {

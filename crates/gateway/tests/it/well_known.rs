@@ -130,3 +130,36 @@ async fn only_the_exact_prefix_is_reserved() {
     }
     assert_eq!(gateway.replicas.requests().len(), 3);
 }
+
+#[tokio::test]
+async fn a_wait_for_a_larger_head_counts_as_in_progress_until_the_log_grows() {
+    let gateway = TestGateway::start().await;
+    let mut waiting = Client::connect(gateway.address).await;
+    waiting.write(request("GET", "log/checkpoint?x&after=1")).await;
+    while gateway.counters.in_flight() < 1 {
+        tokio::task::yield_now().await;
+    }
+    let write = format!("PUT /a HTTP/1.1\r\nHost: {AUTHORITY}\r\nContent-Length: 0\r\n\r\n");
+    assert_eq!(gateway.replicas.fetched(), []);
+    for _ in 0..2 {
+        round_trip(gateway.address, &write).await;
+    }
+    assert_eq!(waiting.read("GET").await.status, 200);
+    for size in ["", "-1", "1e3", "18446744073709551616"] {
+        let path = format!("log/checkpoint?after={size}");
+        let (_, refused) = round_trip(gateway.address, &request("GET", &path)).await;
+        assert_eq!(problem(&refused), (400, "read-malformed".to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn a_wait_for_a_larger_head_ends_when_the_gateway_stops() {
+    let gateway = TestGateway::start().await;
+    let mut waiting = Client::connect(gateway.address).await;
+    waiting.write(request("GET", "log/checkpoint?after=99")).await;
+    while gateway.counters.in_flight() < 1 {
+        tokio::task::yield_now().await;
+    }
+    drop(gateway.stop);
+    assert_eq!(waiting.read("GET").await.status, 200);
+}

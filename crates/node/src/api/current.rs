@@ -8,8 +8,14 @@ use quorate_gateway::{
 };
 use quorate_proof::{GroupId, Policy, ReadKind};
 use quorate_types::{Index, Proven, Refusal, Request};
-use std::{sync::Arc, time::Instant};
-use tokio::sync::watch;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tokio::{sync::watch, time::sleep};
+
+/// A client that waits for a distant size must not cost a wake-up in every slot.
+const HEAD_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(crate) struct CurrentNode(pub(crate) watch::Receiver<Node>);
@@ -72,6 +78,24 @@ impl Backend for CurrentNode {
 
     async fn fetch(&self, resource: Resource) -> Result<ResourceBody, Refusal> {
         self.across_epochs(self.get(), |node| async move { node.fetch(resource).await }).await
+    }
+
+    async fn wait_for_head(&self, size: u64) {
+        let mut nodes = self.0.clone();
+        loop {
+            let mut stored = nodes.borrow_and_update().status.stored_size.subscribe();
+            if *stored.borrow_and_update() > size {
+                return;
+            }
+            tokio::select! {
+                Ok(()) = stored.changed() => {}
+                Ok(()) = nodes.changed() => continue,
+                else => return,
+            }
+            if *stored.borrow() <= size {
+                sleep(HEAD_PAUSE).await;
+            }
+        }
     }
 
     async fn aggregate(&self, proof: &str) -> Option<String> {

@@ -152,6 +152,7 @@ impl Outlet {
             }
             return;
         }
+        self.status.stored_size.send_replace(certificate.head.size);
         if certificate.record.epoch == self.epoch {
             let _ = self.status.epoch.begun.set(());
         }
