@@ -108,7 +108,8 @@ pub use preamble::{Preamble, PreambleError};
 pub use readiness::Readiness;
 pub use root::{Image, ImageConfig, RootArchive, RootId};
 pub use sandbox::{
-    Allowance, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders, port_range,
+    Allowance, Author, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders,
+    port_range,
 };
 pub(crate) use saving::SaveAttempts;
 pub use saving::Saving;
@@ -152,6 +153,9 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// How long a program whose files are kept may go on working before it gets `SIGTERM`.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a program may go on working after its start before it gets requests.
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// The running binary, even if its file has been replaced.
 const THIS_BINARY: &str = "/proc/self/exe";
 
@@ -188,6 +192,8 @@ pub struct ProgramPlan {
     pub notices: NoticeBoard,
     /// Where the machine's files that it uses are recorded.
     pub system: Option<SystemWatch>,
+    /// Who has chosen the command line and the files.
+    pub author: Author,
     /// The operator's exceptions from the sandbox.
     pub exceptions: SandboxExceptions,
     /// Additional environment variables. They override the default ones.
@@ -418,6 +424,12 @@ impl Program {
         let deadline = began + self.plan.start_timeout;
         let endpoint = self.wait_for_port(port, deadline).await?;
         self.wait_until_ready(deadline).await?;
+        // What it draws for the connection that found its port must precede the first request.
+        if let Some(guard) = self.running.as_ref().and_then(|running| running.guard.pid())
+            && self.plan.rules().has(Mechanism::Trace)
+        {
+            idle::wait_until_idle(guard, SETTLE_TIMEOUT).await;
+        }
         self.start_time = began.elapsed().saturating_sub(self.plan.readiness.wait);
         info!(at = %endpoint, "the service's program runs");
         if let Some(guard) = self.guard_id() {

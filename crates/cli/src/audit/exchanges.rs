@@ -5,8 +5,8 @@ use quorate_config::MembershipConfig;
 use quorate_crypto::{Claim, Claims as _, Domain, SignedMessage};
 use quorate_proof::{Coverage, Entry, EntryKind, Policy, PolicyChain, passing::FIRST_ANSWER};
 use quorate_replica::{
-    ExecutionRules, acceptance::ACCEPT_PATH, epochs::Approvals, outbox::OutboxRequest,
-    reads::is_start_probe,
+    ExecutionRules, acceptance::ACCEPT_PATH, answers::is_reserved, epochs::Approvals,
+    outbox::OutboxRequest, reads::is_start_probe,
 };
 use quorate_types::{DEPLOY_PATH, Exchange, Request, UnixMillis};
 
@@ -27,6 +27,8 @@ pub(crate) struct ExchangeCounts {
     pub(crate) signatures: u64,
     /// The responses that say that they repeat an earlier one. Only a replay can confirm that.
     pub(crate) repeated: u64,
+    /// The errors that replicas log instead of an instance's response, such as `copies-silent`.
+    pub(crate) substitutes: u64,
     /// The operators' acceptances of versions whose keys the chain does not state.
     pub(crate) unchecked_acceptances: u64,
 }
@@ -70,6 +72,7 @@ impl<'a> ExchangeCheck<'a> {
         }
         self.checked.exchanges += 1;
         self.checked.repeated += u64::from(exchange.response.field(FIRST_ANSWER).is_some());
+        self.checked.substitutes += u64::from(is_reserved(&exchange.request, &exchange.response));
         self.check_claims(index, policy, &exchange.request)
     }
 

@@ -14,7 +14,7 @@ use quorate_crypto::CommonSecret;
 use quorate_host::{
     CallRules, LaterEpoch, LaterEpochs, REPLAY_TIMEOUT_FACTOR, ReplayProgram,
     agreed::AgreedValues,
-    program::{Mechanism, Preamble, ProgramPlan, Readiness, Saving},
+    program::{Author, Mechanism, Preamble, ProgramPlan, Readiness, Saving},
 };
 use quorate_node::{ProgramWaits, ReplaySettings, backup::versions_in};
 use quorate_proof::PolicyChain;
@@ -145,6 +145,7 @@ impl Outsider<'_> {
             closed_ports: Vec::new(),
             gate_port: None,
             system: None,
+            author: Author::Stranger,
             exceptions: Default::default(),
             variables: Vec::new(),
             agreed: None,

@@ -185,6 +185,10 @@ fn unchecked(policies: &PolicyChain, summary: &WalkSummary) -> Vec<String> {
     if count > 0 && !summary.has_replayed {
         notes.push(format!("only the whole log can confirm {count} responses with First-Answer"));
     }
+    let count = summary.checked.substitutes;
+    if count > 0 && summary.executed_by.is_some() {
+        notes.push(format!("{count} responses are errors of the replicas, and were not compared"));
+    }
     let has_layer2 = layer_members(policies.first().text()).is_ok_and(|all| !all.is_empty());
     if has_layer2 && summary.not_executed.is_some() && summary.executed_by.is_none() {
         notes.push("only an execution checks the signatures in the sequencers' batches".to_owned());

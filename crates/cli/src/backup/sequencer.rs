@@ -121,6 +121,12 @@ pub(super) fn hash_tree(root: &Path, path: String) -> Result<ManifestFile, Failu
         let failed = |error: io::Error| Failure::file(&full_path, &error);
         let location = short(&full_path).map_err(failed)?;
         let metadata = location.symlink_metadata().map_err(failed)?;
+        // Readers open the store's own files by name, and must not be led elsewhere.
+        let is_own = name.iter().count() <= 2 && !name.to_string_lossy().starts_with("kept-");
+        if is_own && !metadata.is_dir() && !metadata.is_file() {
+            let message = format!("{path}/{} is neither a file nor a folder", name.display());
+            return Err(Failure::not_verified("backup-damaged", message));
+        }
         let (kind, value) = if metadata.is_dir() {
             let entries = fs::read_dir(&location).map_err(failed)?;
             let entries = entries.map(|entry| Ok(name.join(entry?.file_name())));
@@ -153,14 +159,15 @@ mod tests {
     fn every_change_below_a_folder_changes_its_hash() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
+        let link = path("a/files/link");
         let changes: [&dyn Fn() -> io::Result<()>; 7] = [
             &|| fs::create_dir(path("a")),
             &|| fs::write(path("a/run"), "tea"),
             &|| fs::write(path("a/run"), "rum"),
             &|| fs::set_permissions(path("a/run"), fs::Permissions::from_mode(0o755)),
             &|| fs::rename(path("a/run"), path("run")),
-            &|| symlink("/missing", path("link")),
-            &|| fs::remove_file(path("link")).and_then(|()| symlink("run", path("link"))),
+            &|| fs::create_dir(path("a/files")).and_then(|()| symlink("/missing", &link)),
+            &|| fs::remove_file(&link).and_then(|()| symlink("run", &link)),
         ];
         let hash = || hash_tree(folder.path(), String::new()).unwrap();
         let mut seen = vec![hash()];

@@ -165,8 +165,11 @@ impl Audit {
         let services = program.services();
         // A sequencer's operator must learn where to audit, whatever else the command lacks.
         self.config.as_deref().map(files::load_config_for_log).transpose()?;
-        if let Some(files) =
-            archive::ArchiveFiles::find(Path::new(&self.source)).map_err(archive::to_audit_error)?
+        // An archive's file in a backup must not take the place of its log.
+        let path = Path::new(&self.source);
+        if !Manifest::exists_in(path)
+            && let Some(files) =
+                archive::ArchiveFiles::find(path).map_err(archive::to_audit_error)?
         {
             let mut policies = self.policy_for_files()?;
             files.add_policies(&mut policies)?;

@@ -197,6 +197,7 @@ pub(super) fn plan(
         closed_ports: blocked.ports,
         gate_port: port.parse().ok(),
         notices: NoticeBoard::default(),
+        author: Default::default(),
         exceptions: SandboxExceptions::default(),
         variables: variables.map(|(name, it)| (name.to_owned(), it.to_owned())).into(),
         agreed: Some(agreed),

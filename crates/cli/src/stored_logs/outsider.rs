@@ -37,3 +37,18 @@ fn an_outsiders_audit_names_what_it_lacks() {
         assert!(failure.contains(expected), "{failure}");
     }
 }
+
+#[test]
+fn a_backup_cannot_lead_its_audit_to_another_file() {
+    let home = Unpacked::new("stored/audited-0.6.0.tar.xz");
+    let audit = "audit --policy ~/program/policy.txt --secret ~/program/backup";
+    home.write_archive(&home.read("program/policy.txt", "program/backup"), &[0, 2]).unwrap();
+    let file = fs::read_dir(home.path("archive")).unwrap().next().unwrap().unwrap();
+    fs::rename(file.path(), home.path("program/backup").join(file.file_name())).unwrap();
+    assert!(home.run(audit).unwrap_err().message.contains("does not belong to the backup"));
+
+    let first = home.path("program/backup/versions/first");
+    fs::remove_file(&first).unwrap();
+    std::os::unix::fs::symlink("../policy.txt", first).unwrap();
+    assert!(home.run(audit).unwrap_err().message.contains("neither a file nor a folder"));
+}

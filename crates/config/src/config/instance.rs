@@ -261,6 +261,11 @@ pub(super) fn instance_plan(
                 "must be `program` if [copy] has `run`, `files` or `checkpoint_entries`",
             );
         }
+        if file.log.erase_after_days.is_some() {
+            return refuse(
+                "must be `program` with `log.erase_after_days`, which needs checkpoints",
+            );
+        }
         if !table.open.is_empty() || !table.allow.is_empty() {
             return refuse("must be `program` if [copy] has `open` or `allow`");
         }
@@ -359,6 +364,7 @@ fn program_plan(file: &ConfigFile, folder: &Path) -> Result<ProgramPlan, ConfigE
         closed_ports: [&ports[..], &[file.listen.operations.port()]].concat(),
         gate_port: None,
         notices: Default::default(),
+        author: Default::default(),
         exceptions: SandboxExceptions { open, allow: table.allow.clone() },
         variables: Vec::new(),
         agreed,

@@ -82,4 +82,14 @@ mod tests {
         assert!(!is_valid("erase_after_days = 30, keep_entries = 600000"));
         assert!(!is_valid("erase_after_days = 0"));
     }
+
+    #[test]
+    fn a_deadline_is_refused_for_a_service_that_needs_the_whole_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let created = crate::init(&crate::ClusterPlan::example(folder.path())).unwrap();
+        let mut file = crate::Config::load(&created.configs[0]).unwrap().file().clone();
+        (file.service, file.log.erase_after_days) = ("http://127.0.0.1:9000".to_owned(), Some(30));
+        let error = crate::Config::check(file, folder.path().to_owned()).unwrap_err();
+        assert!(error.to_string().contains("erase_after_days"), "{error}");
+    }
 }

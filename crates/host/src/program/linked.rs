@@ -55,6 +55,8 @@ enum Entry {
 pub(super) struct LinkedFiles {
     entries: BTreeMap<PathBuf, Entry>,
     bytes: u64,
+    /// Whether links are never followed out of the folder that is searched.
+    is_confined: bool,
 }
 
 /// Returns the folder for the targets of the links in `files`.
@@ -123,6 +125,22 @@ impl LinkedFiles {
         Ok(found)
     }
 
+    /// Finds the hashed entries beside a stored version's `files`, and reads nothing else.
+    pub(super) fn find_hashed(files: &Path) -> io::Result<Self> {
+        let (mut found, from) =
+            (Self { is_confined: true, ..Self::default() }, files.canonicalize()?);
+        for name in outward_links(files)? {
+            let root = folder_of(&from).join(&name);
+            if root.canonicalize().is_ok_and(|real| real == root) {
+                found.add_tree(name, root, files, &from)?;
+            }
+        }
+        let names = found.hashed().map(|entry| entry.map(|(name, _)| name.to_owned()));
+        let hashed = names.collect::<io::Result<BTreeSet<_>>>()?;
+        found.entries.retain(|name, _| hashed.contains(name));
+        Ok(found)
+    }
+
     fn add_tree(
         &mut self,
         name: PathBuf,
@@ -140,7 +158,9 @@ impl LinkedFiles {
                 let own =
                     target.strip_prefix(folder_of(from)).or_else(|_| target.strip_prefix(from));
                 let is_new = |it: &PathBuf| {
-                    !trees.iter().any(|tree| tree.starts_with(it)) && may_copy(it, from)
+                    !self.is_confined
+                        && !trees.iter().any(|tree| tree.starts_with(it))
+                        && may_copy(it, from)
                 };
                 if written.is_relative() && trees.last().is_some_and(|it| target.starts_with(it)) {
                     Entry::Link(written)
@@ -203,14 +223,6 @@ impl LinkedFiles {
             };
             Some(hash.map(|it| (name.as_path(), it)))
         })
-    }
-
-    /// Drops every entry that the version's hash does not cover.
-    pub(super) fn keep_hashed(&mut self) -> io::Result<()> {
-        let names = self.hashed().map(|entry| entry.map(|(name, _)| name.to_owned()));
-        let hashed = names.collect::<io::Result<BTreeSet<_>>>()?;
-        self.entries.retain(|name, _| hashed.contains(name));
-        Ok(())
     }
 
     /// Returns a value that changes when any original does.

@@ -26,7 +26,7 @@ mod rules;
 mod secret_links;
 
 pub use access::POSTGRES_SOCKETS;
-pub use exceptions::{Allowance, SandboxExceptions};
+pub use exceptions::{Allowance, Author, SandboxExceptions};
 pub use kernel::KernelFeatures;
 pub(super) use kernel::Probe;
 pub use rules::port_range;
@@ -90,6 +90,7 @@ pub(super) struct Sandbox {
     /// Whether it may connect only to those, and to its gate.
     is_offline: bool,
     gate_port: Option<u16>,
+    author: Author,
     exceptions: SandboxExceptions,
     /// Whether the program gets the same process ids, host name and paths as all other instances.
     is_equal: bool,
@@ -131,6 +132,9 @@ impl Sandbox {
         for path in exceptions.open.iter().filter(|path| !path.exists()) {
             warn!(path = %path.display(), "a path in `open` does not exist");
         }
+        if plan.author == Author::Stranger {
+            kernel.check_holds_stranger(&exceptions)?;
+        }
         if !kernel.has_landlock() {
             return Ok(None);
         }
@@ -139,7 +143,7 @@ impl Sandbox {
             kernel: KernelFeatures { pids: kernel.pids || sandbox.is_equal, ..kernel.clone() },
             closed_ports: plan.closed_ports.clone(),
             ports: [ports.spares(), vec![ports.main.number()]].concat(),
-            is_offline: plan.rules().has(Mechanism::Offline),
+            is_offline: plan.rules().has(Mechanism::Offline) || plan.author == Author::Stranger,
             gate_port: plan.gate_port,
             image,
             ..sandbox
@@ -162,6 +166,7 @@ impl Sandbox {
             user_temporary: env::temp_dir(),
             root: root.map(access::resolve),
             closed: plan.closed.iter().chain(&linked).map(absolute).collect::<io::Result<_>>()?,
+            author: plan.author,
             exceptions: plan.exceptions.with_environment()?,
             ..Self::default()
         })

@@ -120,6 +120,7 @@ impl Site {
             closed_ports: Vec::new(),
             gate_port: None,
             notices: self.1.clone(),
+            author: Default::default(),
             exceptions: SandboxExceptions::default(),
             variables: Vec::new(),
             agreed: Some(AgreedValues::at_genesis(self.keys(), GENESIS.0)),

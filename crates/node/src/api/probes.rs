@@ -52,11 +52,16 @@ impl Budget {
             Some(Purpose::Time)
         } else if errand.lacks_snapshot && self.snapshots > 0 {
             Some(Purpose::Snapshot)
-        } else if errand.last_slot.is_some_and(|last| lowest_vote <= last) && self.votes > 0 {
+        } else if errand.has_votes(lowest_vote) && self.votes > 0 {
             Some(Purpose::Votes)
         } else {
             None
         }
+    }
+
+    fn has_failed(&self, errand: &Errand, lowest_vote: Slot) -> bool {
+        errand.lacks_snapshot && self.snapshots == 0
+            || errand.has_votes(lowest_vote) && self.votes == 0
     }
 
     fn spend(&mut self, purpose: Purpose) {
@@ -80,7 +85,9 @@ pub(crate) async fn order_probes(node: Node) {
             budget = Budget::new(wall_clock(), window);
         }
         let lowest_vote = Slot(node.status.barrier.lowest_slot.load(Relaxed));
-        let Some(purpose) = budget.choose(&node.pruning.errand(), lowest_vote) else {
+        let errand = node.pruning.errand();
+        node.pruning.set_probes_failed(budget.has_failed(&errand, lowest_vote));
+        let Some(purpose) = budget.choose(&errand, lowest_vote) else {
             sleep(PAUSE).await;
             continue;
         };
@@ -111,7 +118,9 @@ mod tests {
             budget.spend(purpose);
             Some(purpose)
         };
-        std::iter::from_fn(next).collect()
+        let probes: Vec<_> = std::iter::from_fn(next).collect();
+        assert_eq!(budget.has_failed(&errand, Slot(lowest_vote)), probes.len() > 1);
+        probes
     }
 
     #[test]

@@ -140,7 +140,8 @@ pub fn is_unanswered(answer: &Response) -> bool {
 }
 
 /// Whether an answer equals one of the errors that only the replicas may give.
-pub(crate) fn is_reserved(request: &Request, answer: &Response) -> bool {
+#[must_use]
+pub fn is_reserved(request: &Request, answer: &Response) -> bool {
     RESERVED.iter().any(|own| equals_error(request, answer, own))
 }
 

@@ -260,6 +260,7 @@ impl Launcher {
             closed_ports: Vec::new(),
             gate_port: None,
             notices: settings.notices.clone(),
+            author: Default::default(),
             exceptions: SandboxExceptions { open, allow: Vec::new() },
             variables: variables
                 .map(|(name, values)| ((*name).to_owned(), values[number].to_owned()))

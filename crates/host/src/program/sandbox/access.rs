@@ -8,7 +8,7 @@ mod needs;
 #[cfg(test)]
 mod tests;
 
-use super::{SHARED, Sandbox};
+use super::{Author, SHARED, Sandbox};
 use crate::program::{linked, user::USER_FILES};
 use needs::NeededPaths;
 use std::{
@@ -126,8 +126,12 @@ impl AccessList {
     /// Adds what every program without a root gets of the machine.
     fn add_machine(&mut self, sandbox: &Sandbox, mut needs: NeededPaths) -> NeededPaths {
         self.follow(&sandbox.home);
-        let fixed = SYSTEM.iter().chain(&POSTGRES_SOCKETS).chain(&DATABASE_SOCKETS);
-        needs.installed.extend(fixed.map(PathBuf::from));
+        needs.installed.extend(SYSTEM.iter().map(PathBuf::from));
+        if sandbox.author == Author::Operator {
+            needs
+                .installed
+                .extend(POSTGRES_SOCKETS.iter().chain(&DATABASE_SOCKETS).map(PathBuf::from));
+        }
         if sandbox.maps_user() {
             self.replaced =
                 USER_FILES.map(|(path, text)| (resolve(format!("/{path}")), text)).into();

@@ -18,6 +18,16 @@ pub struct SandboxExceptions {
     pub allow: Vec<Allowance>,
 }
 
+/// Who has chosen a program's command line and files.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Author {
+    /// This machine's operator, so the sandbox opens the paths that they name.
+    #[default]
+    Operator,
+    /// Somebody else. They open no path, and the program reaches no server.
+    Stranger,
+}
+
 /// Something that a system without namespaces can only allow or forbid as a whole.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]

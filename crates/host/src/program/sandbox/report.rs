@@ -6,7 +6,7 @@ use super::{
     kernel::{ABI_PORTS, ABI_SCOPES, ABI_SOCKETS, ABI_TRUNCATION},
 };
 use quorate_gateway::{SandboxGap, SandboxStatus};
-use std::sync::Once;
+use std::{io, sync::Once};
 use tracing::warn;
 
 impl KernelFeatures {
@@ -87,6 +87,16 @@ impl KernelFeatures {
         ]
     }
 
+    /// Refuses a system on which a stranger's program could reach its user's files or sockets.
+    pub(super) fn check_holds_stranger(&self, exceptions: &SandboxExceptions) -> io::Result<()> {
+        let essential = ["files", "truncation", "file-modes", "unix-sockets"];
+        let gaps = self.status(exceptions).not_enforced;
+        match gaps.iter().find(|gap| essential.contains(&gap.name.as_str())) {
+            Some(gap) => Err(io::Error::other(format!("nobody trusts it, and {}", gap.reason))),
+            None => Ok(()),
+        }
+    }
+
     /// Logs what is not enforced, once per process.
     pub(super) fn warn_once(&self, exceptions: &SandboxExceptions) {
         static WARNED: Once = Once::new();
@@ -134,5 +144,11 @@ mod tests {
         assert_eq!(gaps(6, true, true, &both), "");
         assert_eq!(gaps(6, false, true, &both), "file-modes unix-sockets private-tmp");
         assert_eq!(gaps(9, false, true, &both), "file-modes private-tmp");
+    }
+
+    #[test]
+    fn a_stranger_needs_landlock() {
+        let refused = KernelFeatures::default().check_holds_stranger(&SandboxExceptions::default());
+        assert!(refused.unwrap_err().to_string().contains("not confined"));
     }
 }

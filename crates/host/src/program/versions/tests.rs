@@ -31,6 +31,7 @@ impl Fixture {
             closed_ports: Vec::new(),
             gate_port: None,
             notices: Default::default(),
+            author: Default::default(),
             exceptions: super::super::SandboxExceptions::default(),
             variables: Vec::new(),
             agreed: None,

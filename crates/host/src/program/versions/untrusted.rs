@@ -2,7 +2,7 @@
 //! party would choose the code that checks it. A version's readiness runs no code.
 
 use super::{
-    ProgramVersions,
+    ProgramVersions, READY_FILE,
     backup::{check_hash, copy_own_parts},
     remove,
 };
@@ -38,6 +38,11 @@ impl ProgramVersions {
     /// Only the copy is checked, because the source may change meanwhile.
     fn copy_untrusted(&self, from: &Path, version: &Digest) -> io::Result<()> {
         let to = self.folder(version);
+        for path in ["files", "line", READY_FILE].map(|name| from.join(name)) {
+            if path.symlink_metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+                return Err(io::Error::other(format!("{path:?} is neither a file nor a folder")));
+            }
+        }
         copy_own_parts(from, &to)?;
         let (original, files) = (from.join("files"), to.join("files"));
         let links = linked::outward_links(&files)?;
@@ -50,9 +55,7 @@ impl ProgramVersions {
             )));
         }
         if !links.is_empty() {
-            let mut linked = LinkedFiles::find(&original, &original)?;
-            linked.keep_hashed()?;
-            linked.write(&files)?;
+            LinkedFiles::find_hashed(&original)?.write(&files)?;
             linked::confine(&files)?;
         }
         check_hash(&to, version)
@@ -107,9 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn a_virtual_environment_and_a_changed_file_are_refused() {
+    fn a_virtual_environment_a_changed_file_and_a_linked_part_are_refused() {
         type Case = (&'static str, fn(&Path), &'static str);
-        let cases: [Case; 3] = [
+        let link_readiness = |version: &Path| {
+            fs::remove_file(version.join("ready")).unwrap();
+            std::os::unix::fs::symlink("line", version.join("ready")).unwrap();
+        };
+        let link_packages = |version: &Path| {
+            fs::rename(version.join("files.linked"), version.join("../elsewhere")).unwrap();
+            std::os::unix::fs::symlink("../elsewhere", version.join("files.linked")).unwrap();
+        };
+        let cases: [Case; 5] = [
+            ("app.js", link_readiness, "neither a file"),
+            ("node_modules/a.js", link_packages, "changed"),
             ("env/pyvenv.cfg", |_| {}, "in a root"),
             ("app.js", |version| fs::write(version.join("files/added"), "").unwrap(), "changed"),
             (

@@ -39,6 +39,13 @@ pub(crate) struct Errand {
     pub(crate) last_slot: Option<Slot>,
 }
 
+impl Errand {
+    /// Whether a write-ahead log with this lowest slot may hold an overdue request.
+    pub(crate) fn has_votes(&self, lowest: Slot) -> bool {
+        self.last_slot.is_some_and(|last| lowest <= last)
+    }
+}
+
 /// What is overdue now.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Overdue {

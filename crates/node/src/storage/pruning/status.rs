@@ -3,7 +3,13 @@
 use super::Errand;
 use quorate_system::locked;
 use quorate_types::Index;
-use std::{sync::Mutex, time::Duration};
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 use tokio::{sync::Notify, time::timeout};
 use tracing::{info, warn};
 
@@ -28,6 +34,8 @@ pub(crate) struct PruningStatus {
     /// What keeps more than the limits allow, although nothing is wrong.
     bound: Mutex<Option<&'static str>>,
     errand: Mutex<Errand>,
+    /// Whether the errand has outlasted its probes.
+    probes_failed: AtomicBool,
     /// Notified after the first step that follows a snapshot.
     snapshot_seen: Notify,
 }
@@ -38,7 +46,14 @@ impl PruningStatus {
     }
 
     pub(crate) fn obstacle(&self) -> Option<Obstacle> {
-        locked(&self.obstacle).clone()
+        let reason = "probes have not displaced an overdue request from the write-ahead log or a \
+                      snapshot";
+        let stuck = || Obstacle { code: "erase-stuck", reason: reason.to_owned() };
+        locked(&self.obstacle).clone().or_else(|| self.probes_failed.load(Relaxed).then(stuck))
+    }
+
+    pub(crate) fn set_probes_failed(&self, have_failed: bool) {
+        self.probes_failed.store(have_failed, Relaxed);
     }
 
     /// Returns the obstacle, or else what holds the log back.

@@ -3,7 +3,7 @@
 
 use super::{
     super::super::{environment::INHERITED, files},
-    SHARED, Sandbox, entries, read_prefix, resolve,
+    Author, SHARED, Sandbox, entries, read_prefix, resolve,
 };
 use std::{
     collections::BTreeSet,
@@ -105,8 +105,10 @@ impl NeededPaths {
             search.pending.extend(paths_in(&read_text(&settings)));
         }
         in_home(&[".local"]).iter().for_each(|prefix| search.add_editable_packages(prefix));
-        search.scan_command_line(line);
-        search.scan_program_files();
+        if sandbox.author == Author::Operator {
+            search.scan_command_line(line);
+            search.scan_program_files();
+        }
         search.add_from_ancestors(&resolve(&sandbox.home));
         let (mut seen, mut read) = (BTreeSet::new(), BTreeSet::new());
         while seen.len() + read.len() < PATHS_MAX {
