@@ -12,10 +12,12 @@ import { toResponse } from "./response.mjs";
 import { pollFinal, pollForced } from "./settle.mjs";
 import { NoResponse, Unsendable, headerOf } from "./transport.mjs";
 import { steps } from "./verify.mjs";
+import { watch } from "./watch.mjs";
 
 /** @import { Exchange, FetchOptions, FollowingFetch, Policy, VerifyingFetch }
  *   from "../types/index.mjs" */
-/** @import { Call, Settings, Signer } from "../types/internal.mjs" */
+/** @import { Call, Opened, Settings, Signer } from "../types/internal.mjs" */
+/** @import { Outcome } from "./outcome.mjs" */
 
 const REDIRECTS = [301, 302, 303, 307, 308];
 const REDIRECTS_MAX = 20;
@@ -37,8 +39,8 @@ export function createFetch(options) {
   const loading = Promise.all([policies, signing]);
   loading.catch(() => {}); // Each call reports the error.
 
-  /** @type {VerifyingFetch} */
-  const verifying = (input, init) => reporting(async (outcome) => {
+  /** @type {(outcome: Outcome, ...given: Parameters<VerifyingFetch>) => Promise<Opened>} */
+  const open = async (outcome, input, init) => {
     const request = newRequest(input, init, gateways?.base);
     outcome.record({ method: request.method, fields: [...request.headers] });
     const passed = platformOptions(request, init ?? {});
@@ -54,6 +56,12 @@ export function createFetch(options) {
       ...options, policy, known, fetch, wait, outcome, signal: request.signal, init: passed,
       demote: servers.demote.bind(servers), read: init?.read ?? options.read,
     };
+    return { request, call, servers, signer, settings };
+  };
+
+  /** @type {VerifyingFetch} */
+  const verifying = (input, init) => reporting(async (outcome) => {
+    const { request, call, servers, signer, settings } = await open(outcome, input, init);
     const { exchange, last, hops } = await follow(call, request, servers, signer, settings);
     await checkIntegrity(request.integrity, exchange.response.body);
     request.signal.throwIfAborted();
@@ -62,7 +70,11 @@ export function createFetch(options) {
       settle: (signal) => reporting(() => pollFinal(exchange, { ...settings, signal }), outcome),
     });
   });
-  return Object.assign(verifying, { policy: async () => (await policies).chain });
+
+  /** @type {FollowingFetch["watch"]} */
+  const watching = (input, { timeout, interval, ...init } = {}) =>
+    watch((outcome) => open(outcome, input, init), timeout, interval);
+  return Object.assign(verifying, { policy: async () => (await policies).chain, watch: watching });
 }
 
 /**
@@ -91,7 +103,7 @@ async function follow(call, { redirect }, servers, signer, settings) {
 }
 
 /** The gateways, in the order in which the next request tries them. */
-class Gateways {
+export class Gateways {
   /** @param {readonly (string | URL)[]} urls */
   constructor(urls) {
     if (!Array.isArray(urls) || urls.length === 0) {

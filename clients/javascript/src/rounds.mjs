@@ -95,7 +95,7 @@ const isFromGateway = (error) => error instanceof Refused && error.code !== FRON
  *
  * @param {Fault} error
  */
-function isTemporary(error) {
+export function isTemporary(error) {
   if (error instanceof Inconclusive) return error.isTemporary;
   if (!(error instanceof Refused)) {
     return error instanceof NoResponse && error.code !== "tls-untrusted";

@@ -21,6 +21,12 @@ try {
   if (error instanceof NotVerified) console.log(error.code, error.idempotencyKey);
 }
 
+for await (const state of verifying.watch("/kv/tea", { signal: AbortSignal.abort(), timeout: 5 })) {
+  console.log(state.gateway, await state.text());
+}
+
+// @ts-expect-error A watcher only reads.
+verifying.watch("/kv/tea", { method: "PUT" });
 // @ts-expect-error The policy is required.
 createFetch({});
 // @ts-expect-error There are only two things to wait for.

@@ -111,6 +111,15 @@ function testDropIn() {
     await runBlock(code, ready);
   });
 
+  test("a watcher polls for final receipts", async () => {
+    const fetch = fetchWith({ wait: "soft" });
+    const states = fetch.watch("/kv/watched", { timeout: 1 });
+    assert.equal((await states.next()).value.status, 404);
+    await fetch("/kv/watched", { method: "PUT", body: "tea" });
+    const { value } = await states.next();
+    assert.deepEqual([await value.text(), value.verdict.verified], ["tea", true]);
+  });
+
   test("the drop-in returns a promise only on request, and marks it", async () => {
     for (const [wait, marks] of [
       [undefined, [true, "verified", false, true]], ["soft", [false, "soft", true, false]],

@@ -4,6 +4,21 @@ export function createFetch(options: FetchOptions): FollowingFetch;
 export interface FollowingFetch extends VerifyingFetch {
   /** Returns the newest proven policy. Save its `chainText`: an old file trusts removed keys. */
   policy(): Promise<PolicyChain>;
+  /**
+   * Yields the verified response to a GET, and another whenever its status or body changes. After
+   * an abort, it throws the signal's reason.
+   */
+  watch(
+    input: string | URL | Request, init?: WatchInit,
+  ): AsyncGenerator<VerifiedResponse, void, undefined>;
+}
+
+/** The options of `watch`. All times are in seconds. */
+export interface WatchInit extends Omit<RequestInit, "body" | "method" | "redirect"> {
+  /** The time between two `current` reads, each at the next gateway. The default is 25. */
+  timeout?: number;
+  /** The shortest time between two reads. The default is 1. */
+  interval?: number;
 }
 
 export interface VerifyingFetch {

@@ -1,6 +1,7 @@
 // The types that the modules share, and that are not part of the package's interface.
 
 import type { Failure, Fields, Policy, SendOptions, SentRequest } from "./index.mjs";
+import type { Gateways } from "../src/drop-in.mjs";
 import type { KnownPolicies } from "../src/epochs.mjs";
 import type { Outcome } from "../src/outcome.mjs";
 import type { parsePolicy } from "../src/verify.mjs";
@@ -95,6 +96,15 @@ interface Context {
 }
 
 export type Settings = SendOptions & Context;
+
+/** A call of the drop-in `fetch` whose arguments have been checked. */
+export interface Opened {
+  request: Request;
+  call: Call;
+  servers: Gateways;
+  signer: Signer | undefined;
+  settings: Settings & { policy: Policy; known: KnownPolicies };
+}
 
 /** What all attempts of one request share. `deadline` is a time of `performance.now()`. */
 export interface Sending extends Context {

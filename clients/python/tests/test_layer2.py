@@ -151,6 +151,14 @@ class Layer2(unittest.TestCase):
                 queued = driver.request("GET", f"{gateway}/kv/a")
                 self.assertEqual((queued.status_code, driver.settle(queued).text), (202, "tea"))
 
+    def test_a_watcher_polls_for_final_receipts(self) -> None:
+        states = self.cluster.service([self.standby, self.leader]).watch("/kv/watched", timeout=1)
+        self.assertEqual(next(states).status, 404)
+        send(f"{self.leader}/kv/watched", self.policy, "PUT", body=b"tea", **LONG)
+        response = next(states)
+        self.assertEqual(response.body, b"tea")
+        self.assertIn(b"quorate-final", [name.lower() for name, _ in response.fields])
+
     def test_the_manual_works_with_layer_2(self) -> None:
         self.assertEqual(run_readme(self.cluster, has_layer2=True), 1)
 

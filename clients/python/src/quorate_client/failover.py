@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable
 
 from .answer import Exchange
-from .errors import FRONT_END, Refused, relevance
+from .errors import FRONT_END, Refused, is_temporary, relevance
 from .race import Race
 from .rounds import Rounds, pause_after
 from .steps import Clock, Steps
@@ -47,7 +47,11 @@ class Failover:
             yield from self.race.wait(math.inf)
         if exchange := self.answer or self.queued:
             return exchange
-        raise max((error for _, error in reversed(self.failures)), key=relevance)
+        error = max((error for _, error in reversed(self.failures)), key=relevance)
+        # A watcher gives up only if every server has failed for good, because none is trusted.
+        dropped = {server for server, failure in self.failures if not is_temporary(failure)}
+        vars(error)["is_permanent"] = not self.rounds.untried and dropped == set(self.asked)
+        raise error
 
     def suspects(self) -> list[str]:
         """Returns the servers that failed, were overtaken, or kept the caller waiting."""

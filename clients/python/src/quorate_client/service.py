@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 import urllib.parse
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from dataclasses import replace
 
 from .answer import (
@@ -151,6 +151,19 @@ class Service:
         scheme, _, host = origin_of(url).partition("://")
         moved = urllib.parse.urlsplit(target)._replace(scheme=scheme, netloc=host).geturl().encode()
         return [(name, moved if name == b"location" else value) for name, value in headers]
+
+    def watch(
+        self, url: str, fields: Sequence[tuple[bytes, bytes]] = (), *, timeout: float = 25.0,
+        interval: float = 1.0,
+    ) -> Generator[Response, None, None]:
+        """Yields the verified response to a GET, and another whenever its status or body changes.
+
+        `url` may be a path. It reads at most once per `interval`, and with `current` once per
+        `timeout`. It blocks, and has the connections and errors of `quorate_client.fetch`.
+        """
+        from .watch import watch  # That module needs a driver, and the drivers import this one.
+
+        return watch(self, url, fields, timeout, interval)
 
     def call(self, url: str, request: Request, after: Redirect | None = None) -> Steps[Exchange]:
         """Sends a request of a library that may follow redirects.
