@@ -1,4 +1,4 @@
-//! Waits until a program has finished the work that follows its last response.
+//! Waits until a program has finished the work that follows its start or its last response.
 //!
 //! Many programs respond first, write their file afterwards, and exit at once on `SIGTERM`. All
 //! instances get that signal just after the same request, so several could lose the same write.
@@ -16,7 +16,7 @@ const SAMPLE_PERIOD: Duration = Duration::from_millis(10);
 pub(super) async fn wait_until_idle(root: u32, limit: Duration) {
     let (deadline, mut idle) = (Instant::now() + limit, 0);
     while idle < IDLE_SAMPLES && Instant::now() < deadline {
-        sleep(SAMPLE_PERIOD).await;
+        sleep(SAMPLE_PERIOD.min(limit / 100)).await;
         idle = if process_tree(root.cast_signed()).into_iter().any(is_busy) { 0 } else { idle + 1 };
     }
 }

@@ -65,6 +65,7 @@ fn main() {
         answers::the_library_gives_the_tracers_numbers_after_files_were_forgotten
         answers::the_library_hides_no_wrapper_that_is_loaded_after_it
         answers::the_library_is_absent_before_edition_3_and_with_fixed_addresses
+        traced::a_start_ends_after_the_work_that_its_own_connection_has_caused
         traced::syncs_have_no_effect_from_edition_1_on
         traced::every_instance_may_open_equally_many_files_from_edition_3_on
         traced::holes_are_hidden_and_attributes_refused_from_edition_3_on

@@ -57,6 +57,21 @@ pub(crate) fn further_ports_devices_inodes_and_deadlines_agree_from_edition_1_on
     }
 }
 
+pub(crate) fn a_start_ends_after_the_work_that_its_own_connection_has_caused() {
+    let (site, Some(rules)) = (Site::with_common_secret(), rules_with(&[Mechanism::Trace])) else {
+        return;
+    };
+    let script = "import os, socket; server = socket.create_server(('', {port})); server.accept(); \
+                  sum(range(200_000)); os.mkdir('../tmp/done'); server.accept()";
+    let command = rules.join(&format!("exec python3 -c \"{script}\""));
+    let mut program = Program::new(ProgramPlan { command, ..site.plan() });
+    crate::block_on(async {
+        program.restart().await.unwrap();
+        assert!(site.path("data/program/tmp/done").exists());
+        program.stop().await;
+    });
+}
+
 pub(crate) fn traced_instances_get_equal_clocks_randomness_ports_and_files_and_all_signals() {
     for mechanisms in [&[Mechanism::Trace][..], &Mechanism::DEFAULT] {
         if rules_with(mechanisms).is_none() {
