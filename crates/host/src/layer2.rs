@@ -4,9 +4,9 @@ use super::{
     FIRST_INDEX,
     batch_answers::BatchAnswers,
     instance::{NoAnswer, ServiceInstance},
-    program::{Program, kept_layer::KeptLayer},
+    program::Program,
 };
-use crate::{CallRules, LaterEpochs};
+use crate::{CallRules, LaterEpochs, program::states::kept_layer::KeptLayer};
 use quorate_proof::{ChainRules, PolicyChain, receipt::layer_members};
 use quorate_replica::{deploy, was_called};
 use quorate_rollup::{

@@ -49,100 +49,88 @@
 //! | `sandbox` | limits what the program can reach |
 
 mod clock_file;
-mod copying;
 mod descendants;
-mod descriptors;
 mod diagnosis;
-mod env_file;
-mod environment;
 mod error;
-mod file_times;
 mod files;
-mod folder;
-mod guard;
 mod idle;
-mod image;
-pub(crate) mod kept_layer;
-mod launch;
-mod linked;
-mod local;
-mod mechanism;
 mod notices;
 mod output;
-mod packed;
 mod port;
-mod preamble;
 mod preload;
 mod reachable;
 mod readiness;
 mod request_starts;
-mod root;
+mod rules;
 mod sandbox;
 mod saving;
-mod served;
-mod stamps;
 pub mod states;
-mod stop;
-mod supervisor;
 mod system;
 #[cfg_attr(not(target_arch = "x86_64"), path = "program/tracer/unsupported.rs")]
 mod tracer;
-mod user;
 pub mod versions;
-
-pub use descendants::parent_of;
-pub use env_file::EnvFile;
-pub use error::ProgramError;
-use files::copy_files;
-pub use files::remove_written;
-pub use files::{FilesError, check_implied_folder};
-pub(crate) use files::{can_clone, remove_all};
-pub use guard::{guarded_command, run_program};
-pub use image::ImageRules;
-pub use linked::copy_portably;
-pub use mechanism::Mechanism;
-pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
-pub use output::ProgramOutput;
-pub use port::Port;
-pub use preamble::{Preamble, PreambleError};
-pub use readiness::Readiness;
-pub use root::{Image, ImageConfig, RootArchive, RootId};
-pub use sandbox::{
-    Allowance, Author, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders,
-    port_range,
-};
-pub(crate) use saving::SaveAttempts;
-pub use saving::Saving;
-pub(crate) use served::ServedFiles;
-pub use system::{SystemChanges, SystemWatch};
-pub use versions::InheritedFiles;
 
 use super::{
     agreed::{self, AgreedError, AgreedValues, PreparedCommand},
     instance::ResponseRules,
 };
 use clock_file::ClockFile;
-use file_times::FileTimes;
-use guard::{GuardedJob, ProcessRole};
-use image::{ImageStart, OutsideWrites};
-use mechanism::{AGREED_HOME, AGREED_PORT};
+pub use descendants::parent_of;
+pub use error::ProgramError;
+pub use files::{FilesError, check_implied_folder, remove_written};
+pub(crate) use files::{can_clone, remove_all};
+use files::{copy_files, file_times::FileTimes};
+pub use notices::{CALLS_UNDETECTED, Notice, NoticeBoard};
+pub use output::ProgramOutput;
+pub use port::Port;
 use port::ProgramPorts;
 use quorate_client::Endpoint;
 use quorate_system::Child;
 use quorate_types::{Digest, Index, UnixMillis};
-use sandbox::Sandbox;
+pub use readiness::Readiness;
+use rules::mechanism::{AGREED_HOME, AGREED_PORT};
+pub use rules::{
+    mechanism::Mechanism,
+    preamble::{Preamble, PreambleError},
+};
+pub use sandbox::{
+    Allowance, Author, KernelFeatures, POSTGRES_SOCKETS, SandboxExceptions, SecretFolders,
+    guard::{guarded_command, run_program},
+    port_range,
+};
+use sandbox::{
+    Sandbox, environment,
+    guard::{GuardedJob, ProcessRole},
+    launch,
+    stop::Stopped,
+    supervisor::{GuardMessage, TracedProgram},
+};
+pub(crate) use saving::SaveAttempts;
+pub use saving::Saving;
+use states::folder;
+pub(crate) use states::served::ServedFiles;
 use std::{
     io,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
-use stop::Stopped;
-use supervisor::{GuardMessage, TracedProgram};
+pub use system::{SystemChanges, SystemWatch};
 use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
 };
 use tracing::{debug, info};
+pub use versions::{
+    InheritedFiles,
+    env_file::EnvFile,
+    image::ImageRules,
+    linked::copy_portably,
+    root::{Image, ImageConfig, RootArchive, RootId},
+};
+use versions::{
+    image::{ImageStart, OutsideWrites},
+    linked,
+};
 
 /// How often a starting program is checked for readiness.
 const POLL_PERIOD: Duration = Duration::from_millis(20);

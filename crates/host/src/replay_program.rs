@@ -4,8 +4,7 @@ use crate::{
     DiskMargin, InstanceProblem, Unbatcher,
     program::{
         FilesError, Program, ProgramPlan, SaveAttempts,
-        kept_layer::KeptLayer,
-        states::StateFile,
+        states::{StateFile, kept_layer::KeptLayer},
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,

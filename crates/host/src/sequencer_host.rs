@@ -10,13 +10,13 @@ use super::{
     instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
         FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, ServedFiles,
-        kept_layer::KeptLayer,
         states::PackedState,
         versions::{NextState, ProgramVersions, StartPoint},
     },
     state_loss::StateLoss,
     version_schedule::run_blocking,
 };
+use crate::program::states::kept_layer::KeptLayer;
 use bytes::Bytes;
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob, InstanceProblem},

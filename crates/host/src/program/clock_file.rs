@@ -7,7 +7,7 @@
 use super::{
     preload,
     request_starts::{LEASE, RequestStart, RequestStarts},
-    supervisor::GuardMessage,
+    sandbox::supervisor::GuardMessage,
 };
 use rustix::{
     fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create},

@@ -1,6 +1,6 @@
 //! The reasons why a program does not run.
 
-use super::{FilesError, Mechanism, descriptors::AGREED_DESCRIPTORS};
+use super::{FilesError, Mechanism, sandbox::descriptors::AGREED_DESCRIPTORS};
 use crate::agreed::AgreedError;
 use std::time::Duration;
 use thiserror::Error;

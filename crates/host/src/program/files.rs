@@ -14,6 +14,10 @@
 //! HOME/lock         locked by the guard while any of its processes runs
 //! ```
 
+pub(super) mod copying;
+pub(super) mod file_times;
+pub(super) mod local;
+
 use quorate_system::files::{ignore_not_found, short};
 use rustix::fs::{
     AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, ioctl_ficlone, utimensat,
@@ -175,7 +179,7 @@ pub(super) fn spare(home: &Path) -> PathBuf {
 }
 
 pub(super) fn stamps(home: &Path) -> PathBuf {
-    home.join(super::stamps::STAMPS_FILE)
+    home.join(super::states::stamps::STAMPS_FILE)
 }
 
 pub(super) fn lock(home: &Path) -> PathBuf {

@@ -16,14 +16,20 @@
 //! | `report` | reports what is enforced, for `quorate status` |
 
 mod access;
+pub(super) mod descriptors;
+pub(super) mod environment;
 mod exceptions;
 mod filter;
+pub(super) mod guard;
 mod kernel;
+pub(super) mod launch;
 mod mounts;
 mod overlay;
 mod report;
 mod rules;
 mod secret_links;
+pub(super) mod stop;
+pub(super) mod supervisor;
 
 pub use access::POSTGRES_SOCKETS;
 pub use exceptions::{Allowance, Author, SandboxExceptions};
@@ -33,8 +39,8 @@ pub use rules::port_range;
 pub use secret_links::SecretFolders;
 
 use super::{
-    AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files, image::ImageFolders,
-    versions::ProgramVersions,
+    AGREED_HOME, Mechanism, ProgramPlan, ProgramPorts, files,
+    versions::{ProgramVersions, image::ImageFolders},
 };
 use access::AccessList;
 use filter::Fallbacks;

@@ -8,22 +8,29 @@
 
 mod backup;
 mod damage;
+pub(super) mod dropped;
+pub(super) mod folder;
 mod hashes;
+pub(crate) mod kept_layer;
+pub(super) mod packed;
 mod repair;
+pub(super) mod retire;
+pub(super) mod served;
+pub(super) mod stamps;
 
 pub use backup::{OpenState, StateFile};
+pub use quorate_replica::checkpoints::PackedState;
 
 use super::{
     FilesError,
-    copying::Holes,
-    kept_layer::{self, KeptLayer},
-    packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack},
+    files::copying::Holes,
     versions::{
         COMMITTING, KEPT_PREFIX, Manifest, ProgramVersions, UNFINISHED_PREFIX, lock_folder,
         read_manifest, remove, sync_all, write_manifest,
     },
 };
-pub use quorate_replica::checkpoints::PackedState;
+use kept_layer::KeptLayer;
+use packed::{Layout, StateBytes, hash_entries, hash_packed, read_head, unpack};
 use quorate_system::{
     files::{ignore_not_found, rename, sync_parent, write},
     locked,

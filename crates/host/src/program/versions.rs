@@ -38,31 +38,37 @@
 mod again;
 mod backup;
 mod damage;
-mod dropped;
+pub(super) mod env_file;
 mod first;
+pub(super) mod image;
 mod inputs;
-mod retire;
+pub(super) mod linked;
+pub(super) mod root;
 mod rules;
 mod untrusted;
 
+pub use super::states::dropped::DroppedFiles;
+pub(super) use super::states::retire::FolderLock;
 pub use backup::CopiedVersions;
 pub(super) use damage::{STATE_DAMAGED, shows_damage};
-pub use dropped::DroppedFiles;
 pub use first::VersionHashes;
-pub(super) use retire::FolderLock;
 
 use super::{
     FilesError, Preamble, ProgramPlan, Readiness, SystemWatch, copy_files,
-    copying::{Holes, copy_file, hole_bytes},
-    files,
-    folder::{FolderIndex, normalise},
-    kept_layer::{self, KeptLayer},
-    linked::{self, LinkedFiles},
-    packed::BY_FILE_MARK,
-    stamps::HashCache,
+    files::{
+        self,
+        copying::{Holes, copy_file, hole_bytes},
+    },
+    states::{
+        folder::{FolderIndex, normalise},
+        kept_layer::{self, KeptLayer},
+        packed::BY_FILE_MARK,
+        stamps::HashCache,
+    },
 };
 use crate::FIRST_INDEX;
 use borsh::{BorshDeserialize, BorshSerialize};
+use linked::LinkedFiles;
 use quorate_proof::sha256;
 use quorate_rollup::units::Position;
 use quorate_system::{

@@ -9,7 +9,7 @@ mod needs;
 mod tests;
 
 use super::{Author, SHARED, Sandbox};
-use crate::program::{linked, user::USER_FILES};
+use crate::program::{rules::user::USER_FILES, versions::linked};
 use needs::NeededPaths;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

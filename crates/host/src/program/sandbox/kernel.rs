@@ -4,14 +4,12 @@
 //! kernel has, and some kill a process for trying. So a child process probes each mechanism once.
 
 use super::{
-    super::{
-        guard::{ProcessRole, fix_addresses},
-        supervisor::wait_for_tracer,
-        tracer,
-    },
+    super::tracer,
     access::AccessList,
     filter::{self, Fallbacks},
+    guard::{ProcessRole, fix_addresses},
     mounts, overlay,
+    supervisor::wait_for_tracer,
 };
 use landlock::{
     ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,

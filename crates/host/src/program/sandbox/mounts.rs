@@ -6,10 +6,8 @@
 //! that is mounted below it, so nothing is mounted there. If the program needs the shared `/tmp/x`,
 //! that is mounted at `/.host/tmp/x`, and `/tmp/x` links to it.
 
-use super::{
-    super::{files, user::AGREED_ID},
-    AccessList, SHARED,
-};
+use super::{super::files, AccessList, SHARED};
+use crate::program::rules::user::AGREED_ID;
 use rustix::{
     fs::{AtFlags, CWD, Mode, StatxFlags, statx},
     io::Errno,

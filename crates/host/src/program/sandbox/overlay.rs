@@ -9,7 +9,10 @@ use super::{
     AccessList,
     mounts::{self, NEW, OLD, below, bind, context, mount_tmpfs},
 };
-use crate::program::{AGREED_HOME, files, image::Volume, root::Lookup as _};
+use crate::program::{
+    AGREED_HOME, files,
+    versions::{image::Volume, root::Lookup as _},
+};
 use rustix::{
     mount::{MountPropagationFlags, mount, mount_change},
     thread::CapabilitySet,

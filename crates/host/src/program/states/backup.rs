@@ -1,9 +1,11 @@
 //! Moves packed states into a backup and out of one, with the signatures that prove them.
 
-use super::{FETCH_FILE, PackedState, has_hash, open_bytes};
+use super::{
+    FETCH_FILE, PackedState, has_hash, open_bytes,
+    packed::{StateBytes, hash_packed, read_head},
+};
 use crate::program::{
     FilesError,
-    packed::{StateBytes, hash_packed, read_head},
     versions::{ProgramVersions, remove},
 };
 use quorate_replica::checkpoints::signatures::StateSignatures;

@@ -1,11 +1,9 @@
 //! Compares the kept state with its stored hash. Bit rot keeps a file's stamp, so every file is
 //! read.
 
-use super::{PackedState, has_hash};
+use super::{PackedState, folder::INDEX_FILE, has_hash, packed::pack};
 use crate::program::{
     FilesError,
-    folder::INDEX_FILE,
-    packed::pack,
     versions::{
         COMMITTING, Manifest, ProgramVersions, STATE_DAMAGED, hash_file, read_manifest, remove,
         shows_damage,

@@ -1,9 +1,11 @@
 //! Hashes a kept state with the known hashes of its unchanged files, and checks some of those.
 
-use crate::program::{
-    files,
+use super::{
     packed::pack,
     stamps::{ContentIds, HashCache},
+};
+use crate::program::{
+    files,
     versions::{Manifest, ProgramVersions, STATE_DAMAGED, hash_file},
 };
 use quorate_system::files::{ignore_not_found, short, sync_parent};

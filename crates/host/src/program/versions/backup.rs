@@ -5,9 +5,9 @@
 
 use super::{
     FIRST_FILE, KEPT_PREFIX, PYTHON_CACHE, ProgramVersions, READY_FILE, copy_all, copy_entry,
-    list_entries, remove, version_digest,
+    linked, list_entries, remove, version_digest,
 };
-use crate::program::{FilesError, linked, states::parse_digest, system};
+use crate::program::{FilesError, states::parse_digest, system};
 use quorate_rollup::units::Position;
 use quorate_system::files::{ignore_not_found, make_folder};
 use quorate_types::Digest;

@@ -1,7 +1,7 @@
 //! What a version needs besides its folder: its root and its variables. Versions share both.
 
-use super::ProgramVersions;
-use crate::program::{FilesError, Preamble, ProgramPlan, files, image::ImageStart, sandbox::Probe};
+use super::{ProgramVersions, image::ImageStart};
+use crate::program::{FilesError, Preamble, ProgramPlan, files, sandbox::Probe};
 use quorate_types::Digest;
 use std::{collections::BTreeMap, fs, io};
 

@@ -4,13 +4,10 @@
 use super::{
     ProgramVersions, READY_FILE,
     backup::{check_hash, copy_own_parts},
+    linked::{self, LinkedFiles},
     remove,
 };
-use crate::program::{
-    FilesError,
-    files::LINKED,
-    linked::{self, LinkedFiles},
-};
+use crate::program::{FilesError, files::LINKED};
 use quorate_types::Digest;
 use std::{io, path::Path};
 

@@ -1,10 +1,8 @@
 //! Finds the paths that a program needs besides the system's. The search starts from what the
 //! operator gave: the command line, the program's files, `PATH` and similar variables.
 
-use super::{
-    super::super::{environment::INHERITED, files},
-    Author, SHARED, Sandbox, entries, read_prefix, resolve,
-};
+use super::{super::super::files, Author, SHARED, Sandbox, entries, read_prefix, resolve};
+use crate::program::sandbox::environment::INHERITED;
 use std::{
     collections::BTreeSet,
     env::split_paths,

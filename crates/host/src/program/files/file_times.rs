@@ -1,0 +1,223 @@
+//! Gives each file that a program writes the agreed time of the request that wrote it.
+//!
+//! Servers derive `Last-Modified` and `ETag` from a file's time. That time differs slightly between
+//! instances, and by much more in a replay. So before each request, the files written since the
+//! previous one get the previous one's agreed time.
+//!
+//! A real time is practically never a whole millisecond. So from edition 3 on, such a time counts
+//! as one that the program has set, and stays.
+
+use crate::program::{FilesError, files};
+use quorate_system::files::short;
+use rustix::{
+    fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags},
+    io::Errno,
+};
+use std::{
+    collections::{BTreeSet, HashMap},
+    ffi::OsStr,
+    fs, io,
+    mem::MaybeUninit,
+    os::{
+        fd::OwnedFd,
+        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    },
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// The maximum number of watched folders. Files in other folders keep their real time.
+const FOLDERS_MAX: usize = 8_192;
+
+/// The size of the buffer for inotify events.
+const EVENTS_BYTES: usize = 16 << 10;
+
+/// The fraction of a second that a file system must be able to store.
+const PROBE_NANOS: i64 = 123_456_789;
+
+/// An inotify watch of the program's working directory.
+#[derive(Debug)]
+pub(crate) struct FileTimes {
+    events: OwnedFd,
+    folders: HashMap<i32, PathBuf>,
+    /// The time for the files that are written now.
+    time: Option<SystemTime>,
+    keeps_set_times: bool,
+}
+
+impl FileTimes {
+    /// Starts to watch the working directory. Files written before the first request get `time`.
+    pub(crate) fn watch(home: &Path, time: Option<SystemTime>, edition: u8) -> io::Result<Self> {
+        let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
+        let mut file_times =
+            Self { events, folders: HashMap::new(), time, keeps_set_times: edition >= 3 };
+        file_times.add(files::work(home), &mut BTreeSet::new());
+        Ok(file_times)
+    }
+
+    /// Also watches the program's `$HOME`.
+    pub(crate) fn with_user_home(mut self, home: &Path) -> Self {
+        self.add(files::user_home(home), &mut BTreeSet::new());
+        self
+    }
+
+    /// Dates the files of the previous request, and notes the agreed time of the next one.
+    pub(crate) fn begin_request(&mut self, time: Duration) {
+        let paths = self.take_changed();
+        if let Some(time) = self.time.replace(UNIX_EPOCH + time) {
+            // A file may have been removed since.
+            for path in paths.iter().filter(|path| !files::is_python(path)) {
+                if !(self.keeps_set_times && has_set_time(path)) {
+                    let _ = files::set_time(path, time);
+                }
+            }
+        }
+    }
+
+    /// Returns the paths that have changed since the last call.
+    fn take_changed(&mut self) -> BTreeSet<PathBuf> {
+        let (mut paths, mut new) = (BTreeSet::new(), Vec::new());
+        let mut buffer = [MaybeUninit::uninit(); EVENTS_BYTES];
+        let mut reader = Reader::new(&self.events, &mut buffer);
+        loop {
+            let event = match reader.next() {
+                Ok(event) => event,
+                Err(Errno::INTR) => continue,
+                Err(_) => break,
+            };
+            if event.events().contains(ReadFlags::IGNORED) {
+                // The folder is gone, and must not count against the limit.
+                self.folders.remove(&event.wd());
+                continue;
+            }
+            let Some(folder) = self.folders.get(&event.wd()) else { continue };
+            let Some(name) = event.file_name() else { continue };
+            let path = folder.join(OsStr::from_bytes(name.to_bytes()));
+            let creates = ReadFlags::CREATE | ReadFlags::MOVED_TO;
+            if event.events().contains(ReadFlags::ISDIR) && event.events().intersects(creates) {
+                new.push(path.clone());
+            }
+            if event.events().intersects(creates | ReadFlags::DELETE | ReadFlags::MOVED_FROM) {
+                paths.insert(folder.clone());
+            }
+            paths.insert(path);
+        }
+        for folder in new {
+            self.add(folder, &mut paths);
+        }
+        paths
+    }
+
+    /// Watches a folder and all folders below it, and adds their entries to `found`.
+    fn add(&mut self, folder: PathBuf, found: &mut BTreeSet<PathBuf>) {
+        let mut flags = WatchFlags::CREATE
+            | WatchFlags::DELETE
+            | WatchFlags::MODIFY
+            | WatchFlags::MOVE
+            | WatchFlags::ONLYDIR
+            | WatchFlags::DONT_FOLLOW;
+        // A write through `mmap` shows only when its file is closed.
+        flags.set(WatchFlags::CLOSE_WRITE, self.keeps_set_times);
+        let mut folders = vec![folder];
+        while let Some(folder) = folders.pop() {
+            if self.folders.len() >= FOLDERS_MAX {
+                return;
+            }
+            let Ok(path) = short(&folder) else { continue };
+            let Ok(watch) = inotify::add_watch(&self.events, &*path, flags) else { continue };
+            for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+                found.insert(folder.join(entry.file_name()));
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    folders.push(folder.join(entry.file_name()));
+                }
+            }
+            found.insert(folder.clone());
+            self.folders.insert(watch, folder);
+        }
+    }
+}
+
+fn has_set_time(path: &Path) -> bool {
+    let found = short(path).and_then(|path| path.symlink_metadata());
+    found.is_ok_and(|found| found.mtime_nsec() % 1_000_000 == 0)
+}
+
+/// Refuses a file system with coarse times, on which every real time would look like a set one.
+pub(crate) fn check_precision(folder: &Path) -> Result<(), FilesError> {
+    let path = folder.join("time-probe");
+    let probe = || {
+        fs::write(&path, "").and_then(|()| files::set_exact_time(&path, (1, PROBE_NANOS)))?;
+        path.metadata().map(|file| file.mtime_nsec())
+    };
+    // The start reports a folder that takes no files.
+    let nanos = probe().unwrap_or(PROBE_NANOS);
+    let _ = fs::remove_file(&path);
+    check_probe(nanos).map_err(FilesError::at(folder))
+}
+
+fn check_probe(stored_nanos: i64) -> io::Result<()> {
+    if stored_nanos == PROBE_NANOS {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "from edition 3 on, a program needs a file system that stores times in nanoseconds, such \
+         as XFS, Btrfs, or ext4 with inodes of 256 bytes",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_get_the_time_of_the_request_that_wrote_them() {
+        let home = tempfile::tempdir().unwrap();
+        let work = files::work(home.path());
+        fs::create_dir_all(work.join("old")).unwrap();
+        let seconds = Duration::from_secs;
+        let time = |name: &str| work.join(name).metadata().unwrap().modified().unwrap();
+        let of = |at: u64| UNIX_EPOCH + seconds(at);
+
+        let mut file_times = FileTimes::watch(home.path(), Some(of(1_000)), 2).unwrap();
+        fs::write(work.join("at-start"), "").unwrap();
+        file_times.begin_request(seconds(2_000));
+        fs::write(work.join("old/first"), "").unwrap();
+        fs::create_dir_all(work.join("new/deep")).unwrap();
+        fs::write(work.join("new/deep/first"), "").unwrap();
+        file_times.begin_request(seconds(3_000));
+        assert_eq!(time("at-start"), of(1_000));
+        for name in ["old/first", "old", "new", "new/deep", "new/deep/first"] {
+            assert_eq!(time(name), of(2_000), "{name}");
+        }
+        fs::write(work.join("new/deep/first"), "again").unwrap();
+        fs::rename(work.join("at-start"), work.join("new/moved")).unwrap();
+        fs::remove_file(work.join("old/first")).unwrap();
+        fs::write(work.join("app.py"), "").unwrap();
+        file_times.begin_request(seconds(4_000));
+        assert_eq!((time("new/deep"), time("new/deep/first")), (of(2_000), of(3_000)));
+        assert_eq!([time("old"), time("new"), time(".")], [of(3_000); 3]);
+        assert!(time("app.py") > of(4_000), "Python compares it");
+    }
+
+    #[test]
+    fn a_file_system_with_coarse_times_is_refused() {
+        assert_eq!(check_precision(tempfile::tempdir().unwrap().path()), Ok(()));
+        assert!(check_probe(0).is_err() && check_probe(123_000_000).is_err());
+    }
+
+    #[test]
+    fn removed_folders_no_longer_count_against_the_limit() {
+        let home = tempfile::tempdir().unwrap();
+        let short = files::work(home.path()).join("short");
+        fs::create_dir_all(files::work(home.path())).unwrap();
+        let mut file_times = FileTimes::watch(home.path(), None, 3).unwrap();
+        for second in 1..4 {
+            fs::create_dir(&short).unwrap();
+            file_times.begin_request(Duration::from_secs(second));
+            assert_eq!(file_times.folders.len(), 2);
+            fs::remove_dir(&short).unwrap();
+            file_times.begin_request(Duration::from_secs(second));
+            assert_eq!(file_times.folders.len(), 1);
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The rules under which a version runs. They are part of its hash.
+
+pub(super) mod mechanism;
+pub(super) mod preamble;
+pub(super) mod user;

@@ -1,0 +1,146 @@
+//! The mechanisms that give all instances of a program equal surroundings.
+
+use crate::program::{KernelFeatures, Preamble, ProgramError, sandbox::Probe};
+use quorate_system::locked;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Mutex,
+};
+
+/// The port on which every traced program believes that it listens.
+pub(crate) const AGREED_PORT: u16 = 40_000;
+
+/// The path at which every program with namespaces finds its private folder.
+pub(crate) const AGREED_HOME: &str = "/quorate";
+
+const APPARMOR_SWITCH: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+
+/// One way to make the instances of a program agree.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mechanism {
+    /// A tracer answers system calls: time, randomness, the port and the attributes of files.
+    Trace,
+    /// The program has the same process ids, host name and paths everywhere.
+    Namespaces,
+    /// The kernel does not randomise the program's addresses, which makes exploits easier.
+    FixedAddresses,
+    /// The program's TCP connections reach only its own ports, and its gate.
+    Offline,
+    /// An agent gives Java's generators and sets agreed seeds.
+    Java,
+    /// The tracer edits Go's runtime in memory, so that expiry checks and the order of maps agree.
+    Go,
+}
+
+impl Mechanism {
+    /// The mechanisms of a new chain.
+    pub const DEFAULT: [Self; 2] = [Self::Trace, Self::Namespaces];
+
+    /// The mechanisms that edit a language's runtime. They need [`Self::Trace`].
+    pub const RUNTIMES: [Self; 2] = [Self::Java, Self::Go];
+
+    const ALL: [Self; 6] =
+        [Self::Trace, Self::Namespaces, Self::FixedAddresses, Self::Offline, Self::Java, Self::Go];
+
+    /// Returns the name for `--agree`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Trace => "trace",
+            Self::Namespaces => "namespaces",
+            Self::FixedAddresses => "fixed-addresses",
+            Self::Offline => "offline",
+            Self::Java => "java",
+            Self::Go => "go",
+        }
+    }
+
+    /// Returns the mechanism with this name, in any letter case.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name().eq_ignore_ascii_case(name))
+    }
+
+    /// Returns every set of mechanisms.
+    pub(crate) fn combinations() -> impl Iterator<Item = BTreeSet<Self>> {
+        let chosen = |bits: u8| Self::ALL.into_iter().filter(move |it| bits >> *it as u8 & 1 == 1);
+        (0..1 << Self::ALL.len()).map(move |bits| chosen(bits).collect())
+    }
+
+    /// Checks that this machine offers the mechanism. The first call takes a few milliseconds.
+    pub fn check(self) -> Result<(), ProgramError> {
+        self.check_in(Preamble::NEWEST.edition)
+    }
+
+    /// Like [`Self::check`], for a version of any edition.
+    pub fn check_in(self, edition: u8) -> Result<(), ProgramError> {
+        static REFUSALS: Mutex<BTreeMap<(Mechanism, bool), Option<String>>> =
+            Mutex::new(BTreeMap::new());
+        let maps_user = self == Self::Namespaces && edition >= 2;
+        let mut refusals = locked(&REFUSALS);
+        let refusal = match refusals.get(&(self, maps_user)) {
+            Some(known) => known.clone(),
+            None => self.probe(maps_user).map_err(|error| ProgramError::Start {
+                command: format!("a probe of {}", self.name()),
+                reason: error.to_string(),
+            })?,
+        };
+        refusals.insert((self, maps_user), refusal.clone());
+        refusal.map_or(Ok(()), |reason| Err(ProgramError::Missing { mechanism: self, reason }))
+    }
+
+    /// Returns why the system refuses the mechanism, if it does.
+    fn probe(self, maps_user: bool) -> io::Result<Option<String>> {
+        let probe = match (self, KernelFeatures::get()?.why_no_mounts()) {
+            (Self::Trace | Self::Java | Self::Go, _) => Probe::Trace,
+            (Self::Namespaces, Some(reason)) => return Ok(Some(reason.to_owned())),
+            (Self::Namespaces, None) => Probe::EqualNamespaces { maps_user },
+            (Self::FixedAddresses, _) => Probe::FixedAddresses,
+            (Self::Offline, _) if KernelFeatures::get()?.limits_ports() => return Ok(None),
+            (Self::Offline, _) => return Ok(Some("Landlock cannot limit ports".to_owned())),
+        };
+        Ok(probe.run_in_child()?.err())
+    }
+
+    /// Returns what a program loses without the mechanism.
+    #[must_use]
+    pub fn loss(self) -> &'static str {
+        match self {
+            Self::Trace => {
+                "ports and file attributes differ between instances, and so do clocks and \
+                 randomness outside Python and Node"
+            }
+            Self::Namespaces => "process ids, paths and host names differ between instances",
+            Self::FixedAddresses => "memory addresses differ between instances",
+            Self::Offline => "every instance repeats the program's outside calls",
+            Self::Java => "Java's session ids and generators differ between instances",
+            Self::Go => "Go's expiry checks and the order of its maps differ between instances",
+        }
+    }
+
+    /// Returns how to make a machine offer the mechanism.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Trace | Self::Java | Self::Go => {
+                "use x86-64, set kernel.yama.ptrace_scope to at most 1, and allow ptrace and \
+                 process_vm_* in the container or unit"
+            }
+            Self::Namespaces
+                if std::fs::read(APPARMOR_SWITCH).is_ok_and(|value| value == b"1\n") =>
+            {
+                "install the AppArmor profile examples/deploy/apparmor/quorate, because \
+                 kernel.apparmor_restrict_unprivileged_userns is 1"
+            }
+            Self::Namespaces => {
+                "enable Landlock, and allow user, mount, PID and UTS namespaces and sethostname \
+                 in the kernel, container or unit"
+            }
+            Self::FixedAddresses => "allow the system call personality in the container or unit",
+            Self::Offline => "use Linux 6.7 or later, with Landlock",
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! The line before a version's command line, which names the rules under which it runs.
+//!
+//! ```text
+//! quorate-agree/1 || exit # {"folder":true}
+//! node app.cjs
+//! ```
+//!
+//! The rules belong to a version, because a policy cannot change. The line is part of the version's
+//! hash. A release that does not know it hands it to the shell, which exits.
+//!
+//! Logs replay through everything that a program can notice. So each such change belongs to an
+//! *edition*, and a released edition never changes.
+
+use crate::{
+    BodyRule,
+    program::{AGREED_PORT, ImageRules, Mechanism, ProgramError, RootId, states::parse_digest},
+};
+use quorate_types::Digest;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use thiserror::Error;
+
+const NAME: &str = "quorate-agree/";
+const START: &str = "quorate-agree/1 || exit # ";
+const OWN_PORT_PREFIX: &str = "own-port-";
+const ROOT_PREFIX: &str = "root-";
+const ENV_FILE_PREFIX: &str = "env-file-";
+const IMAGE: &str = "image";
+const SERVICE_PORT_PREFIX: &str = "service-port-";
+const VOLUME_PREFIX: &str = "volume-";
+const EDITION_PREFIX: &str = "edition-";
+
+/// The rules of a version. The default is that of a version without a preamble.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Preamble {
+    /// Whether checkpoints and deployments keep deletions, times, modes and hard links.
+    pub folder: bool,
+    /// Whether the version holds a copy of everything that its files link to.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub contained: bool,
+    /// The edition of the agreed values. A deployment inherits it, and can only raise it.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub edition: u8,
+    /// How instances get equal surroundings. A deployment without them keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mechanisms: Option<BTreeSet<Mechanism>>,
+    /// What is replaced in response bodies. A deployment without rules keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replace: Option<Vec<BodyRule>>,
+    /// The loopback ports that lead to the program's own servers even before those listen. A
+    /// deployment without them keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub own_ports: Option<BTreeSet<u16>>,
+    /// The entries between checkpoints, or 0 for none. A deployment without it keeps the earlier
+    /// value, and the configured one holds until a deployment has set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_entries: Option<u64>,
+    /// The response headers that are dropped besides those of the policy, in lower case. A
+    /// deployment without them keeps the earlier ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volatile: Option<BTreeSet<String>>,
+    /// The SHA-256 of the archive that replaces the machine's files, in hex. A deployment without
+    /// it keeps the earlier one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
+    /// Makes `root` the ID of a container image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageRules>,
+    /// The hash of the variables of `--env-file`, in hex. A deployment without it keeps the earlier
+    /// ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub env_file: Option<String>,
+    /// Gives the same program another hash, so that deploying it is a checkpoint. Other deployments
+    /// keep the value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub again: Option<bool>,
+}
+
+fn is_zero(edition: &u8) -> bool {
+    *edition == 0
+}
+
+/// A preamble names rules that this build does not know.
+#[derive(Clone, Debug, Eq, Error, PartialEq)]
+#[error("this build does not know the rule `{0}` for programs")]
+pub struct PreambleError(String);
+
+impl Preamble {
+    /// The rules that every new chain's program has.
+    pub const NEWEST: Self = Self {
+        folder: true,
+        contained: true,
+        edition: 3,
+        mechanisms: None,
+        replace: None,
+        own_ports: None,
+        checkpoint_entries: None,
+        volatile: None,
+        root: None,
+        image: None,
+        env_file: None,
+        again: None,
+    };
+
+    /// The most [`Self::own_ports`].
+    pub const OWN_PORTS_MAX: usize = 8;
+
+    /// The value with which a deployment drops what it would inherit, such as its root.
+    pub const NONE: &str = "none";
+
+    /// Returns the hash of the version's root.
+    #[must_use]
+    pub fn root_hash(&self) -> Option<Digest> {
+        parse_digest(self.root.as_ref()?)
+    }
+
+    /// Returns the name of the version's root.
+    #[must_use]
+    pub fn root_id(&self) -> Option<RootId> {
+        self.root_hash().map(if self.image.is_some() { RootId::Image } else { RootId::Flat })
+    }
+
+    /// Returns the hash of the version's variables.
+    #[must_use]
+    pub fn env_file_hash(&self) -> Option<Digest> {
+        parse_digest(self.env_file.as_ref()?)
+    }
+
+    /// Returns the first edition under which a version can have this root and these variables.
+    #[must_use]
+    pub fn edition_min(&self) -> Option<u8> {
+        if self.env_file_hash().is_some() || self.image.is_some() {
+            return Some(3);
+        }
+        self.root_hash().and(Some(2))
+    }
+
+    /// Returns the rules with these names.
+    pub fn of_names(names: &[String]) -> Result<Self, PreambleError> {
+        let mut rules = Self::default();
+        for name in names {
+            match name.to_ascii_lowercase().as_str() {
+                "folder" => rules.folder = true,
+                "contained" => rules.contained = true,
+                other if other.starts_with(EDITION_PREFIX) => {
+                    let mut known = 1..=Self::NEWEST.edition;
+                    let edition = known.find(|it| other == format!("{EDITION_PREFIX}{it}"));
+                    rules.edition = edition.ok_or_else(|| PreambleError(name.clone()))?;
+                }
+                other if other.starts_with(ROOT_PREFIX) => {
+                    rules.root = Some(other[ROOT_PREFIX.len()..].to_owned())
+                }
+                other if other.starts_with(ENV_FILE_PREFIX) => {
+                    rules.env_file = Some(other[ENV_FILE_PREFIX.len()..].to_owned())
+                }
+                IMAGE => _ = rules.image.get_or_insert_default(),
+                other if other.starts_with(SERVICE_PORT_PREFIX) => {
+                    let port = other[SERVICE_PORT_PREFIX.len()..].parse();
+                    let port = port.map_err(|_| PreambleError(name.clone()))?;
+                    rules.image.get_or_insert_default().port = Some(port);
+                }
+                // A path keeps its letter case.
+                other if other.starts_with(VOLUME_PREFIX) => {
+                    let path = name[VOLUME_PREFIX.len()..].to_owned();
+                    rules.image.get_or_insert_default().volumes.insert(path);
+                }
+                other if other.starts_with(OWN_PORT_PREFIX) => {
+                    let port = other[OWN_PORT_PREFIX.len()..].parse();
+                    let port = port.map_err(|_| PreambleError(name.clone()))?;
+                    rules.own_ports.get_or_insert_default().insert(port);
+                }
+                other => {
+                    let mechanism =
+                        Mechanism::from_name(other).ok_or_else(|| PreambleError(name.clone()))?;
+                    rules.mechanisms.get_or_insert_default().insert(mechanism);
+                }
+            }
+        }
+        Ok(rules)
+    }
+
+    /// Returns the names of the rules and the mechanisms.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        let flags = [self.folder.then_some("folder"), self.contained.then_some("contained")];
+        let mechanisms = self.mechanisms.iter().flatten().map(|it| it.name());
+        let edition = (self.edition > 0).then(|| format!("{EDITION_PREFIX}{}", self.edition));
+        let ports = self.own_ports.iter().flatten().map(|it| format!("{OWN_PORT_PREFIX}{it}"));
+        let plain = flags.into_iter().flatten().chain(mechanisms).map(str::to_owned);
+        let root = self.root.iter().map(|hash| format!("{ROOT_PREFIX}{hash}"));
+        let env_file = self.env_file.iter().map(|hash| format!("{ENV_FILE_PREFIX}{hash}"));
+        let image = self.image.iter().flat_map(|ImageRules { port, volumes }| {
+            let port = port.map(|port| format!("{SERVICE_PORT_PREFIX}{port}"));
+            let volumes = volumes.iter().map(|path| format!("{VOLUME_PREFIX}{path}"));
+            [IMAGE.to_owned()].into_iter().chain(port).chain(volumes)
+        });
+        plain.chain(edition).chain(ports).chain(root).chain(image).chain(env_file).collect()
+    }
+
+    /// Checks that a version's complete rules fit together.
+    pub fn check(&self) -> Result<(), String> {
+        let runtime = Mechanism::RUNTIMES.into_iter().find(|it| self.has(*it));
+        if let Some(name) = runtime.filter(|_| !self.has(Mechanism::Trace)).map(Mechanism::name) {
+            return Err(format!("`{name}` needs the tracer: use --agree trace,namespaces,{name}"));
+        }
+        if self
+            .checkpoint_entries
+            .is_some_and(|entries| entries != 0 && !(10..=1 << 40).contains(&entries))
+        {
+            return Err("--checkpoint-entries takes 0 for none, or from 10 to 2^40".to_owned());
+        }
+        self.check_inputs()?;
+        self.image.iter().try_for_each(ImageRules::check)?;
+        let Some(ports) = &self.own_ports else { return Ok(()) };
+        if !self.has(Mechanism::Trace) || self.edition == 0 {
+            return Err("--own-port needs the mechanism `trace`, and --edition 1".to_owned());
+        }
+        if ports.len() > Self::OWN_PORTS_MAX || ports.contains(&0) || ports.contains(&AGREED_PORT) {
+            let max = Self::OWN_PORTS_MAX;
+            return Err(format!("--own-port takes at most {max} ports, other than {AGREED_PORT}"));
+        }
+        Ok(())
+    }
+
+    fn check_inputs(&self) -> Result<(), &'static str> {
+        let has_mechanisms = Mechanism::DEFAULT.into_iter().all(|mechanism| self.has(mechanism));
+        if self.image.is_some() && (!has_mechanisms || self.edition < 3) {
+            return Err("--image needs the mechanisms `trace` and `namespaces`, and edition 3");
+        }
+        if (self.root.is_some() || self.image.is_some()) && self.root_hash().is_none() {
+            return Err("a root is named by 64 hex digits");
+        }
+        if self.root.is_some() && (!self.has(Mechanism::Namespaces) || self.edition < 2) {
+            return Err("--root needs the mechanism `namespaces` in --agree, and edition 2");
+        }
+        if self.env_file.is_some() && (self.env_file_hash().is_none() || self.edition < 3) {
+            return Err("--env-file needs edition 3, and is named by 64 hex digits");
+        }
+        Ok(())
+    }
+
+    /// Checks that this machine offers all mechanisms, and enough descriptors.
+    pub fn check_machine(&self) -> Result<(), ProgramError> {
+        self.check_descriptors()?;
+        self.mechanisms.iter().flatten().try_for_each(|mechanism| mechanism.check_in(self.edition))
+    }
+
+    /// Sets the program's own ports, in the one form in which they are stored.
+    #[must_use]
+    pub fn with_own_ports(self, ports: BTreeSet<u16>) -> Self {
+        Self { own_ports: Some(ports).filter(|it| !it.is_empty()), ..self }
+    }
+
+    /// Returns whether the version runs with this mechanism.
+    #[must_use]
+    pub fn has(&self, mechanism: Mechanism) -> bool {
+        self.mechanisms.as_ref().is_some_and(|it| it.contains(&mechanism))
+    }
+
+    /// Sets the mechanisms and the body rules, in the one form in which they are stored.
+    #[must_use]
+    pub fn with(self, mechanisms: BTreeSet<Mechanism>, replace: Vec<BodyRule>) -> Self {
+        let mechanisms = Some(mechanisms).filter(|it| !it.is_empty());
+        Self { mechanisms, replace: Some(replace).filter(|it| !it.is_empty()), ..self }
+    }
+
+    /// Splits a stored command line into its rules and the line for the shell.
+    pub fn split(command: &str) -> Result<(Self, &str), PreambleError> {
+        if !command.starts_with(NAME) {
+            return Ok((Self::default(), command));
+        }
+        let (first, line) = command.split_once('\n').unwrap_or((command, ""));
+        let rules = first.strip_prefix(START).and_then(|it| serde_json::from_str(it).ok());
+        let rules = rules.filter(|it: &Self| it.edition <= Self::NEWEST.edition);
+        Ok((rules.ok_or_else(|| PreambleError(first.to_owned()))?, line))
+    }
+
+    /// Returns the rules of a stored command line. One with unknown rules never starts.
+    #[must_use]
+    pub fn of(command: &str) -> Self {
+        Self::split(command).map(|it| it.0).unwrap_or_default()
+    }
+
+    /// Returns the command line to store.
+    #[must_use]
+    pub fn join(&self, line: &str) -> String {
+        match *self == Self::default() {
+            true => line.to_owned(),
+            false => format!("{START}{}\n{line}", serde_json::to_string(self).unwrap_or_default()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preamble_round_trips_and_a_shell_does_not_get_past_it() {
+        let rules = Preamble { edition: 0, ..Preamble::NEWEST };
+        let stored = rules.join("echo a\necho b");
+        assert_eq!(
+            stored,
+            "quorate-agree/1 || exit # {\"folder\":true,\"contained\":true}\necho a\necho b"
+        );
+        assert_eq!(Preamble::split(&stored), Ok((rules, "echo a\necho b")));
+        assert_eq!(Preamble::default().join("run"), "run");
+        let output = std::process::Command::new("sh").args(["-c", &stored]).output().unwrap();
+        assert!(!output.status.success() && output.stdout.is_empty());
+    }
+
+    #[test]
+    fn an_unknown_or_truncated_preamble_is_refused() {
+        let stored = Preamble::NEWEST.join("");
+        let truncated = (NAME.len()..stored.len() - 1).map(|end| stored[..end].to_owned());
+        for text in truncated.chain([stored.replace("/1", "/2"), stored.replace("folder", "x")]) {
+            assert!(Preamble::split(&text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_known_editions_are_read() {
+        let newest = Preamble::NEWEST;
+        assert_eq!(Preamble::of_names(&newest.names()).as_ref(), Ok(&newest));
+        assert_eq!(Preamble::of(&newest.join("run")), newest);
+        let later = Preamble { edition: newest.edition + 1, ..newest };
+        assert!(Preamble::of_names(&later.names()).is_err());
+        assert!(Preamble::split(&later.join("run")).is_err());
+    }
+}

@@ -1,0 +1,210 @@
+//! The processes between a replica and its program.
+//!
+//! ```text
+//! replica --pipe--> guard --pipe--> init (in the sandbox) --> sh -c LINE, and its descendants
+//! ```
+//!
+//! The guard and init each kill all their descendants when their child exits or their pipe closes.
+//! The pipe also closes when the parent dies. So whichever process is killed, nothing of the
+//! program remains. A program that is neither confined nor traced is the guard's own child.
+//!
+//! When a pipe closes, all of the program's processes first get `SIGTERM` and time to exit. The
+//! shell exits at once, but its child may have something to save.
+
+use super::{
+    Probe, Sandbox, descriptors, launch,
+    stop::Stopped,
+    supervisor::{self, Ended, StopRules, TracedProgram, supervise},
+};
+use crate::program::{
+    GUARD_COMMAND, THIS_BINARY, clock_file, preload, tracer, versions::image::ImageCommand,
+};
+use nix::sys::personality::{self, Persona};
+use rustix::{
+    fs::{FlockOperation, Mode, flock},
+    process::{Signal, kill_current_process_group, setpgid, setsid, umask},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    convert::Infallible,
+    fs::File,
+    io::{self, Write as _},
+    os::unix::process::CommandExt as _,
+    path::PathBuf,
+    process::{Command, Stdio, exit},
+    time::Duration,
+};
+
+/// How much longer the guard waits for init.
+const INIT_GRACE: Duration = Duration::from_millis(500);
+
+/// The job of a helper process that runs this binary.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum ProcessRole {
+    /// The guard. It has no sandbox if the system cannot confine a program.
+    Guard(GuardedJob, Option<Sandbox>),
+    /// The first process in a sandbox, or below the tracer.
+    Init(GuardedJob, Option<Sandbox>),
+    /// A probe of a kernel feature.
+    Probe(Probe),
+}
+
+/// The program that a guard runs.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct GuardedJob {
+    /// The command line for `sh -c`.
+    pub(crate) line: String,
+    /// What runs instead of the shell.
+    pub(crate) image: Option<ImageCommand>,
+    /// The path at which the program sees the library that saves it stops.
+    pub(crate) library: Option<PathBuf>,
+    /// The file that is locked while any process of the program runs.
+    pub(crate) lock: PathBuf,
+    /// The program's umask, unless it gets the operator's.
+    pub(crate) umask: Option<u32>,
+    /// Its limit on open files, unless it gets the operator's.
+    pub(crate) descriptors: Option<u64>,
+    pub(crate) traced: Option<TracedProgram>,
+    pub(crate) has_fixed_addresses: bool,
+    /// Whether processes that have left the group get `SIGTERM` too.
+    pub(crate) signals_daemons: bool,
+}
+
+impl ProcessRole {
+    /// Returns the command that starts the process. It exits when its standard input is closed.
+    pub(crate) fn command(&self) -> io::Result<Command> {
+        let mut command = Command::new(THIS_BINARY);
+        command.arg0("quorate").arg(GUARD_COMMAND).arg(serde_json::to_string(self)?);
+        command.stdin(Stdio::piped());
+        Ok(command)
+    }
+}
+
+/// Returns a command for [`quorate_system::Child::start_guard`] that runs `line` below a guard,
+/// without a sandbox. Nothing else may use the file `lock`.
+pub fn guarded_command(line: String, lock: PathBuf) -> io::Result<tokio::process::Command> {
+    Ok(ProcessRole::Guard(GuardedJob { line, lock, ..GuardedJob::default() }, None)
+        .command()?
+        .into())
+}
+
+/// Runs this process in a role that a replica encoded as JSON. It exits with the program.
+///
+/// # Errors
+/// The reason why the program was not started.
+pub fn run_program(role: &str) -> Result<Infallible, String> {
+    let result = match serde_json::from_str(role).map_err(|error| error.to_string())? {
+        ProcessRole::Guard(job, sandbox) => guard(job, sandbox),
+        ProcessRole::Init(job, sandbox) => init(&job, sandbox.as_ref()),
+        ProcessRole::Probe(probe) => {
+            let outcome = probe.run();
+            let code = i32::from(outcome.is_err());
+            print(&outcome.unwrap_or_else(|error| error.to_string()));
+            exit(code)
+        }
+    };
+    result.map_err(|error| error.to_string())
+}
+
+fn guard(job: GuardedJob, sandbox: Option<Sandbox>) -> io::Result<Infallible> {
+    // If a user typed this command, the process may be in another program's group.
+    let _ = setpgid(None, None);
+    let mut lock = File::create(&job.lock)?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive)
+        .map_err(|error| io::Error::other(format!("{}: {error}", job.lock.display())))?;
+    // Init holds the lock too, because either process may exit last.
+    flock(&lock, FlockOperation::LockShared)?;
+    if let Some(mask) = job.umask {
+        umask(Mode::from_raw_mode(mask));
+    }
+    if job.has_fixed_addresses {
+        fix_addresses()?;
+    }
+    let stopped = match (sandbox, job.traced.clone()) {
+        (None, None) => run_shell(&job)?,
+        (sandbox, traced) => {
+            // Without the file, the program is slower but gets the same times.
+            let clock =
+                traced.as_ref().and_then(|it| clock_file::inherit(it.clock_file.as_ref()?).ok());
+            let traced = traced.map(|it| (it, clock));
+            sandbox.iter().try_for_each(Sandbox::prepare).map_err(sandbox_error)?;
+            let stop = StopRules { extra_grace: INIT_GRACE, ..StopRules::default() };
+            let ended = supervise(ProcessRole::Init(job, sandbox).command()?, stop, traced)?;
+            outcome_of_init(ended)
+        }
+    };
+    // The guard kills itself, so it has no exit code. A failed write counts as a kill.
+    let _ = lock.write_all(&[stopped as u8]);
+    kill_current_process_group(Signal::KILL)?;
+    Err(io::Error::other("the program's processes cannot be killed"))
+}
+
+fn outcome_of_init(ended: Ended) -> Stopped {
+    let (Ended::ByItself(status) | Ended::OnRequest(status)) = ended else {
+        return Stopped::Killed;
+    };
+    let Some(code) = status.code() else {
+        // Otherwise init has printed the program's exit status.
+        print(&format!("(ended with {status})"));
+        return Stopped::Lost;
+    };
+    Stopped::from_number(code)
+}
+
+/// Stops the kernel from randomising the addresses of the processes that this one starts.
+pub(crate) fn fix_addresses() -> io::Result<()> {
+    Ok(personality::set(personality::get()? | Persona::ADDR_NO_RANDOMIZE).map(drop)?)
+}
+
+fn init(job: &GuardedJob, sandbox: Option<&Sandbox>) -> io::Result<Infallible> {
+    // The program gets neither the guard's process group nor the operator's terminal.
+    setsid()?;
+    let lock = File::open(&job.lock)?;
+    flock(&lock, FlockOperation::LockShared)?;
+    // Nobody can begin to trace this process once it is in the sandbox.
+    job.traced.iter().try_for_each(|_| supervisor::wait_for_tracer())?;
+    sandbox.iter().try_for_each(|it| it.enter(&job.line)).map_err(sandbox_error)?;
+    let _random_devices = job.traced.as_ref().map(|it| tracer::install(it.edition)).transpose()?;
+    exit(run_shell(job)? as i32)
+}
+
+fn sandbox_error(error: io::Error) -> io::Error {
+    io::Error::other(format!("the program cannot be confined: {error}"))
+}
+
+fn run_shell(job: &GuardedJob) -> io::Result<Stopped> {
+    job.descriptors.into_iter().try_for_each(descriptors::set_limit)?;
+    let shell = ["sh", "-c", &job.line].map(str::to_owned);
+    let words = job.image.as_ref().map_or(&shell[..], |image| &image.words);
+    let (program, arguments) = words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(Stdio::null());
+    launch::unpack(&mut command)?;
+    if let Some(library) = &job.library {
+        preload::add_to(&mut command, library);
+    }
+    let stop = StopRules {
+        signals_daemons: job.signals_daemons,
+        first_signal: job.image.as_ref().map(|image| image.stop_signal),
+        is_program: true,
+        is_traced: job.traced.is_some(),
+        ..StopRules::default()
+    };
+    Ok(match supervise(command, stop, None)? {
+        Ended::OnRequest(_) => Stopped::Clean,
+        Ended::Killed => Stopped::Killed,
+        Ended::ByItself(status) => {
+            print(&format!("(ended with {status})"));
+            Stopped::Earlier
+        }
+        Ended::Failed(status) => {
+            print(&format!("(after SIGTERM, a process ended with {status})"));
+            Stopped::Failed
+        }
+    })
+}
+
+/// Writes a line to the program's output, where an operator looks for it.
+fn print(text: &str) {
+    let _ = writeln!(io::stdout().lock(), "{text}");
+}

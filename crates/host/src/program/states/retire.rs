@@ -1,0 +1,121 @@
+//! Retires the folders of kept states that nothing needs any more. The last one becomes the spare.
+//!
+//! A folder is needed while it is the newest, while a state's layout names it, and while anybody
+//! reads it. Readers hold a lock, because a backup runs in another process.
+
+use super::kept_layer;
+use crate::program::{
+    FilesError, files,
+    versions::{ProgramVersions, read_manifest},
+};
+use quorate_system::files::{ignore_not_found, rename};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+/// A lock on the folder of a kept state.
+#[derive(Debug)]
+pub(crate) struct FolderLock(File);
+
+impl FolderLock {
+    /// Keeps a committed folder from being retired.
+    pub(crate) fn shared(folder: &Path) -> io::Result<Self> {
+        let lock = Self(File::open(folder)?);
+        lock.0.lock_shared()?;
+        if !lock.is_on(folder) || read_manifest(folder).is_none() {
+            return Err(io::Error::other("another state has replaced this one"));
+        }
+        Ok(lock)
+    }
+
+    /// Returns `None` if the folder is in use or gone.
+    fn exclusive(folder: &Path) -> Option<Self> {
+        let lock = Self(File::open(folder).ok()?);
+        let is_used = matches!(lock.0.try_lock(), Err(TryLockError::WouldBlock));
+        (!is_used && lock.is_on(folder)).then_some(lock)
+    }
+
+    fn is_on(&self, folder: &Path) -> bool {
+        matches!((self.0.metadata(), folder.metadata()), (Ok(a), Ok(b)) if a.ino() == b.ino())
+    }
+}
+
+impl Drop for FolderLock {
+    fn drop(&mut self) {
+        // Closing is not enough while a starting child still shares the descriptor.
+        let _ = self.0.unlock();
+    }
+}
+
+impl ProgramVersions {
+    /// Like [`Self::retire_unused`], and removes the folders that were never committed. So no
+    /// switch may be in progress.
+    pub(crate) fn remove_older_states(&self) -> Result<(), FilesError> {
+        // Without a committed state, such a folder may hold the only files of the program.
+        if self.newest().is_none() {
+            return Ok(());
+        }
+        self.forget_lost_states();
+        for folder in self.all_kept() {
+            if !folder.join("note").try_exists().map_err(FilesError::at(&folder))? {
+                self.remove_kept(&folder)?;
+            }
+        }
+        self.retire_unused()
+    }
+
+    /// Removes a folder that does not count, and any layout that still names it.
+    pub(crate) fn remove_kept(&self, folder: &Path) -> Result<(), FilesError> {
+        let removed = self.forget_states_in(folder).and_then(|()| files::remove_written(folder));
+        removed.map_err(FilesError::at(folder))
+    }
+
+    pub(crate) fn retire_unused(&self) -> Result<(), FilesError> {
+        let committed = |folder: std::path::PathBuf| Some((read_manifest(&folder)?.next, folder));
+        let mut folders: Vec<_> = self.all_kept().filter_map(committed).collect();
+        folders.sort();
+        folders
+            .iter()
+            .try_for_each(|(_, folder)| self.retire(folder).map_err(FilesError::at(folder)))
+    }
+
+    fn retire(&self, folder: &Path) -> io::Result<()> {
+        let Some(lock) = FolderLock::exclusive(folder) else { return Ok(()) };
+        let Some(manifest) = read_manifest(folder) else { return Ok(()) };
+        let mut needed: Vec<_> = self.states_in(folder)?.iter().map(|state| state.next).collect();
+        if !needed.is_empty() || !self.has_reached(manifest.next.next()) {
+            needed.push(manifest.next);
+            return kept_layer::remove_others(folder, &needed);
+        }
+        // This is durable before anybody patches the files.
+        let retired = self.unfinished_folder()?;
+        rename(folder, &retired)?;
+        drop(lock);
+        ignore_not_found(fs::remove_file(retired.join("note")))?;
+        self.replace_spare(&retired)
+    }
+
+    /// Makes a program's disposable folders the spare, if a start can use one. Otherwise it removes
+    /// them.
+    pub(crate) fn recycle(&self, folder: &Path) -> io::Result<()> {
+        let moved = self.unfinished_folder()?;
+        if self.has_kept_state() && fs::rename(folder, &moved).is_ok() {
+            self.replace_spare(&moved)
+        } else {
+            files::remove_written(folder)
+        }
+    }
+
+    fn replace_spare(&self, folder: &Path) -> io::Result<()> {
+        let spare = files::spare(&self.0);
+        if fs::rename(folder, &spare).is_err() {
+            // If this fails too, the older spare stays.
+            let _ = renameat_with(CWD, folder, CWD, &spare, RenameFlags::EXCHANGE);
+        }
+        files::remove_written(folder)
+    }
+}

@@ -1,0 +1,137 @@
+//! A version's environment variables, which may be secrets.
+//!
+//! Only their hash is part of the version's command line. It covers one canonical text, so comments
+//! and line endings do not change the version. That text is itself a valid file.
+//!
+//! ```text
+//! DATA/versions/roots/HASH.env   the canonical text, with mode 0600
+//! ```
+
+mod parse;
+#[cfg(test)]
+mod tests;
+
+use super::ProgramVersions;
+use crate::program::FilesError;
+use quorate_proof::sha256;
+use quorate_system::files::write_private;
+use quorate_types::Digest;
+use std::{
+    collections::BTreeMap,
+    fmt,
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+};
+
+/// The most bytes of a file, and of its canonical text.
+const FILE_BYTES_MAX: usize = 1 << 20;
+const TEXT_BYTES_MAX: usize = 32 << 10;
+
+/// The variables of a file in the format of Docker or dotenv.
+#[derive(Clone, Eq, PartialEq)]
+pub struct EnvFile {
+    /// Where they were read.
+    pub path: PathBuf,
+    pub(crate) variables: BTreeMap<String, String>,
+}
+
+impl fmt::Debug for EnvFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EnvFile").field("path", &self.path).finish_non_exhaustive()
+    }
+}
+
+fn refusal(path: &Path, reason: impl ToString) -> FilesError {
+    FilesError::EnvFile { path: path.to_owned(), reason: reason.to_string() }
+}
+
+impl EnvFile {
+    /// Reads a file. An error names a line, but never quotes it.
+    pub fn read(path: &Path) -> Result<Self, FilesError> {
+        let mut bytes = Vec::new();
+        File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+            .map_err(|error| refusal(path, error))?;
+        Self::parse(&bytes, &std::path::absolute(path).map_err(|error| refusal(path, error))?)
+    }
+
+    fn parse(bytes: &[u8], path: &Path) -> Result<Self, FilesError> {
+        if bytes.len() > FILE_BYTES_MAX {
+            return Err(refusal(path, format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20)));
+        }
+        let variables = parse::variables(bytes).map_err(|reason| refusal(path, reason))?;
+        let file = Self { path: path.to_owned(), variables };
+        if file.text().len() > TEXT_BYTES_MAX {
+            let reason = format!("its variables have more than {} KiB", TEXT_BYTES_MAX >> 10);
+            return Err(refusal(path, reason));
+        }
+        Ok(file)
+    }
+
+    /// Returns the canonical text. Stored versions depend on it, so it must never change.
+    fn text(&self) -> String {
+        let mut text = String::new();
+        for (name, value) in &self.variables {
+            text.extend([name, "=\""]);
+            for next in value.chars() {
+                match parse::ESCAPES.iter().find(|(_, meaning)| *meaning == next) {
+                    Some((letter, _)) => text.extend(['\\', *letter]),
+                    None => text.push(next),
+                }
+            }
+            text.push_str("\"\n");
+        }
+        text
+    }
+
+    /// Returns the SHA-256 of that text.
+    #[must_use]
+    pub fn hash(&self) -> Digest {
+        sha256(self.text().as_bytes())
+    }
+
+    /// Writes that text to a file that only its owner can read.
+    pub fn write(&self, to: &Path) -> io::Result<()> {
+        write_private(to, self.text())
+    }
+
+    fn check_hash(&self, hash: &Digest) -> Result<(), FilesError> {
+        if self.hash() == *hash {
+            return Ok(());
+        }
+        let reason = format!("its variables do not have the hash {hash}; restore the original");
+        Err(refusal(&self.path, reason))
+    }
+}
+
+impl ProgramVersions {
+    pub(crate) fn env_file_path(&self, hash: &Digest) -> PathBuf {
+        self.root_folder(hash).with_extension("env")
+    }
+
+    /// Stores variables, which must have this hash.
+    pub fn add_env_file(&self, hash: &Digest, file: &EnvFile) -> Result<(), FilesError> {
+        file.check_hash(hash)?;
+        self.create_once(&self.env_file_path(hash), |copy| {
+            file.write(copy).map_err(FilesError::at(copy))
+        })
+    }
+
+    /// Like [`Self::add_env_file`], but reads the file only if the variables are missing.
+    pub(crate) fn copy_env_file(&self, hash: &Digest, source: &Path) -> Result<(), FilesError> {
+        if self.env_file_path(hash).exists() {
+            return Ok(());
+        }
+        self.add_env_file(hash, &EnvFile::read(source)?)
+    }
+
+    pub(crate) fn read_env_file(&self, hash: &Digest) -> Result<EnvFile, FilesError> {
+        let path = self.env_file_path(hash);
+        if !path.exists() {
+            return Err(refusal(&path, "it is missing; pass it with --env-file"));
+        }
+        let file = EnvFile::read(&path)?;
+        file.check_hash(hash).and(Ok(file))
+    }
+}

@@ -1,0 +1,210 @@
+//! Runs a container image: a root that brings its own command.
+//!
+//! Its volumes are the state, and all its other writes end with the process. The version's line is
+//! a JSON list of words, which no shell reads.
+//!
+//! | module | job |
+//! |---|---|
+//! | this one | derives a start from the image's configuration |
+//! | `rules` | holds what a version adds to its image: volumes and a port |
+//! | `words` | splits `--run` into words |
+//! | `volumes` | places the volumes, and fills new ones |
+//! | `outside` | notices data outside the volumes |
+
+mod outside;
+mod rules;
+#[cfg(test)]
+mod tests;
+mod volumes;
+mod words;
+
+pub(crate) use outside::OutsideWrites;
+pub use rules::ImageRules;
+pub(crate) use volumes::Volume;
+
+use super::{
+    ProgramVersions,
+    root::{Lookup as _, USER_FILE_BYTES_MAX},
+};
+use crate::program::{FilesError, Image, ImageConfig, Preamble, sandbox::stop::has_signal};
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+/// The first process of an image.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct ImageCommand {
+    pub(crate) words: Vec<String>,
+    pub(crate) stop_signal: i32,
+}
+
+/// What the sandbox needs to know of an image, besides its root.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct ImageFolders {
+    pub(crate) working: PathBuf,
+    pub(crate) volumes: Vec<Volume>,
+}
+
+/// How a stored image starts.
+#[derive(Debug)]
+pub(crate) struct ImageStart {
+    /// Its unpacked files.
+    pub(crate) root: PathBuf,
+    pub(crate) port: u16,
+    pub(crate) variables: BTreeMap<String, String>,
+    pub(crate) command: ImageCommand,
+    pub(crate) folders: ImageFolders,
+}
+
+impl Image {
+    /// Returns a version's line. `run` replaces the image's `Cmd`.
+    pub fn line(&self, run: Option<&str>) -> Result<String, FilesError> {
+        let process = &self.config.process;
+        let arguments = run.map_or(Ok(process.cmd.clone()), words::split);
+        let words = [process.entrypoint.clone(), arguments.map_err(FilesError::Options)?].concat();
+        let line = serde_json::json!(words).to_string();
+        words_of(&line).and(Ok(line)).map_err(FilesError::Options)
+    }
+
+    /// Whether a folder holds the image's working folder, and that is not empty.
+    #[must_use]
+    pub fn may_have_code_in(&self, folder: &str) -> bool {
+        let working = Path::new("/").join(&self.config.process.working_dir);
+        working.starts_with(folder) && self.has_files_in(&working)
+    }
+
+    /// Checks that it could start under a version's complete rules.
+    pub fn check(&self, rules: &ImageRules) -> Result<(), FilesError> {
+        let check = || {
+            rules.check().and(self.config.port(rules)).and(self.config.stop_signal())?;
+            Volume::place_all(self.files(), rules).map(drop)
+        };
+        check().map_err(FilesError::Options)
+    }
+}
+
+fn words_of(line: &str) -> Result<Vec<String>, String> {
+    let words: Vec<String> = serde_json::from_str(line).unwrap_or_default();
+    if words.first().is_none_or(String::is_empty) {
+        return Err("the image has no command; name one with --run".to_owned());
+    }
+    Ok(words)
+}
+
+impl ImageConfig {
+    /// Returns the TCP ports that the image exposes.
+    #[must_use]
+    pub fn exposed_ports(&self) -> Vec<u16> {
+        let exposed = self.process.exposed_ports.keys().map(|name| name.to_ascii_lowercase());
+        let numbers = exposed.filter_map(|name| name.trim_end_matches("/tcp").parse().ok());
+        let mut ports: Vec<u16> = numbers.filter(|port| *port > 0).collect();
+        ports.sort_unstable();
+        ports.dedup();
+        ports
+    }
+
+    fn port(&self, rules: &ImageRules) -> Result<u16, String> {
+        let ports = self.exposed_ports();
+        match (rules.port, &ports[..]) {
+            (Some(port), _) | (None, &[port]) => Ok(port),
+            (None, []) => Err("the image exposes no port; name it with --service-port".to_owned()),
+            (None, _) => Err(format!(
+                "the image exposes the ports {ports:?}; pass the one for plain HTTP as --service-port"
+            )),
+        }
+    }
+
+    fn stop_signal(&self) -> Result<i32, String> {
+        let name = self.process.stop_signal.trim().to_ascii_uppercase();
+        let signal = match name.parse::<i32>() {
+            _ if name.is_empty() => Ok(Signal::SIGTERM),
+            Ok(number) => Signal::try_from(number),
+            Err(_) => format!("SIG{}", name.trim_start_matches("SIG")).parse(),
+        };
+        signal.map(|signal| signal as i32).map_err(|_| {
+            format!("the image's stop signal {name:?} is not supported; build it with another")
+        })
+    }
+
+    /// Returns the image's variables. As in a container, `HOME` is that of the image's user.
+    fn variables(&self, root: &Path) -> BTreeMap<String, String> {
+        let users = root.resolve(Path::new("etc/passwd")).and_then(|path| {
+            io::read_to_string(File::open(root.join(path))?.take(2 * USER_FILE_BYTES_MAX))
+        });
+        let home = ("HOME", home_of(&self.process.user, users.as_deref().unwrap_or_default()));
+        let own = self.process.env.iter().filter_map(|variable| variable.split_once('='));
+        [home].into_iter().chain(own).map(|(name, value)| (name.into(), value.into())).collect()
+    }
+}
+
+/// Looks up `NAME`, `ID` or either with `:GROUP` in a list of users.
+fn home_of<'a>(user: &str, users: &'a str) -> &'a str {
+    let user = user.split(':').next().filter(|user| !user.is_empty()).unwrap_or("0");
+    let home = users.lines().find_map(|line| match Vec::from_iter(line.split(':'))[..] {
+        [name, _, id, _, _, home, ..] if name == user || id == user => Some(home),
+        _ => None,
+    });
+    home.filter(|home| !home.is_empty()).unwrap_or("/")
+}
+
+impl ImageStart {
+    /// Returns the start of a version whose image is unpacked, or `None` if it has no image.
+    pub(crate) fn of(
+        store: &ProgramVersions,
+        rules: &Preamble,
+        line: &str,
+    ) -> Result<Option<Self>, FilesError> {
+        let Some((id, rules)) = rules.root_hash().zip(rules.image.as_ref()) else {
+            return Ok(None);
+        };
+        let (config, root) = (store.image_config(id)?, store.root_folder(&id));
+        let start = || {
+            Ok(Some(Self {
+                port: config.port(rules)?,
+                variables: config.variables(&root),
+                command: ImageCommand {
+                    words: words_of(line)?,
+                    stop_signal: config.stop_signal()?,
+                },
+                folders: ImageFolders {
+                    working: Path::new("/").join(&config.process.working_dir),
+                    volumes: Volume::place_all(root.as_path(), rules)?,
+                },
+                root: root.clone(),
+            }))
+        };
+        start().map_err(FilesError::Options)
+    }
+
+    /// Makes sure that each volume is a folder below the program's folder `home`. The state
+    /// `is_deployed` if another version has left it.
+    pub(crate) fn fill_volumes(
+        &self,
+        home: &Path,
+        time: Option<SystemTime>,
+        is_deployed: bool,
+    ) -> Result<(), FilesError> {
+        self.folders
+            .volumes
+            .iter()
+            .try_for_each(|volume| volume.fill(home, &self.root, time, is_deployed))
+    }
+}
+
+impl ImageCommand {
+    /// Keeps the program from inheriting that its stop signal is ignored, as a shell arranges for a
+    /// job in the background. An idle handler has the same effect here, and is not inherited.
+    pub(crate) fn restore_stop_signal(&self) -> io::Result<()> {
+        let status = std::fs::read("/proc/self/status")?;
+        if has_signal(&status, "SigIgn:", self.stop_signal) == Some(true) {
+            drop(tokio::signal::unix::signal(self.stop_signal.into())?);
+        }
+        Ok(())
+    }
+}

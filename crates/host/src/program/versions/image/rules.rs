@@ -1,0 +1,102 @@
+//! What a version adds to its image. Deployments inherit both parts.
+
+use crate::program::{ImageConfig, Preamble, versions::root::RESERVED_FOLDERS};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+const VOLUMES_MAX: usize = 32;
+const VOLUME_BYTES_MAX: usize = 255;
+
+/// The part of a [`Preamble`] that makes its root an image.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ImageRules {
+    /// The port for requests, unless it is the one that the image exposes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// The absolute paths of the folders that hold the state. In a request for a version,
+    /// [`Preamble::NONE`] among them says that it may have none.
+    pub volumes: BTreeSet<String>,
+}
+
+/// Returns a path from the root, without empty components.
+fn plain(path: &str) -> String {
+    let names = path.split('/').filter(|name| !["", "."].contains(name));
+    format!("/{}", Vec::from_iter(names).join("/"))
+}
+
+/// Whether the sandbox puts its own files at this path, or all over it.
+pub(super) fn is_reserved(path: &str) -> bool {
+    let first = path.trim_start_matches('/').split('/').next().unwrap_or_default();
+    first.is_empty() || RESERVED_FOLDERS.contains(&first)
+}
+
+impl ImageRules {
+    /// Returns the rules that an image and the options `--service-port` and `--volume` ask for.
+    pub fn asked(
+        config: &ImageConfig,
+        port: Option<u16>,
+        named: &[String],
+    ) -> Result<Self, String> {
+        let mut volumes = config.declared_volumes();
+        for path in named {
+            if path.eq_ignore_ascii_case(Preamble::NONE) {
+                volumes.insert(Preamble::NONE.to_owned());
+            } else if path.starts_with('/') && !path.contains(":/") {
+                volumes.insert(plain(path));
+            } else {
+                return Err(format!(
+                    "--volume takes a folder inside the image, such as /data, and not {path:?}; \
+                     --files supplies initial data"
+                ));
+            }
+        }
+        Ok(Self { port, volumes })
+    }
+
+    /// Returns the complete rules of a version that follows one with the rules `last`.
+    pub fn inheriting(mut self, last: Option<&Self>) -> Result<Self, String> {
+        self.port = self.port.or(last.and_then(|last| last.port));
+        let may_have_none = self.volumes.remove(Preamble::NONE) || last.is_some();
+        self.volumes.extend(last.into_iter().flat_map(|last| last.volumes.clone()));
+        if self.volumes.is_empty() && !may_have_none {
+            return Err(
+                "the image declares no volume, so each checkpoint would discard its data; \
+                        name its data folder with --volume PATH, or pass --volume none"
+                    .to_owned(),
+            );
+        }
+        self.check().and(Ok(self))
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.volumes.len() > VOLUMES_MAX || self.port == Some(0) {
+            return Err(format!("an image has at most {VOLUMES_MAX} volumes, and a port above 0"));
+        }
+        for path in &self.volumes {
+            if is_reserved(path) {
+                let reserved = RESERVED_FOLDERS.join(", /");
+                return Err(format!("the volume {path:?} cannot be / or lie in /{reserved}"));
+            }
+            if *path != plain(path)
+                || path.len() > VOLUME_BYTES_MAX
+                || path.contains(char::is_control)
+                || path.split('/').any(|name| name == "..")
+            {
+                return Err(format!(
+                    "the volume {path:?} must be a plain path of at most {VOLUME_BYTES_MAX} bytes"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ImageConfig {
+    /// Returns the volumes that the image declares. Those such as `/dev/shm` hold no data.
+    #[must_use]
+    pub fn declared_volumes(&self) -> BTreeSet<String> {
+        let declared = self.process.volumes.keys().map(|path| plain(path));
+        declared.filter(|path| !is_reserved(path)).collect()
+    }
+}

@@ -1,0 +1,275 @@
+//! Stores the root file systems of versions.
+//!
+//! A root is one flat tar archive, named by its SHA-256, or a container image, named by its ID.
+//!
+//! ```text
+//! DATA/versions/roots/HASH.tar   the archive, which versions share
+//! DATA/versions/roots/HASH/      its files; a cache that is never copied
+//! DATA/versions/roots/HASH.replaced   the next switch deletes those files
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `flat`, `image` | read the two kinds |
+//! | `layers` | applies an image's layers |
+//! | `tree` | holds a root's entries, and writes them |
+//! | `lookup` | resolves paths inside a root |
+//! | `replaced` | deletes the files of roots that no longer run |
+//! | `stream`, `entries` | read an archive's bytes and its headers |
+
+mod entries;
+mod flat;
+pub(crate) mod image;
+mod layers;
+mod lookup;
+mod replaced;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use image::ImageConfig;
+pub(crate) use layers::{RESERVED_FOLDERS, USER_FILE_BYTES_MAX};
+pub(crate) use lookup::{Found, Lookup};
+
+use super::{ProgramVersions, UNFINISHED_PREFIX, hash_file, remove, sync_all};
+use crate::program::{FilesError, states::parse_digest};
+use entries::{BYTES_MAX, refuse};
+use flat::FlatRoot;
+use image::ImageFile;
+use quorate_system::{
+    files::{make_folder, rename},
+    locked,
+};
+use quorate_types::Digest;
+use std::{
+    env,
+    fs::File,
+    io::{self, Read as _},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::Instant,
+};
+use tracing::info;
+use tree::Tree;
+
+/// The name of a version's root.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum RootId {
+    /// The SHA-256 of a flat archive.
+    Flat(Digest),
+    /// The ID of an image.
+    Image(Digest),
+}
+
+/// A file or a folder that can serve as a root.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct RootArchive {
+    /// Its absolute path.
+    pub path: PathBuf,
+    /// What it holds.
+    pub id: RootId,
+}
+
+/// An image that was read and checked completely.
+#[derive(Clone, Debug)]
+pub struct Image {
+    /// Where it is.
+    pub archive: RootArchive,
+    /// What it says about itself.
+    pub config: ImageConfig,
+    tree: Arc<Tree>,
+}
+
+/// Returns the name of this machine's processor in images.
+fn platform() -> &'static str {
+    match env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// Returns a function that blames an archive for an error, unless the disk is full.
+fn refusal(path: &Path, is_image: bool) -> impl Fn(io::Error) -> FilesError {
+    move |error| match FilesError::at(path)(error) {
+        FilesError::System { path, reason } if is_image => FilesError::Image { path, reason },
+        FilesError::System { path, reason } => FilesError::Root { path, reason },
+        other => other,
+    }
+}
+
+impl RootId {
+    /// Returns the hash, of either kind.
+    #[must_use]
+    pub fn hash(self) -> Digest {
+        let (Self::Flat(hash) | Self::Image(hash)) = self;
+        hash
+    }
+
+    /// Returns the option that supplies it.
+    #[must_use]
+    pub fn option(self) -> &'static str {
+        match self {
+            Self::Flat(_) => "--root",
+            Self::Image(_) => "--image",
+        }
+    }
+
+    fn refusal(self, path: &Path) -> impl Fn(io::Error) -> FilesError {
+        refusal(path, matches!(self, Self::Image(_)))
+    }
+
+    /// Checks that a stored archive still holds this root.
+    pub(crate) fn check(self, archive: &Path) -> io::Result<()> {
+        match self {
+            Self::Image(id) => ImageFile::open_stored(archive, &id)?.check_stored(),
+            Self::Flat(hash) if hash_file(archive)? == hash => Ok(()),
+            Self::Flat(hash) => {
+                refuse(format!("its SHA-256 is not {hash}; replace it with the original"))
+            }
+        }
+    }
+
+    /// Writes the stored form of this root to a new file.
+    fn store(self, source: &Path, to: &Path) -> io::Result<()> {
+        if let Self::Image(id) = self {
+            let image = ImageFile::open(source, Some(&id), to.parent().unwrap_or(to))?;
+            return if image.id() == id { image.store(to) } else { refuse("it has another ID") };
+        }
+        FlatRoot::read(source).and_then(|_| self.check(source))?;
+        io::copy(&mut File::open(source)?.take(BYTES_MAX), &mut File::create_new(to)?)?;
+        self.check(to)
+    }
+}
+
+impl RootArchive {
+    /// Checks and hashes a flat archive.
+    pub fn read(path: &Path) -> Result<Self, FilesError> {
+        let read = || {
+            FlatRoot::read(path)?;
+            Ok(Self { path: path.canonicalize()?, id: RootId::Flat(hash_file(path)?) })
+        };
+        read().map_err(refusal(path, false))
+    }
+
+    /// Refuses a root that this machine's processor cannot run.
+    pub fn check_processor(&self) -> Result<(), FilesError> {
+        let checked = match self.id {
+            RootId::Flat(_) => FlatRoot::read(&self.path).and_then(|root| root.check_processor()),
+            RootId::Image(id) => ImageFile::open(&self.path, Some(&id), &env::temp_dir())
+                .and_then(|image| image.check_processor()),
+        };
+        checked.map_err(self.id.refusal(&self.path))
+    }
+
+    /// Copies it to a new file.
+    pub fn copy_to(&self, to: &Path) -> Result<(), FilesError> {
+        if self.path.is_dir() {
+            return self.id.store(&self.path, to).map_err(self.id.refusal(&self.path));
+        }
+        std::fs::copy(&self.path, to).map(drop).map_err(FilesError::at(to))
+    }
+}
+
+impl Image {
+    /// Reads `FILE`, or `FILE@sha256:HEX`. That digest is of an index, a manifest or the image.
+    pub fn read(name: &Path) -> Result<Self, FilesError> {
+        let read = || {
+            let (path, pin) = split_pin(name)?;
+            let image = ImageFile::open(path, pin.as_ref(), &env::temp_dir())?;
+            image.check_processor()?;
+            let archive = RootArchive { path: path.canonicalize()?, id: RootId::Image(image.id()) };
+            Ok(Self { archive, tree: Arc::new(image.check()?), config: image.into_config() })
+        };
+        read().map_err(refusal(name, true))
+    }
+
+    pub(crate) fn has_files_in(&self, folder: &Path) -> bool {
+        self.tree.resolve(folder).is_ok_and(|folder| self.tree.below(&folder).next().is_some())
+    }
+
+    pub(crate) fn files(&self) -> &impl Lookup {
+        &*self.tree
+    }
+}
+
+fn split_pin(name: &Path) -> io::Result<(&Path, Option<Digest>)> {
+    const PREFIX: &str = "sha256:";
+    let (path, pin) = name.to_str().and_then(|name| name.rsplit_once('@')).unwrap_or_default();
+    match pin.to_ascii_lowercase().strip_prefix(PREFIX).map(parse_digest) {
+        Some(Some(pin)) => Ok((Path::new(path), Some(pin))),
+        Some(None) => refuse(format!("{PREFIX} takes 64 hex digits")),
+        None if name.exists() => Ok((name, None)),
+        None => refuse("there is no such file; make one with `docker save IMAGE > image.tar`"),
+    }
+}
+
+impl ProgramVersions {
+    fn roots_folder(&self) -> PathBuf {
+        self.0.join("roots")
+    }
+
+    /// Returns the folder into which a root is unpacked.
+    pub(crate) fn root_folder(&self, root: &Digest) -> PathBuf {
+        self.roots_folder().join(root.to_string())
+    }
+
+    pub(crate) fn root_archive(&self, root: RootId) -> RootArchive {
+        RootArchive { path: self.root_folder(&root.hash()).with_extension("tar"), id: root }
+    }
+
+    /// Stores a copy of an archive, which must hold this root.
+    pub fn add_root(&self, root: RootId, source: &Path) -> Result<(), FilesError> {
+        self.create_once(&self.root_archive(root).path, |copy| {
+            root.store(source, copy).map_err(root.refusal(source))
+        })
+    }
+
+    pub(crate) fn image_config(&self, id: Digest) -> Result<ImageConfig, FilesError> {
+        let path = self.root_archive(RootId::Image(id)).path;
+        ImageFile::open_stored(&path, &id).map(ImageFile::into_config).map_err(refusal(&path, true))
+    }
+
+    /// Unpacks a stored root, unless that was done before.
+    pub(crate) fn unpack_root(&self, root: RootId) -> Result<(), FilesError> {
+        let archive = self.root_archive(root).path;
+        if !archive.exists() {
+            let reason = format!("it is missing; pass it with {}", root.option());
+            return Err(root.refusal(&archive)(io::Error::other(reason)));
+        }
+        self.unmark_replaced(&root.hash());
+        self.create_once(&self.root_folder(&root.hash()), |folder| {
+            let unpack = || match root {
+                RootId::Image(id) => ImageFile::open_stored(&archive, &id)?.unpack(folder),
+                RootId::Flat(_) => {
+                    root.check(&archive).and_then(|()| FlatRoot::read(&archive)?.write(folder))
+                }
+            };
+            unpack().map_err(root.refusal(&archive))
+        })
+    }
+
+    /// Creates a file or a folder under another name first, so that a crash leaves all or nothing.
+    pub(crate) fn create_once(
+        &self,
+        path: &Path,
+        create: impl FnOnce(&Path) -> Result<(), FilesError>,
+    ) -> Result<(), FilesError> {
+        static CREATING: Mutex<()> = Mutex::new(());
+        // A restart must not wait for another root.
+        let _alone = (!path.exists()).then(|| locked(&CREATING));
+        if path.exists() {
+            return Ok(());
+        }
+        let scratch = self.0.join(format!("{UNFINISHED_PREFIX}root"));
+        let (new, to_error) = (scratch.join("new"), FilesError::at(path));
+        remove(&scratch)?;
+        make_folder(&scratch).and(make_folder(&path.with_file_name(""))).map_err(&to_error)?;
+        let began = Instant::now();
+        let commit = |()| sync_all(&scratch).and_then(|()| rename(&new, path)).map_err(&to_error);
+        create(&new).and_then(commit).and(remove(&scratch))?;
+        info!(path = %path.display(), ms = began.elapsed().as_millis(), "stored for the program");
+        Ok(())
+    }
+}

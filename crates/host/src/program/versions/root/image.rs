@@ -1,0 +1,153 @@
+//! Reads, stores and unpacks container images.
+//!
+//! An image's ID is the SHA-256 of its configuration, which names the hash of each plain layer. So
+//! every form of an image has the same ID. The stored form is that of `docker save`, without
+//! compression, so that a tree can point into it.
+
+mod config;
+mod manifest;
+mod source;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use config::ImageConfig;
+
+use super::{
+    entries::{BYTES_MAX, Entries, damaged, refuse},
+    layers,
+    stream::Section,
+    tree::Tree,
+};
+use manifest::Manifest;
+use quorate_types::Digest;
+use source::Source;
+use std::{
+    fs::File,
+    io::{self, BufWriter, Write},
+    path::Path,
+    thread,
+};
+
+/// One image in a file or a folder. Its layers are not checked yet.
+pub(super) struct ImageFile {
+    source: Source,
+    manifest: Manifest,
+}
+
+fn header(length: usize) -> tar::Header {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o644);
+    header.set_size(length as u64);
+    header
+}
+
+impl ImageFile {
+    /// Finds the one image for this machine, or the one that has the digest `pin`. A compressed
+    /// file needs room in the folder `scratch`.
+    pub(super) fn open(path: &Path, pin: Option<&Digest>, scratch: &Path) -> io::Result<Self> {
+        let source = Source::open(path, scratch)?;
+        Ok(Self { manifest: Manifest::choose(&source, pin)?, source })
+    }
+
+    /// Opens the stored form.
+    pub(super) fn open_stored(path: &Path, id: &Digest) -> io::Result<Self> {
+        let source = Source::open_plain(File::open(path)?)?;
+        Ok(Self { manifest: Manifest::choose(&source, Some(id))?, source })
+    }
+
+    pub(super) fn id(&self) -> Digest {
+        self.manifest.id
+    }
+
+    pub(super) fn into_config(self) -> ImageConfig {
+        self.manifest.config
+    }
+
+    pub(super) fn check_processor(&self) -> io::Result<()> {
+        if self.manifest.config.platform().is_own() {
+            return Ok(());
+        }
+        Err(manifest::other_platforms([self.manifest.config.platform().to_string()].into()))
+    }
+
+    fn layer(&self, number: usize) -> io::Result<Section> {
+        self.source.member(&self.manifest.layers[number].name)
+    }
+
+    fn check_layer(&self, number: usize, hash: Digest) -> io::Result<()> {
+        if hash == self.manifest.layers[number].hash {
+            return Ok(());
+        }
+        refuse(format!("its layer {} was changed or damaged; save the image again", number + 1))
+    }
+
+    /// Reads and checks a layer, adds it to a tree, and writes its plain bytes to `copy`.
+    fn scan_layer(
+        &self,
+        number: usize,
+        (tree, bytes_left): (&mut Tree, &mut u64),
+        copy: impl Write,
+    ) -> io::Result<()> {
+        let scanned = self.layer(number)?.scan(copy, *bytes_left)?;
+        self.check_layer(number, scanned.hash)?;
+        *bytes_left = bytes_left.saturating_sub(scanned.length);
+        layers::apply(tree, scanned.entries.all, 0)
+    }
+
+    /// Checks all layers. Returns their entries, without the place of any bytes.
+    pub(super) fn check(&self) -> io::Result<Tree> {
+        let (mut tree, mut bytes_left) = (Tree::default(), BYTES_MAX);
+        for number in 0..self.manifest.layers.len() {
+            self.scan_layer(number, (&mut tree, &mut bytes_left), io::sink())?;
+        }
+        Ok(tree)
+    }
+
+    /// Checks all layers, while it writes the stored form to a new file.
+    pub(super) fn store(&self, to: &Path) -> io::Result<()> {
+        let mut archive = tar::Builder::new(BufWriter::new(File::create_new(to)?));
+        let (mut tree, mut bytes_left, mut names) = (Tree::default(), BYTES_MAX, Vec::new());
+        for number in 0..self.manifest.layers.len() {
+            let (name, mut header) = (format!("layer-{number}.tar"), header(0));
+            let mut copy = archive.append_writer(&mut header, &name)?;
+            self.scan_layer(number, (&mut tree, &mut bytes_left), &mut copy)?;
+            copy.finish()?;
+            names.push(name);
+        }
+        let config_name = format!("{}.json", self.id());
+        let listing = serde_json::json!([{ "Config": config_name, "Layers": names }]).to_string();
+        let (config, listing) = (self.manifest.config_bytes.as_slice(), listing.as_bytes());
+        for (name, bytes) in [(config_name.as_str(), config), (manifest::LISTING, listing)] {
+            archive.append_data(&mut header(bytes.len()), name, bytes)?;
+        }
+        archive.into_inner()?.flush()
+    }
+
+    /// Checks that the layers of the stored form still have their hashes.
+    pub(super) fn check_stored(&self) -> io::Result<()> {
+        (0..self.manifest.layers.len())
+            .try_for_each(|number| self.check_layer(number, self.layer(number)?.hash()?))
+    }
+
+    /// Creates the folder `to` from the stored form. After an error, it must not be used.
+    pub(super) fn unpack(&self, to: &Path) -> io::Result<()> {
+        // Hashing takes about as long as writing, and any tree is safe to write.
+        thread::scope(|scope| {
+            let checking = thread::Builder::new().spawn_scoped(scope, || self.check_stored())?;
+            let written = self.write(to);
+            checking.join().unwrap_or_else(|_| Err(damaged())).and(written)
+        })
+    }
+
+    fn write(&self, to: &Path) -> io::Result<()> {
+        let Source::Archive { file, .. } = &self.source else { return Err(damaged()) };
+        let mut tree = Tree::default();
+        for number in 0..self.manifest.layers.len() {
+            let layer = self.layer(number)?;
+            let (start, length) = (layer.start, layer.length);
+            layers::apply(&mut tree, Entries::read(layer, length)?.all, start)?;
+        }
+        layers::complete(&mut tree, file)?;
+        tree.write(file, to)
+    }
+}

@@ -1,0 +1,366 @@
+use crate::program::{
+    Image, RootId,
+    versions::{
+        ProgramVersions, list_files,
+        root::{
+            entries::BYTES_MAX,
+            platform,
+            tests::{Entry, pack},
+        },
+    },
+};
+use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+use quorate_proof::sha256;
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::Write as _,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+use tar::EntryType::{Directory, Link, Regular, Symlink};
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// An image, in a folder of its own.
+pub(crate) struct Built {
+    folder: tempfile::TempDir,
+    config: Value,
+    layers: Vec<Vec<u8>>,
+}
+
+fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{}", sha256(bytes))
+}
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(bytes).and_then(|()| encoder.finish()).unwrap()
+}
+
+fn zstd(bytes: &[u8]) -> Vec<u8> {
+    zstd::encode_all(bytes, 1).unwrap()
+}
+
+fn archive(files: &Files) -> Vec<u8> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, bytes) in files {
+        archive.append_data(&mut super::header(bytes.len()), name, bytes.as_slice()).unwrap();
+    }
+    archive.into_inner().unwrap()
+}
+
+/// Adds a blob, and returns its descriptor.
+fn blob(files: &mut Files, bytes: impl Into<Vec<u8>>) -> Value {
+    let bytes = bytes.into();
+    let descriptor = json!({ "digest": digest(&bytes) });
+    files.insert(format!("blobs/sha256/{}", sha256(&bytes)), bytes);
+    descriptor
+}
+
+impl Built {
+    pub(crate) fn new(process: Value, layers: &[&[Entry]]) -> Self {
+        Self::of_bytes(process, layers.iter().map(|layer| pack(layer)).collect())
+    }
+
+    fn of_bytes(process: Value, layers: Vec<Vec<u8>>) -> Self {
+        let diff_ids = Vec::from_iter(layers.iter().map(|layer| digest(layer)));
+        let config = json!({
+            "os": "linux", "architecture": platform(), "config": process,
+            "rootfs": { "diff_ids": diff_ids },
+        });
+        Self { folder: tempfile::tempdir().unwrap(), config, layers }
+    }
+
+    fn docker(&self) -> Files {
+        let names = Vec::from_iter((0..self.layers.len()).map(|at| format!("{at}/layer.tar")));
+        let listing = json!([{ "Config": "c.json", "RepoTags": null, "Layers": names }]);
+        let documents = [("c.json", &self.config), ("manifest.json", &listing)];
+        let documents = documents.map(|(name, value)| (name.into(), value.to_string().into()));
+        names.into_iter().zip(self.layers.clone()).chain(documents).collect()
+    }
+
+    fn manifest(&self, files: &mut Files, compress: fn(&[u8]) -> Vec<u8>) -> Value {
+        let layers = Vec::from_iter(self.layers.iter().map(|layer| blob(files, compress(layer))));
+        let manifest = json!({ "config": blob(files, self.config.to_string()), "layers": layers });
+        blob(files, manifest.to_string())
+    }
+
+    /// Returns a layout with a nested index, and the digests of that and of the manifest.
+    fn oci(&self, compress: fn(&[u8]) -> Vec<u8>) -> (Files, [String; 2]) {
+        let mut files = Files::new();
+        let own = self.manifest(&mut files, compress);
+        let platform = json!({ "os": "linux", "architecture": "s390x" });
+        let absent = json!({ "digest": digest(b""), "platform": platform });
+        let nested = blob(&mut files, json!({ "manifests": [absent, own] }).to_string());
+        files.insert("index.json".into(), json!({ "manifests": [nested] }).to_string().into());
+        (files, [nested, own].map(|descriptor| descriptor["digest"].as_str().unwrap().into()))
+    }
+
+    fn read(&self, bytes: &[u8], pin: &str) -> Result<Image, String> {
+        fs::write(self.folder.path().join("image"), bytes).unwrap();
+        Image::read(&self.folder.path().join(format!("image{pin}")))
+            .map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn image(&self) -> Image {
+        self.read(&archive(&self.docker()), "").unwrap()
+    }
+
+    pub(crate) fn store(&self) -> ProgramVersions {
+        ProgramVersions::beside(&self.folder.path().join("program"))
+    }
+
+    /// Stores and unpacks an image, and returns its folder.
+    pub(crate) fn unpack(&self, Image { archive, .. }: &Image) -> PathBuf {
+        self.store().add_root(archive.id, &archive.path).unwrap();
+        self.store().unpack_root(archive.id).unwrap();
+        self.store().root_folder(&archive.id.hash())
+    }
+}
+
+/// Returns the text of each file and the target of each link, except for the generated files.
+fn contents(root: &Path) -> BTreeMap<String, String> {
+    let paths = list_files(root).unwrap().into_iter().filter(|path| !path.starts_with("etc"));
+    let content = |path: &Path| match path.read_link() {
+        Ok(target) => format!("-> {}", target.display()),
+        Err(_) => fs::read_to_string(path).unwrap(),
+    };
+    paths.map(|path| (path.display().to_string(), content(&root.join(path)))).collect()
+}
+
+#[test]
+fn every_form_of_an_image_has_one_id_and_one_stored_form() {
+    let built = Built::new(Value::Null, &[&[(Regular, "a", "1")], &[], &[(Regular, "b", "2")]]);
+    let id = sha256(built.config.to_string().as_bytes());
+    let (docker, (oci, [index, manifest])) = (archive(&built.docker()), built.oci(gzip));
+    let mut stored = Vec::new();
+    for (bytes, pin) in [
+        (gzip(&docker), String::new()),
+        (zstd(&docker), String::new()),
+        (docker, format!("@sha256:{id}").to_uppercase()),
+        (archive(&oci), format!("@{index}")),
+        (archive(&oci), format!("@{manifest}")),
+        (archive(&built.oci(zstd).0), String::new()),
+    ] {
+        let image = built.read(&bytes, &pin).unwrap();
+        assert_eq!(image.archive.id, RootId::Image(id));
+        assert_eq!(Vec::from_iter(contents(&built.unpack(&image)).into_values()), ["1", "2"]);
+        stored.push(fs::read(built.store().root_archive(image.archive.id).path).unwrap());
+        fs::remove_dir_all(built.store().path()).unwrap();
+    }
+    let (layout, copy) = (built.folder.path().join("layout"), built.folder.path().join("copy"));
+    tar::Archive::new(archive(&oci).as_slice()).unpack(&layout).unwrap();
+    Image::read(&layout).unwrap().archive.copy_to(&copy).unwrap();
+    assert!(stored.iter().all(|bytes| *bytes == fs::read(&copy).unwrap()));
+    assert_eq!(Image::read(&copy).unwrap().archive.id, RootId::Image(id));
+}
+
+#[test]
+fn a_bad_image_is_refused_with_its_cause() {
+    let of = |layer: &[Entry]| Built::new(Value::Null, &[layer]);
+    let (built, mut foreign) = (of(&[(Regular, "a", "text")]), of(&[]));
+    foreign.config["architecture"] = "riscv64".into();
+    let edited = |mut files: Files, name: &str, bytes: &[u8]| {
+        files.insert(name.to_owned(), bytes.to_vec());
+        archive(&files)
+    };
+    let plain = |image: Built| archive(&image.docker());
+    let mut huge = super::header(BYTES_MAX as usize);
+    huge.set_path("huge").unwrap();
+    huge.set_cksum();
+    let (docker, (oci, [_, manifest])) = (built.docker(), built.oci(gzip));
+    let (whole, manifest) = (archive(&docker), format!("blobs/{}", manifest.replace(':', "/")));
+    let listing = |layers: &str| format!(r#"[{{"Config": "c.json", "Layers": [{layers}]}}]"#);
+    let truncated = (0..whole.len() - 512).step_by(256).map(|end| whole[..end].to_vec());
+    for (bytes, cause) in truncated.map(|bytes| (bytes, "truncated")).chain([
+        (gzip(&whole)[..100].to_vec(), "truncated"),
+        (edited(docker.clone(), "0/layer.tar", &gzip(&built.layers[0])[..40]), "truncated"),
+        (edited(docker.clone(), "0/layer.tar", &zstd(&[0; 5 << 20])), "damaged"),
+        (
+            edited(docker.clone(), "0/layer.tar", &pack(&[(Regular, "a", "")])),
+            "layer 1 was changed",
+        ),
+        (edited(docker.clone(), "0/layer.tar", &gzip(huge.as_bytes())), "more than 16 GiB"),
+        (edited(docker.clone(), "0/layer.tar", b"\xfd7zXZ "), "use gzip or zstd"),
+        (edited(docker.clone(), "c.json", b"[\n1"), "malformed"),
+        (edited(docker.clone(), "c.json", &[b' '; 5 << 20]), "larger than 4 MiB"),
+        (edited(docker.clone(), "manifest.json", b"[]"), "no image"),
+        (edited(docker.clone(), "manifest.json", listing("").as_bytes()), "the same layers"),
+        (edited(docker.clone(), "manifest.json", listing("\"x\"").as_bytes()), "lacks \"x\""),
+        (edited(docker.clone(), "manifest.json", listing("\"../x\"").as_bytes()), "leads out"),
+        (edited(oci.clone(), &manifest, b"{}"), "changed or damaged"),
+        (edited(oci, "index.json", br#"{"manifests": [{"digest": "../x"}]}"#), "no SHA-256"),
+        (archive(&foreign.oci(gzip).0), "linux/riscv64 and linux/s390x"),
+        (plain(foreign), "another processor"),
+        (plain(of(&[(Regular, "a/../../b", "")])), "leads out"),
+        (plain(of(&[(Regular, "a", ""), (Regular, "a/b", "")])), "below a link or a file"),
+        (plain(of(&[(Symlink, "a", "a"), (Regular, "a/b", "")])), "too many links"),
+        (pack(&[(Regular, "bin/sh", "")]), "--root"),
+    ]) {
+        let reason = built.read(&bytes, "").unwrap_err();
+        assert!(reason.contains(cause), "{cause}: {reason}");
+    }
+    let other = format!("@{}", digest(b""));
+    for (pin, cause) in [(&*other, "not its image ID"), ("@sha256:ab", "64 hex"), (":2", "save")] {
+        assert!(built.read(&whole, pin).unwrap_err().contains(cause), "{cause}");
+    }
+}
+
+#[test]
+fn several_images_are_named_and_a_digest_chooses_one() {
+    let [one, other] = ["1", "2"].map(|text| Built::new(Value::Null, &[&[(Regular, "a", text)]]));
+    let mut files = Files::new();
+    let mut manifests = [&one, &one, &other].map(|built| built.manifest(&mut files, gzip));
+    manifests[2]["annotations"] = json!({ "io.containerd.image.name": "shop:2" });
+    let mut layout = |manifests: &[Value]| {
+        files.insert("index.json".into(), json!({ "manifests": manifests }).to_string().into());
+        archive(&files)
+    };
+    assert!(one.read(&layout(&manifests[..2]), "").is_ok(), "two tags of one image");
+    assert!(one.read(&layout(&manifests), "").unwrap_err().contains("\"shop:2\" (sha256:"));
+    let (id, many) = (other.image().archive.id, vec![manifests[0].clone(); 64]);
+    let chosen = one.read(&layout(&manifests), &format!("@sha256:{}", id.hash()));
+    assert_eq!(chosen.unwrap().archive.id, id);
+    assert!(one.read(&layout(&many), "").unwrap_err().contains("more than 64"));
+}
+
+#[test]
+fn layers_follow_links_inside_the_image_and_keep_its_users() {
+    let base = [
+        (Regular, "usr/lib/kept", "1"),
+        (Regular, "usr/lib/gone", "1"),
+        (Symlink, "lib", "/../usr/lib"),
+        (Symlink, "replaced", "usr/lib"),
+        (Symlink, "dev", "/usr"),
+        (Regular, "etc/passwd", "app:x:472:472::/app:/bin/sh"),
+        (Regular, "etc/group", "node:x:1000:\n"),
+    ];
+    let top = [
+        (Regular, "lib/.wh.gone", ""),
+        (Regular, "replaced/.wh..wh..opq", ""),
+        (Directory, "replaced", ""),
+        (Link, "lib/second", "lib/kept"),
+    ];
+    let built = Built::new(Value::Null, &[&base, &top]);
+    let root = built.unpack(&built.image());
+    assert_eq!(
+        Vec::from_iter(contents(&root).into_keys()),
+        ["lib", "usr/lib/kept", "usr/lib/second"]
+    );
+    assert_eq!(root.join("usr/lib/kept").metadata().unwrap().nlink(), 2);
+    let [users, groups] = ["passwd", "group"].map(|name| fs::read(root.join("etc").join(name)));
+    assert!(users.unwrap().starts_with(b"app:x:472:472::/app:/bin/sh\nquorate:x:1000:"));
+    assert_eq!(groups.unwrap(), b"node:x:1000:\n");
+}
+
+#[test]
+fn a_stored_image_that_has_changed_is_not_unpacked() {
+    let built = Built::new(Value::Null, &[&[(Regular, "a", "price 100")]]);
+    let (image, store) = (built.image(), built.store());
+    let (root, id) = (built.unpack(&image), image.archive.id);
+    let path = store.root_archive(id).path;
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[2 * 512] ^= 1;
+    fs::write(&path, bytes).and_then(|()| fs::remove_dir_all(&root)).unwrap();
+    assert!(store.unpack_root(id).unwrap_err().to_string().contains("layer 1 was changed"));
+    assert!(!root.exists() && id.check(&path).is_err());
+}
+
+/// Applies layers with the file system's own calls. They have no links.
+fn model(root: &Path, layers: &[Vec<Entry>]) -> std::io::Result<()> {
+    let remove = |path: &Path| _ = fs::remove_dir_all(path).or_else(|_| fs::remove_file(path));
+    for layer in layers {
+        for (_, name, _) in layer {
+            if let Some(folder) = name.strip_suffix(".wh..wh..opq") {
+                let entries = fs::read_dir(root.join(folder)).into_iter().flatten().flatten();
+                entries.for_each(|entry| remove(&entry.path()));
+            } else if name.contains(".wh.") {
+                remove(&root.join(name.replace(".wh.", "")));
+            }
+        }
+        for (kind, name, text) in layer.iter().filter(|(_, name, _)| !name.contains(".wh.")) {
+            let path = root.join(name);
+            fs::create_dir_all(path.parent().unwrap())?;
+            if *kind == Regular {
+                remove(&path);
+                fs::write(path, text)?;
+            } else if !path.is_dir() {
+                remove(&path);
+                fs::create_dir(path)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+const NAMES: &[&str] = &[
+    "a",
+    "b",
+    "a/a",
+    "a/b",
+    "b/a",
+    "a/a/a",
+    "a/a/b",
+    ".wh.a",
+    "a/.wh.a",
+    "a/a/.wh.b",
+    "a/.wh..wh..opq",
+    ".wh..wh..opq",
+];
+
+fn layers(
+    kinds: &'static [tar::EntryType],
+    texts: &'static [&'static str],
+) -> impl Strategy<Value = Vec<Vec<Entry<'static>>>> {
+    vec(vec((select(kinds), select(NAMES), select(texts)), 0..5), 1..4)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+
+    #[test]
+    fn layers_give_the_files_of_a_model(layers in layers(&[Directory, Regular], &["", "1", "2"])) {
+        let built = Built::new(Value::Null, &Vec::from_iter(layers.iter().map(Vec::as_slice)));
+        let [expected, found] = ["model", "root"].map(|name| built.folder.path().join(name));
+        let is_valid = fs::create_dir(&expected).and_then(|()| model(&expected, &layers)).is_ok();
+        prop_assert_eq!(built.unpack_unchecked(&found), is_valid);
+        if is_valid {
+            prop_assert_eq!(contents(&found), contents(&expected));
+            for name in NAMES {
+                prop_assert_eq!(found.join(name).is_dir(), expected.join(name).is_dir());
+            }
+        }
+    }
+
+    #[test]
+    fn no_layer_changes_anything_outside(
+        layers in layers(&[Directory, Regular, Symlink, Link], &["a", "..", "../outside", "/b"]),
+        damaged in 0..10_000_usize,
+    ) {
+        let mut layers = Vec::from_iter(layers.iter().map(|layer| pack(layer)));
+        if let Some(byte) = layers.iter_mut().flatten().nth(damaged) {
+            *byte ^= 0x55;
+        }
+        let built = Built::of_bytes(Value::Null, layers);
+        let outside = built.folder.path().join("outside");
+        fs::create_dir(&outside).and_then(|()| fs::write(outside.join("a"), "secret")).unwrap();
+        built.unpack_unchecked(&built.folder.path().join("root"));
+        prop_assert_eq!(contents(&outside), [("a".to_owned(), "secret".to_owned())].into());
+        for entry in built.folder.path().read_dir().unwrap() {
+            let name = entry.unwrap().file_name();
+            prop_assert!(["image", "outside", "root"].iter().any(|known| name == *known));
+        }
+    }
+}
+
+impl Built {
+    /// Unpacks it as if it had been stored. Returns whether that worked.
+    fn unpack_unchecked(&self, to: &Path) -> bool {
+        let path = self.folder.path().join("image");
+        fs::write(&path, archive(&self.docker())).unwrap();
+        let id = sha256(self.config.to_string().as_bytes());
+        super::ImageFile::open_stored(&path, &id).unwrap().unpack(to).is_ok()
+    }
+}

@@ -1,0 +1,59 @@
+//! Resolves paths inside a root. Its links never lead to the machine's files.
+
+use super::entries::{check_path_length, refuse};
+use std::{
+    io,
+    path::{Component, Path, PathBuf},
+};
+
+/// The most links in one path, as in Linux.
+const LINKS_MAX: usize = 40;
+
+pub(crate) enum Found {
+    Nothing,
+    Folder,
+    File,
+    Link(PathBuf),
+}
+
+/// The files of a root, in an archive or in a folder.
+pub(crate) trait Lookup {
+    /// Returns what is at a relative path whose parents are no links.
+    fn find(&self, path: &Path) -> Found;
+
+    /// Returns a relative path without links. Its last components need not exist.
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        let (mut resolved, mut pending) = (PathBuf::new(), path.to_owned());
+        'links: for _ in 0..=LINKS_MAX {
+            let mut rest = pending.components();
+            while let Some(component) = rest.next() {
+                match component {
+                    Component::RootDir => resolved.clear(),
+                    Component::ParentDir => _ = resolved.pop(),
+                    Component::Normal(name) => resolved.push(name),
+                    Component::CurDir | Component::Prefix(_) => {}
+                }
+                check_path_length(&resolved)?;
+                if let Found::Link(target) = self.find(&resolved) {
+                    resolved.pop();
+                    pending = target.join(rest);
+                    continue 'links;
+                }
+            }
+            return Ok(resolved);
+        }
+        refuse(format!("its path {path:?} leads through too many links"))
+    }
+}
+
+impl Lookup for Path {
+    fn find(&self, path: &Path) -> Found {
+        let path = self.join(path);
+        match path.symlink_metadata() {
+            _ if path == self => Found::Folder,
+            Ok(found) if found.is_dir() => Found::Folder,
+            Ok(_) => path.read_link().map_or(Found::File, Found::Link),
+            Err(_) => Found::Nothing,
+        }
+    }
+}

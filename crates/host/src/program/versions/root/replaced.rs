@@ -1,0 +1,65 @@
+//! Deletes the unpacked files of roots that no longer run. Their archives stay, for replays.
+//!
+//! A read instance may use a replaced root a little longer. So one switch marks it, and the next
+//! one deletes it. A root that is unpacked for a pending deployment has no mark.
+
+use crate::program::{files, states::parse_digest, versions::ProgramVersions};
+use quorate_system::{files::rename, locked};
+use quorate_types::Digest;
+use std::{fs, io, path::PathBuf, sync::Mutex, thread};
+use tracing::info;
+
+/// Held while marks change, so that a root is not deleted once it is needed again.
+static DELETING: Mutex<()> = Mutex::new(());
+
+const MARK_EXTENSION: &str = "replaced";
+
+impl ProgramVersions {
+    fn replaced_mark(&self, root: &Digest) -> PathBuf {
+        self.root_folder(root).with_extension(MARK_EXTENSION)
+    }
+
+    /// Keeps a root's files, because a version needs them again.
+    pub(super) fn unmark_replaced(&self, root: &Digest) {
+        let _alone = locked(&DELETING);
+        // If the mark stays, the root is only unpacked again.
+        let _ = fs::remove_file(self.replaced_mark(root));
+    }
+
+    /// Follows a switch from one version to another, or to the same.
+    pub(crate) fn drop_replaced_roots(&self, versions: [&Digest; 2]) {
+        let [old, new] = versions.map(|version| self.rules_of(version)?.root_hash());
+        let drop_and_mark = || {
+            let _alone = locked(&DELETING);
+            for root in self.marked_roots().filter(|root| ![old, new].contains(&Some(*root))) {
+                self.drop_files(&root)?;
+            }
+            match old {
+                Some(root) if old != new => fs::write(self.replaced_mark(&root), ""),
+                _ => Ok(()),
+            }
+        };
+        if let Err(error) = drop_and_mark() {
+            info!(%error, "the files of a replaced root stay");
+        }
+    }
+
+    fn marked_roots(&self) -> impl Iterator<Item = Digest> {
+        let entries = fs::read_dir(self.roots_folder()).into_iter().flatten().flatten();
+        entries.filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            parse_digest(name.strip_suffix(MARK_EXTENSION)?.strip_suffix('.')?)
+        })
+    }
+
+    fn drop_files(&self, root: &Digest) -> io::Result<()> {
+        let (folder, unfinished) = (self.root_folder(root), self.unfinished_folder()?);
+        if folder.exists() {
+            // Any folder with the root's name counts as complete.
+            rename(&folder, &unfinished)?;
+            // Requests wait for the switch. The next start removes what this thread leaves.
+            thread::Builder::new().spawn(move || files::remove_written(&unfinished))?;
+        }
+        fs::remove_file(self.replaced_mark(root))
+    }
+}
