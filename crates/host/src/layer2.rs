@@ -1,12 +1,15 @@
 //! Puts layer 2 in front of a replica's instance of a program.
 
-use super::{
-    FIRST_INDEX,
-    batch_answers::BatchAnswers,
-    instance::{NoAnswer, ServiceInstance},
-    program::Program,
+pub(super) mod batch_answers;
+pub(super) mod sequencer_host;
+
+use super::{FIRST_INDEX, program::Program};
+use crate::{
+    CallRules, LaterEpochs,
+    call::instance::{NoAnswer, ServiceInstance},
+    program::states::kept_layer::KeptLayer,
 };
-use crate::{CallRules, LaterEpochs, program::states::kept_layer::KeptLayer};
+use batch_answers::BatchAnswers;
 use quorate_proof::{ChainRules, PolicyChain, receipt::layer_members};
 use quorate_replica::{deploy, was_called};
 use quorate_rollup::{

@@ -56,69 +56,50 @@
 //! | [`agreed`] | gives the programs of all replicas the same time and randomness |
 
 pub mod agreed;
-mod batch_answers;
 mod body_rules;
-mod call_queue;
-mod checkpoint_status;
-mod coding;
-mod connection;
-mod crashing_requests;
+mod call;
 mod epochs;
 #[cfg(test)]
 mod fake;
-mod fetch_wait;
-mod file_checks;
-mod findings;
-mod foreign_text;
-mod full_disk;
-mod git;
-mod history;
-mod in_flight;
-mod instance;
 mod json;
 mod layer2;
 mod listener;
-mod metrics;
-mod own_program;
-mod pacing;
 pub mod program;
-mod progress;
-mod read_batch;
-mod read_host;
-mod replay_program;
-mod reset;
+mod reads;
 mod restore;
-mod review;
 pub mod route;
-mod sequencer_host;
-mod snapshot_store;
-mod snapshots;
-mod state_loss;
-mod switch_time;
-mod urls;
-mod version_schedule;
+mod status;
+mod switching;
 mod worker;
 
 pub use body_rules::{BodyRule, BodyRules};
-pub use checkpoint_status::{CheckpointStatus, Compared};
+pub use call::{
+    foreign_text::header_warnings,
+    instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
+    urls::client_url,
+};
 pub use epochs::{LaterEpoch, LaterEpochs};
-pub use foreign_text::header_warnings;
-pub use full_disk::DiskMargin;
-pub use history::CallHistory;
-pub use instance::{CallRules, NoAnswer, REPLAY_TIMEOUT_FACTOR, ServiceInstance};
 pub use json::canonical_json;
-pub use layer2::Unbatcher;
-pub use metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics};
-pub use pacing::PAUSE_MAX;
-pub use read_host::{READ_ROUTE_WRITES, ReadHost};
-pub use replay_program::ReplayProgram;
-pub use reset::ResetMethod;
-pub use review::ReviewPlan;
-pub use sequencer_host::{HostEvent, SequencerHost};
-pub use snapshots::{InstanceSnapshotPlan, InstanceSnapshots};
-pub use state_loss::DEPLOY_MISSING;
-pub use switch_time::SwitchTime;
-pub use urls::client_url;
+pub use layer2::{
+    Unbatcher,
+    sequencer_host::{HostEvent, SequencerHost},
+};
+pub use reads::read_host::{READ_ROUTE_WRITES, ReadHost};
+pub use restore::{
+    history::CallHistory,
+    replay_program::ReplayProgram,
+    reset::ResetMethod,
+    review::ReviewPlan,
+    snapshots::{InstanceSnapshotPlan, InstanceSnapshots},
+};
+pub use status::{
+    checkpoint_status::{CheckpointStatus, Compared},
+    full_disk::DiskMargin,
+    metrics::{InstanceMetrics, InstanceProblem, InstanceState, write_metrics},
+    pacing::PAUSE_MAX,
+    state_loss::DEPLOY_MISSING,
+    switch_time::SwitchTime,
+};
 pub use worker::{AnswerCallback, Host, HostParts};
 
 use quorate_replica::instance::FIRST_INDEX;

@@ -70,10 +70,8 @@ mod system;
 mod tracer;
 pub mod versions;
 
-use super::{
-    agreed::{self, AgreedError, AgreedValues, PreparedCommand},
-    instance::ResponseRules,
-};
+use super::agreed::{self, AgreedError, AgreedValues, PreparedCommand};
+use crate::call::instance::ResponseRules;
 use clock_file::ClockFile;
 pub use descendants::parent_of;
 pub use error::ProgramError;

@@ -1,25 +1,37 @@
 //! Calls the instance, and restores it when its [`InstanceTracker`] says so: first by a reset or a
 //! snapshot, and then by replaying every later request of the log in order.
 
+pub(super) mod crashing_requests;
+pub(super) mod fetch_wait;
+pub(super) mod history;
+pub(super) mod own_program;
+pub(super) mod replay_program;
+pub(super) mod reset;
+pub(super) mod review;
+pub(super) mod snapshot_store;
+pub(super) mod snapshots;
+pub(super) mod version_schedule;
+
 use super::{
     FIRST_INDEX,
-    batch_answers::BatchAnswers,
-    crashing_requests::CrashingRequests,
-    fetch_wait::FetchWait,
-    full_disk::{Room, is_server_error},
-    history::CallHistory,
-    instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
     layer2::{Unbatcher, finish_entry},
     listener::Listener,
-    metrics::{InstanceMetrics, InstanceState},
-    own_program::OwnProgram,
     program::{Notice, NoticeBoard, ProgramPlan},
-    reset::ResetMethod,
-    review::ReplayReview,
-    snapshots::InstanceSnapshots,
-    state_loss::StateLoss,
     worker::HostParts,
 };
+use crate::{
+    call::instance::{NoAnswer, REPLAY_TIMEOUT_FACTOR, SLOW_TIMEOUT_FACTOR, ServiceInstance},
+    layer2::batch_answers::BatchAnswers,
+    status::{
+        full_disk::{Room, is_server_error},
+        metrics::{InstanceMetrics, InstanceState},
+        state_loss::StateLoss,
+    },
+};
+use crashing_requests::CrashingRequests;
+use fetch_wait::FetchWait;
+use history::CallHistory;
+use own_program::OwnProgram;
 use quorate_ledger::Disk;
 use quorate_replica::{
     acceptance,
@@ -32,6 +44,9 @@ use quorate_replica::{
 };
 use quorate_system::locked;
 use quorate_types::{Call, Exchange, Index, Response, Slot, UnixMillis};
+use reset::ResetMethod;
+use review::ReplayReview;
+use snapshots::InstanceSnapshots;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};

@@ -1,12 +1,12 @@
 //! The thread that owns the service instance, and the handle through which a replica calls it.
 
+pub(super) mod call_queue;
+
 use crate::{
     CallHistory, DiskMargin, InstanceMetrics, InstanceSnapshots, ResetMethod, ReviewPlan,
-    ServiceInstance, Unbatcher,
-    call_queue::{CallQueue, Work},
-    restore::Restorer,
-    state_loss::StateLoss,
+    ServiceInstance, Unbatcher, restore::Restorer, status::state_loss::StateLoss,
 };
+use call_queue::{CallQueue, Work};
 use quorate_ledger::Disk;
 use quorate_replica::{acceptance, instance::Hint};
 use quorate_types::{Call, Response, Slot};

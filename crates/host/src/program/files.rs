@@ -358,7 +358,7 @@ pub fn check_implied_folder(folder: &Path) -> Result<(), FilesError> {
 
 /// Refuses a copy that would only fill the disk.
 fn check_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    let free = crate::full_disk::Room::of(folder).bytes;
+    let free = crate::status::full_disk::Room::of(folder).bytes;
     if free < bytes {
         let (needed, free) = (bytes >> 20, free >> 20);
         let reason = format!(

@@ -5,7 +5,7 @@
 //! checkpoint, because a restart changes the program's seed.
 
 use super::{Preamble, Program, Stopped, error::quote_output, versions::ProgramVersions};
-use crate::{DiskMargin, state_loss::StateLoss};
+use crate::{DiskMargin, status::state_loss::StateLoss};
 use quorate_types::{Digest, UnixMillis};
 use std::time::Duration;
 

@@ -3,15 +3,17 @@
 //! [`Acceptances`] and [`Retries`] decide. This file feeds them from the log, waits, and publishes
 //! the result. It reads acceptances only after a difference, and only from that entry on.
 
-use super::{
-    findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
-    history::CallHistory,
-    metrics::InstanceMetrics,
-    pacing::Pacing,
+use super::history::CallHistory;
+use crate::{
+    LaterEpochs,
     program::{ProgramPlan, versions::ProgramVersions},
-    state_loss::StateLoss,
+    status::{
+        findings::{DETAILS_FILE, LaterDifferences, ReplayFindings},
+        metrics::InstanceMetrics,
+        pacing::Pacing,
+        state_loss::StateLoss,
+    },
 };
-use crate::LaterEpochs;
 use quorate_ledger::Disk;
 use quorate_proof::Policy;
 use quorate_replica::{
@@ -60,7 +62,7 @@ pub struct ReviewPlan {
 }
 
 /// The state of the attempts to replay the log.
-pub(super) struct ReplayReview {
+pub(crate) struct ReplayReview {
     acceptances: Acceptances,
     epochs: LaterEpochs,
     /// The entries that were searched for acceptances.
@@ -86,7 +88,7 @@ pub(super) struct ReplayReview {
 }
 
 impl ReplayReview {
-    pub(super) fn new(
+    pub(crate) fn new(
         plan: ReviewPlan,
         program: Option<&ProgramPlan>,
         started: Index,
@@ -115,49 +117,49 @@ impl ReplayReview {
         }
     }
 
-    pub(super) fn is_stopped(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.retries.is_over()
     }
 
     /// Returns whether a state that was fetched from peers replaces the differing entry.
-    pub(super) fn is_superseded(&self) -> bool {
+    pub(crate) fn is_superseded(&self) -> bool {
         let differing = self.checkpoints.as_ref().zip(self.unaccepted.as_ref());
         differing.is_some_and(|(versions, (it, _))| versions.has_reached(it.first.entry.next()))
     }
 
     /// Returns whether the current attempt continues after a difference, to list the later ones.
-    pub(super) fn lists_all(&self) -> bool {
+    pub(crate) fn lists_all(&self) -> bool {
         self.retries.failed() == LIST_ALL_AFTER || self.retries.is_last()
     }
 
     /// How long the current attempt waits between the start and the replay.
-    pub(super) fn wait(&self) -> Duration {
+    pub(crate) fn wait(&self) -> Duration {
         self.retries.wait()
     }
 
     /// The longest pause that the current attempt makes after every write.
-    pub(super) fn pause_limit(&self) -> Duration {
+    pub(crate) fn pause_limit(&self) -> Duration {
         self.pacing.limit(if self.retries.is_last() { Duration::MAX } else { self.retries.wait() })
     }
 
-    pub(super) fn note_answer(&mut self, call: &Call) {
+    pub(crate) fn note_answer(&mut self, call: &Call) {
         self.pacing.note_answer(call, Instant::now());
     }
 
     /// Gives the instance more time in the next attempt.
-    pub(super) fn wait_longer(&mut self) {
+    pub(crate) fn wait_longer(&mut self) {
         self.retries.wait_longer();
     }
 
     /// Returns whether this attempt had the longest wait, and makes sure that the next one has it.
-    pub(super) fn require_longest_wait(&mut self) -> bool {
+    pub(crate) fn require_longest_wait(&mut self) -> bool {
         let was_last = self.retries.is_last();
         self.retries.skip_to_last();
         was_last
     }
 
     /// Begins an attempt, just before the instance is started or reset.
-    pub(super) async fn begin_attempt<D: Disk>(&mut self, history: &CallHistory<D>) {
+    pub(crate) async fn begin_attempt<D: Disk>(&mut self, history: &CallHistory<D>) {
         self.refresh(history).await;
         if self.is_superseded() {
             self.try_again();
@@ -170,7 +172,7 @@ impl ReplayReview {
     ///
     /// # Errors
     /// [`StateLoss::Superseded`] if the attempt should begin again, from a fetched state.
-    pub(super) async fn wait_before<D: Disk>(
+    pub(crate) async fn wait_before<D: Disk>(
         &mut self,
         call: &Call,
         logged: &Exchange,
@@ -196,7 +198,7 @@ impl ReplayReview {
     }
 
     /// Returns whether a quorum has accepted that these parts of an entry's answer differ.
-    pub(super) async fn is_accepted<D: Disk>(
+    pub(crate) async fn is_accepted<D: Disk>(
         &mut self,
         entry: Index,
         logged: &Exchange,
@@ -211,13 +213,13 @@ impl ReplayReview {
     }
 
     /// Returns the entry of the newest acceptance that was read.
-    pub(super) fn newest_acceptance(&self) -> Index {
+    pub(crate) fn newest_acceptance(&self) -> Index {
         self.acceptances.all().map(|(_, entry, _)| entry).max().unwrap_or_default()
     }
 
     /// Returns whether operators named the path of an accepted difference, by a prefix or by an
     /// entry. A scope for all paths also covers pages that they never saw differ.
-    pub(super) fn is_named(&mut self, entry: Index, logged: &Exchange) -> bool {
+    pub(crate) fn is_named(&mut self, entry: Index, logged: &Exchange) -> bool {
         let path = &logged.request.path;
         if self.acceptances.is_named(entry, &logged.request) {
             self.named_path = Some(path.clone());
@@ -227,7 +229,7 @@ impl ReplayReview {
 
     /// Records the first difference of an attempt. The previous list of later differences stays,
     /// unless this attempt builds a new one.
-    pub(super) fn record_first(&mut self, first: Difference, logged: &Exchange, lists_all: bool) {
+    pub(crate) fn record_first(&mut self, first: Difference, logged: &Exchange, lists_all: bool) {
         self.pacing.note_difference(first.entry);
         let same =
             self.unaccepted.take().filter(|(it, _)| it.first.entry == first.entry && !lists_all);
@@ -237,7 +239,7 @@ impl ReplayReview {
     }
 
     /// Records a further difference of the same attempt.
-    pub(super) fn record_later(&mut self, difference: Difference) {
+    pub(crate) fn record_later(&mut self, difference: Difference) {
         self.pacing.note_difference(difference.entry);
         if let Some((findings, _)) = &mut self.unaccepted {
             findings.later.add(difference);
@@ -245,7 +247,7 @@ impl ReplayReview {
     }
 
     /// Ends a failed attempt, and writes its differences to the details file.
-    pub(super) async fn attempt_failed<D: Disk>(
+    pub(crate) async fn attempt_failed<D: Disk>(
         &mut self,
         served_folder: Option<String>,
         history: &CallHistory<D>,
@@ -267,7 +269,7 @@ impl ReplayReview {
     }
 
     /// Reads new acceptances of the unaccepted difference, and publishes the result.
-    pub(super) async fn refresh<D: Disk>(&mut self, history: &CallHistory<D>) {
+    pub(crate) async fn refresh<D: Disk>(&mut self, history: &CallHistory<D>) {
         if self.unaccepted.is_none() {
             return;
         }
@@ -291,13 +293,13 @@ impl ReplayReview {
     }
 
     /// Restarts the attempts, because the cause of the difference may be gone.
-    pub(super) fn try_again(&mut self) {
+    pub(crate) fn try_again(&mut self) {
         self.retries.reset();
         self.matched();
     }
 
     /// Clears the findings: the replay matched up to a checkpoint, a deployment or the log's end.
-    pub(super) fn matched(&mut self) {
+    pub(crate) fn matched(&mut self) {
         self.must_wait = false;
         if self.unaccepted.take().is_some() {
             self.metrics.publish_findings(None);
@@ -307,14 +309,14 @@ impl ReplayReview {
     }
 
     /// Resets the attempts, because the instance is in step.
-    pub(super) fn caught_up(&mut self) {
+    pub(crate) fn caught_up(&mut self) {
         let limit = &mut locked(&self.metrics.first.lessons).pause_limit;
         *limit = self.pause_limit().max(*limit);
         self.retries.reset();
     }
 
     /// Completes once per period, even if it is cancelled and called again.
-    pub(super) async fn tick(&mut self) {
+    pub(crate) async fn tick(&mut self) {
         sleep_until(self.next_tick).await;
         self.next_tick = Instant::now() + TICK_PERIOD;
     }

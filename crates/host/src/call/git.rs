@@ -16,7 +16,7 @@ const DATA: u8 = 1;
 const MESSAGES: u8 = 2;
 
 /// Returns whether the response to this request may use packets of the maximum size.
-pub(super) fn can_repack(request: &Request, content_type: &str) -> bool {
+pub(crate) fn can_repack(request: &Request, content_type: &str) -> bool {
     let is_git = content_type.starts_with("application/x-git-");
     let contains = |word: &[u8]| request.body.windows(word.len()).take(4096).any(|it| it == word);
     is_git
@@ -25,7 +25,7 @@ pub(super) fn can_repack(request: &Request, content_type: &str) -> bool {
 }
 
 /// Returns the normalized body, or `None` if it does not consist of packets.
-pub(super) fn repack(body: &[u8]) -> Option<Bytes> {
+pub(crate) fn repack(body: &[u8]) -> Option<Bytes> {
     let mut out = Vec::with_capacity(body.len());
     let (mut data, mut messages) = (Vec::new(), Vec::new());
     let mut rest = body;

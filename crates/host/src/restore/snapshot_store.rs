@@ -18,18 +18,18 @@ const MAGIC: &[u8; 24] = b"quorate-copy-snapshot/1\n";
 
 /// The state of an instance.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     /// The instance had executed everything before this position.
-    pub(super) next: Index,
+    pub(crate) next: Index,
     /// The `Content-Type` that the instance gave the state.
-    pub(super) content_type: String,
+    pub(crate) content_type: String,
     /// The state, as the instance sent it.
-    pub(super) state: Bytes,
+    pub(crate) state: Bytes,
 }
 
 /// The reason why the stored snapshot is unusable.
 #[derive(Debug, Error)]
-pub(super) enum SnapshotError {
+pub(crate) enum SnapshotError {
     /// The file is corrupt.
     #[error("the file is corrupt")]
     Damaged,
@@ -43,18 +43,18 @@ pub(super) enum SnapshotError {
 
 /// The folder that holds one replica's snapshot.
 #[derive(Debug)]
-pub(super) struct SnapshotStore<D> {
+pub(crate) struct SnapshotStore<D> {
     disk: D,
     owner: Owner,
 }
 
 impl<D: Disk> SnapshotStore<D> {
-    pub(super) fn new(disk: D, owner: Owner) -> Self {
+    pub(crate) fn new(disk: D, owner: Owner) -> Self {
         Self { disk, owner }
     }
 
     /// Replaces the snapshot. A crash leaves the old one or the new one.
-    pub(super) fn save(&self, snapshot: &Snapshot) -> Result<(), DiskError> {
+    pub(crate) fn save(&self, snapshot: &Snapshot) -> Result<(), DiskError> {
         self.remove_file(UNFINISHED)?;
         let body = self.encode(snapshot);
         let digest = sha256(&body);
@@ -67,7 +67,7 @@ impl<D: Disk> SnapshotStore<D> {
     }
 
     /// Reads the snapshot, if there is one.
-    pub(super) fn load(&self) -> Result<Option<Snapshot>, SnapshotError> {
+    pub(crate) fn load(&self) -> Result<Option<Snapshot>, SnapshotError> {
         let files = self.disk.list()?;
         let Some((_, length)) = files.into_iter().find(|(name, _)| name == FILE) else {
             return Ok(None);
@@ -83,7 +83,7 @@ impl<D: Disk> SnapshotStore<D> {
         self.decode(Bytes::copy_from_slice(body)).map(Some)
     }
 
-    pub(super) fn remove(&self) -> Result<(), DiskError> {
+    pub(crate) fn remove(&self) -> Result<(), DiskError> {
         self.remove_file(FILE)
     }
 

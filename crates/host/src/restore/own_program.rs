@@ -7,13 +7,17 @@
 
 use super::{
     history::CallHistory,
-    instance::ServiceInstance,
+    version_schedule::{VersionSchedule, run_blocking},
+};
+use crate::{
+    call::instance::ServiceInstance,
     layer2::Unbatcher,
-    metrics::{InstanceMetrics, InstanceProblem},
     program::{Program, ProgramError, ProgramPlan, ServedFiles, can_clone, versions::StartPoint},
     route,
-    state_loss::StateLoss,
-    version_schedule::{VersionSchedule, run_blocking},
+    status::{
+        metrics::{InstanceMetrics, InstanceProblem},
+        state_loss::StateLoss,
+    },
 };
 use quorate_client::Endpoint;
 use quorate_ledger::Disk;
@@ -38,10 +42,10 @@ const START_WAIT_MAX: Duration = Duration::from_secs(10);
 const SLOW_PAUSE: Duration = Duration::from_secs(10);
 
 /// The program that a replica runs itself.
-pub(super) struct OwnProgram {
-    pub(super) schedule: VersionSchedule,
-    pub(super) process: Program,
-    pub(super) served: ServedFiles,
+pub(crate) struct OwnProgram {
+    pub(crate) schedule: VersionSchedule,
+    pub(crate) process: Program,
+    pub(crate) served: ServedFiles,
     has_layer2: bool,
     read_routes: Vec<String>,
     /// Whether the program got a call since its start. Only then a switch keeps its files.
@@ -67,7 +71,7 @@ struct Outage {
 }
 
 impl OwnProgram {
-    pub(super) fn new(
+    pub(crate) fn new(
         plan: ProgramPlan,
         has_layer2: bool,
         read_routes: Vec<String>,
@@ -88,7 +92,7 @@ impl OwnProgram {
     }
 
     /// Returns the rule of the version that was started last.
-    pub(super) fn harmless_reads(&self) -> HarmlessReads {
+    pub(crate) fn harmless_reads(&self) -> HarmlessReads {
         if self.has_layer2 {
             HarmlessReads::None
         } else if self.process.plan().rules().edition < 2 {
@@ -102,18 +106,18 @@ impl OwnProgram {
     }
 
     /// Returns the entries between checkpoints or 0, if peers announce their states.
-    pub(super) fn announced_interval(&self) -> Option<u64> {
+    pub(crate) fn announced_interval(&self) -> Option<u64> {
         // Layer 2 counts requests instead of entries.
         self.schedule.announced_interval().map(|entries| if self.has_layer2 { 0 } else { entries })
     }
 
     /// Returns why layer 2 runs without the program, if it does.
-    pub(super) fn problem(&self) -> Option<InstanceProblem> {
+    pub(crate) fn problem(&self) -> Option<InstanceProblem> {
         self.outage.as_ref().map(|outage| outage.cause.problem())
     }
 
     /// Restarts the program and the layer from the newest kept state.
-    pub(super) async fn start<D: Disk>(
+    pub(crate) async fn start<D: Disk>(
         &mut self,
         history: &CallHistory<D>,
         layer2: Option<&mut Unbatcher>,
@@ -156,13 +160,13 @@ impl OwnProgram {
     }
 
     /// Stops the program, and any attempt to start it.
-    pub(super) async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         self.end_outage().await;
         self.process.stop().await;
     }
 
     /// Stops the program, and keeps its files and the layer at the switch that is due.
-    pub(super) async fn switch(&mut self, layer2: Option<&Unbatcher>) -> Result<(), StateLoss> {
+    pub(crate) async fn switch(&mut self, layer2: Option<&Unbatcher>) -> Result<(), StateLoss> {
         // The layer's last entries may have needed no call, so nothing else shows such an exit.
         if let Some(exit) = self.process.try_wait().filter(|_| self.has_layer2 && self.was_called) {
             return Err(StateLoss::Program(exit));
@@ -175,18 +179,18 @@ impl OwnProgram {
     }
 
     /// Records that the program's files match the log up to its end.
-    pub(super) async fn confirm_files(&mut self) -> Result<(), StateLoss> {
+    pub(crate) async fn confirm_files(&mut self) -> Result<(), StateLoss> {
         let served = self.served.clone();
         run_blocking(move || served.confirm()).await
     }
 
     /// Records that the program has state to keep.
-    pub(super) fn mark_called(&mut self) {
+    pub(crate) fn mark_called(&mut self) {
         (self.was_called, self.has_exited_unused) = (true, false);
     }
 
     /// Makes sure that the program runs, because the layer has a call for it.
-    pub(super) async fn prepare_call(
+    pub(crate) async fn prepare_call(
         &mut self,
         instance: &mut ServiceInstance,
     ) -> Result<(), StateLoss> {
@@ -209,7 +213,7 @@ impl OwnProgram {
     ///
     /// # Errors
     /// [`StateLoss`] if the program has exited, and the instance must be restored.
-    pub(super) async fn watch(&mut self, instance: &mut ServiceInstance) -> Result<(), StateLoss> {
+    pub(crate) async fn watch(&mut self, instance: &mut ServiceInstance) -> Result<(), StateLoss> {
         match &self.outage {
             Some(Outage { attempt: Some(_), .. }) => self.finish_attempt(instance).await,
             Some(outage) => sleep_until(outage.check_at).await,
@@ -240,7 +244,7 @@ impl OwnProgram {
     }
 
     /// Begins to start the program again, if there is an outage and that is due.
-    pub(super) async fn retry(&mut self) {
+    pub(crate) async fn retry(&mut self) {
         let now = Instant::now();
         let Some(outage) = self.outage.as_mut().filter(|it| it.check_at <= now) else { return };
         outage.check_at = now + CHECK_PERIOD;

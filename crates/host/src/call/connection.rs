@@ -24,12 +24,12 @@ const IDLE_MAX: Duration = Duration::from_secs(1);
 /// The maximum size of a response head. No exchange can hold that much.
 const HEAD_BYTES_MAX: usize = 128 << 10;
 
-pub(super) type Request = http::Request<Full<Bytes>>;
+pub(crate) type Request = http::Request<Full<Bytes>>;
 type Response = http::Response<Incoming>;
 
 /// A connection to the instance. Dropping it closes it.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     last_used: Instant,
     _task: JoinSet<hyper::Result<()>>,
@@ -37,7 +37,7 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Returns the old connection if it is reusable, and otherwise opens a new one.
-    pub(super) async fn reuse_or_open(
+    pub(crate) async fn reuse_or_open(
         old: Option<Self>,
         endpoint: &Endpoint,
         deadline: Instant,
@@ -52,7 +52,7 @@ impl Connection {
     }
 
     /// Returns whether the next call would use this connection.
-    pub(super) fn is_reusable(&self) -> bool {
+    pub(crate) fn is_reusable(&self) -> bool {
         !self.sender.is_closed() && self.sender.is_ready() && self.last_used.elapsed() < IDLE_MAX
     }
 
@@ -73,13 +73,13 @@ impl Connection {
     }
 
     /// Sends the first request of a new connection.
-    pub(super) async fn send_first(&mut self, request: Request) -> Result<Response, NoAnswer> {
+    pub(crate) async fn send_first(&mut self, request: Request) -> Result<Response, NoAnswer> {
         let closed = |_| NoAnswer::Unreachable("it closed the connection immediately".to_owned());
         self.send(request).await?.map_err(closed)
     }
 
     /// Sends a request. Returns it as the inner error if none of it was written.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &mut self,
         request: Request,
     ) -> hyper::Result<Result<Response, Request>> {
@@ -97,16 +97,16 @@ impl Connection {
 
 /// The response to [`fetch`].
 #[derive(Debug)]
-pub(super) struct Fetched {
-    pub(super) status: StatusCode,
+pub(crate) struct Fetched {
+    pub(crate) status: StatusCode,
     /// Empty if the header is missing.
-    pub(super) content_type: String,
+    pub(crate) content_type: String,
     /// `None` if the body is too long.
-    pub(super) body: Option<Bytes>,
+    pub(crate) body: Option<Bytes>,
 }
 
 /// Sends a `GET` on a new connection.
-pub(super) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnswer> {
+pub(crate) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnswer> {
     let (_connection, response) = send(Method::GET, url, "", Bytes::new()).await?;
     let (head, incoming) = response.into_parts();
     let content_type = head.headers.get(header::CONTENT_TYPE);
@@ -116,7 +116,7 @@ pub(super) async fn fetch(url: &Url, bytes_max: usize) -> Result<Fetched, NoAnsw
 }
 
 /// Sends a request on a new connection, which must live until the response has been read.
-pub(super) async fn send(
+pub(crate) async fn send(
     method: Method,
     url: &Url,
     content_type: &str,
@@ -141,7 +141,7 @@ pub(super) async fn send(
 }
 
 /// Reads a whole body. Returns `None` if it is longer than `bytes_max`.
-pub(super) async fn read_body(
+pub(crate) async fn read_body(
     mut incoming: Incoming,
     bytes_max: usize,
 ) -> Result<Option<Bytes>, NoAnswer> {
@@ -157,7 +157,7 @@ pub(super) async fn read_body(
 }
 
 /// Returns the innermost source of an error, which is the one that an operator can act on.
-pub(super) fn root_cause(error: &dyn Error) -> String {
+pub(crate) fn root_cause(error: &dyn Error) -> String {
     let mut innermost = error;
     while let Some(inner) = innermost.source() {
         innermost = inner;

@@ -4,19 +4,20 @@
 //! host keeps the program's versions and its files at the last switch, as a replica does. Its kept
 //! states are numbered by position, because a sequencer executes a record before it has an entry.
 
-use super::{
-    file_checks::FileChecks,
-    full_disk::{DiskMargin, Room, is_server_error},
-    instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
+use crate::{
+    call::instance::{CallRules, REPLAY_TIMEOUT_FACTOR, ServiceInstance},
     program::{
         FilesError, Program, ProgramError, ProgramPlan, SaveAttempts, ServedFiles,
-        states::PackedState,
+        states::{PackedState, kept_layer::KeptLayer},
         versions::{NextState, ProgramVersions, StartPoint},
     },
-    state_loss::StateLoss,
-    version_schedule::run_blocking,
+    restore::version_schedule::run_blocking,
+    status::{
+        full_disk::{DiskMargin, Room, is_server_error},
+        state_loss::StateLoss,
+    },
+    switching::file_checks::FileChecks,
 };
-use crate::program::states::kept_layer::KeptLayer;
 use bytes::Bytes;
 use quorate_rollup::{
     port::{InstanceEvent, InstanceJob, InstanceProblem},

@@ -13,17 +13,17 @@
 //! on both kinds of switch, by position. A decided version joins its forced queue, and the program
 //! switches at the end of the slot in which the layer reaches a switch.
 
-use super::{
+use super::history::CallHistory;
+use crate::{
     DiskMargin, FIRST_INDEX,
     agreed::AgreedValues,
-    file_checks::FileChecks,
-    history::CallHistory,
     layer2::Unbatcher,
     program::{
         FilesError, Program, ProgramError, ProgramPlan, SaveAttempts,
         versions::{NextState, ProgramVersions, StartPoint},
     },
-    state_loss::StateLoss,
+    status::state_loss::StateLoss,
+    switching::file_checks::FileChecks,
 };
 use quorate_ledger::Disk;
 use quorate_proof::{ChainRules, Entry};
@@ -35,7 +35,7 @@ use tracing::warn;
 
 /// Scans the log for the positions at which the program switches.
 #[derive(Debug)]
-pub(super) struct VersionSchedule {
+pub(crate) struct VersionSchedule {
     /// The program as it is configured.
     plan: ProgramPlan,
     versions: ProgramVersions,
@@ -56,7 +56,7 @@ pub(super) struct VersionSchedule {
     /// Whether an epoch was known to restart the program at `start`, when that was chosen.
     is_restarted: bool,
     saving: SaveAttempts,
-    pub(super) checks: FileChecks,
+    pub(crate) checks: FileChecks,
 }
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ struct DueSwitch {
 }
 
 impl VersionSchedule {
-    pub(super) fn new(plan: ProgramPlan) -> Self {
+    pub(crate) fn new(plan: ProgramPlan) -> Self {
         let versions = ProgramVersions::beside(&plan.home);
         versions.remove_unfinished();
         Self {
@@ -89,38 +89,38 @@ impl VersionSchedule {
     }
 
     /// Returns the version that the instance runs.
-    pub(super) fn version(&self) -> Option<Digest> {
+    pub(crate) fn version(&self) -> Option<Digest> {
         self.start.as_ref().map(|start| start.version)
     }
 
     /// Returns the point from which the instance was started.
-    pub(super) fn start_point(&self) -> Option<&StartPoint> {
+    pub(crate) fn start_point(&self) -> Option<&StartPoint> {
         self.start.as_ref()
     }
 
     /// Whether the state at that point was found damaged, or a quorum has contradicted it.
-    pub(super) fn is_start_discarded(&self) -> bool {
+    pub(crate) fn is_start_discarded(&self) -> bool {
         self.start.as_ref().is_some_and(|start| self.versions.has_discarded(start))
     }
 
     /// Returns how to start the program from that point.
-    pub(super) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
+    pub(crate) fn program_plan(&self) -> Result<ProgramPlan, StateLoss> {
         let start = self.start.as_ref().ok_or(StateLoss::NotStarted)?;
         self.versions.plan(start, &self.plan).ok_or(StateLoss::MissingVersion(start.version))
     }
 
-    pub(super) fn announced_interval(&self) -> Option<u64> {
+    pub(crate) fn announced_interval(&self) -> Option<u64> {
         if self.announces { self.interval } else { None }
     }
 
     /// Returns the first entry that has not been scanned.
-    pub(super) fn scanned(&self) -> Index {
+    pub(crate) fn scanned(&self) -> Index {
         self.scanned
     }
 
     /// Whether the scan has reached an epoch's end, and the next epoch may still restart the
     /// program.
-    pub(super) fn awaits_epoch(&self) -> bool {
+    pub(crate) fn awaits_epoch(&self) -> bool {
         let is_unknown = |agreed: &AgreedValues| {
             agreed.epochs.get().iter().all(|epoch| epoch.first < self.scanned)
         };
@@ -128,7 +128,7 @@ impl VersionSchedule {
     }
 
     /// Returns whether a new version or a checkpoint is due at the scanned position.
-    pub(super) fn is_switch_due(&self) -> bool {
+    pub(crate) fn is_switch_due(&self) -> bool {
         self.due.is_some()
     }
 
@@ -139,13 +139,13 @@ impl VersionSchedule {
     }
 
     /// Returns whether a switch that is known or follows from the interval comes before an entry.
-    pub(super) fn may_switch_before(&self, index: Index) -> bool {
+    pub(crate) fn may_switch_before(&self, index: Index) -> bool {
         self.due.is_some() || self.decided.is_some() || self.is_checkpoint(index)
     }
 
     /// Skips an entry that the instance executes before it is logged. Such an entry approves no
     /// version. It is not skipped if a checkpoint is due, as only the log shows the slot's end.
-    pub(super) fn skip(&mut self, index: Index) {
+    pub(crate) fn skip(&mut self, index: Index) {
         let is_due = self.is_checkpoint(index.next());
         if index == self.scanned && self.decided.is_none() && !is_due {
             (self.scanned, self.epoch_end) = (index.next(), None);
@@ -154,7 +154,7 @@ impl VersionSchedule {
 
     /// Takes note of an epoch that became known after the entry before it was scanned. An epoch is
     /// known before it has an entry, so call this after seeing a new entry, and before using it.
-    pub(super) fn follow_epochs(&mut self) -> Result<(), StateLoss> {
+    pub(crate) fn follow_epochs(&mut self) -> Result<(), StateLoss> {
         let Some(start) = &self.start else { return Ok(()) };
         if !self.is_restarted && self.plan.restarts_at(start.next) {
             // The program may have started there with the seed and the secret of the old epoch.
@@ -170,7 +170,7 @@ impl VersionSchedule {
     }
 
     /// Scans the next entry of the log. A layer 2 must have executed it, and no later slot.
-    pub(super) fn scan_entry(
+    pub(crate) fn scan_entry(
         &mut self,
         chain: ChainRules,
         item: &LogItem,
@@ -200,7 +200,7 @@ impl VersionSchedule {
 
     /// Scans the entries that no instance executes, up to the next request or switch. This is
     /// not for a layer 2, which reaches a switch only by executing entries.
-    pub(super) fn scan_ahead<D: Disk>(
+    pub(crate) fn scan_ahead<D: Disk>(
         &mut self,
         history: &CallHistory<D>,
     ) -> Result<(), StateLoss> {
@@ -220,7 +220,7 @@ impl VersionSchedule {
     ///
     /// Without a layer 2, a version that was replaced before it executed anything is skipped, so a
     /// broken one cannot block the next.
-    pub(super) async fn start<D: Disk>(
+    pub(crate) async fn start<D: Disk>(
         &mut self,
         history: &CallHistory<D>,
         layer2: Option<&mut Unbatcher>,
@@ -278,7 +278,7 @@ impl VersionSchedule {
     }
 
     /// Stops the program for the switch that is due. After an error, it must replay up to there.
-    pub(super) async fn stop_for_switch(
+    pub(crate) async fn stop_for_switch(
         &mut self,
         program: &mut Program,
         disk: &DiskMargin,
@@ -290,7 +290,7 @@ impl VersionSchedule {
 
     /// Keeps the files of the stopped program for the next version. `has_executed` says whether the
     /// program has executed a request.
-    pub(super) async fn switch(
+    pub(crate) async fn switch(
         &mut self,
         has_executed: bool,
         layer2: Option<&Unbatcher>,
@@ -328,7 +328,7 @@ async fn resume_layer(layer2: &mut Unbatcher, start: StartPoint) -> Result<(), S
 }
 
 /// Runs file operations on another thread, so that the host's thread can handle waiting calls.
-pub(super) async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FilesError> + Send + 'static,
 ) -> Result<T, StateLoss> {
     match spawn_blocking(work).await {

@@ -16,7 +16,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 const ENTRIES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Pacing {
+pub(crate) struct Pacing {
     differed: BTreeSet<Index>,
     /// The last write, and when it was answered.
     write: Option<(Index, UnixMillis, Instant)>,
@@ -26,13 +26,13 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    pub(super) fn note_difference(&mut self, entry: Index) {
+    pub(crate) fn note_difference(&mut self, entry: Index) {
         if self.differed.len() < ENTRIES_MAX {
             self.differed.insert(entry);
         }
     }
 
-    pub(super) fn note_answer(&mut self, call: &Call, now: Instant) {
+    pub(crate) fn note_answer(&mut self, call: &Call, now: Instant) {
         if !is_read_only(&call.request) {
             self.write = Some((call.index, call.time, now));
             self.write_time = now - self.sent.unwrap_or(now);
@@ -41,12 +41,12 @@ impl Pacing {
 
     /// Returns the longest pause after any write, in an attempt that waits this long to begin.
     /// [`Duration::MAX`] stands for the last attempt.
-    pub(super) fn limit(&self, wait: Duration) -> Duration {
+    pub(crate) fn limit(&self, wait: Duration) -> Duration {
         if self.differed.len() < ENTRIES_MAX { Duration::ZERO } else { wait }
     }
 
     /// Returns how long to wait before this call of a replay.
-    pub(super) fn pause_before(
+    pub(crate) fn pause_before(
         &mut self,
         call: &Call,
         limit: Duration,

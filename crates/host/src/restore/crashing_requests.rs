@@ -15,13 +15,13 @@ const SKIPPED_MAX: usize = 1_000;
 
 /// The request that failed last with its number of failures, and the requests to skip.
 #[derive(Debug, Default)]
-pub(super) struct CrashingRequests {
+pub(crate) struct CrashingRequests {
     last: Option<(Index, u32)>,
     skipped: BTreeSet<Index>,
 }
 
 impl CrashingRequests {
-    pub(super) fn count_failure(&mut self, index: Index) {
+    pub(crate) fn count_failure(&mut self, index: Index) {
         let failures = self.last.filter(|(last, _)| *last == index).map_or(0, |(_, count)| count);
         self.last = Some((index, failures + 1));
         if failures + 1 >= ATTEMPTS_MAX && self.skipped.len() < SKIPPED_MAX {
@@ -30,7 +30,7 @@ impl CrashingRequests {
     }
 
     /// Returns whether a request has failed often enough to be skipped.
-    pub(super) fn is_skipped(&self, index: Index) -> bool {
+    pub(crate) fn is_skipped(&self, index: Index) -> bool {
         self.skipped.contains(&index)
     }
 }

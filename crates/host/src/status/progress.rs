@@ -7,7 +7,7 @@ use tracing::info;
 const REPORT_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
-pub(super) struct ReplayProgress {
+pub(crate) struct ReplayProgress {
     from: Index,
     next: Index,
     began: Instant,
@@ -16,11 +16,11 @@ pub(super) struct ReplayProgress {
 }
 
 impl ReplayProgress {
-    pub(super) fn new(from: Index, now: Instant) -> Self {
+    pub(crate) fn new(from: Index, now: Instant) -> Self {
         Self { from, next: from, began: now, reported: now, time_left: None }
     }
 
-    pub(super) fn advance(&mut self, next: Index, end: Index, now: Instant) {
+    pub(crate) fn advance(&mut self, next: Index, end: Index, now: Instant) {
         if next < std::mem::replace(&mut self.next, next) {
             *self = Self::new(next, now);
         }
@@ -34,7 +34,7 @@ impl ReplayProgress {
         }
     }
 
-    pub(super) fn time_left(&self) -> Option<Duration> {
+    pub(crate) fn time_left(&self) -> Option<Duration> {
         self.time_left
     }
 }

@@ -1,6 +1,6 @@
 //! Holds the calls that wait for the instance, and passes their answers to the driver.
 
-use super::worker::{AnswerCallback, DriverGone};
+use super::{AnswerCallback, DriverGone};
 use quorate_replica::instance::Hint;
 use quorate_types::{Call, Response, Slot};
 use std::{sync::Arc, time::Duration};
@@ -14,7 +14,7 @@ const CALL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A message from the driver to the host's thread.
 #[derive(Debug)]
-pub(super) enum Work {
+pub(crate) enum Work {
     /// The instance must execute these calls.
     Call { slot: Slot, calls: Arc<Vec<Call>> },
     /// The instance may execute these calls before they come.
@@ -28,7 +28,7 @@ pub(super) enum Work {
 }
 
 /// The receiving end of the driver's messages. It holds the calls of at most one slot.
-pub(super) struct CallQueue {
+pub(crate) struct CallQueue {
     work: Receiver<Work>,
     pending: Option<PendingCalls>,
     /// The calls that follow the latest ones.
@@ -46,12 +46,12 @@ struct PendingCalls {
 }
 
 impl CallQueue {
-    pub(super) fn new(work: Receiver<Work>, on_answers: AnswerCallback) -> Self {
+    pub(crate) fn new(work: Receiver<Work>, on_answers: AnswerCallback) -> Self {
         Self { work, pending: None, hint: None, agreed: None, is_disk_lost: false, on_answers }
     }
 
     /// Waits for the driver's next message.
-    pub(super) async fn next(&mut self) -> Result<(), DriverGone> {
+    pub(crate) async fn next(&mut self) -> Result<(), DriverGone> {
         let work = self.work.recv().await.ok_or(DriverGone)?;
         self.handle(work);
         Ok(())
@@ -59,7 +59,7 @@ impl CallQueue {
 
     /// Waits for the driver's next message. With `has_deadline`, gives up on the pending calls if
     /// their deadline comes first.
-    pub(super) async fn next_or_give_up(&mut self, has_deadline: bool) -> Result<(), DriverGone> {
+    pub(crate) async fn next_or_give_up(&mut self, has_deadline: bool) -> Result<(), DriverGone> {
         let deadline = self.pending.as_ref().map(|pending| pending.deadline);
         let Some(deadline) = deadline.filter(|_| has_deadline) else {
             return self.next().await;
@@ -72,7 +72,7 @@ impl CallQueue {
     }
 
     /// Takes the driver's next message, if one has come.
-    pub(super) fn poll(&mut self) {
+    pub(crate) fn poll(&mut self) {
         if let Ok(work) = self.work.try_recv() {
             self.handle(work);
         }
@@ -95,45 +95,45 @@ impl CallQueue {
     }
 
     /// Takes the latest agreed slot, and whether the instance kept up in it.
-    pub(super) fn take_agreed(&mut self) -> Option<(Slot, bool)> {
+    pub(crate) fn take_agreed(&mut self) -> Option<(Slot, bool)> {
         self.agreed.take()
     }
 
     /// Returns whether the replica has lost its disk since the last check.
-    pub(super) fn take_disk_lost(&mut self) -> bool {
+    pub(crate) fn take_disk_lost(&mut self) -> bool {
         std::mem::take(&mut self.is_disk_lost)
     }
 
-    pub(super) fn take_hint(&mut self) -> Option<Hint> {
+    pub(crate) fn take_hint(&mut self) -> Option<Hint> {
         self.hint.take()
     }
 
-    pub(super) fn pending(&self) -> Option<(Slot, &[Call])> {
+    pub(crate) fn pending(&self) -> Option<(Slot, &[Call])> {
         self.pending.as_ref().map(|pending| (pending.slot, &pending.calls[..]))
     }
 
     /// Returns the first pending call.
-    pub(super) fn first(&self) -> Option<&Call> {
+    pub(crate) fn first(&self) -> Option<&Call> {
         self.pending.as_ref()?.calls.first()
     }
 
     /// Returns whether no call is pending and no message is queued.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_none() && self.work.is_empty()
     }
 
-    pub(super) fn take(&mut self) -> Option<(Slot, Arc<Vec<Call>>)> {
+    pub(crate) fn take(&mut self) -> Option<(Slot, Arc<Vec<Call>>)> {
         self.pending.take().map(|pending| (pending.slot, pending.calls))
     }
 
     /// Reports that the pending calls have no answers.
-    pub(super) fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         if let Some((slot, calls)) = self.take() {
             self.answer(slot, vec![None; calls.len()]);
         }
     }
 
-    pub(super) fn answer(&self, slot: Slot, answers: Vec<Option<Response>>) {
+    pub(crate) fn answer(&self, slot: Slot, answers: Vec<Option<Response>>) {
         (self.on_answers)(slot, answers);
     }
 }

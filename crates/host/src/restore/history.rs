@@ -1,6 +1,6 @@
 //! Reads the log as a sequence of calls to an instance.
 
-use super::state_loss::StateLoss;
+use crate::status::state_loss::StateLoss;
 use quorate_ledger::{Disk, LogReader};
 use quorate_proof::Entry;
 use quorate_replica::{
@@ -20,14 +20,14 @@ pub struct CallHistory<D> {
 
 impl<D: Disk> CallHistory<D> {
     /// Returns the item at a position before the end of the log.
-    pub(super) fn item(&self, index: Index) -> Result<LogItem, StateLoss> {
+    pub(crate) fn item(&self, index: Index) -> Result<LogItem, StateLoss> {
         let item = self.reader.item(index).map_err(|error| StateLoss::Log(error.to_string()))?;
         let item = item.ok_or_else(|| StateLoss::Log("the entry is missing".to_owned()))?;
         if is_stripped(&item) { Err(StateLoss::Pruned(index)) } else { Ok(item) }
     }
 
     /// Returns the call that the instances executed for an entry, if any, and its logged exchange.
-    pub(super) fn call_at(
+    pub(crate) fn call_at(
         &self,
         index: Index,
         item: &LogItem,

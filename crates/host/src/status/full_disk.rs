@@ -11,7 +11,7 @@
 //! | below an eighth of it, afterwards | The answer or the saved files are discarded. |
 //! | below 16 MiB, before or after a server error | Likewise. |
 
-use crate::state_loss::StateLoss;
+use super::state_loss::StateLoss;
 use quorate_gateway::ProgramWarning;
 use quorate_types::Response;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@ use crate::{
         states::{StateFile, kept_layer::KeptLayer},
         versions::{NextState, ProgramVersions, StartPoint},
     },
-    state_loss::StateLoss,
+    status::state_loss::StateLoss,
 };
 use quorate_client::Endpoint;
 use quorate_rollup::units::Position;

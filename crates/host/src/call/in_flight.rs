@@ -38,16 +38,16 @@ const OVERDUE_MAX: usize = 64;
 
 /// A response as the instance sent it.
 #[derive(Debug)]
-pub(super) struct RawResponse {
-    pub(super) head: Parts,
+pub(crate) struct RawResponse {
+    pub(crate) head: Parts,
     /// `None` if the body is too long or cannot be covered.
-    pub(super) body: Option<Bytes>,
+    pub(crate) body: Option<Bytes>,
     /// The connection, if the response was read completely so that it can be reused.
-    pub(super) connection: Option<Connection>,
+    pub(crate) connection: Option<Connection>,
 }
 
 /// A request that is being sent or answered. Dropping it cancels it.
-pub(super) struct InFlightRequest {
+pub(crate) struct InFlightRequest {
     answer: Pin<Box<dyn Future<Output = Result<RawResponse, NoAnswer>> + Send>>,
     /// Whether the response head has arrived.
     has_begun: Arc<AtomicBool>,
@@ -55,7 +55,7 @@ pub(super) struct InFlightRequest {
 
 impl InFlightRequest {
     /// Sends a request. Reconnects if the connection was closed before anything was written.
-    pub(super) fn start(
+    pub(crate) fn start(
         mut connection: Connection,
         endpoint: Endpoint,
         request: Request,
@@ -90,7 +90,7 @@ impl InFlightRequest {
 
 /// The requests that have timed out, and on which the program still works.
 #[derive(Debug, Default)]
-pub(super) struct OverdueRequests {
+pub(crate) struct OverdueRequests {
     requests: JoinSet<bool>,
     /// The time of the first timeout since the program last responded.
     silent_since: Option<Instant>,
@@ -101,7 +101,7 @@ pub(super) struct OverdueRequests {
 impl OverdueRequests {
     /// Waits up to `timeout` for a response. Time that the program spends on earlier requests does
     /// not count, up to [`DELAY_MAX`].
-    pub(super) async fn wait(
+    pub(crate) async fn wait(
         &mut self,
         request: &mut InFlightRequest,
         timeout: Duration,
@@ -137,20 +137,20 @@ impl OverdueRequests {
 
     /// Lets the program finish a read. If the response has begun, as with an event stream, the
     /// request is dropped: the program notices the closed connection and is free.
-    pub(super) fn let_finish(&mut self, request: InFlightRequest) {
+    pub(crate) fn let_finish(&mut self, request: InFlightRequest) {
         if !request.has_begun.load(Relaxed) && self.requests.len() < OVERDUE_MAX {
             self.requests.spawn(async move { timeout(STUCK_AFTER, request.answer).await.is_ok() });
         }
     }
 
     /// Forgets all requests, because the program was replaced or restarted.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.requests = JoinSet::new();
         self.silent_since = None;
     }
 
     /// Returns whether the program has stopped responding.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.silent_since.is_some_and(|since| since.elapsed() > STUCK_AFTER)
     }
 }

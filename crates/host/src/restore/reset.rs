@@ -1,6 +1,6 @@
 //! Resets an instance to its initial state.
 
-use super::{connection::send, program::ProgramPlan, state_loss::StateLoss};
+use crate::{call::connection::send, program::ProgramPlan, status::state_loss::StateLoss};
 use bytes::Bytes;
 use http::Method;
 use quorate_client::Url;
@@ -28,7 +28,7 @@ pub enum ResetMethod {
 
 impl ResetMethod {
     /// Resets an instance that this replica does not run itself.
-    pub(super) async fn run(&self) -> Result<(), StateLoss> {
+    pub(crate) async fn run(&self) -> Result<(), StateLoss> {
         let timed_out = |_| Err(format!("timed out after {} s", RESET_TIMEOUT.as_secs()));
         timeout(RESET_TIMEOUT, run(self)).await.unwrap_or_else(timed_out).map_err(StateLoss::Reset)
     }

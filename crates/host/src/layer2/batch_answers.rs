@@ -3,7 +3,7 @@
 //! The log holds only the hashes of a batch's responses. So the instance's own response is all that
 //! can be shown, and the client that sent the request has the other one.
 
-use crate::full_disk::is_server_error;
+use crate::status::full_disk::is_server_error;
 use quorate_rollup::message::BaseAnswer;
 use quorate_types::{Call, Response};
 use std::collections::BTreeSet;
@@ -17,23 +17,23 @@ const BODY_BYTES_MAX: usize = 200;
 
 /// The answers that the instance gave for the last entry.
 #[derive(Debug, Default)]
-pub(super) struct BatchAnswers {
+pub(crate) struct BatchAnswers {
     /// An excerpt of each, by position.
     excerpts: Vec<(u64, String)>,
     has_server_error: bool,
 }
 
 impl BatchAnswers {
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.excerpts.clear();
         self.has_server_error = false;
     }
 
-    pub(super) fn has_server_error(&self) -> bool {
+    pub(crate) fn has_server_error(&self) -> bool {
         self.has_server_error
     }
 
-    pub(super) fn add(&mut self, call: &Call, answer: &Response) {
+    pub(crate) fn add(&mut self, call: &Call, answer: &Response) {
         let (method, path, bytes) = (&call.request.method, &call.request.path, answer.body.len());
         let shown = String::from_utf8_lossy(&answer.body[..bytes.min(BODY_BYTES_MAX)]);
         let (status, request) = (answer.status, format!("{method} {path:.PATH_CHARS_MAX$}"));
@@ -44,7 +44,7 @@ impl BatchAnswers {
 
     /// Returns one line per request that only the log or only the replay confirms. If there is
     /// none, a forced request differs, and every request is described.
-    pub(super) fn describe(&self, logged: &Response, replayed: &Response) -> String {
+    pub(crate) fn describe(&self, logged: &Response, replayed: &Response) -> String {
         let differing = &unconfirmed(logged) ^ &unconfirmed(replayed);
         let is_shown = |position: &u64| differing.is_empty() || differing.contains(position);
         let shown =

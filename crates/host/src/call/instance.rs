@@ -13,11 +13,10 @@ use super::{
     connection::Connection,
     git,
     in_flight::{InFlightRequest, OverdueRequests, RawResponse},
-    json,
-    listener::{Listener, listeners_at},
 };
 use crate::{
-    BodyRules, LaterEpochs,
+    BodyRules, LaterEpochs, json,
+    listener::{Listener, listeners_at},
     program::{Preamble, Program},
 };
 use bytes::Bytes;
@@ -40,7 +39,7 @@ pub const REPLAY_TIMEOUT_FACTOR: u32 = 10;
 
 /// How many times the call timeout a request gets if the instance is lost without its answer. With
 /// a layer 2, it also keeps a request with a soft receipt from narrowly timing out at a replica.
-pub(super) const SLOW_TIMEOUT_FACTOR: u32 = 3;
+pub(crate) const SLOW_TIMEOUT_FACTOR: u32 = 3;
 
 /// The rules for calling an instance. Except for the timeout, they are equal at all replicas.
 #[derive(Clone, Debug)]
@@ -199,7 +198,7 @@ impl ServiceInstance {
     }
 
     /// Makes the instance execute a request of layer 2, within a multiple of the call timeout.
-    pub(super) async fn call_for_layer2(
+    pub(crate) async fn call_for_layer2(
         &mut self,
         call: &Call,
         factor: u32,
@@ -210,7 +209,7 @@ impl ServiceInstance {
     }
 
     /// Makes the instance execute a request within `factor` times the call timeout.
-    pub(super) async fn call_scaled(
+    pub(crate) async fn call_scaled(
         &mut self,
         call: &Call,
         factor: u32,
@@ -262,12 +261,12 @@ impl ServiceInstance {
         })
     }
 
-    pub(super) fn call_timeout(&self) -> Duration {
+    pub(crate) fn call_timeout(&self) -> Duration {
         self.rules.call_timeout
     }
 
     /// Returns whether the instance has stopped responding.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         self.overdue.is_stuck()
     }
 
@@ -278,14 +277,14 @@ impl ServiceInstance {
 
     /// Returns the sockets that listen on the instance's port. Returns `None` if none is visible,
     /// or if the next call would reuse the connection.
-    pub(super) fn listeners(&self) -> Option<Vec<Listener>> {
+    pub(crate) fn listeners(&self) -> Option<Vec<Listener>> {
         let is_connected = self.connection.as_ref().is_some_and(Connection::is_reusable);
         let found = if is_connected { Vec::new() } else { listeners_at(&self.endpoint) };
         if found.is_empty() { None } else { Some(found) }
     }
 
     /// Sends all further calls to another endpoint.
-    pub(super) fn set_endpoint(&mut self, endpoint: Endpoint) {
+    pub(crate) fn set_endpoint(&mut self, endpoint: Endpoint) {
         self.disconnect();
         self.endpoint = endpoint;
     }
@@ -347,7 +346,7 @@ impl ServiceInstance {
         if canonicalize && let Some(canonical) = json::canonical_json(&response.body) {
             response.body = canonical;
         }
-        crate::foreign_text::log_header_warnings(&response);
+        super::foreign_text::log_header_warnings(&response);
         response
     }
 

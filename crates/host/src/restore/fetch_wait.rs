@@ -1,6 +1,6 @@
 //! Holds a replay back while a state of other replicas may replace it.
 
-use crate::{CheckpointStatus, Compared, FIRST_INDEX, state_loss::StateLoss};
+use crate::{CheckpointStatus, Compared, FIRST_INDEX, status::state_loss::StateLoss};
 use quorate_replica::checkpoints::{SHORT_REPLAY, STALL_MS};
 use quorate_types::Index;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::{sync::watch, time::timeout};
 /// How long a long replay waits for the first announcements.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) struct FetchWait {
+pub(crate) struct FetchWait {
     compared: watch::Receiver<Compared>,
     /// Whether the log was empty when the replica started.
     is_new: bool,
@@ -19,7 +19,7 @@ pub(super) struct FetchWait {
 }
 
 impl FetchWait {
-    pub(super) fn new(status: &CheckpointStatus, log_end: Index) -> Self {
+    pub(crate) fn new(status: &CheckpointStatus, log_end: Index) -> Self {
         Self {
             compared: status.subscribe(),
             is_new: log_end <= FIRST_INDEX,
@@ -33,7 +33,7 @@ impl FetchWait {
     ///
     /// # Errors
     /// [`StateLoss::Superseded`] if the instance should start from a fetched state.
-    pub(super) async fn before(
+    pub(crate) async fn before(
         &mut self,
         next: Index,
         end: Index,

@@ -1,8 +1,8 @@
 //! Publishes the instance's state for status pages and metrics.
 
-use super::{
-    CheckpointStatus, DiskMargin, FIRST_INDEX, SwitchTime, findings::ReplayFindings,
-    progress::ReplayProgress, read_host::FirstInstance, state_loss::REPLAY_DIFFERS,
+use super::{findings::ReplayFindings, progress::ReplayProgress, state_loss::REPLAY_DIFFERS};
+use crate::{
+    CheckpointStatus, DiskMargin, FIRST_INDEX, SwitchTime, reads::read_host::FirstInstance,
 };
 use prometheus_client::metrics::counter::Counter;
 use quorate_client::Endpoint;
@@ -69,7 +69,7 @@ pub struct InstanceProblem {
 pub struct InstanceMetrics {
     published: Mutex<Published>,
     /// What the read instance follows.
-    pub(super) first: FirstInstance,
+    pub(crate) first: FirstInstance,
     /// The free space that the program's disk must have.
     pub disk: DiskMargin,
     /// The last checkpoint or deployment.
@@ -81,7 +81,7 @@ pub struct InstanceMetrics {
     /// The number of those requests that got no answer.
     pub failures: Counter,
     /// The number of those that were answered only after the plain timeout.
-    pub(super) slow_calls: Counter,
+    pub(crate) slow_calls: Counter,
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +104,7 @@ struct Published {
 }
 
 impl InstanceMetrics {
-    pub(super) fn with_margin(disk: DiskMargin) -> Self {
+    pub(crate) fn with_margin(disk: DiskMargin) -> Self {
         Self { disk, ..Self::default() }
     }
 
@@ -124,7 +124,7 @@ impl InstanceMetrics {
     }
 
     /// Returns how the replay differs from the log, until that is accepted or a replay matches.
-    pub(super) fn findings(&self) -> Option<ReplayFindings> {
+    pub(crate) fn findings(&self) -> Option<ReplayFindings> {
         locked(&self.published).findings.clone()
     }
 
@@ -134,16 +134,16 @@ impl InstanceMetrics {
         differing.max(locked(&self.published).missing_entry)
     }
 
-    pub(super) fn publish_missing(&self, entry: Index) {
+    pub(crate) fn publish_missing(&self, entry: Index) {
         locked(&self.published).missing_entry = Some(entry);
     }
 
-    pub(super) fn has_findings(&self) -> bool {
+    pub(crate) fn has_findings(&self) -> bool {
         locked(&self.published).findings.is_some()
     }
 
     /// Publishes findings. They replace the reason for which the replay began.
-    pub(super) fn publish_findings(&self, findings: Option<ReplayFindings>) {
+    pub(crate) fn publish_findings(&self, findings: Option<ReplayFindings>) {
         let mut published = locked(&self.published);
         if findings.is_some() {
             published.problem = None;
@@ -157,7 +157,7 @@ impl InstanceMetrics {
         locked(&self.published).late_slot
     }
 
-    pub(super) fn publish_late(&self, slot: Slot) {
+    pub(crate) fn publish_late(&self, slot: Slot) {
         locked(&self.published).late_slot = Some(slot);
     }
 
@@ -166,7 +166,7 @@ impl InstanceMetrics {
         locked(&self.published).address.clone()
     }
 
-    pub(super) fn publish_address(&self, endpoint: &Endpoint) {
+    pub(crate) fn publish_address(&self, endpoint: &Endpoint) {
         locked(&self.published).address = Some(format!("http://{}", endpoint.authority()));
     }
 
@@ -176,7 +176,7 @@ impl InstanceMetrics {
     }
 
     /// Publishes which version is to run. A change clears the problem of the previous version.
-    pub(super) fn publish_version(&self, version: Option<Digest>) {
+    pub(crate) fn publish_version(&self, version: Option<Digest>) {
         let mut published = locked(&self.published);
         if published.version != version {
             published.problem = None;
@@ -186,7 +186,7 @@ impl InstanceMetrics {
 
     /// Publishes why the instance is out of step. With `is_final`, an earlier reason stays, because
     /// later ones only follow from it.
-    pub(super) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
+    pub(crate) fn publish_problem(&self, problem: InstanceProblem, is_final: bool) {
         let mut published = locked(&self.published);
         if !is_final || published.problem.is_none() {
             published.problem = Some(problem);
@@ -194,7 +194,7 @@ impl InstanceMetrics {
     }
 
     /// Publishes the instance's state. Returns whether the name of the state changed.
-    pub(super) fn publish_state(&self, state: InstanceState) -> bool {
+    pub(crate) fn publish_state(&self, state: InstanceState) -> bool {
         let mut published = locked(&self.published);
         let changed = published.state.name() != state.name();
         published.state = state;
@@ -206,17 +206,17 @@ impl InstanceMetrics {
     }
 
     /// Publishes how far a replay has come.
-    pub(super) fn publish_replay(&self, next: Index, end: Index) {
+    pub(crate) fn publish_replay(&self, next: Index, end: Index) {
         self.publish_state(InstanceState::Restoring { next });
         let (progress, now) = (&mut locked(&self.published).progress, Instant::now());
         progress.get_or_insert_with(|| ReplayProgress::new(next, now)).advance(next, end, now);
     }
 
-    pub(super) fn add_replay_time(&self, call: Duration) {
+    pub(crate) fn add_replay_time(&self, call: Duration) {
         locked(&self.published).replay_time += call;
     }
 
-    pub(super) fn reset_replay_time(&self) {
+    pub(crate) fn reset_replay_time(&self) {
         locked(&self.published).replay_time = Duration::ZERO;
     }
 

@@ -8,15 +8,15 @@ use crate::{
         FilesError,
         versions::{ProgramVersions, StartPoint},
     },
-    state_loss::StateLoss,
-    version_schedule::run_blocking,
+    restore::version_schedule::run_blocking,
+    status::state_loss::StateLoss,
 };
 use quorate_types::Digest;
 use std::mem::take;
 
 /// What is known about the files in a store.
 #[derive(Debug)]
-pub(super) struct FileChecks {
+pub(crate) struct FileChecks {
     versions: ProgramVersions,
     is_due: bool,
     intact_version: Option<Digest>,
@@ -29,7 +29,7 @@ pub(super) struct FileChecks {
 }
 
 impl FileChecks {
-    pub(super) fn new(versions: ProgramVersions) -> Self {
+    pub(crate) fn new(versions: ProgramVersions) -> Self {
         Self {
             versions,
             is_due: true,
@@ -42,22 +42,22 @@ impl FileChecks {
     }
 
     /// Records that the program starts, after which any time may pass.
-    pub(super) fn on_start(&mut self) {
+    pub(crate) fn on_start(&mut self) {
         self.is_due = true;
     }
 
     /// Records that a state was just kept.
-    pub(super) fn on_switch(&mut self) {
+    pub(crate) fn on_switch(&mut self) {
         self.is_due = false;
     }
 
     /// Records that a replay has differed from the log.
-    pub(super) fn on_difference(&mut self) {
+    pub(crate) fn on_difference(&mut self) {
         self.has_differed = true;
     }
 
     /// Tells a start from an earlier one with the same paths, but other files.
-    pub(super) fn replacements(&self) -> u64 {
+    pub(crate) fn replacements(&self) -> u64 {
         self.replacements
     }
 
@@ -67,13 +67,13 @@ impl FileChecks {
     }
 
     /// Returns whether wrong files were given up since the last call.
-    pub(super) fn take_damage(&mut self) -> bool {
+    pub(crate) fn take_damage(&mut self) -> bool {
         take(&mut self.has_found_damage)
     }
 
     /// Returns the start point that `find` gives once no damaged files are in use. `find` gets the
     /// `previous` one if it may reuse that.
-    pub(super) async fn find_start<F>(
+    pub(crate) async fn find_start<F>(
         &mut self,
         mut previous: Option<StartPoint>,
         find: F,
@@ -110,7 +110,7 @@ impl FileChecks {
     }
 
     /// Checks a version that is about to start, and sets it aside if it is damaged.
-    pub(super) async fn is_damaged(&mut self, version: Digest) -> Result<bool, StateLoss> {
+    pub(crate) async fn is_damaged(&mut self, version: Digest) -> Result<bool, StateLoss> {
         if self.intact_version == Some(version) || !self.versions.contains(&version) {
             return Ok(false);
         }

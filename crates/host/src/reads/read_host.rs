@@ -4,12 +4,12 @@
 //! reach the first instance (rule `reads-leave-no-trace`). The read instance copies each of its
 //! starts, follows it through the log, and stops at every slot that has reads.
 
+use super::read_batch::{Answers, answer_all};
 use crate::{
     CallHistory, CallRules, InstanceMetrics, InstanceState, REPLAY_TIMEOUT_FACTOR, ServiceInstance,
-    pacing::{PAUSE_MAX, Pacing},
     program::{Program, ProgramPlan},
-    read_batch::{Answers, answer_all},
     route,
+    status::pacing::{PAUSE_MAX, Pacing},
 };
 use quorate_ledger::Disk;
 use quorate_replica::{

@@ -1,9 +1,9 @@
 //! The reasons why an instance's state is unknown. Such an instance is called *lost*.
 
-use super::{
+use super::metrics::InstanceProblem;
+use crate::{
     agreed::AgreedError,
-    instance::NoAnswer,
-    metrics::InstanceProblem,
+    call::instance::NoAnswer,
     program::{Program, ProgramError},
 };
 use quorate_replica::{difference::Difference, instance::Mismatch};
@@ -19,11 +19,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 pub const DEPLOY_MISSING: &str = "deploy-missing";
 
 /// The error code for an instance that answers a replayed request differently from the log.
-pub(super) const REPLAY_DIFFERS: &str = "replay-differs";
+pub(crate) const REPLAY_DIFFERS: &str = "replay-differs";
 
 /// The reason why the instance's state is unknown.
 #[derive(Clone, Debug, Error)]
-pub(super) enum StateLoss {
+pub(crate) enum StateLoss {
     /// The program has not been started yet.
     #[error("the service's program has not been started yet")]
     NotStarted,
@@ -110,7 +110,7 @@ impl From<Mismatch> for StateLoss {
 
 impl StateLoss {
     /// Returns why a call has failed. The program's exit explains more than a broken connection.
-    pub(super) async fn of_call(
+    pub(crate) async fn of_call(
         index: Index,
         error: NoAnswer,
         program: Option<&mut Program>,
@@ -126,7 +126,7 @@ impl StateLoss {
     }
 
     /// A stable code that `quorate explain` knows.
-    pub(super) fn code(&self) -> &'static str {
+    pub(crate) fn code(&self) -> &'static str {
         match self {
             Self::NotStarted => "program-starting",
             Self::Program(error) | Self::Crashed { error, .. } => error.code(),
@@ -148,23 +148,23 @@ impl StateLoss {
     }
 
     /// Returns the loss as status pages show it.
-    pub(super) fn problem(&self) -> InstanceProblem {
+    pub(crate) fn problem(&self) -> InstanceProblem {
         InstanceProblem { code: self.code(), reason: self.to_string() }
     }
 
     /// Returns whether another attempt costs next to nothing for as long as the cause lasts.
-    pub(super) fn is_cheap_to_retry(&self) -> bool {
+    pub(crate) fn is_cheap_to_retry(&self) -> bool {
         matches!(self, Self::MissingVersion(_) | Self::LogBehind(_) | Self::NoRoom(_))
             || self.code() == AgreedError::NoSecretYet.code()
     }
 
     /// Returns whether the program waits for the secret, because some replicas have never run.
-    pub(super) fn is_waiting_for_secret(&self) -> bool {
+    pub(crate) fn is_waiting_for_secret(&self) -> bool {
         matches!(self, Self::Program(error) if error.is_waiting_for_secret())
     }
 
     /// Returns whether the failure came with a request that the instance may have received.
-    pub(super) fn is_caused_by_request(&self) -> bool {
+    pub(crate) fn is_caused_by_request(&self) -> bool {
         match self {
             Self::Call { error, .. } => error.may_have_arrived(),
             Self::Crashed { .. } => true,

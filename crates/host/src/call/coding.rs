@@ -10,7 +10,7 @@ use std::io;
 
 /// The `Content-Encoding` of a response.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum ContentCoding {
+pub(crate) enum ContentCoding {
     Identity,
     Gzip,
     Deflate,
@@ -18,7 +18,7 @@ pub(super) enum ContentCoding {
 
 impl ContentCoding {
     /// Returns the coding of a response, or `None` if no proof can cover its body.
-    pub(super) fn of_response(head: &Parts, chain: ChainRules) -> Option<Self> {
+    pub(crate) fn of_response(head: &Parts, chain: ChainRules) -> Option<Self> {
         Self::of(&head.headers, chain).filter(|_| head.status != StatusCode::SWITCHING_PROTOCOLS)
     }
 
@@ -40,7 +40,7 @@ impl ContentCoding {
     }
 
     /// Returns the decoded body, or `None` if decompressing it exceeds `bytes_max`.
-    pub(super) fn decode(self, body: Bytes, bytes_max: usize) -> io::Result<Option<Bytes>> {
+    pub(crate) fn decode(self, body: Bytes, bytes_max: usize) -> io::Result<Option<Bytes>> {
         match self {
             _ if body.is_empty() => Ok(Some(body)),
             Self::Identity => Ok(Some(body)),

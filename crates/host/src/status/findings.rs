@@ -6,7 +6,7 @@ use quorate_types::{Index, ReplicaId};
 use std::{collections::BTreeSet, fmt};
 
 /// The file in the data folder that shows the differing answers.
-pub(super) const DETAILS_FILE: &str = "differences.txt";
+pub(crate) const DETAILS_FILE: &str = "differences.txt";
 
 /// How many later differences that file shows.
 const DETAILS_MAX: usize = 100;
@@ -19,30 +19,30 @@ const PERSISTENT_AFTER: u32 = 2;
 
 /// A replay's first difference that is not accepted, and the progress of resolving it.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct ReplayFindings {
-    pub(super) first: Difference,
-    pub(super) later: LaterDifferences,
+pub(crate) struct ReplayFindings {
+    pub(crate) first: Difference,
+    pub(crate) later: LaterDifferences,
     /// The number of failed attempts, and whether the host has stopped trying.
-    pub(super) attempts: u32,
-    pub(super) is_stopped: bool,
+    pub(crate) attempts: u32,
+    pub(crate) is_stopped: bool,
     /// The operators who accept the first difference, according to the log before `checked_before`.
-    pub(super) accepted_by: Vec<ReplicaId>,
-    pub(super) checked_before: Index,
+    pub(crate) accepted_by: Vec<ReplicaId>,
+    pub(crate) checked_before: Index,
     /// How many operators must accept it.
-    pub(super) quorum: usize,
+    pub(crate) quorum: usize,
     /// Whether other instances have answered a request since this replica started.
-    pub(super) others_answer: bool,
+    pub(crate) others_answer: bool,
     /// Whether the program has checkpoints, so that its peers' files can replace the entry.
-    pub(super) has_checkpoints: bool,
+    pub(crate) has_checkpoints: bool,
     /// Whether the replica runs the program itself.
-    pub(super) has_program: bool,
+    pub(crate) has_program: bool,
     /// The folder in `data/program` with the last files that served.
-    pub(super) served_folder: Option<String>,
+    pub(crate) served_folder: Option<String>,
 }
 
 /// The differences that follow the first one.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct LaterDifferences {
+pub(crate) struct LaterDifferences {
     count: u64,
     lost_writes: u64,
     parts: Parts,
@@ -51,7 +51,7 @@ pub(super) struct LaterDifferences {
 }
 
 impl LaterDifferences {
-    pub(super) fn add(&mut self, difference: Difference) {
+    pub(crate) fn add(&mut self, difference: Difference) {
         self.count = self.count.saturating_add(1);
         self.lost_writes = self.lost_writes.saturating_add(difference.loses_write.into());
         self.parts = self.parts | difference.parts;
@@ -71,7 +71,7 @@ fn detail_line(difference: &Difference) -> String {
 }
 
 impl ReplayFindings {
-    pub(super) fn new(first: Difference, later: LaterDifferences, quorum: usize) -> Self {
+    pub(crate) fn new(first: Difference, later: LaterDifferences, quorum: usize) -> Self {
         Self {
             checked_before: first.entry,
             first,
@@ -88,7 +88,7 @@ impl ReplayFindings {
     }
 
     /// Returns whether the difference has lasted long enough to ask peers for a later checkpoint.
-    pub(super) fn persists(&self) -> bool {
+    pub(crate) fn persists(&self) -> bool {
         self.is_stopped || self.attempts >= PERSISTENT_AFTER
     }
 
@@ -104,11 +104,11 @@ impl ReplayFindings {
     }
 
     /// Returns the text of [`DETAILS_FILE`].
-    pub(super) fn details(&self) -> String {
+    pub(crate) fn details(&self) -> String {
         detail_line(&self.first) + &self.later.details.concat()
     }
 
-    pub(super) fn status(&self) -> DifferenceStatus {
+    pub(crate) fn status(&self) -> DifferenceStatus {
         DifferenceStatus {
             entry: self.first.entry.0,
             method: self.first.method.clone(),

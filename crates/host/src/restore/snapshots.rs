@@ -3,11 +3,13 @@
 //! Only the instance vouches for a snapshot. So a snapshot never goes to another replica, and a
 //! loaded one is trusted only after the rest of the log has been replayed with the agreed answers.
 
-use super::{
-    connection::{Fetched, fetch, send},
-    instance::NoAnswer,
-    snapshot_store::{Snapshot, SnapshotStore},
-    state_loss::StateLoss,
+use super::snapshot_store::{Snapshot, SnapshotStore};
+use crate::{
+    call::{
+        connection::{Fetched, fetch, send},
+        instance::NoAnswer,
+    },
+    status::state_loss::StateLoss,
 };
 use http::{Method, StatusCode};
 use quorate_client::Url;
@@ -65,18 +67,18 @@ impl<D: Disk> InstanceSnapshots<D> {
         snapshots
     }
 
-    pub(super) fn has_snapshot(&self) -> bool {
+    pub(crate) fn has_snapshot(&self) -> bool {
         self.newest.is_some()
     }
 
     /// Returns whether to save an instance that has executed everything before `next`.
-    pub(super) fn is_due(&self, next: Index) -> bool {
+    pub(crate) fn is_due(&self, next: Index) -> bool {
         let period = |at: Index| at.0.saturating_add(self.offset) / self.plan.entries.max(1);
         self.newest.max(self.tried).is_none_or(|before| period(next) > period(before))
     }
 
     /// Fetches the state of an instance that has executed everything before `next`.
-    pub(super) async fn fetch(&mut self, next: Index) -> Option<Snapshot> {
+    pub(crate) async fn fetch(&mut self, next: Index) -> Option<Snapshot> {
         let bytes_max = self.plan.bytes_max;
         let fetched = within(SAVE_TIMEOUT, fetch(&self.plan.save, bytes_max)).await;
         // An instance that is not up yet is asked again soon.
@@ -97,7 +99,7 @@ impl<D: Disk> InstanceSnapshots<D> {
     }
 
     /// Stores a fetched snapshot, replacing the previous one.
-    pub(super) fn keep(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn keep(&mut self, snapshot: &Snapshot) {
         if let Err(error) = self.store.save(snapshot) {
             // The previous snapshot is still there, or is found to be damaged when it is needed.
             let code = "copy-snapshot-failed";
@@ -114,7 +116,7 @@ impl<D: Disk> InstanceSnapshots<D> {
     ///
     /// # Errors
     /// [`StateLoss`] if loading should be retried.
-    pub(super) async fn load(&mut self, log_end: Index) -> Result<Option<Index>, StateLoss> {
+    pub(crate) async fn load(&mut self, log_end: Index) -> Result<Option<Index>, StateLoss> {
         if self.attempts >= ATTEMPTS_MAX {
             self.discard("it did not bring the instance in step");
         }
@@ -146,12 +148,12 @@ impl<D: Disk> InstanceSnapshots<D> {
     }
 
     /// Stops counting the attempts so far against the snapshot.
-    pub(super) fn reset_attempts(&mut self) {
+    pub(crate) fn reset_attempts(&mut self) {
         self.attempts = 0;
     }
 
     /// Removes an unusable snapshot.
-    pub(super) fn discard(&mut self, reason: &str) {
+    pub(crate) fn discard(&mut self, reason: &str) {
         warn!(reason, code = "copy-snapshot-unusable", "the instance's snapshot is discarded");
         (self.newest, self.tried, self.attempts) = (None, None, 0);
         if let Err(error) = self.store.remove() {

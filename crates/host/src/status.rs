@@ -1,0 +1,10 @@
+//! What the threads of a host publish, to operators and to each other.
+
+pub(super) mod checkpoint_status;
+pub(super) mod findings;
+pub(super) mod full_disk;
+pub(super) mod metrics;
+pub(super) mod pacing;
+pub(super) mod progress;
+pub(super) mod state_loss;
+pub(super) mod switch_time;
